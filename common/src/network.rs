@@ -1,8 +1,9 @@
 //! IP addresses and CIDR ranges.
 
-use std::net::{IpAddr, SocketAddr};
+use ipnet::Ipv6Net;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-/// Where somebody connects from, as one customer of a provider: of IPv6 the first half. `None`: `peer` is no address with a port.
+/// Identifies a client for rate limits: its IPv4 address, or its IPv6 /64. `None` if `peer` is not an address with a port.
 pub fn origin_of(peer: &str) -> Option<u128> {
     let peer: SocketAddr = peer.parse().ok()?;
     Some(match peer.ip().to_canonical() {
@@ -13,44 +14,36 @@ pub fn origin_of(peer: &str) -> Option<u128> {
 
 /// A range of addresses; IPv4 is mapped into IPv6.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Network {
-    start: u128,
-    /// Leading bits that count.
-    bits: u32,
-}
+pub struct Network(Ipv6Net);
 
-/// Leading bits of the IPv4 addresses in IPv6.
-const MAPPED: u32 = 96;
+/// The prefix length of the IPv4-mapped range in IPv6.
+const MAPPED: u8 = 96;
 
-fn number_of(address: IpAddr) -> u128 {
+fn mapped(address: IpAddr) -> Ipv6Addr {
     match address {
-        IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
-        IpAddr::V6(address) => address.to_bits(),
+        IpAddr::V4(address) => address.to_ipv6_mapped(),
+        IpAddr::V6(address) => address,
     }
 }
 
 impl Network {
     /// Reads `192.0.2.0/24`, `2001:db8::/32` or a single address.
     pub fn parse(text: &str) -> Option<Self> {
-        let (address, bits) = match text.split_once('/') {
-            Some((address, bits)) => (address, Some(bits.parse::<u32>().ok()?)),
-            None => (text, None),
-        };
+        let (address, prefix) = text.split_once('/').map_or((text, None), |(a, prefix)| (a, Some(prefix)));
         let address: IpAddr = address.parse().ok()?;
-        let (before, longest) = if address.is_ipv4() { (MAPPED, 32) } else { (0, 128) };
-        let bits = bits.unwrap_or(longest);
-        (bits <= longest).then(|| Self { start: number_of(address), bits: before + bits })
+        let offset = if address.is_ipv4() { MAPPED } else { 0 };
+        let prefix = prefix.map_or(Some(128), |prefix| prefix.parse::<u8>().ok()?.checked_add(offset))?;
+        Ipv6Net::new(mapped(address), prefix).ok().map(Self)
     }
 
     pub fn has(self, address: IpAddr) -> bool {
-        let differs = self.start ^ number_of(address);
-        self.bits == 0 || differs >> (128 - self.bits) == 0
+        self.0.contains(&mapped(address))
     }
 
-    /// Whether it is too wide to keep anybody out, by S3's rule.
+    /// Whether S3 would count a policy that allows this range as public.
     pub fn is_wide(self) -> bool {
-        let is_mapped = self.bits >= MAPPED && self.start >> 32 == 0xffff;
-        self.bits < if is_mapped { MAPPED + 8 } else { 32 }
+        let is_mapped = self.0.prefix_len() >= MAPPED && self.0.addr().to_ipv4_mapped().is_some();
+        self.0.prefix_len() < if is_mapped { MAPPED + 8 } else { 32 }
     }
 }
 

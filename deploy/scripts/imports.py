@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Checks that modules import only what the tables in the crates' README.md allow, and no files each other in a loop.
+"""Checks that modules import only what the tables in the crates' README.md allow, and no files or folders each other in a loop.
 
-The third column of a table under "Modules" names what a module may import: modules of its own crate (`codec id`), of others
+The third column of a table under "Modules" names what a module may import: modules of its own crate (`codec id`; within a folder,
+its name may be left out), of others
 (`common::{env, id}`, or `common` for all of it), "all above" for every row above it, "all" for everything. What stands in
 brackets is for readers. What is "free for all" may be imported by every module. Tests may import what they like.
 
@@ -20,6 +21,9 @@ from dataclasses import dataclass, field
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 # Those that are checked, and those that may be imported, too.
 CRATES = ("common", "proto", "storage", "gateway", "loadtest", "deploy")
+
+# Beside each crate's top level, the folders whose entries form layers.
+LAYERED = {("proto", "transport"), ("proto", "quorum"), ("storage", "workers"), ("gateway", "api"), ("gateway", "jobs")}
 
 TOKEN = re.compile(r"[A-Za-z_][A-Za-z0-9_]*|::|#!?\[|[{}()\[\];,*=]")
 # What holds no path, though it may look like one, or like a bracket.
@@ -49,11 +53,6 @@ class Module:
     brought: list[tuple[str, Path]] = field(default_factory=list)
     # Paths that it uses, from a crate on.
     uses: set[Path] = field(default_factory=set)
-
-    @property
-    def name(self) -> str:
-        """The module below the crate to which it belongs."""
-        return self.path[1] if len(self.path) > 1 else self.crate
 
 
 def closing(tokens: list[str], at: int) -> int:
@@ -269,6 +268,21 @@ def loops(edges: dict[Path, set[Path]]) -> list[list[Path]]:
     return groups
 
 
+def folder_loops(edges: dict[Path, set[Path]]) -> Iterator[str]:
+    """Describes the loops among the entries of each layered folder, counting a subfolder as one. Its own `mod.rs` is left out."""
+    siblings: dict[Path, set[Path]] = {}
+    examples: dict[tuple[Path, Path], str] = {}
+    for path, imported in sorted(edges.items()):
+        for other in sorted(imported):
+            depth = next((n + 1 for n, (a, b) in enumerate(zip(path, other, strict=False)) if a != b), 0)
+            if depth == 2 or (depth and path[: depth - 1] in LAYERED):
+                siblings.setdefault(path[:depth], set()).add(other[:depth])
+                siblings.setdefault(other[:depth], set())
+                examples.setdefault((path[:depth], other[:depth]), f"{'::'.join(path[1:])} -> {'::'.join(other[1:])}")
+    for group in loops(siblings):
+        yield ", ".join(example for (a, b), example in examples.items() if a in group and b in group)
+
+
 @dataclass
 class Rule:
     """What a row of a table allows."""
@@ -286,54 +300,65 @@ def paths_of(text: str) -> Iterator[Path]:
             yield (*prefix.split("::"), *name.strip().split("::"))
 
 
-def table(crate: str) -> tuple[dict[str, Rule], set[str]]:
+def table(crate: str) -> tuple[dict[Path, Rule], set[Path]]:
     """The rows of a crate's table, and the modules that are free for all."""
     text = (ROOT / crate / "README.md").read_text()
     section = text.partition("\n## Modules\n")[2].partition("\n## ")[0]
     rows = re.findall(r"^\|([^|\n]*)\|[^|\n]*\|([^|\n]*)\|$", section, re.MULTILINE)
-    rules: dict[str, Rule] = {}
-    free = set(re.findall(r"`(\w+)` is free for all", rows[0][1])) if rows else set()
+    rules: dict[Path, Rule] = {}
+    free: set[Path] = {(crate, name) for name in re.findall(r"`(\w+)` is free for all", rows[0][1])} if rows else set()
     for names, imports in rows[2:]:
-        modules = re.findall(r"\w+", names)
+        modules = [(crate, *path) for path in paths_of(names)]
         if "free for all" in imports:
             free.update(modules)
         text = re.sub(r"\([^)]*\)", "", imports)
-        allowed: set[Path] = {(crate, name) for name in modules}
+        allowed: set[Path] = set(modules)
         if "all above" in text:
-            allowed |= {(crate, name) for name in rules}
+            allowed |= set(rules)
         for quoted in re.findall(r"`([^`]+)`", text):
             for path in paths_of(quoted):
-                allowed.add(path if path[0] in CRATES and path[0] != crate else (crate, *path))
+                if path[0] in CRATES and path[0] != crate:
+                    allowed.add(path)
+                else:
+                    sibling = (*modules[0][:2], *path)
+                    allowed.add(sibling if sibling[:3] in rules and (crate, path[0]) not in rules else (crate, *path))
         everything = re.search(r"\ball\b(?! above)", text) is not None
         rules.update({name: Rule(allowed, everything) for name in modules})
     return rules, free
 
 
+def row_of(path: Path, rules: dict[Path, Rule]) -> Path:
+    """The innermost row that contains a module; its crate if there is none."""
+    return next((path[:length] for length in range(len(path), 1, -1) if path[:length] in rules), path[:1])
+
+
 def check(house: House) -> Iterator[str]:
     """What breaks a rule."""
-    free = {(crate, name) for crate in CRATES for name in table(crate)[1]}
+    free = {path for crate in CRATES for path in table(crate)[1]}
     for crate in CRATES:
         rules, _ = table(crate)
         own = {path: module for path, module in house.modules.items() if module.crate == crate and len(path) > 1}
         edges = {path: house.imports(module) for path, module in own.items()}
-        names = {module.name for module in own.values()}
-        for name in sorted(names - rules.keys()):
-            yield f"{crate}/README.md: the table of modules has no row for `{name}`"
-        for name in sorted(rules.keys() - names):
-            yield f"{crate}/README.md: `{name}` has a row and is no module"
+        for row in sorted(rules.keys() - own.keys()):
+            yield f"{crate}/README.md: `{'::'.join(row[1:])}` has a row and is no module"
         for path, imported in sorted(edges.items()):
-            rule = rules.get(own[path].name)
-            if rule is None or rule.everything:
+            row = row_of(path, rules)
+            if row not in rules:
+                if imported or not any(other[: len(path)] == path for other in rules):
+                    yield f"{crate}/README.md: the table of modules has no row for `{'::'.join(path[1:])}`"
                 continue
-            for other in sorted(imported):
-                allowed = rule.allowed | free
-                # What stands at a crate's top is free, too.
-                if len(other) > 1 and not any(other[:length] in allowed for length in range(1, len(other) + 1)):
+            for other in sorted(imported) if not rules[row].everything else ():
+                # A row does not cover the modules below it that have rows of their own. What stands at a crate's top is free.
+                lengths = range(len(row_of(other, rules)), len(other) + 1)
+                if len(other) > 1 and not any(other[:length] in rules[row].allowed | free for length in lengths):
                     file = own[path].file.relative_to(ROOT)
-                    yield f"{file}: `{own[path].name}` may not import `{'::'.join(other)}` ({crate}/README.md)"
-        for group in loops({path: {other for other in imported if other in own} for path, imported in edges.items()}):
+                    yield f"{file}: `{'::'.join(row[1:])}` may not import `{'::'.join(other)}` ({crate}/README.md)"
+        inner = {path: {other for other in imported if other in own} for path, imported in edges.items()}
+        for group in loops(inner):
             files = ", ".join(str(own[path].file.relative_to(ROOT / crate / "src")) for path in group)
             yield f"{crate}/src: these files import each other in a loop: {files}"
+        for loop in folder_loops(inner):
+            yield f"{crate}/src: these imports form a loop among folders: {loop}"
 
 
 def show(house: House, asked: str) -> None:

@@ -1,16 +1,16 @@
 //! `hayloft-gateway`: reads its configuration file and runs a gateway until SIGTERM or Ctrl-C.
 
-use crate::acme::Acme;
 use crate::daemon;
+use crate::http::acme::Acme;
 use crate::http::tls::{Tls, TlsFiles};
 use clap::Parser;
 use hayloft_common::config::GatewayConfig;
 use hayloft_common::config::bandwidth::{self, Schedule};
 use hayloft_common::env::{Env, stop_signal};
 use hayloft_common::{file, telemetry};
-use hayloft_proto::identity::Identity;
-use hayloft_proto::roster_file::SavedRoster;
-use hayloft_proto::trust::cluster_of;
+use hayloft_proto::roster::file::SavedRoster;
+use hayloft_proto::roster::identity::Identity;
+use hayloft_proto::roster::trust::cluster_of;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use tokio::io::AsyncReadExt as _;

@@ -3,32 +3,32 @@
 //! [`start`] takes the seams from the caller, so that the simulator runs the same gateway on a simulated network and
 //! clock; [`run`] gives it the operating system's and waits for the signal to stop.
 
-use crate::acme::Acme;
+use crate::admin::console::{BesideAdmin, Console, Setup};
 use crate::admin::health::{Monitor, set_gauges};
+use crate::admin::layout_changes::LayoutManager;
+use crate::admin::minio::WithMinioPaths;
 use crate::admin::{Access, Admin, Alerts, Announcer, Domains};
-use crate::auth::{AuthConfig, PublicUrl};
-use crate::console::{BesideAdmin, Console, Setup};
-use crate::delivery::{self, Delivery};
-use crate::domain::Gateway;
+use crate::api::auth::{AuthConfig, PublicUrl};
+use crate::api::k2v::K2vApi;
+use crate::api::offline::Offline;
+use crate::api::s3::unknown::Unknown;
+use crate::api::s3::{Polls, S3Api, S3Config};
+use crate::api::sts::WithSts;
+use crate::api::web::Web;
+use crate::data::Gateway;
+use crate::data::store::cluster::ClusterStore;
+use crate::data::store::reachable::ReachableStore;
 use crate::http::access_log::AccessLog;
+use crate::http::acme::Acme;
 use crate::http::observe::{Finished, Observer, Traffic};
 use crate::http::server::{Handler, Server, ServerConfig};
 use crate::http::tls::{Tls, TlsFiles};
-use crate::k2v::K2vApi;
-use crate::layout::LayoutManager;
-use crate::lifecycle;
+use crate::jobs::delivery::{self, Delivery};
+use crate::jobs::lifecycle;
+use crate::jobs::reseal::Resealer;
 use crate::limits::DomainConfig;
-use crate::migration::fill;
-use crate::minio::WithMinioPaths;
-use crate::offline::Offline;
-use crate::reseal::Resealer;
-use crate::s3::unknown::Unknown;
-use crate::s3::{Polls, S3Api, S3Config};
-use crate::s3_client::S3Connector;
-use crate::store::cluster::ClusterStore;
-use crate::store::reachable::ReachableStore;
-use crate::sts::WithSts;
-use crate::web::Web;
+use crate::remote::migration::fill;
+use crate::remote::s3_client::S3Connector;
 use anyhow::Context as _;
 use arc_swap::ArcSwap;
 use hayloft_common::config::{GatewayConfig, LimitsConfig, Peer};
@@ -42,16 +42,16 @@ use hayloft_common::telemetry::metric::{
     ApiMetrics, BlockBufferMetrics, ClusterMetrics, IgnoredMetrics, MetricError, Metrics, RpcMetrics,
     certificate_end, peer_rtt, waiting_polls,
 };
-use hayloft_proto::client::Pool;
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
-use hayloft_proto::hello::{Member, Role};
-use hayloft_proto::identity::Identity;
 use hayloft_proto::limits::Limits;
 use hayloft_proto::membership::Membership;
-use hayloft_proto::roster_file::{RosterFile, RosterStore, SavedRoster};
-use hayloft_proto::secure::Secure;
-use hayloft_proto::secure::tls::TlsSecure;
-use hayloft_proto::trust::Trust;
+use hayloft_proto::roster::file::{RosterFile, RosterStore, SavedRoster};
+use hayloft_proto::roster::identity::Identity;
+use hayloft_proto::roster::trust::Trust;
+use hayloft_proto::transport::handshake::hello::{Member, Role};
+use hayloft_proto::transport::pool::Pool;
+use hayloft_proto::transport::secure::Secure;
+use hayloft_proto::transport::secure::tls::TlsSecure;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -107,7 +107,7 @@ pub fn start(parts: Parts) -> Core {
     // The order of writes does not depend on the time of day: the own clock does, and never steps.
     let order = HybridClock::new(env.clone());
     let (late, polls) = (domain.block_ram_buffer_max / 12, domain.k2v.max_polls);
-    env.spawn("usage report", hayloft_proto::usage_report::run(cluster.clone()));
+    env.spawn("usage report", hayloft_proto::membership::usage_report::run(cluster.clone()));
     let store = Arc::new(ClusterStore::with_limits(cluster.clone(), domain.block_relay, late, polls));
     let env = with_cluster_time(env, membership.clone());
     let (planted, traffic) = (domain.planted, Arc::<Traffic>::default());

@@ -10,11 +10,11 @@ use hayloft_common::schema::StorageClass::{self, Coded, Standard};
 use hayloft_common::schema::setting::{self, Lifecycle, Setting as _, VersioningStatus};
 use hayloft_common::schema::{ObjectMetadata, ObjectVersion};
 use hayloft_common::times::{COMMIT_MAX_AGE, HEARTBEAT};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     BodyChecks, Bucket, ClassConversion, CompleteUpload, CopyObject, CreateUpload, DomainError, Gateway,
     ListVersions, NamedPart, NewBucket, PutDone, PutObject, RequestedEncryption, Restore, UploadRef,
 };
-use hayloft_gateway::lifecycle::{Answered, Converter, run_due};
+use hayloft_gateway::jobs::lifecycle::{Answered, Converter, run_due};
 use hayloft_gateway::limits::PUT_AGAIN_BLOCKS_IN_FLIGHT;
 use std::sync::Arc;
 use std::time::Duration;

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use hayloft_common::limits::MAX_ROW_BLOCKS;
 use hayloft_common::schema::setting::VersioningStatus;
 use hayloft_common::schema::{BlockOwner, KeyId, ObjectMetadata};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     BodyChecks, Bucket, CompleteUpload, Condition, CopyObject, CreateUpload, Deletion, DomainError, Gateway,
     IdempotencyToken, ListVersions, NamedPart, NewBucket, NewKey, Precondition, PurgedVersion, PutDone,
     RequestedEncryption, UploadRef,

@@ -3,7 +3,7 @@ use crate::domain_support::stopping::Watch;
 use crate::domain_support::*;
 use crate::replicas::Replicas;
 use hayloft_common::schema::{KeyId, ObjectMetadata, Permissions};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     CreateUpload, DomainError, Gateway, KeyChange, ListUploads, NewBucket, NewKey, Right,
 };
 use std::sync::Arc;

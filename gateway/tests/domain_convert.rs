@@ -7,10 +7,10 @@ use crate::replicas::Replicas;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::setting::{Tag, TagSet, VersioningStatus};
 use hayloft_common::schema::{BlockOwner, Lock, ObjectMetadata, ObjectVersion, Slot, StorageClass};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::store::{Store as _, row_bytes};
+use hayloft_gateway::data::{
     Bucket, Conversion, Deletion, DomainError, Gateway, PurgedVersion, Transition, VersionName,
 };
-use hayloft_gateway::store::{Store as _, row_bytes};
 use hayloft_proto::message::table::WriteMode;
 use std::sync::Arc;
 

@@ -13,13 +13,13 @@ use hayloft_common::hash::Hash;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::schema::setting::VersioningStatus;
 use hayloft_common::schema::{Encryption, ManifestRow, ObjectMetadata, TableId};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::store::{Store as _, row_bytes};
+use hayloft_gateway::data::{
     BodyChecks, Bucket, CompleteUpload, Condition, CopyObject, CreateUpload, DomainError, Gateway,
     IdempotencyToken, NamedPart, ObjectHead, PartDone, Precondition, PutDone, PutObject, RequestedEncryption,
     Restore, UploadRef, VersionName,
 };
 use hayloft_gateway::limits::DomainConfig;
-use hayloft_gateway::store::{Store as _, row_bytes};
 use hayloft_proto::message::table::{ReadRow, WriteMode};
 use std::ops::Range;
 use std::sync::Arc;

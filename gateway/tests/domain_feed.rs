@@ -6,7 +6,7 @@ use crate::replicas::Replicas;
 use futures::future::join_all;
 use hayloft_common::env::{Clock, Env};
 use hayloft_common::schema::setting::VersioningStatus;
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     Cause, ChangeKind, Cursor, Deletion, Event, Gap, Gateway, ListVersions, Listed, Precondition, Reader,
     Retention, Shard, Trimmed, caused_by,
 };

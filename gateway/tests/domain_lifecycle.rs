@@ -7,11 +7,11 @@ use hayloft_common::date::write_iso;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{self, Lifecycle, Setting as _, TagSet, VersioningStatus};
 use hayloft_common::schema::{Lock, ObjectMetadata, Retention, RetentionMode};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     BodyChecks, Bucket, CreateUpload, Deletion, Gateway, ListUploads, ListVersions, Listed, NewBucket,
     PutObject,
 };
-use hayloft_gateway::lifecycle::{Answered, run_due};
+use hayloft_gateway::jobs::lifecycle::{Answered, run_due};
 use std::sync::Arc;
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;

@@ -3,7 +3,7 @@ use crate::domain_support::*;
 use crate::replicas::Replicas;
 use hayloft_common::id::UploadId;
 use hayloft_common::schema::ObjectMetadata;
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     Bucket, CreateUpload, Gateway, ListRequest, ListStart, ListUploads, Listed, UploadRef, UploadStart,
 };
 use proptest::prelude::*;

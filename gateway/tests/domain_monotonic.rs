@@ -5,7 +5,7 @@ use crate::domain_support::stopping::{Stopping, Watch};
 use crate::domain_support::*;
 use crate::replicas::Replicas;
 use hayloft_common::schema::ObjectMetadata;
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     BodyChecks, Bucket, CopyObject, CreateUpload, DomainError, Gateway, ListRequest, ListStart, ListUploads,
     Listed, NewBucket, RequestedEncryption, UploadRef,
 };

@@ -2,7 +2,7 @@
 use crate::domain_support::*;
 use crate::replicas::Replicas;
 use hayloft_common::schema::{ChecksumKind, ObjectMetadata};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     BodyChecks, Bucket, ChecksumAlgorithm, CompleteUpload, CreateUpload, DomainError, Gateway, NamedPart,
     PartDone, PutDone, UploadRef,
 };

@@ -5,7 +5,7 @@ use crate::replicas::Replicas;
 use crate::waiting::until;
 use futures::StreamExt as _;
 use hayloft_common::schema::{ObjectData, ObjectMetadata};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     BodyError, BodyFault, ChecksumAlgorithm, ChecksumRequest, CopyObject, DomainError, Expected,
     RequestedEncryption,
 };

@@ -5,12 +5,12 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use hayloft_common::k2v::Context;
 use hayloft_common::schema::{KeyId, ObjectMetadata, Quotas};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     BodyChecks, BodyError, BodyFault, Bucket, CompleteUpload, CopyObject, CreateUpload, DomainError, Gateway,
     NamedPart, NewKey, RequestedEncryption, Right, UploadRef,
 };
 use hayloft_gateway::limits::DomainConfig;
-use hayloft_proto::k2v::insert_of;
+use hayloft_proto::quorum::k2v::insert_of;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -113,7 +113,7 @@ async fn items_and_objects_share_a_quota() {
     let insert = async |sort_key: &str, seen: &Context, len: usize| {
         let result = g.items.insert(&bucket, "p", sort_key, seen.clone(), value(len)).await;
         result.map_err(|error| match error {
-            hayloft_gateway::domain::ItemError::Domain(error) => error,
+            hayloft_gateway::data::ItemError::Domain(error) => error,
             other => panic!("{other}"),
         })
     };

@@ -6,7 +6,7 @@ use crate::domain_support::*;
 use crate::replicas::Replicas;
 use futures::StreamExt as _;
 use hayloft_common::schema::ObjectMetadata;
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     BodyChecks, Bucket, CompleteUpload, CreateUpload, DomainError, Gateway, NamedPart, PutDone, UploadRef,
 };
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use crate::domain_support::{bucket, gateway, put};
 use crate::domain_versions::keep;
 use crate::replicas::Replicas;
 use hayloft_common::schema::setting::VersioningStatus;
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     Bucket, DomainError, Gateway, ListRequest, ListStart, ListVersions, Listed, NewBucket, VersionStart,
 };
 use std::sync::Arc;

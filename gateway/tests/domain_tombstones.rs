@@ -8,10 +8,10 @@ use hayloft_common::id::UploadId;
 use hayloft_common::schema::setting::VersioningStatus;
 use hayloft_common::schema::{ObjectRow, ObjectState, Slot, UploadRow, UploadState};
 use hayloft_common::stamp::{MAX_MICROS, Stamp};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::store::{Store as _, row_bytes};
+use hayloft_gateway::data::{
     Bucket, Deletion, Gateway, ListRequest, ListUploads, ListVersions, Listed, ObjectEntry, VersionEntry,
 };
-use hayloft_gateway::store::{Store as _, row_bytes};
 use hayloft_proto::message::table::{RowBytes, WriteMode};
 use proptest::prelude::*;
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use hayloft_common::env::Clock as _;
 use hayloft_common::schema::setting::VersioningStatus;
 use hayloft_common::schema::{ObjectMetadata, ObjectRow};
 use hayloft_common::stamp::Stamp;
-use hayloft_gateway::domain::{Bucket, DomainError, Gateway, Precondition, VersionName};
+use hayloft_gateway::data::{Bucket, DomainError, Gateway, Precondition, VersionName};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;

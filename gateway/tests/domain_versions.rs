@@ -8,7 +8,7 @@ use futures::future::join_all;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{self, Setting as _, Versioning, VersioningStatus};
 use hayloft_common::schema::{Lock, Retention, RetentionMode};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     Bucket, Deletion, DomainError, Gateway, ListRequest, ListStart, ListVersions, Listed, Restore,
     VersionEntry, VersionName, VersionStart,
 };

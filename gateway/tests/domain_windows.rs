@@ -4,7 +4,7 @@ use crate::domain_support::stopping::Watch;
 use crate::domain_support::{bucket, config, gateway_with, get, noise, put};
 use crate::replicas::Replicas;
 use futures::StreamExt as _;
-use hayloft_gateway::domain::{DomainError, Gateway};
+use hayloft_gateway::data::{DomainError, Gateway};
 use hayloft_gateway::limits::DomainConfig;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use crate::s3_support::{Answer, Ask, Client, World, ask, k2v_world};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hayloft_common::config::K2vApiConfig;
-use hayloft_gateway::domain::NewKey;
+use hayloft_gateway::data::NewKey;
 use serde_json::{Value, json};
 use std::sync::Arc;
 

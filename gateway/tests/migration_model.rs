@@ -5,10 +5,10 @@
 use crate::domain_support::{body_of, md5_hex, noise, put_of, read};
 use crate::migration_support::World;
 use crate::migration_support::store::Stored;
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     Deletion, DomainError, Gateway, ListRequest, ListStart, Precondition, VersionEntry,
 };
-use hayloft_gateway::migration::{Depth, MigrationError, origin, verify};
+use hayloft_gateway::remote::migration::{Depth, MigrationError, origin, verify};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;

@@ -7,10 +7,10 @@ use hayloft_common::schema::ObjectMetadata;
 use hayloft_common::schema::setting::{
     self, Destination, RemoteStore, Replication, Setting as _, TagSet, Target,
 };
-use hayloft_gateway::delivery::replicate::{self, ReplicationStatus};
-use hayloft_gateway::delivery::{self, Delivery, Options};
-use hayloft_gateway::domain::{BodyChecks, CompleteUpload, CreateUpload, NamedPart, UploadRef};
-use hayloft_gateway::migration::export;
+use hayloft_gateway::data::{BodyChecks, CompleteUpload, CreateUpload, NamedPart, UploadRef};
+use hayloft_gateway::jobs::delivery::replicate::{self, ReplicationStatus};
+use hayloft_gateway::jobs::delivery::{self, Delivery, Options};
+use hayloft_gateway::remote::migration::export;
 use hayloft_proto::admin::{ExportObjects, ReplicaComparison};
 use std::time::Duration;
 use tokio::time::sleep;

@@ -4,7 +4,7 @@ use crate::s3_support::{Client, MAX_POLLS, World, ask, world_with};
 use hayloft_common::schema::feed::Event;
 use hayloft_common::schema::setting::{Destination, RemoteStore, Target, Webhook};
 use hayloft_common::schema::{KeyId, Permissions};
-use hayloft_gateway::domain::{NewBucket, Shard};
+use hayloft_gateway::data::{NewBucket, Shard};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use crate::waiting;
 use hayloft_common::date::write_iso;
 use hayloft_common::env::Env;
 use hayloft_common::schema::Permissions;
-use hayloft_gateway::domain::NewKey;
+use hayloft_gateway::data::NewKey;
 
 fn soon(secs: u64) -> String {
     write_iso(Env::real().wall_millis() + secs * 1000)

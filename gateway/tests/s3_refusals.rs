@@ -62,7 +62,7 @@ async fn an_unsigned_amz_header_is_refused() {
 #[tokio::test]
 async fn a_key_without_rights_is_denied() {
     let world = with_bucket().await;
-    let row = world.gateway.control.create_key(hayloft_gateway::domain::NewKey::default()).await.unwrap();
+    let row = world.gateway.control.create_key(hayloft_gateway::data::NewKey::default()).await.unwrap();
     let stranger = Client { key: row.id.0, secret: row.secret, ..world.client.clone() };
     stranger.send(ask("GET", "/bucket/k")).await.expect_error(403, "AccessDenied");
     stranger.send(ask("PUT", "/bucket/k").body("x")).await.expect_error(403, "AccessDenied");

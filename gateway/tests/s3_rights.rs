@@ -2,9 +2,9 @@
 
 use crate::s3_support::{Ask, ask, world};
 use hayloft_common::schema::Permissions;
-use hayloft_gateway::domain::Right;
-use hayloft_gateway::s3::operation::{Level, Operation};
-use hayloft_gateway::s3::operations;
+use hayloft_gateway::api::s3::operation::{Level, Operation};
+use hayloft_gateway::api::s3::operations;
+use hayloft_gateway::data::Right;
 
 /// The plainest request that means an operation.
 fn plain(operation: &Operation) -> Ask {

@@ -2,7 +2,7 @@
 
 use crate::s3_support::{Client, World, ask, world};
 use hayloft_common::schema::{KeyId, Permissions};
-use hayloft_gateway::domain::NewKey;
+use hayloft_gateway::data::NewKey;
 
 async fn with_bucket() -> World {
     let world = world().await;

@@ -4,9 +4,9 @@
 use async_trait::async_trait;
 use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::schema::{KeyId, KeyRow};
-use hayloft_gateway::auth::canonical::Signable;
-use hayloft_gateway::auth::{AuthConfig, AuthError, Caller, KeyLookup, Payload, Proof, authenticate};
-use hayloft_gateway::domain::DomainError;
+use hayloft_gateway::api::auth::canonical::Signable;
+use hayloft_gateway::api::auth::{AuthConfig, AuthError, Caller, KeyLookup, Payload, Proof, authenticate};
+use hayloft_gateway::data::DomainError;
 use hayloft_gateway::http::query::Query;
 use hayloft_gateway::http::{date, percent};
 use http::{HeaderMap, HeaderName, HeaderValue};

@@ -141,7 +141,7 @@ def test_an_operator_signs_in_and_out(home: Cluster, browser: Browser) -> None:
 
 
 def test_every_file_is_built_into_the_program(home: Cluster) -> None:
-    """A file that is missing here has to be added to gateway/src/console/files.rs."""
+    """A file that is missing here has to be added to gateway/src/admin/console/files.rs."""
     index = urllib.request.urlopen(url(home)).read().decode()
     linked = dict(re.findall(r'href="(files/\w+/([^"]+))"', index))
     patterns = ("*.js", "*.css", "*/*.js", "*/*.css")

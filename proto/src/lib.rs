@@ -1,70 +1,27 @@
-//! How peers talk: identity, TLS, greeting, framing, many calls on one connection, a pool of peers and
-//! the server side; and on top of them the messages, and calls to several nodes at once.
+//! How members talk to each other. Each layer imports only those before it:
 //!
-//! The transport (everything but [`message`], [`cluster`], [`fanout`], [`mod@cas`], [`agree`] and [`membership`]) knows nothing of
-//! message types: a call is a method number, a head and a body; so is its answer.
-//! Pure (bytes in, bytes out): [`frame`], [`conn`], [`hello`]. I/O around them: [`client`], [`server`].
+//! 1. [`message`]: every request and reply.
+//! 2. [`roster`]: which keys are members, and their identities.
+//! 3. [`transport`]: authenticated, multiplexed connections, the connection pool and the server.
+//! 4. [`cluster`]: the layout in force, and one typed call to one node.
+//! 5. [`quorum`]: operations on several replicas.
+//! 6. [`membership`]: gossip, and consensus on the next layout.
 //!
-//! Protocol versions, one line each:
-//! - 1: the first.
+//! [`admin`] has the JSON types of the admin API.
 
-/// Oldest and newest protocol version this release speaks; the newest both peers know is used.
+/// The oldest protocol version that this release speaks. The crate's README lists the versions.
 pub const PROTOCOL_MIN: u16 = 1;
+/// The newest one. Two peers use the newest that both know.
 pub const PROTOCOL_MAX: u16 = 2;
 
 pub mod admin;
-pub mod agree;
-mod answerer;
-pub mod bandwidth;
-pub mod body;
-pub mod bridge;
-mod caller;
-mod calls;
-pub mod cas;
-pub mod client;
 pub mod cluster;
-pub mod conn;
-mod connections;
-mod counted;
-pub mod distance;
 pub mod error;
-pub mod fanout;
-pub mod feed;
-pub mod fetch;
-pub mod flow;
-mod forced;
-pub mod frame;
-#[cfg(feature = "testing")]
-pub mod fuzzing;
-mod gate;
-pub mod gateways;
-pub mod greet;
-mod greetings;
-mod handler;
-pub mod hello;
-pub mod identity;
-pub mod join;
-pub mod k2v;
-pub mod late;
 pub mod limits;
-mod link;
-mod liveness;
 pub mod membership;
 pub mod message;
-pub mod one_way;
-mod preamble;
-pub mod reachable;
-pub mod refer;
-pub mod relay;
-pub mod releases;
+pub mod quorum;
 pub mod roster;
-pub mod roster_file;
-pub mod sealing;
-pub mod secure;
-pub mod server;
-pub mod stats;
-pub mod trace;
-pub mod trust;
-pub mod usage_report;
+pub mod server_trust;
+pub mod transport;
 pub mod watched;
-mod widen;

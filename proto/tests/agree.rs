@@ -10,18 +10,18 @@ use hayloft_common::layout::{
     Acks, ActiveLayout, ConsistencyMode, LayoutRegister, Parameters, Role as Place, StagedChanges,
     ZoneRedundancy, compute,
 };
-use hayloft_proto::agree::{AgreeError, Agreement};
-use hayloft_proto::body::Body;
-use hayloft_proto::client::Pool;
 use hayloft_proto::cluster::{Cluster, LayoutStore};
 use hayloft_proto::error::RpcError;
-use hayloft_proto::hello::{Member, Role};
 use hayloft_proto::membership::Membership;
+use hayloft_proto::membership::layout_consensus::{AgreeError, Agreement};
 use hayloft_proto::message::membership::{
     AcceptLayout, Exchange, Forgotten, LearnLayout, PeerInfo, PrepareLayout,
 };
 use hayloft_proto::message::{Message as _, decode_request, encode};
-use hayloft_proto::server::{Handler, Incoming, serve};
+use hayloft_proto::transport::body::Body;
+use hayloft_proto::transport::handshake::hello::{Member, Role};
+use hayloft_proto::transport::pool::Pool;
+use hayloft_proto::transport::server::{Handler, Incoming, serve};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

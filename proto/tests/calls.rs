@@ -3,12 +3,12 @@
 use crate::support::*;
 use bytes::Bytes;
 use futures::future::join_all;
-use hayloft_proto::body::{Body, BodyError};
 use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::flow::{MIN_LIMIT, RateLimits};
-use hayloft_proto::frame::TraceContext;
 use hayloft_proto::limits::Limits;
 use hayloft_proto::message::Class;
+use hayloft_proto::transport::body::{Body, BodyError};
+use hayloft_proto::transport::flow_control::{MIN_LIMIT, RateLimits};
+use hayloft_proto::transport::frame::TraceContext;
 use std::time::Duration;
 
 /// Small windows and frames on in-memory streams, defaults on TLS: every test runs on both.
@@ -210,10 +210,16 @@ async fn a_peer_that_goes_away_in_the_middle_is_an_error_at_once() {
 
 #[tokio::test]
 async fn a_peer_that_comes_back_is_found_again() {
-    let member = || hayloft_proto::hello::Member::new(secret(1), hayloft_proto::hello::Role::Storage);
+    let member = || {
+        hayloft_proto::transport::handshake::hello::Member::new(
+            secret(1),
+            hayloft_proto::transport::handshake::hello::Role::Storage,
+        )
+    };
     let a = Node::tls(member(), quick_limits()).await;
-    let identity = hayloft_proto::identity::Identity::generate().unwrap();
-    let secure = || std::sync::Arc::new(hayloft_proto::secure::tls::TlsSecure::new(&identity).unwrap());
+    let identity = hayloft_proto::roster::identity::Identity::generate().unwrap();
+    let secure =
+        || std::sync::Arc::new(hayloft_proto::transport::secure::tls::TlsSecure::new(&identity).unwrap());
     let env = hayloft_common::env::Env::real;
     let b = Node::start(env(), secure(), "127.0.0.1:0", member(), quick_limits()).await;
     a.knows(&b);
@@ -308,7 +314,7 @@ async fn an_unknown_peer_is_unreachable_at_once() {
 async fn a_trace_context_travels_unharmed() {
     let (a, b) = memory_pair(quick_limits()).await;
     let trace = Some(TraceContext { trace_id: [3; 16], span_id: [4; 8], flags: 1 });
-    let options = hayloft_proto::client::CallOptions { trace, ..options(Class::Small) };
+    let options = hayloft_proto::transport::pool::CallOptions { trace, ..options(Class::Small) };
     let (seen, _) = a.pool.call(b.id, options, TRACE, Bytes::new(), Body::empty()).await.unwrap();
     assert_eq!(seen, format!("{trace:?}"));
 }
@@ -325,7 +331,10 @@ async fn a_peer_that_falls_silent_is_noticed_and_given_up() {
         dead_after: Duration::from_secs(3),
         ..quick_limits()
     };
-    let member = hayloft_proto::hello::Member::new(secret(1), hayloft_proto::hello::Role::Storage);
+    let member = hayloft_proto::transport::handshake::hello::Member::new(
+        secret(1),
+        hayloft_proto::transport::handshake::hello::Role::Storage,
+    );
     let start = |n: u8, addr| {
         let secure = std::sync::Arc::new(Plaintext(hayloft_common::id::NodeId([n; 32])));
         Node::start(env.clone(), secure, addr, member.clone(), limits.clone())

@@ -15,17 +15,17 @@ use hayloft_common::layout::{
 };
 use hayloft_common::schema::{AliasRow, TableId};
 use hayloft_common::stamp::{HybridClock, Stamp};
-use hayloft_proto::body::Body;
-use hayloft_proto::cas::{self, Operation, Put, StepOutcome, Why};
-use hayloft_proto::client::Pool;
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
 use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::hello::{Member, Role};
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
 use hayloft_proto::message::membership::LearnLayout;
 use hayloft_proto::message::table::{ReadRow, RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply};
 use hayloft_proto::message::{Head, Message, decode_request, encode};
-use hayloft_proto::server::{Handler, Incoming, serve};
+use hayloft_proto::quorum::cas::{self, Operation, Put, StepOutcome, Why};
+use hayloft_proto::transport::body::Body;
+use hayloft_proto::transport::handshake::hello::{Member, Role};
+use hayloft_proto::transport::pool::Pool;
+use hayloft_proto::transport::server::{Handler, Incoming, serve};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 

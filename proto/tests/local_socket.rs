@@ -4,11 +4,11 @@
 
 use crate::support::{DIGEST, ECHO, Node, digest, member, quick_limits};
 use hayloft_common::env::{BoxStream, Env};
-use hayloft_proto::body::Body;
-use hayloft_proto::hello::Member;
-use hayloft_proto::identity::Identity;
-use hayloft_proto::secure::local_socket_name;
-use hayloft_proto::secure::tls::TlsSecure;
+use hayloft_proto::roster::identity::Identity;
+use hayloft_proto::transport::body::Body;
+use hayloft_proto::transport::handshake::hello::Member;
+use hayloft_proto::transport::secure::local_socket_name;
+use hayloft_proto::transport::secure::tls::TlsSecure;
 use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

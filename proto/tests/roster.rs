@@ -5,17 +5,17 @@ use crate::support::{options, secret};
 use bytes::Bytes;
 use hayloft_common::crypt::KeyState;
 use hayloft_common::env::Net as _;
-use hayloft_proto::body::Body;
 use hayloft_proto::error::{Refusal, RpcError};
-use hayloft_proto::hello::Role;
-use hayloft_proto::identity::Identity;
-use hayloft_proto::join::{Applicant, Application, JoinError, JoinRefusal, Probe};
 use hayloft_proto::message::Class;
+use hayloft_proto::roster::file::{RosterFileError, SavedRoster};
+use hayloft_proto::roster::identity::Identity;
 use hayloft_proto::roster::{
     Authority, Grant, Invitation, MachineKeys, RecoveryKey, Roster, SigningKey, Statement, Token,
 };
-use hayloft_proto::roster_file::{RosterFileError, SavedRoster};
-use hayloft_proto::secure::tls::TlsSecure;
+use hayloft_proto::transport::body::Body;
+use hayloft_proto::transport::handshake::hello::Role;
+use hayloft_proto::transport::join::{Applicant, Application, JoinError, JoinRefusal, Probe};
+use hayloft_proto::transport::secure::tls::TlsSecure;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

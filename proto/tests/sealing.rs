@@ -18,12 +18,8 @@ use hayloft_common::schema::{
 };
 use hayloft_common::sealing::{Sealable, generation_of};
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::body::Body;
-use hayloft_proto::client::Pool;
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
 use hayloft_proto::error::RpcError;
-use hayloft_proto::fanout::{self, FanoutError, Verdict};
-use hayloft_proto::hello::{Member, Role};
 use hayloft_proto::message::cas::{PrepareRow, PrepareRowReply};
 use hayloft_proto::message::membership::SyncRoster;
 use hayloft_proto::message::table::{
@@ -31,10 +27,14 @@ use hayloft_proto::message::table::{
     RowOutcome, WriteMode, WriteRows, WriteRowsReply,
 };
 use hayloft_proto::message::{Message, decode_request, encode};
+use hayloft_proto::quorum::{self, QuorumError, Verdict};
+use hayloft_proto::roster::file::SavedRoster;
+use hayloft_proto::roster::trust::Trust;
 use hayloft_proto::roster::{Grant, MachineKeys, RecoveryKey, Roster, SigningKey, Statement};
-use hayloft_proto::roster_file::SavedRoster;
-use hayloft_proto::server::{Handler, Incoming, serve};
-use hayloft_proto::trust::Trust;
+use hayloft_proto::transport::body::Body;
+use hayloft_proto::transport::handshake::hello::{Member, Role};
+use hayloft_proto::transport::pool::Pool;
+use hayloft_proto::transport::server::{Handler, Incoming, serve};
 use parking_lot::Mutex;
 use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;
@@ -235,13 +235,13 @@ async fn call<M: Message>(cluster: &Cluster, node: &Node, request: M) -> Result<
 /// Also waits for the replica that the quorum did not need.
 async fn write(cluster: &Arc<Cluster>, row: &KeyRow) {
     let accept = |_: &WriteRowsReply| Verdict::Accept;
-    fanout::write(cluster, Hash([0; 32]), write_of(row), Bytes::new(), accept).await.unwrap();
+    quorum::write(cluster, Hash([0; 32]), write_of(row), Bytes::new(), accept).await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
 }
 
 /// Reads `row` from a quorum, and checks every reply. Returns the nodes that were counted.
-async fn read(cluster: &Arc<Cluster>, row: &KeyRow) -> Result<Vec<NodeId>, FanoutError> {
-    let replies = fanout::read(cluster, Hash([0; 32]), request_for(row)).await?;
+async fn read(cluster: &Arc<Cluster>, row: &KeyRow) -> Result<Vec<NodeId>, QuorumError> {
+    let replies = quorum::read(cluster, Hash([0; 32]), request_for(row)).await?;
     for (_, reply) in &replies {
         assert_eq!(reply.row, Some(ByteBuf::from(codec::encode(row))));
     }

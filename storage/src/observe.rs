@@ -10,7 +10,7 @@ use hayloft_common::telemetry::metric::{
     BlockMetrics, BlockState, CommitMetrics, DiskMetrics, MetricError, Metrics, RpcMetrics, TableMetrics,
     WorkerMetrics,
 };
-use hayloft_proto::one_way::Direction;
+use hayloft_proto::membership::one_way::Direction;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};

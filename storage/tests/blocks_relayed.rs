@@ -7,9 +7,9 @@ use hayloft_common::block;
 use hayloft_common::config::BlockRelay;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::TableId;
-use hayloft_proto::late::LateCalls;
 use hayloft_proto::message::block::PutBlock;
-use hayloft_proto::relay::Relay;
+use hayloft_proto::quorum::relay::Relay;
+use hayloft_proto::quorum::stragglers::Stragglers;
 use hayloft_storage::meta::Space;
 use hayloft_storage::workers::Settings;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ fn every_replica_gets_a_block_that_left_its_sender_twice() {
     block_on(async {
         let cluster = TestCluster::start(Settings::default()).await;
         let client = cluster.client().clone();
-        let relay = Relay::new(client, BlockRelay::Always, Arc::new(LateCalls::new(1 << 20)));
+        let relay = Relay::new(client, BlockRelay::Always, Arc::new(Stragglers::new(1 << 20)));
         put_blocks(&relay, 20, 10_000).await;
         let all = |node: &Arc<_>| {
             keys(node, Space::BlockIndex).len() == 20 && rows(node, TableId::BlockRef) == (20, 20)
@@ -44,7 +44,7 @@ fn large_blocks_stay_in_the_page_cache_only_where_they_will_be_read() {
         let cluster = TestCluster::start(Settings::default()).await;
         // The client is the first node, and nearest to itself.
         let relay =
-            Relay::new(cluster.client().clone(), BlockRelay::Never, Arc::new(LateCalls::new(16 << 20)));
+            Relay::new(cluster.client().clone(), BlockRelay::Never, Arc::new(Stragglers::new(16 << 20)));
         put_blocks(&relay, 2, 4 << 20).await;
         // These are packed.
         put_blocks(&relay, 3, 1 << 20).await;

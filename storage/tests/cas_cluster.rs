@@ -10,13 +10,13 @@ use hayloft_common::hash::Hash;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::{ObjectData, ObjectRow, ObjectState, Row as _, TableId};
 use hayloft_common::stamp::{HybridClock, Stamp};
-use hayloft_proto::cas::{self, Operation, Put, StepOutcome};
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
+use hayloft_proto::quorum::cas::{self, Operation, Put, StepOutcome};
 use hayloft_storage::meta::Space;
 use hayloft_storage::workers::Settings;
 use hayloft_storage::workers::gc::promises;
-use hayloft_storage::workers::repair::pull::Source;
+use hayloft_storage::workers::support::pull::Source;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -3,9 +3,9 @@
 use crate::cluster_support::{TestCluster, block_on, hasty, keys, object_of, until, version};
 use hayloft_common::codec;
 use hayloft_common::schema::{ObjectData, ObjectRow, Row as _, TableId};
-use hayloft_proto::body::Body;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::table::ReadRow;
+use hayloft_proto::transport::body::Body;
 use hayloft_storage::meta::{Batch, Space};
 use std::time::Duration;
 

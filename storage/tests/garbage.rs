@@ -14,10 +14,10 @@ use hayloft_common::schema::{
     PartVersion, Row, StorageClass, TableId, UploadRow, UploadState,
 };
 use hayloft_common::stamp::{HybridClock, Stamp};
-use hayloft_proto::body::Body;
-use hayloft_proto::cas::{Operation, StepOutcome};
-use hayloft_proto::fanout;
 use hayloft_proto::message::table::{ReadRow, WriteMode, WriteRows};
+use hayloft_proto::quorum;
+use hayloft_proto::quorum::cas::{Operation, StepOutcome};
+use hayloft_proto::transport::body::Body;
 use hayloft_storage::meta::Space;
 use hayloft_storage::node::Node;
 use hayloft_storage::tables::queue::{self, Kind};
@@ -40,7 +40,7 @@ async fn read(cluster: &TestCluster, key: &str) -> Option<ObjectRow> {
     let (partition_key, sort_key) = (row.partition_key(), row.sort_key());
     let place = Hash::of(&partition_key);
     let ask = ReadRow { table: TableId::Object, partition_key, sort_key };
-    let replies = fanout::read(cluster.client(), place, ask).await.unwrap();
+    let replies = quorum::read(cluster.client(), place, ask).await.unwrap();
     let mut merged: Option<ObjectRow> = None;
     for bytes in replies.into_iter().filter_map(|(_, reply)| reply.row) {
         let row: ObjectRow = hayloft_common::codec::decode(&bytes).unwrap();

@@ -6,10 +6,10 @@ use hayloft_common::env::Env;
 use hayloft_common::id::{BucketId, ClusterId, NodeId};
 use hayloft_common::k2v::{Context, KeyRange as Keys};
 use hayloft_common::schema::{K2vItemRow, Row as _, TableId};
-use hayloft_proto::k2v::item_of;
 use hayloft_proto::message::k2v::{
     K2vEntryRow, K2vInsert, ReadK2vIndex, ReadK2vRange, ReadK2vRangeReply, Want,
 };
+use hayloft_proto::quorum::k2v::item_of;
 use hayloft_storage::commit::{CommitQueue, Config, Job};
 use hayloft_storage::meta::fjall::{Config as FjallConfig, FjallEngine};
 use hayloft_storage::meta::memory::MemoryDisk;

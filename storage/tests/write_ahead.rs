@@ -12,9 +12,9 @@ use hayloft_common::schema::{
     TableId, VersionExtension, index_partition_key,
 };
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::body::Body;
 use hayloft_proto::message::block::{GetBlock, PutBlock, PutWhole};
 use hayloft_proto::message::table::{ReadRow, RowBytes, RowOutcome, WriteMode, WriteRows};
+use hayloft_proto::transport::body::Body;
 use hayloft_storage::blocks::DiskConfig;
 use hayloft_storage::disk::MemoryDisk;
 use hayloft_storage::meta::{Batch, Direction, Engine, KeyRange, Space, Step};

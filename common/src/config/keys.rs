@@ -125,28 +125,9 @@ fn flatten(table: &toml::Table, path: &str, found: &mut Keys) {
     }
 }
 
-/// Insertions, removals, replacements and swaps of neighbours that turn `a` into `b` (Damerau's distance
-/// with each place edited once).
-fn edit_distance(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().take(100).collect(), b.chars().collect());
-    let mut rows = vec![vec![0; b.len() + 1]; a.len() + 1];
-    for (i, row) in rows.iter_mut().enumerate() {
-        row[0] = i;
-    }
-    for (j, cell) in rows[0].iter_mut().enumerate() {
-        *cell = j;
-    }
-    for i in 1..=a.len() {
-        for j in 1..=b.len() {
-            let replace = rows[i - 1][j - 1] + usize::from(a[i - 1] != b[j - 1]);
-            let mut best = replace.min(rows[i - 1][j] + 1).min(rows[i][j - 1] + 1);
-            if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                best = best.min(rows[i - 2][j - 2] + 1);
-            }
-            rows[i][j] = best;
-        }
-    }
-    rows[a.len()][b.len()]
+/// A swap of neighbours counts as one edit. Only the start of a very long `typed` name is compared.
+fn edit_distance(typed: &str, known: &str) -> usize {
+    strsim::osa_distance(&typed[..typed.floor_char_boundary(100)], known)
 }
 
 #[cfg(test)]

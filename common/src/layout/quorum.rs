@@ -72,6 +72,17 @@ pub struct Tracker {
     sets: Vec<Set>,
 }
 
+impl QuorumState {
+    /// The state of an operation that needs the quorums of all `trackers`.
+    pub fn of_all<'a>(trackers: impl IntoIterator<Item = &'a Tracker>) -> Self {
+        trackers.into_iter().fold(Self::Reached, |all, tracker| match (all, tracker.state()) {
+            (Self::Impossible, _) | (_, Self::Impossible) => Self::Impossible,
+            (Self::Reached, Self::Reached) => Self::Reached,
+            _ => Self::Pending,
+        })
+    }
+}
+
 impl Tracker {
     /// A tracker with no answer yet; `quorum` gives the answers wanted of a set of that many nodes. The order
     /// inside the sets is the caller's order of preference. Without any set nothing can be reached.

@@ -9,9 +9,9 @@ use anyhow::Context as _;
 use hayloft_common::env::Env;
 use hayloft_common::file::replace_private;
 use hayloft_common::id::NodeId;
-use hayloft_proto::identity::Identity;
+use hayloft_proto::roster::file::SavedRoster;
+use hayloft_proto::roster::identity::Identity;
 use hayloft_proto::roster::{Grant, MachineKeys, RecoveryKey, Roster, Statement};
-use hayloft_proto::roster_file::SavedRoster;
 use std::path::{Path, PathBuf};
 
 pub(super) fn recovery_key_file(dir: &Path) -> PathBuf {

@@ -14,8 +14,6 @@ pub enum SetupError {
         path.display()
     )]
     CaCert { path: PathBuf, reason: String },
-    #[error("cannot set up TLS: {0}")]
-    Tls(rustls::Error),
 }
 
 /// Why a request got no complete response.

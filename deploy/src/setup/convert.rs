@@ -18,11 +18,11 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use hayloft_common::config::{GatewayConfig, StorageConfig};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{Endpoint, ImportRoster, Node, RosterDelivery, RosterInfo};
-use hayloft_proto::identity::Identity;
+use hayloft_proto::roster::file::{Addresses, SavedRoster};
+use hayloft_proto::roster::identity::Identity;
 use hayloft_proto::roster::{
     Authority, Grant, MachineKeys, MemberRole, RecoveryKey, Roster, SigningKey, Statement,
 };
-use hayloft_proto::roster_file::{Addresses, SavedRoster};
 use std::path::{Path, PathBuf};
 
 /// This machine's gateway, and what it says about the cluster.

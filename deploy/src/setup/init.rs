@@ -20,8 +20,8 @@ use hayloft_proto::admin::{
     ApplyClusterLayout, EncryptionState, Endpoint, LayoutParameters, NodeRole, RoleChange,
     UpdateClusterLayout, ZoneRedundancy,
 };
+use hayloft_proto::roster::file::{Addresses, SavedRoster};
 use hayloft_proto::roster::{Grant, InvitationState, RecoveryKey, Roster, Statement};
-use hayloft_proto::roster_file::{Addresses, SavedRoster};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;

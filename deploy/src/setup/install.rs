@@ -11,9 +11,9 @@ use super::paths::{self, Kind, Paths};
 use super::services::{self, Started};
 use hayloft_common::config::read_secret_file;
 use hayloft_common::env::Env;
-use hayloft_proto::identity::Identity;
+use hayloft_proto::roster::file::SavedRoster;
+use hayloft_proto::roster::identity::Identity;
 use hayloft_proto::roster::{MachineKeys, SigningKey};
-use hayloft_proto::roster_file::SavedRoster;
 
 /// Which daemons a command sets up.
 #[derive(Clone, Copy)]

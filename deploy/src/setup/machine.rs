@@ -7,10 +7,10 @@ use super::outcome::word;
 use super::paths::{Kind, NODE_KEY, Paths};
 use hayloft_common::config::{ConfigError, GatewayConfig, Problem, StorageConfig};
 use hayloft_common::id::NodeId;
-use hayloft_proto::identity::Identity;
+use hayloft_proto::roster::file::SavedRoster;
+use hayloft_proto::roster::identity::Identity;
+use hayloft_proto::roster::trust::cluster_of;
 use hayloft_proto::roster::{MachineKeys, Roster};
-use hayloft_proto::roster_file::SavedRoster;
-use hayloft_proto::trust::cluster_of;
 use std::path::{Path, PathBuf};
 
 /// Why a machine cannot be set up as it is.

@@ -2,7 +2,7 @@
 
 use hayloft_common::config::is_host_port;
 use hayloft_common::env::Env;
-use hayloft_proto::join::Probe;
+use hayloft_proto::transport::join::Probe;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::str::FromStr;

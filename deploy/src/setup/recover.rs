@@ -17,9 +17,9 @@ use anyhow::Context as _;
 use hayloft_common::config::size::format_size;
 use hayloft_common::env::Env;
 use hayloft_proto::admin::EncryptionState;
-use hayloft_proto::identity::Identity;
+use hayloft_proto::roster::file::SavedRoster;
+use hayloft_proto::roster::identity::Identity;
 use hayloft_proto::roster::{Authority, Grant, Roster, Statement};
-use hayloft_proto::roster_file::SavedRoster;
 use std::time::Duration;
 
 /// Digits of the gateway's key that are added to the name, since the names in use are not known yet.

@@ -8,17 +8,17 @@ use futures::future::join_all;
 use hayloft_common::env::Env;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, StagedChanges, ZoneRedundancy};
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
-use hayloft_proto::client::Pool;
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
 use hayloft_proto::error::{Refusal, RpcError};
-use hayloft_proto::hello::{Member, Role};
-use hayloft_proto::identity::Identity;
 use hayloft_proto::limits::Limits;
 use hayloft_proto::membership::Membership;
 use hayloft_proto::roster::Roster;
-use hayloft_proto::roster_file::SavedRoster;
-use hayloft_proto::secure::tls::TlsSecure;
-use hayloft_proto::trust::Trust;
+use hayloft_proto::roster::file::SavedRoster;
+use hayloft_proto::roster::identity::Identity;
+use hayloft_proto::roster::trust::Trust;
+use hayloft_proto::transport::handshake::hello::{Member, Role};
+use hayloft_proto::transport::pool::Pool;
+use hayloft_proto::transport::secure::tls::TlsSecure;
 use std::sync::Arc;
 
 /// Acts as the new gateway. Its gossip is never started, so its connections end when it is dropped.

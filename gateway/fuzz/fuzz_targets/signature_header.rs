@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `hayloft_gateway::s3::fuzzing::signature_header`.
+//! Feeds arbitrary bytes to `hayloft_gateway::api::s3::fuzzing::signature_header`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| hayloft_gateway::s3::fuzzing::signature_header(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| hayloft_gateway::api::s3::fuzzing::signature_header(bytes));

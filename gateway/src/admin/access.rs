@@ -1,9 +1,9 @@
-//! Reports of effective access, for a bucket and for a key. What a caller can do is decided by [`crate::authorize::effective`].
+//! Reports of effective access, for a bucket and for a key. What a caller can do is decided by [`crate::api::authorize::effective`].
 
 use super::{Admin, AdminError, Call};
-use crate::authorize::effective;
-use crate::control::known::Settings;
-use crate::domain::{Bucket, CallerAccess, DomainError, VersioningMode};
+use crate::api::authorize::effective;
+use crate::data::control::known::Settings;
+use crate::data::{Bucket, CallerAccess, DomainError, VersioningMode};
 use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Lifecycle, ObjectLock, Origin, Setting as _, Versioning, Website};

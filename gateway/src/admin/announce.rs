@@ -9,13 +9,13 @@ use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
 use hayloft_common::telemetry::metric::ApiMetrics;
 use hayloft_common::telemetry::totals::RequestTotals;
-use hayloft_proto::bandwidth::Bandwidth;
-use hayloft_proto::body::Body;
-use hayloft_proto::gateways::{Directory, GatewayKey, STEP, merge_samples};
 use hayloft_proto::membership::Membership;
+use hayloft_proto::membership::bandwidth::Bandwidth;
+use hayloft_proto::membership::gateways::{Directory, GatewayKey, STEP, merge_samples};
 use hayloft_proto::message::membership::{
     AnnounceGateway, GatewayInfo, GatewayRecord, ListGateways, TrafficSamples,
 };
+use hayloft_proto::transport::body::Body;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

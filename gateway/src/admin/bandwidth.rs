@@ -9,8 +9,8 @@ use super::overview::DOWN_AFTER_SECS;
 use futures::future::{join, join_all};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{CatchUp, MachineBandwidth, TransferRate, ZoneBandwidth};
-use hayloft_proto::body::Body;
 use hayloft_proto::message::membership::{BandwidthReport, GatewayRecord, ReadBandwidth};
+use hayloft_proto::transport::body::Body;
 use std::collections::BTreeMap;
 
 /// What the members say of their traffic.

@@ -3,10 +3,10 @@
 use super::keys::{paged, permissions};
 use super::search::ambiguous;
 use super::{Admin, AdminError, Call, access, aws_json};
-use crate::domain::{self, Bucket, BucketCounters, DomainError, NewBucket};
+use crate::api::s3::xml::encode_setting;
+use crate::data::{self, Bucket, BucketCounters, DomainError, NewBucket};
 use crate::http::date;
 use crate::limits::{CONTROL_TOLD, FAN_OUT};
-use crate::s3::xml::encode_setting;
 use hayloft_common::id::BucketId;
 use hayloft_common::policy;
 use hayloft_common::schema::setting::{BucketPolicy, Kind, Refusal, SETTINGS, Setting as _, Versioning};
@@ -28,8 +28,8 @@ fn shown_quotas(row: &BucketRow) -> Quotas {
     Quotas { max_size: row.quotas.value.max_bytes, max_objects: row.quotas.value.max_objects }
 }
 
-fn shown_conversion(record: &domain::ClassConversion) -> ClassConversion {
-    let domain::ClassConversion { converted, converted_bytes, failed, is_done, .. } = *record;
+fn shown_conversion(record: &data::ClassConversion) -> ClassConversion {
+    let data::ClassConversion { converted, converted_bytes, failed, is_done, .. } = *record;
     ClassConversion { converted, converted_bytes, failed, done: is_done }
 }
 
@@ -126,7 +126,7 @@ impl Admin {
     }
 
     async fn shown_bucket(&self, id: BucketId) -> Result<BucketInfo, AdminError> {
-        let domain::BucketInfo { row, keys, counters, items } = self.gateway.control.bucket_info(id).await?;
+        let data::BucketInfo { row, keys, counters, items } = self.gateway.control.bucket_info(id).await?;
         let settings = self.gateway.control.read_settings(id).await?;
         let has_origin = matches!(settings.active_origin(), Ok(Some(_)));
         let (storage_class, conversion) = (settings.default_class()?, settings.class_conversion()?);

@@ -1,7 +1,7 @@
 //! `GET /check?domain=`: whether a web server in front may get a certificate for a domain. It asks before it does so.
 
 use super::{Admin, AdminError, response};
-use crate::domain::DomainError;
+use crate::data::DomainError;
 use crate::http::body::ResponseBody;
 use crate::http::query::Query;
 use crate::http::vhost::{bucket_of_host, without_port};

@@ -6,8 +6,8 @@ use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Role};
 use hayloft_proto::admin::{ClusterStatus, Disk, DiskSpace, ForgetClusterNode, Node, NodeRole, NodeState};
-use hayloft_proto::body::Body;
 use hayloft_proto::message::membership::{DiskStatus, NodeStatus, ReadStatus};
+use hayloft_proto::transport::body::Body;
 use http::StatusCode;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Keeps an admin token from granting or revealing more than it has.
 
 use super::state::Holder;
-use crate::domain::TokenChange;
+use crate::data::TokenChange;
 use hayloft_common::schema::AdminTokenRow;
 use hayloft_common::schema::setting::Target;
 use hayloft_proto::admin::Endpoint;

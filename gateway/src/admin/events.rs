@@ -106,7 +106,7 @@ impl Admin {
         let limit = call.query.get("limit").map_or(Ok(100), str::parse);
         let limit: usize = limit.map_err(|_| AdminError::bad("`limit` must be a number"))?;
         let (events, items) = (&self.gateway.events, &self.gateway.items);
-        let failed = |e: crate::domain::ItemError| AdminError::unavailable(e.to_string());
+        let failed = |e: crate::data::ItemError| AdminError::unavailable(e.to_string());
         events.write(items).await.map_err(failed)?;
         events.list(items, call.query.get("before"), limit.min(MOST)).await.map_err(failed)
     }

@@ -3,9 +3,9 @@
 use super::buckets::bucket_id;
 use super::health::{all_feeds, bucket_feed, feed_record};
 use super::{Admin, AdminError, Call};
-use crate::delivery::{self, Skip};
-use crate::domain::DomainError;
+use crate::data::DomainError;
 use crate::http::date;
+use crate::jobs::delivery::{self, Skip};
 use hayloft_common::capability::Capability;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::feed::Event;

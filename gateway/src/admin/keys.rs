@@ -4,7 +4,7 @@ use super::delegation::KEY_SECRETS;
 use super::search::find_one;
 use super::state::Holder;
 use super::{Admin, AdminError, Call, access};
-use crate::domain::{KeyChange, NewKey};
+use crate::data::{KeyChange, NewKey};
 use crate::http::date;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::{BucketRow, KeyId, KeyRow, Permissions};

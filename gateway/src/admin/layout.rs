@@ -5,7 +5,7 @@ mod peak;
 use super::cluster::node_role;
 use super::health::layout_warnings;
 use super::{Admin, AdminError};
-use crate::layout::{Applied, ApplyError, Plan};
+use crate::admin::layout_changes::{Applied, ApplyError, Plan};
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{

@@ -1,7 +1,7 @@
 //! The admin interface, version 2: what the `hayloft` command and consoles call.
 //!
 //! Its shapes are `proto::admin`'s. Every answer of 400 or more has a JSON body that says what is wrong. This is the
-//! one API that looks at nodes, through [`crate::layout`] and the membership; keys and buckets go through the domain.
+//! one API that looks at nodes, through [`crate::admin::layout_changes`] and the membership; keys and buckets go through the domain.
 
 mod access;
 mod alerts;
@@ -12,6 +12,7 @@ mod buckets;
 mod changes;
 mod check;
 mod cluster;
+pub mod console;
 mod delegation;
 mod encryption;
 mod events;
@@ -20,7 +21,9 @@ pub mod health;
 mod history;
 mod keys;
 mod layout;
+pub mod layout_changes;
 mod machines;
+pub(crate) mod minio;
 mod node;
 mod objects;
 mod operate;
@@ -34,13 +37,13 @@ mod targets;
 mod tokens;
 mod watch;
 
-use crate::domain::{DomainError, Gateway};
+use crate::admin::layout_changes::{ApplyError, LayoutManager};
+use crate::data::{DomainError, Gateway};
 use crate::http::body::{RequestBody, ResponseBody};
 use crate::http::observe::Endpoint as EndpointName;
 use crate::http::query::Query;
 use crate::http::server::{Handler, Refusal, RequestInfo};
 use crate::http::tls::Tls;
-use crate::layout::{ApplyError, LayoutManager};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -48,8 +51,8 @@ use futures::future::BoxFuture;
 use hayloft_common::config::{GatewayAdmin, Secret};
 use hayloft_common::telemetry::metric::{CONTENT_TYPE, Metrics};
 use hayloft_proto::admin::{Endpoint, ErrorBody, openapi};
-use hayloft_proto::agree::AgreeError;
 use hayloft_proto::membership::Membership;
+use hayloft_proto::membership::layout_consensus::AgreeError;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

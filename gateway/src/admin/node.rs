@@ -10,8 +10,8 @@ use hayloft_proto::admin::{
     BlockStatistics, ClusterStatistics, ConnectionParameters, ConnectionResult, NodeInfo, NodeUsage, PerNode,
     StoredData,
 };
-use hayloft_proto::body::Body;
 use hayloft_proto::message::operate::ListBlockErrors;
+use hayloft_proto::transport::body::Body;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use super::buckets::bucket_id;
 use super::{Admin, AdminError, Call};
-use crate::domain::{Bucket, Restore};
+use crate::data::{Bucket, Restore};
 use crate::http::date;
 use hayloft_common::config::size::parse_duration;
 use hayloft_common::date::read_iso;

@@ -2,7 +2,7 @@
 
 use super::search::ambiguous;
 use super::{Admin, AdminError, Call};
-use crate::domain::{DomainError, PurgedVersion};
+use crate::data::{DomainError, PurgedVersion};
 use hayloft_common::block;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -14,11 +14,11 @@ use hayloft_proto::admin::{
     Retried, RetryBlockResync, ScrubCommand, SetWorkerVariable, Snapshot, Verification, Worker,
     WorkerLastError, WorkerState,
 };
-use hayloft_proto::body::Body;
-use hayloft_proto::fanout::FanoutError;
-use hayloft_proto::fetch::{self, Length};
 use hayloft_proto::message::Message;
 use hayloft_proto::message::operate as wire;
+use hayloft_proto::quorum::QuorumError;
+use hayloft_proto::quorum::fetch::{self, Length};
+use hayloft_proto::transport::body::Body;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -301,7 +301,7 @@ impl Admin {
                     "nothing was purged, because block {hash} can be read. `hayloft block retry {hash}` repairs its other copies"
                 )));
             }
-            Err(FanoutError::NoQuorum { errors, .. }) => {
+            Err(QuorumError::NoQuorum { errors, .. }) => {
                 let silent = errors.iter().find(|(node, error)| !error.is_bad_copy() && !is_given_up(*node));
                 let Some((node, error)) = silent else { return Ok(()) };
                 format!("node {} did not answer ({error})", self.name_of(*node))

@@ -2,9 +2,9 @@
 
 use super::buckets::bucket_id;
 use super::{Admin, AdminError, Call};
-use crate::delivery::replicate;
-use crate::domain::{Bucket, DomainError};
-use crate::migration::{Depth, MigrationError, export, origin, verify};
+use crate::data::{Bucket, DomainError};
+use crate::jobs::delivery::replicate;
+use crate::remote::migration::{Depth, MigrationError, export, origin, verify};
 use hayloft_common::id::BucketId;
 use hayloft_proto::admin::{
     BucketOrigin, Comparison, ExportObjects, ExportedObjects, RemoveBucketOrigin, ReplicaComparison,

@@ -7,7 +7,7 @@ use crate::http::date;
 use hayloft_common::capability::OldMember;
 use hayloft_common::telemetry::totals::RequestTotals;
 use hayloft_proto::admin::{ClusterTopology, ClusterTraffic, GatewayStatus, TrafficPoint, TrafficScope};
-use hayloft_proto::gateways::{MAX_SAMPLES, STEP};
+use hayloft_proto::membership::gateways::{MAX_SAMPLES, STEP};
 use hayloft_proto::message::membership::GatewayRecord;
 use std::collections::BTreeSet;
 

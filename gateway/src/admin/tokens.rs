@@ -4,7 +4,7 @@ use super::delegation::{KEY_SECRETS, METRICS};
 use super::search::find_one;
 use super::state::Holder;
 use super::{Admin, AdminError, Call};
-use crate::domain::TokenChange;
+use crate::data::TokenChange;
 use crate::http::date;
 use hayloft_common::schema::AdminTokenRow;
 use hayloft_proto::admin::{AdminToken, AdminTokenSettings, Endpoint};

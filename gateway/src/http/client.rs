@@ -1,10 +1,10 @@
 //! The HTTP/1.1 client for other servers: plain or TLS, over the network seam, with a pool of reusable connections.
 
 use super::body::ResponseBody;
-use super::trust::{self, InvalidCertificates};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use hayloft_common::env::{BoxStream as Stream, Env};
+use hayloft_proto::server_trust::{self, ExactMatch, InvalidCertificates};
 use http::{HeaderValue, Request, Response, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -168,7 +168,8 @@ impl Client {
 
     /// A client that trusts these PEM certificates and no others.
     pub fn trusting(env: Env, pem: &str) -> Result<Self, InvalidCertificates> {
-        Ok(Self { tls: Some(Arc::new(trust::config(pem)?)), ..Self::new(env) })
+        let config = server_trust::client_config(Vec::new(), Some(pem.as_bytes()), ExactMatch::Pinned)?;
+        Ok(Self { tls: Some(Arc::new(config)), ..Self::new(env) })
     }
 
     /// Sends a request, whose URI is a path with its query. A server may close a connection just when it is used again: what can be

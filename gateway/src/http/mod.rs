@@ -5,6 +5,7 @@
 //! is made of plain functions.
 
 pub mod access_log;
+pub mod acme;
 mod backpressure;
 pub mod body;
 pub mod client;
@@ -19,7 +20,6 @@ pub mod range;
 pub mod server;
 mod stall;
 pub mod tls;
-mod trust;
 pub mod vhost;
 
 pub use hayloft_common::percent;

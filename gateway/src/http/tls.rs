@@ -3,7 +3,6 @@
 //! A changed pair that can't be used is reported and the old one stays in force: a botched renewal must
 //! not take the service down.
 
-use super::date;
 use arc_swap::ArcSwap;
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
@@ -182,44 +181,10 @@ fn is_world_readable(path: &Path) -> bool {
     std::fs::metadata(path).is_ok_and(|meta| meta.permissions().mode() & 0o004 != 0)
 }
 
-/// One element of DER: its tag, its content, and what follows.
-fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let (&tag, rest) = der.split_first()?;
-    let (&first, rest) = rest.split_first()?;
-    let (len, rest) = if first < 0x80 {
-        (usize::from(first), rest)
-    } else {
-        let (long, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-        (long.iter().fold(0_usize, |len, byte| len << 8 | usize::from(*byte)), rest)
-    };
-    let (content, rest) = rest.split_at_checked(len)?;
-    Some((tag, content, rest))
-}
-
-/// When a certificate ends (RFC 5280, 4.1): the second time of its fourth field, its optional version aside.
+/// When a certificate in DER expires, in seconds since the Unix epoch.
 pub(crate) fn end_of(certificate: &[u8]) -> Option<u64> {
-    const VERSION: u8 = 0xa0;
-    const SHORT_YEAR: u8 = 0x17;
-    let (_, signed, _) = element(element(certificate)?.1)?;
-    let mut rest = signed;
-    if element(rest)?.0 == VERSION {
-        rest = element(rest)?.2;
-    }
-    for _serial_algorithm_issuer in 0..3 {
-        rest = element(rest)?.2;
-    }
-    let (tag, time, _) = element(element(element(rest)?.1)?.2)?;
-    let text = std::str::from_utf8(time).ok()?;
-    let century = if tag != SHORT_YEAR {
-        ""
-    } else if text < "50" {
-        "20"
-    } else {
-        "19"
-    };
-    let text = format!("{century}{text}");
-    let (day, time) = text.split_at_checked(8)?;
-    date::parse_amz(&format!("{day}T{time}"))
+    let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    u64::try_from(certificate.validity().not_after.timestamp()).ok()
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {

@@ -7,9 +7,9 @@ use hayloft_common::cas::Wanted;
 use hayloft_common::env::{Clock, Env};
 use hayloft_common::hash::Hash;
 use hayloft_common::stamp::{HybridClock, Stamp};
-use hayloft_gateway::store::feed::FeedStore;
-use hayloft_gateway::store::items::K2vStore;
-use hayloft_gateway::store::{
+use hayloft_gateway::data::store::feed::FeedStore;
+use hayloft_gateway::data::store::items::K2vStore;
+use hayloft_gateway::data::store::{
     Conditional, EarlyRow, Put, Refer, Replies, Store, StoreError, StoredRow, Tried, Wrote,
 };
 use hayloft_proto::message::table::{

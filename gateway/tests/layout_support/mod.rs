@@ -14,28 +14,28 @@ use hayloft_common::layout::{
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
 use hayloft_common::telemetry::metric::Metrics;
 use hayloft_gateway::admin::health::Monitor;
+use hayloft_gateway::admin::layout_changes::LayoutManager;
 use hayloft_gateway::admin::{Access, Admin, Announcer, Domains};
 use hayloft_gateway::daemon::{self, Core, Parts};
 use hayloft_gateway::http::server::{Handler as HttpHandler, RequestInfo, Slot};
-use hayloft_gateway::layout::LayoutManager;
 use hayloft_gateway::limits::DomainConfig;
 use hayloft_proto::admin::Endpoint;
-use hayloft_proto::agree::{AgreeError, Agreement};
-use hayloft_proto::body::Body;
-use hayloft_proto::client::Pool;
 use hayloft_proto::cluster::{Cluster, LayoutStore};
 use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::hello::{Member, Role as MemberRole, RpcSecret};
-use hayloft_proto::identity::Identity;
 use hayloft_proto::limits::Limits;
 use hayloft_proto::membership::Membership;
+use hayloft_proto::membership::layout_consensus::{AgreeError, Agreement};
 use hayloft_proto::message::membership::{
     AcceptLayout, Exchange, LearnLayout, NodeStatus, PeerInfo, PrepareLayout, ReadStatus, StageChanges,
 };
 use hayloft_proto::message::{self, Message};
-use hayloft_proto::secure::tls::TlsSecure;
-use hayloft_proto::server::{Handler, Incoming, Server, serve};
-use hayloft_proto::trust::Trust;
+use hayloft_proto::roster::identity::Identity;
+use hayloft_proto::roster::trust::Trust;
+use hayloft_proto::transport::body::Body;
+use hayloft_proto::transport::handshake::hello::{Member, Role as MemberRole, RpcSecret};
+use hayloft_proto::transport::pool::Pool;
+use hayloft_proto::transport::secure::tls::TlsSecure;
+use hayloft_proto::transport::server::{Handler, Incoming, Server, serve};
 use http::{Request, StatusCode};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;

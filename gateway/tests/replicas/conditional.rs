@@ -8,11 +8,11 @@ use hayloft_common::cas::{
 };
 use hayloft_common::schema::ObjectRow;
 use hayloft_common::stamp::{HybridClock, Stamp};
-use hayloft_gateway::store::feed::Receipt;
-use hayloft_gateway::store::{Conditional, ConditionalError, StoreError, Tried};
-use hayloft_proto::cas::{CompanionRows, StepOutcome};
+use hayloft_gateway::data::store::feed::Receipt;
+use hayloft_gateway::data::store::{Conditional, ConditionalError, StoreError, Tried};
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, ReleasePromises};
 use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode};
+use hayloft_proto::quorum::cas::{CompanionRows, StepOutcome};
 use parking_lot::Mutex;
 use std::sync::Arc;
 

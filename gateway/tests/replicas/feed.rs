@@ -6,8 +6,8 @@ use hayloft_common::id::NodeId;
 use hayloft_common::layout::Tracker;
 use hayloft_common::schema::feed::{FeedEntry, FeedRow};
 use hayloft_common::stamp::Stamp;
-use hayloft_gateway::store::feed::{FeedStore, Pages, Receipt, Wake, Watch};
-use hayloft_gateway::store::{StoreError, row_bytes};
+use hayloft_gateway::data::store::feed::{FeedStore, Pages, Receipt, Wake, Watch};
+use hayloft_gateway::data::store::{StoreError, row_bytes};
 use hayloft_proto::message::feed::{
     CountEvents, EventCount, LeaseState, ReadEvents, Shard, UseLease, Watched,
 };

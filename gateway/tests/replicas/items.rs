@@ -9,12 +9,12 @@ use hayloft_common::k2v::{Context, Item, KeyRange, Marker, MarkerError};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::K2vItemRow;
 use hayloft_common::watch;
-use hayloft_gateway::store::items::K2vStore;
-use hayloft_proto::fanout::FanoutError;
-use hayloft_proto::k2v::{
+use hayloft_gateway::data::store::items::K2vStore;
+use hayloft_proto::message::k2v::{K2vEntryRow, ReadK2vIndex, ReadK2vItems, ReadK2vRange, Want};
+use hayloft_proto::quorum::QuorumError;
+use hayloft_proto::quorum::k2v::{
     IndexPage, IndexQuery, Insert, K2vCounts, K2vError, MAX_PAGE_BYTES, RangeNews, RangePage, RangeQuery,
 };
-use hayloft_proto::message::k2v::{K2vEntryRow, ReadK2vIndex, ReadK2vItems, ReadK2vRange, Want};
 use hayloft_storage::commit::{self, CommitQueue, Job};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
 use hayloft_storage::tables::Tables;
@@ -64,7 +64,7 @@ impl Items {
     fn called(&self, call: &'static str) -> Result<(), K2vError> {
         *self.calls.lock().entry(call).or_default() += 1;
         if self.dead.load(Ordering::SeqCst) {
-            return Err(FanoutError::NoQuorum { wanted: 2, answered: 0, errors: Vec::new() }.into());
+            return Err(QuorumError::NoQuorum { wanted: 2, answered: 0, errors: Vec::new() }.into());
         }
         Ok(())
     }

@@ -26,16 +26,16 @@ use hayloft_common::id::{NodeId, VersionId};
 use hayloft_common::schema::{ObjectRow, Row as _, StorageClass, place_of_block};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_common::{block, codec};
-use hayloft_gateway::store::feed::FeedStore;
-use hayloft_gateway::store::items::K2vStore;
-use hayloft_gateway::store::{
+use hayloft_gateway::data::store::feed::FeedStore;
+use hayloft_gateway::data::store::items::K2vStore;
+use hayloft_gateway::data::store::{
     Conditional, EarlyRow, Put, Refer, Replies, Store, StoreError, StoredRow, Tried, Wrote,
 };
-use hayloft_proto::flow::{Direction, Flow};
 use hayloft_proto::message::table::{
     IndexCounters, ListEntry, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow,
     RowBytes, RowOutcome, WriteMode,
 };
+use hayloft_proto::transport::flow_control::{Direction, Flow};
 use hayloft_storage::tables::Applied;
 use items::Items;
 use parking_lot::Mutex;

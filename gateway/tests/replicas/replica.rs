@@ -7,7 +7,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::schema::feed::Marks;
 use hayloft_common::schema::{BlockRefRow, Row};
 use hayloft_common::stamp::Stamp;
-use hayloft_gateway::store::{StoreError, row_bytes};
+use hayloft_gateway::data::store::{StoreError, row_bytes};
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
 use hayloft_proto::message::feed::{CountEvents, EventCount, EventPage, ReadEvents, Shard, Watched};
 use hayloft_proto::message::table::{

@@ -1,8 +1,8 @@
 //! A distant link between the gateway and the replicas, for the blocks that are put: a window, one queue, and a timeout without progress.
 
 use hayloft_common::times::CALL_DEADLINE;
-use hayloft_gateway::store::StoreError;
-use hayloft_proto::flow::{Direction, Flow};
+use hayloft_gateway::data::store::StoreError;
+use hayloft_proto::transport::flow_control::{Direction, Flow};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;

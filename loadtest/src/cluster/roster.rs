@@ -6,8 +6,8 @@ use super::Role;
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
+use hayloft_proto::roster::file::{Addresses, SavedRoster};
 use hayloft_proto::roster::{Grant, MachineKeys, RecoveryKey, Roster, Statement};
-use hayloft_proto::roster_file::{Addresses, SavedRoster};
 use std::path::Path;
 
 /// A roster and the key that may change it.

@@ -11,10 +11,10 @@ use super::options::Redundancy;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{Lifecycle, Setting as _, Versioning};
 use hayloft_common::schema::{Lock, Retention, RetentionMode, StorageClass};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     BodyChecks, Bucket, Deletion, DomainError, Gateway, NewBucket, PutDone, PutObject, Restore, VersionName,
 };
-use hayloft_gateway::lifecycle;
+use hayloft_gateway::jobs::lifecycle;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::json;

@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use hayloft_common::limits::MIN_PART_SIZE;
 use hayloft_common::schema::feed::ChangeKind;
 use hayloft_common::schema::{ObjectMetadata, StorageClass};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     BodyChecks, Bucket, CompleteUpload, CopyObject, CreateUpload, Deleted, Deletion, DomainError,
     ListRequest, ListStart, Listed, NamedPart, PutObject, RequestedEncryption, UploadRef,
 };

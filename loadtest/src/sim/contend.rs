@@ -19,7 +19,7 @@ use futures::StreamExt as _;
 use futures::future::Either;
 use hayloft_common::schema::ObjectMetadata;
 use hayloft_common::schema::feed::ChangeKind;
-use hayloft_gateway::domain::{Body, BodyChecks, Deletion, DomainError, Precondition, PutObject};
+use hayloft_gateway::data::{Body, BodyChecks, Deletion, DomainError, Precondition, PutObject};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;

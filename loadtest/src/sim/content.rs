@@ -5,7 +5,7 @@ use crate::history::{Generation, State};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use hayloft_common::schema::ObjectMetadata;
-use hayloft_gateway::domain::{Body, DomainError, ObjectHead, OpenObject};
+use hayloft_gateway::data::{Body, DomainError, ObjectHead, OpenObject};
 use std::ops::Range;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! How a simulated client's request can fail.
 
-use hayloft_gateway::domain::DomainError;
+use hayloft_gateway::data::DomainError;
 
 /// Why a request gave no result.
 #[derive(Clone, Debug)]

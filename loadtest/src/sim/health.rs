@@ -10,7 +10,7 @@ use super::clients::Site;
 use super::log::FAULT;
 use super::net::HostId;
 use hayloft_gateway::admin::health::{Facts, Monitor, assess};
-use hayloft_gateway::domain::DomainError;
+use hayloft_gateway::data::DomainError;
 use hayloft_proto::admin::{ClusterHealth, HealthStatus};
 use rand::RngExt as _;
 use std::time::Duration;

@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, join_all};
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::feed::ChangeKind;
 use hayloft_common::schema::{Lock, ObjectMetadata};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     BodyChecks, Bucket, DeleteOutcome, Deleted, Deletion, DomainError, Gateway, ListVersions, Listed,
     Precondition, PutDone, PutObject, VersionName, VersionStart,
 };

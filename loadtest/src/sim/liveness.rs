@@ -7,7 +7,7 @@
 //! Behind NAT, a quorum counts as healthy only if none of its connections can lead through a bridge that faults strike.
 
 use super::world::World;
-use hayloft_gateway::domain::DomainError;
+use hayloft_gateway::data::DomainError;
 use std::time::Duration;
 
 /// For a request without blocks.

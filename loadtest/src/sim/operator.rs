@@ -18,7 +18,7 @@ use super::world::{Front, Standing, World, role};
 use hayloft_common::layout::{Layout, Parameters, Phase, Role, StagedChanges, ZoneRedundancy};
 use hayloft_common::stamp::Stamp;
 use hayloft_gateway::admin::health::Monitor;
-use hayloft_gateway::layout::{ApplyError, Skipped};
+use hayloft_gateway::admin::layout_changes::{ApplyError, Skipped};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};

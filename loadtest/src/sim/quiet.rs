@@ -12,7 +12,7 @@ use futures::StreamExt as _;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::schema::ObjectMetadata;
 use hayloft_common::schema::setting::{Setting as _, Versioning};
-use hayloft_gateway::domain::{Body, BodyChecks, Precondition, PutDone, PutObject};
+use hayloft_gateway::data::{Body, BodyChecks, Precondition, PutDone, PutObject};
 use hayloft_gateway::limits::DomainConfig;
 use std::time::Duration;
 use tokio::time::Instant;

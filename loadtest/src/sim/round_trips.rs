@@ -8,7 +8,7 @@ use super::knobs::{FeedKnobs, Knobs};
 use super::net::Inbound;
 use super::options::{Encryption, Members};
 use super::quiet::{self, BLOCK, ONE_WAY};
-use hayloft_gateway::domain::{DomainError, ListRequest, ListVersions, Precondition, PutDone};
+use hayloft_gateway::data::{DomainError, ListRequest, ListVersions, Precondition, PutDone};
 use std::time::Duration;
 use tokio::time::Instant;
 

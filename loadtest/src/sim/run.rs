@@ -19,7 +19,7 @@ use futures::future::OptionFuture;
 use hayloft_common::crypt;
 use hayloft_common::schema::StorageClass;
 use hayloft_common::schema::setting::{self, Setting as _, Versioning, VersioningStatus};
-use hayloft_gateway::domain::{DomainError, NewBucket};
+use hayloft_gateway::data::{DomainError, NewBucket};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;

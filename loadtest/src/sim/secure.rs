@@ -6,7 +6,7 @@
 use async_trait::async_trait;
 use hayloft_common::env::{BoxStream, Env};
 use hayloft_common::id::NodeId;
-use hayloft_proto::secure::{Secure, SecureError, Secured, Way};
+use hayloft_proto::transport::secure::{Secure, SecureError, Secured, Way};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// The identity of one simulated node.

@@ -9,7 +9,7 @@ use futures::TryStreamExt as _;
 use hayloft_common::codec;
 use hayloft_common::schema::setting::{Setting as _, Versioning};
 use hayloft_common::schema::{BucketRow, TableId};
-use hayloft_gateway::domain::{ListRequest, Precondition, Shard};
+use hayloft_gateway::data::{ListRequest, Precondition, Shard};
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 use hayloft_storage::commit::Job;
 use hayloft_storage::tables::stored::Stored;

@@ -9,7 +9,7 @@ use super::net::HostId;
 use super::options::Bug;
 use super::quiet::{keep_versions, on_a_changed_cluster, on_a_cluster, put};
 use crate::check::linear::{Call, Ended, Saw, Verdict, When, linearizable};
-use hayloft_gateway::domain::Precondition;
+use hayloft_gateway::data::Precondition;
 use std::time::Duration;
 
 const KEY: &str = "key";

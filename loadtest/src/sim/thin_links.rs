@@ -7,7 +7,7 @@ use super::quiet::on_a_changed_cluster;
 use super::world::World;
 use futures::future::join;
 use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, MIN_PART_SIZE};
-use hayloft_proto::flow::RateLimits;
+use hayloft_proto::transport::flow_control::RateLimits;
 use hayloft_storage::workers::Settings;
 use std::ops::Range;
 use std::time::Duration;

@@ -16,18 +16,18 @@ use futures::StreamExt as _;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::times::{CALL_DEADLINE, MESSAGE_LIFETIME, TRANSFER_LIFETIME};
-use hayloft_proto::body::Body;
-use hayloft_proto::bridge::Bridge;
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::RpcError;
-use hayloft_proto::join::Registrar;
 use hayloft_proto::message::block::{PassBlock, PutBlock, PutWhole, ReferBlocks, WriteAfterBlock};
 use hayloft_proto::message::cas::AcceptRow;
 use hayloft_proto::message::k2v::InsertK2v;
 use hayloft_proto::message::sync::{CollectTombstones, HoldTombstones};
 use hayloft_proto::message::table::WriteRows;
 use hayloft_proto::message::{Message, decode_request};
-use hayloft_proto::server::{Connection, Handler, Incoming};
+use hayloft_proto::transport::body::Body;
+use hayloft_proto::transport::bridge::Bridge;
+use hayloft_proto::transport::join::Registrar;
+use hayloft_proto::transport::server::{Connection, Handler, Incoming};
 use hayloft_storage::disk::{Access, Disk as _, MemoryDisk};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -278,9 +278,9 @@ impl Handler for Watched {
 mod tests {
     use super::*;
     use hayloft_common::schema::TableId;
-    use hayloft_proto::hello::Role;
     use hayloft_proto::message::encode_request;
     use hayloft_proto::message::table::{RowBytes, WriteMode};
+    use hayloft_proto::transport::handshake::hello::Role;
     use tokio::time::{Instant, sleep};
 
     const GATEWAY: NodeId = NodeId([1; 32]);

@@ -11,7 +11,7 @@ use crate::cluster::{Enrolment, Role, beside};
 use crate::peer::{BUCKET, Daemon, access, output, usable, wait, write_private};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
-use hayloft_proto::identity::Identity;
+use hayloft_proto::roster::identity::Identity;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `hayloft_proto::fuzzing::conn`.
+//! Feeds arbitrary bytes to `hayloft_proto::transport::fuzzing::conn`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| hayloft_proto::fuzzing::conn(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| hayloft_proto::transport::fuzzing::conn(bytes));

@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `hayloft_proto::fuzzing::frames`.
+//! Feeds arbitrary bytes to `hayloft_proto::transport::fuzzing::frames`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| hayloft_proto::fuzzing::frames(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| hayloft_proto::transport::fuzzing::frames(bytes));

@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to `hayloft_proto::fuzzing::hello`.
+//! Feeds arbitrary bytes to `hayloft_proto::transport::fuzzing::hello`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| hayloft_proto::fuzzing::hello(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| hayloft_proto::transport::fuzzing::hello(bytes));

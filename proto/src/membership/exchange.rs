@@ -3,13 +3,13 @@
 use super::Membership;
 use super::clock_reading::Reading;
 use super::journal::{Cursor, Entries};
-use crate::body::Body;
-use crate::forced;
+use crate::cluster::forced_layout;
+use crate::membership::one_way::Direction;
 use crate::message::{
     self,
     membership::{Exchange, ExchangeReply, Notices},
 };
-use crate::one_way::Direction;
+use crate::transport::body::Body;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Progress, is_forced_since};
@@ -108,7 +108,7 @@ impl Membership {
     /// Whether a member that has just started should first hear from nodes that have not followed the forced layout of `epoch`.
     fn awaits_earlier_layout(&self, epoch: u64) -> bool {
         let is_left_behind = |(node, progress): (&NodeId, &Progress)| {
-            is_forced_since(progress.epoch, epoch) && forced::may_be_up(self.cluster.pool(), *node)
+            is_forced_since(progress.epoch, epoch) && forced_layout::may_be_up(self.cluster.pool(), *node)
         };
         self.cluster.layout().is_empty()
             && self.cluster.env().now().saturating_sub(self.started) < 2 * DEADLINE

@@ -8,22 +8,27 @@
 //! peer delays no other. In a large cluster a node exchanges only changes, and only with its neighbours (`common/docs/gossip.md`).
 //! In a small one, it rarely calls a peer that has nothing to learn.
 
+pub mod bandwidth;
 mod clock_reading;
 mod clocks;
 mod clones;
 mod discovery;
 mod exchange;
+pub mod gateways;
 mod journal;
+pub mod layout_consensus;
 mod neighbours;
+pub mod one_way;
 mod overlay;
 mod quiet;
 mod roster_sync;
 mod snapshot;
 mod sparse;
+pub mod usage_report;
 
 use crate::cluster::Cluster;
+use crate::membership::one_way::{Direction, OneWay};
 use crate::message::membership::{Forgotten, PeerInfo};
-use crate::one_way::{Direction, OneWay};
 use hayloft_common::codec;
 use hayloft_common::config::Peer;
 use hayloft_common::crdt::Crdt as _;

@@ -1,8 +1,15 @@
 //! How the processes of one machine share its rate limits.
 
 use super::message;
-use crate::flow::Usage;
 use serde::{Deserialize, Serialize};
+
+/// What a process has used of one direction of the link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    pub bytes: u64,
+    /// How long the blocks of clients have waited for the link.
+    pub blocked_micros: u64,
+}
 
 /// A gateway tells the node on its machine what it has sent to other zones, and received from them, since its last report. Nodes before 0.4
 /// do not know it.

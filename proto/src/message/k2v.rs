@@ -1,6 +1,6 @@
 //! K2V items: inserts, reads, listings of partition keys, and watches for pollers.
 //!
-//! Nobody speaks these messages but [`crate::k2v`] (what gateways call) and the storage nodes:
+//! Nobody speaks these messages but [`crate::quorum::k2v`] (what gateways call) and the storage nodes:
 //! - Gateways write rows to all replicas (`WriteRows`, mode `Put`). Those of release 0.1 send [`InsertK2v`] to one node that
 //!   holds the items' partitions: it makes the dots, commits, and spreads the merged rows to write quorums before it answers.
 //! - Reads go to read quorums, whose answers are merged: [`ReadK2vItems`], [`ReadK2vRange`].

@@ -2,7 +2,7 @@
 //!
 //! A request travels as a [`Head`]: the sender's layout epoch, then the message. Numbers are never reused;
 //! fields may be appended with `#[serde(default)]` (an older receiver passes them over), anything else takes a new
-//! number, so that version N talks to N−1. Who serves a message: [`crate::server::Handler`] of the storage node.
+//! number, so that version N talks to N−1. Who serves a message: [`crate::transport::server::Handler`] of the storage node.
 
 pub mod block;
 pub mod bridge;

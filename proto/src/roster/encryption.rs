@@ -2,7 +2,7 @@
 
 use super::entry::{NewKey, Statement};
 use super::key::SigningKey;
-use super::share;
+use super::wrapped_key;
 use hayloft_common::crypt::{KeyState, Ring};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -58,7 +58,7 @@ impl Encryption {
     pub(super) fn ring_for(&self, gateway: &SigningKey) -> Option<Ring> {
         let shares = self.shares.get(&gateway.id())?.iter();
         shares
-            .filter_map(|share| share::unwrap(share, self.state.newest, gateway))
+            .filter_map(|share| wrapped_key::unwrap(share, self.state.newest, gateway))
             .find(|ring| Some(ring.check()) == self.check)
     }
 }

@@ -6,12 +6,16 @@
 mod encryption;
 mod entry;
 mod evaluate;
+pub mod file;
+pub mod identity;
 pub(crate) mod key;
-mod share;
+pub mod row_keys;
 #[cfg(test)]
 mod tests;
 mod text;
+pub mod trust;
 mod types;
+mod wrapped_key;
 
 pub use entry::{Authority, Entry, Grant, Invitation, MAX_NAME, MachineKeys, NewKey, Statement};
 pub use key::SigningKey;
@@ -225,7 +229,7 @@ impl Roster {
     /// The statement that gives `ring` to [`Roster::gateways_without_key`], if there are any.
     pub(crate) fn sharing(&self, ring: &Ring, entropy: &dyn Entropy) -> Option<Statement> {
         let wrap =
-            |gateway: &RosterMember| Some((gateway.id, share::wrap(ring, gateway.id, entropy)?.into()));
+            |gateway: &RosterMember| Some((gateway.id, wrapped_key::wrap(ring, gateway.id, entropy)?.into()));
         let shares: Vec<_> = self.gateways_without_key().filter_map(wrap).collect();
         (!shares.is_empty()).then_some(Statement::ShareKey { check: ring.check(), shares })
     }

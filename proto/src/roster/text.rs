@@ -5,12 +5,18 @@
 
 use super::entry::Authority;
 use super::key::SigningKey;
+use data_encoding::{Encoding, Specification};
 use hayloft_common::crypt::Ring;
 use hayloft_common::id::{ClusterId, NodeId};
 use std::fmt;
 use std::str::FromStr;
+use std::sync::LazyLock;
 
-const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
+static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
+    let mut crockford = Specification::new();
+    crockford.symbols.push_str("0123456789ABCDEFGHJKMNPQRSTVWXYZ");
+    crockford.encoding().expect("the alphabet has 32 distinct symbols")
+});
 const CHECKSUM_DIGITS: usize = 4;
 const GROUP_DIGITS: usize = 6;
 const TOKEN_PREFIX: &str = "hl1-";
@@ -28,14 +34,8 @@ pub enum TextError {
     DamagedToken,
 }
 
-fn base32(bytes: &[u8]) -> String {
-    let bit = |at: usize| bytes.get(at / 8).map_or(0, |byte| usize::from(byte >> (7 - at % 8) & 1));
-    let digit = |first: usize| (first..first + 5).fold(0, |value, at| value << 1 | bit(at));
-    (0..bytes.len() * 8).step_by(5).map(|first| char::from(ALPHABET[digit(first)])).collect()
-}
-
 fn encode(bytes: &[u8]) -> String {
-    base32(bytes) + &base32(blake3::hash(bytes).as_bytes())[..CHECKSUM_DIGITS]
+    BASE32.encode(bytes) + &BASE32.encode(blake3::hash(bytes).as_bytes())[..CHECKSUM_DIGITS]
 }
 
 /// The digits of a text in their canonical form.
@@ -53,19 +53,12 @@ fn digits(text: &str) -> String {
 
 /// `None` unless the checksum matches.
 fn decode(digits: &str) -> Option<Vec<u8>> {
-    let (mut bytes, mut value, mut bits) = (Vec::new(), 0_u32, 0);
-    for digit in digits.bytes().take(digits.len().checked_sub(CHECKSUM_DIGITS)?) {
-        value = (value << 5 | ALPHABET.iter().position(|known| *known == digit)? as u32) & 0xffff;
-        bits += 5;
-        if bits >= 8 {
-            bits -= 8;
-            bytes.push((value >> bits) as u8);
-        }
-    }
+    let payload = digits.get(..digits.len().checked_sub(CHECKSUM_DIGITS)?)?;
+    let bytes = BASE32.decode(payload.as_bytes()).ok()?;
     (encode(&bytes) == digits).then_some(bytes)
 }
 
-/// The secret from which a cluster's root key and encryption keys are derived. No machine stores it.
+/// The secret from which a cluster's root key and encryption keys are derived. No daemon needs it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RecoveryKey([u8; 20]);
 

@@ -1,5 +1,5 @@
 //! Handlers for K2V: reads, watches for polling, and inserts from older gateways. Newer gateways write rows directly
-//! (`hayloft_proto::k2v`).
+//! (`hayloft_proto::quorum::k2v`).
 
 use super::{Answer, Request, Service, reply};
 use crate::commit::Job;
@@ -13,13 +13,13 @@ use hayloft_common::limits::{MAX_K2V_KEY, MAX_K2V_VALUE};
 use hayloft_common::schema::{K2vItemRow, TableId, place_of};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::k2v::{SpreadRow, spread};
 use hayloft_proto::message::k2v::{
     InsertK2v, InsertK2vReply, K2vCounts, K2vWatch, MAX_K2V_INSERTS, MAX_K2V_WATCHES, PollK2v, PollK2vReply,
     ReadK2vIndex, ReadK2vIndexReply, ReadK2vItems, ReadK2vRange, ReadK2vTotals, ReadK2vTotalsReply, WatchK2v,
     WatchK2vReply,
 };
 use hayloft_proto::message::table::{RowBytes, WriteMode};
+use hayloft_proto::quorum::k2v::{SpreadRow, spread};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

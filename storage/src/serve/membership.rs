@@ -9,12 +9,12 @@ use crate::workers::repair::backlog;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
 use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::membership::one_way::Direction as LinkDirection;
 use hayloft_proto::message::block::ShareStats;
 use hayloft_proto::message::membership::{
     AcceptLayout, AnnounceGateway, DiskStatus, Exchange, Inventory, LearnLayout, ListGateways, NodeReport,
     NodeStatus, PeerLink, PrepareLayout, ReadBandwidth, ReadInventory, ReadReport, ReadStatus, StageChanges,
 };
-use hayloft_proto::one_way::Direction as LinkDirection;
 use std::collections::BTreeSet;
 
 impl Service {

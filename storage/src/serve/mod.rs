@@ -30,17 +30,17 @@ use crate::workers::Background;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::id::NodeId;
-use hayloft_proto::body::Body;
-use hayloft_proto::bridge::Bridge;
 use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::gateways::Directory;
-use hayloft_proto::hello::Role;
-use hayloft_proto::join::Registrar;
-use hayloft_proto::late::LateCalls;
+use hayloft_proto::membership::gateways::Directory;
 use hayloft_proto::message::block::{GetBlock, PutBlock};
 use hayloft_proto::message::{self, Head, Message};
-use hayloft_proto::server::{Connection, Handler, Incoming};
-use hayloft_proto::trace;
+use hayloft_proto::quorum::stragglers::Stragglers;
+use hayloft_proto::transport::body::Body;
+use hayloft_proto::transport::bridge::Bridge;
+use hayloft_proto::transport::handshake::hello::Role;
+use hayloft_proto::transport::join::Registrar;
+use hayloft_proto::transport::server::{Connection, Handler, Incoming};
+use hayloft_proto::transport::trace;
 use rollback_gate::RollbackGate;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub struct Service {
     node: Arc<Node>,
     background: Arc<Background>,
     /// Bounds the memory of K2V rows that are still being sent to slow replicas.
-    k2v_late: Arc<LateCalls>,
+    k2v_late: Arc<Stragglers>,
     /// The memory budget, in bytes, for blocks that are being relayed to other nodes.
     passed_on: Arc<Semaphore>,
     /// Held while a corrupt row is being replaced.
@@ -206,7 +206,7 @@ impl Service {
         Self {
             node: background.node.clone(),
             background,
-            k2v_late: Arc::new(LateCalls::new(K2V_LATE_BYTES)),
+            k2v_late: Arc::new(Stragglers::new(K2V_LATE_BYTES)),
             passed_on: Arc::new(Semaphore::new(PASSED_ON)),
             repairing_row: Arc::new(Semaphore::new(1)),
             gateways: Directory::default(),

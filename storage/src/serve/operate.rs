@@ -3,7 +3,8 @@
 use super::{Answer, Request, Service, reply};
 use crate::blocks::Location;
 use crate::meta::Space;
-use crate::workers::repair::{on_demand, resync, scrub};
+use crate::workers::on_demand;
+use crate::workers::repair::{resync, scrub};
 use crate::workers::{Slot, WorkerError};
 use hayloft_common::codec;
 use hayloft_common::schema::{BlockRefRow, Row as _, TableId};

@@ -6,11 +6,11 @@ use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Role, StagedChanges};
 use hayloft_common::stamp::HybridClock;
 use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::join::Registrar;
 use hayloft_proto::message::Senders;
 use hayloft_proto::message::membership::{PeerInfo, SyncRoster};
 use hayloft_proto::roster::Grant;
 use hayloft_proto::roster::MemberRole;
+use hayloft_proto::transport::join::Registrar;
 use std::sync::atomic::Ordering;
 
 impl Service {

@@ -10,12 +10,12 @@ use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::schema::{ObjectRow, Row as _, TableId, place_of, place_of_block};
-use hayloft_proto::body::Body;
-use hayloft_proto::cas;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::Senders;
 use hayloft_proto::message::block::{AwaitBlock, PutBlock, WriteAfterBlock};
 use hayloft_proto::message::table::{WriteMode, WriteRows};
+use hayloft_proto::quorum::cas;
+use hayloft_proto::transport::body::Body;
 use tokio::sync::RwLockReadGuard;
 
 fn is_put_of_object(write: &WriteRows) -> bool {

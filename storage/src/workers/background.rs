@@ -1,12 +1,12 @@
 //! The state that the background workers share with each other and with the request handlers that trigger them.
 
 use super::Settings;
-use super::disks::block_state::BlockWork;
 use super::error::WorkerError;
-use super::gc::clock_monitor::ClockWatch;
 use super::registry::Workers;
-use super::repair::sync_state::SyncState;
-use super::repair::verify::Verification;
+use super::state::block_state::BlockWork;
+use super::state::clock_monitor::ClockWatch;
+use super::state::findings::Verification;
+use super::state::sync_state::SyncState;
 use crate::commit::Job;
 use crate::node::Node;
 use crate::snapshot::Snapshots;
@@ -14,32 +14,30 @@ use crate::tables::queue::{self, Work};
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
-use hayloft_proto::bandwidth::Bandwidth;
 use hayloft_proto::error::RpcError;
+use hayloft_proto::membership::bandwidth::Bandwidth;
 use hayloft_proto::message::block::ShareStats;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// The worker that sees to blocks that were queued to be looked at.
+// The names of workers that those of other groups wake or watch.
 pub(super) const BLOCK_RESYNC: &str = "block resync";
-/// The worker that recomputes what is derived from rows.
+pub(super) const LAYOUT_SYNC: &str = "layout sync";
+pub(super) const PARTITION_DROP: &str = "partition drop";
 pub(super) const RECOUNT: &str = "recount";
 
-/// See the module's head.
 pub struct Background {
     pub node: Arc<Node>,
     pub settings: Settings,
     pub bandwidth: Arc<Bandwidth>,
     pub workers: Workers,
     pub clock_watch: ClockWatch,
-    /// What the workers that look after blocks share.
     pub block_work: BlockWork,
-    /// What the workers that keep rows equal share.
     pub sync: SyncState,
     pub verification: Verification,
-    /// Somebody wants the metadata compacted now.
+    /// Whether an operator has requested a compaction of the metadata.
     pub compaction_asked: AtomicBool,
-    /// Where copies of the metadata go; none for a node without files.
+    /// `None` for a node without files.
     pub snapshots: Option<Arc<Snapshots>>,
 }
 

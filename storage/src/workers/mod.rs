@@ -2,20 +2,25 @@
 //!
 //! The framework is at this level. A [`Worker`] does a bounded amount of work per [`Worker::step`] and says when it wants to run again.
 //! The run loop (`worker.rs`) adds throttling and backoff, and [`Background`] holds the state that workers share. The workers are
-//! grouped by purpose:
+//! grouped by purpose, and each group imports only [`support`] and the groups before it:
 //!
 //! - [`gc`]: garbage collection of versions, block references, tombstones and promises.
 //! - [`repair`]: anti-entropy, block resync, scrubbing and verification.
-//! - [`layout`]: layout changes, which move partitions between nodes.
 //! - [`disks`]: maintenance of this node's disks: monitoring, checkpoints, compaction, rebalancing and snapshots.
+//! - [`layout`]: layout changes, which move partitions between nodes.
+//!
+//! [`on_demand`] dispatches `hayloft repair` to them.
 
 mod background;
 pub mod disks;
 mod error;
 pub mod gc;
 pub mod layout;
+pub mod on_demand;
 mod registry;
 pub mod repair;
+mod state;
+pub mod support;
 mod worker;
 
 pub use background::Background;

@@ -15,14 +15,14 @@ use hayloft_common::schema::{
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::cluster::Cluster;
-use hayloft_proto::fanout::{self, Verdict};
-use hayloft_proto::hello::RpcSecret;
-use hayloft_proto::identity::Identity;
 use hayloft_proto::limits::Limits;
 use hayloft_proto::message::block::{PutBlock, ReferBlocks};
 use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply};
-use hayloft_proto::secure::tls::TlsSecure;
-use hayloft_proto::trust::Trust;
+use hayloft_proto::quorum::{self, Verdict};
+use hayloft_proto::roster::identity::Identity;
+use hayloft_proto::roster::trust::Trust;
+use hayloft_proto::transport::handshake::hello::RpcSecret;
+use hayloft_proto::transport::secure::tls::TlsSecure;
 use hayloft_storage::blocks::{BlockConfig, DiskConfig};
 use hayloft_storage::daemon::{self, Parts, Running};
 use hayloft_storage::disk::MemoryDisk;
@@ -221,7 +221,7 @@ impl TestCluster {
             let written = reply.outcomes.iter().all(|o| *o == RowOutcome::Written);
             if written { Verdict::Accept } else { Verdict::Reject }
         };
-        fanout::write(self.client(), place, write, Bytes::new(), judge).await.unwrap();
+        quorum::write(self.client(), place, write, Bytes::new(), judge).await.unwrap();
     }
 
     /// Stores blocks for a version; returns their entries.
@@ -237,7 +237,7 @@ impl TestCluster {
             let put = PutBlock::new(block, row_bytes(&reference(block, version, owner)));
             let place = Hash::of(block.as_bytes());
             let envelope = block::seal(&Bytes::copy_from_slice(plain), None);
-            fanout::write(self.client(), place, put, envelope, |()| Verdict::Accept).await.unwrap();
+            quorum::write(self.client(), place, put, envelope, |()| Verdict::Accept).await.unwrap();
             entries.push(BlockEntry { hash: block, len: plain.len() as u32, key: None });
         }
         entries
@@ -248,7 +248,7 @@ impl TestCluster {
         for entry in blocks {
             let refer = ReferBlocks { references: vec![row_bytes(&reference(entry.hash, version, owner))] };
             let place = Hash::of(entry.hash.as_bytes());
-            fanout::write(self.client(), place, refer, Bytes::new(), |_| Verdict::Accept).await.unwrap();
+            quorum::write(self.client(), place, refer, Bytes::new(), |_| Verdict::Accept).await.unwrap();
         }
     }
 }

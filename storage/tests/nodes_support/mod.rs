@@ -14,16 +14,16 @@ use hayloft_common::schema::{
     Row, Slot, StorageClass, TableId, VersionExtension,
 };
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::agree::Agreement;
-use hayloft_proto::fanout::{self, Verdict};
-use hayloft_proto::hello::RpcSecret;
-use hayloft_proto::identity::Identity;
 use hayloft_proto::limits::Limits;
+use hayloft_proto::membership::layout_consensus::Agreement;
 use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::message::sync::RowSum;
 use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
-use hayloft_proto::secure::tls::TlsSecure;
-use hayloft_proto::trust::Trust;
+use hayloft_proto::quorum::{self, Verdict};
+use hayloft_proto::roster::identity::Identity;
+use hayloft_proto::roster::trust::Trust;
+use hayloft_proto::transport::handshake::hello::RpcSecret;
+use hayloft_proto::transport::secure::tls::TlsSecure;
 use hayloft_storage::blocks::{BlockConfig, DiskConfig};
 use hayloft_storage::commit::Job;
 use hayloft_storage::daemon::{self, Parts, Running};
@@ -230,13 +230,13 @@ impl Nodes {
         let (block_place, row_place) = (Hash::of(hash.as_bytes()), Hash::of(&row.partition_key()));
         until("a write is acknowledged", async || {
             let put = PutBlock::new(hash, encoded(&reference));
-            let done = fanout::write(cluster, block_place, put, envelope.clone(), |()| Verdict::Accept).await;
+            let done = quorum::write(cluster, block_place, put, envelope.clone(), |()| Verdict::Accept).await;
             if let Err(error) = done {
                 eprintln!("block {n}: {error}");
                 return false;
             }
             let put = WriteRows::new(WriteMode::Put, vec![encoded(&row)]);
-            let done = fanout::write(cluster, row_place, put, bytes::Bytes::new(), |reply| {
+            let done = quorum::write(cluster, row_place, put, bytes::Bytes::new(), |reply| {
                 let written = reply.outcomes.iter().all(|outcome| *outcome == RowOutcome::Written);
                 if written { Verdict::Accept } else { Verdict::Reject }
             });

@@ -10,8 +10,8 @@ mod state;
 mod tests;
 
 use super::health::{Monitor, assess, feed_problems, unrecovered};
-use crate::delivery::WebhookClient;
-use crate::domain::{DomainError, Gateway, LEASE_RENEWAL, LEASE_TTL, Shard};
+use crate::data::{DomainError, Gateway, LEASE_RENEWAL, LEASE_TTL, Shard};
+use crate::jobs::delivery::WebhookClient;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::number::ALERTS;
 use hayloft_common::schema::setting::{Destination, Targets, Webhook};

@@ -2,13 +2,13 @@
 
 use super::facts::Facts;
 use super::problems::{Problem, problem};
-use crate::reseal::{Stage, Wait};
+use crate::jobs::reseal::{Stage, Wait};
 use hayloft_common::crypt::{KeyState, PLAINTEXT, Rejection};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
     EncryptionProgress, EncryptionStage, EncryptionState, EncryptionStatus, RejectedRows, RejectionCause,
 };
-use hayloft_proto::sealing::Rejections;
+use hayloft_proto::roster::row_keys::Rejections;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -261,7 +261,7 @@ mod tests {
     use super::super::assess;
     use super::super::tests::{cluster, id, node};
     use super::*;
-    use crate::reseal::{Amount, Progress};
+    use crate::jobs::reseal::{Amount, Progress};
     use hayloft_common::schema::TableId;
     use hayloft_common::sealing::RejectedRow;
     use hayloft_proto::admin::HealthStatus;

@@ -2,7 +2,7 @@
 
 use super::spool_trend::SpoolTrend;
 use crate::http::tls::Renewal;
-use crate::reseal::Progress;
+use crate::jobs::reseal::Progress;
 use hayloft_common::capability::UpgradeRequired;
 use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
@@ -12,7 +12,7 @@ use hayloft_common::layout::{
 use hayloft_proto::admin::{BucketFeed, FailedLink, NodeState, StoredData};
 use hayloft_proto::error::Refusal;
 use hayloft_proto::message::membership::{DiskStatus, NodeReport, PeerLink};
-use hayloft_proto::sealing::Rejections;
+use hayloft_proto::roster::row_keys::Rejections;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,9 +2,9 @@
 //!
 //! A survey only reads, and runs only while something asks for its result.
 
-use crate::delivery::{self, SubscriberKind, SubscriberState, replicate};
-use crate::domain::{Control, DomainError, Gateway};
+use crate::data::{Control, DomainError, Gateway};
 use crate::http::date;
+use crate::jobs::delivery::{self, SubscriberKind, SubscriberState, replicate};
 use crate::limits::FAN_OUT;
 use hayloft_common::env::Env;
 use hayloft_common::id::BucketId;

@@ -10,10 +10,10 @@ use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Role;
 use hayloft_proto::admin::{CreateInvitation, CreatedInvitation, EncryptionState, RegistrarInfo};
+use hayloft_proto::roster::trust::TrustError;
 use hayloft_proto::roster::{
     Grant, Invitation, MAX_ENTRIES_TO_INVITE, MAX_NAME, MemberRole, Roster, RosterMember, Statement, Token,
 };
-use hayloft_proto::trust::TrustError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -7,8 +7,8 @@ use crate::admin::state::Holder;
 use crate::admin::{Admin, AdminError};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{Machine, RemoveMachine, RemovedMachine, RosterDelivery};
+use hayloft_proto::roster::trust::TrustError;
 use hayloft_proto::roster::{InvitationState, MemberRole, Roster, Statement};
-use hayloft_proto::trust::TrustError;
 
 impl From<FindError> for AdminError {
     fn from(error: FindError) -> Self {

@@ -4,9 +4,9 @@ mod settings;
 
 use super::health::bucket_name;
 use super::{Admin, AdminError, Call};
-use crate::delivery::{WebhookClient, replicate};
-use crate::domain::{Control, DomainError};
+use crate::data::{Control, DomainError};
 use crate::http::date;
+use crate::jobs::delivery::{WebhookClient, replicate};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Destination, RemoteStore, Replication, Setting as _, Target, Webhook};
 use hayloft_proto::admin::{TargetBucket, TargetInfo, TargetKind, TargetTest, TestTarget};

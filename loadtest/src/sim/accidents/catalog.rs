@@ -6,9 +6,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::TableId;
-use hayloft_gateway::domain::{
-    Bucket, DomainError, Gateway, ListVersions, Listed, VersionEntry, VersionStart,
-};
+use hayloft_gateway::data::{Bucket, DomainError, Gateway, ListVersions, Listed, VersionEntry, VersionStart};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -17,10 +17,10 @@ use hayloft_common::schema::setting::{Acl, BucketPolicy, Setting as _};
 use hayloft_common::schema::{AdminTokenRow, AliasRow, KeyId, KeyRow, ObjectRow, Permissions, SettingsRow};
 use hayloft_common::stamp::{MAX_MICROS, Stamp};
 use hayloft_common::times::CALL_DEADLINE;
-use hayloft_gateway::domain::{Bucket, DomainError, ListRequest};
-use hayloft_proto::body::Body;
+use hayloft_gateway::data::{Bucket, DomainError, ListRequest};
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::table::{WriteMode, WriteRows};
+use hayloft_proto::transport::body::Body;
 use hayloft_storage::commit::Job;
 use std::sync::Arc;
 

@@ -15,11 +15,11 @@ use hayloft_common::k2v::{Context, Item};
 use hayloft_common::schema::setting::{self, Origin, Setting as _, Tag, TagSet};
 use hayloft_common::schema::{KeyId, ObjectMetadata, Permissions};
 use hayloft_common::{block, codec};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     Body, BodyChecks, Bucket, CompleteUpload, CopyObject, CreateUpload, DomainError, ListUploads, NamedPart,
     NewBucket, NewKey, Precondition, PutObject, RequestedEncryption, Shard, TokenChange, UploadRef,
 };
-use hayloft_proto::k2v::insert_of;
+use hayloft_proto::quorum::k2v::insert_of;
 use md5::{Digest as _, Md5};
 use rand::Rng as _;
 use std::sync::Arc;

@@ -6,8 +6,8 @@ use crate::sim::clients::Site;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
 use crate::sim::world::{Standing, World};
+use hayloft_proto::roster::file::{Addresses, SavedRoster};
 use hayloft_proto::roster::{Grant, Roster, SigningKey, Statement};
-use hayloft_proto::roster_file::{Addresses, SavedRoster};
 use rand::RngExt as _;
 use std::time::Duration;
 

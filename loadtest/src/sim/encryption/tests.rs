@@ -7,7 +7,7 @@ use crate::sim::knobs::Knobs;
 use crate::sim::options::{Dishonesty, Encryption, Members};
 use crate::sim::quiet::on_a_changed_cluster;
 use hayloft_common::k2v::KeyRange;
-use hayloft_proto::k2v::RangeQuery;
+use hayloft_proto::quorum::k2v::RangeQuery;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

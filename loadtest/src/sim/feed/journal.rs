@@ -6,7 +6,7 @@ use crate::sim::failure::Failure;
 use crate::sim::world::World;
 use futures::future::{BoxFuture, Either};
 use hayloft_common::schema::feed::{Cause, ChangeKind};
-use hayloft_gateway::domain::{Deleted, DomainError, PutDone, VersionName, caused_by};
+use hayloft_gateway::data::{Deleted, DomainError, PutDone, VersionName, caused_by};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;

@@ -23,7 +23,7 @@ use super::knobs::{FeedKnobs, Trimming};
 use crate::check::Violation;
 use anyhow::Context as _;
 use check::Current;
-use hayloft_gateway::domain::{DomainError, Shard};
+use hayloft_gateway::data::{DomainError, Shard};
 use readers::Reader;
 use shared::{Shared, Task};
 use std::collections::{BTreeMap, BTreeSet};

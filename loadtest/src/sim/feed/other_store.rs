@@ -8,7 +8,7 @@ use super::shared::Shared;
 use async_trait::async_trait;
 use futures::TryStreamExt as _;
 use hayloft_common::schema::setting::{Origin, TagSet};
-use hayloft_gateway::domain::{
+use hayloft_gateway::data::{
     Connector, DomainError, Download, ListStart, Listed, Listing, ObjectEntry, ObjectHead, ObjectPermission,
     RemoteAcl, RemoteBucket, RemoteHead, RemoteVersion, Upload, VersionMarker,
 };

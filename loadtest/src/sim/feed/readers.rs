@@ -5,7 +5,7 @@ use super::shared::{RETRY_PAUSE, Shared};
 use crate::check::Violation;
 use crate::sim::world::Front;
 use hayloft_common::schema::feed::Cursor;
-use hayloft_gateway::domain::{Batch, DomainError, Feed, Shard};
+use hayloft_gateway::data::{Batch, DomainError, Feed, Shard};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};

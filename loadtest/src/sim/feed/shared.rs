@@ -9,7 +9,7 @@ use hayloft_common::env::TaskHandle;
 use hayloft_common::schema::feed::Event;
 use hayloft_common::stamp::Stamp;
 use hayloft_common::watch;
-use hayloft_gateway::domain::Bucket;
+use hayloft_gateway::data::Bucket;
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;

@@ -12,8 +12,8 @@ use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{
     self, Destination, EventSet, Notification, RemoteStore, Replication, Setting, Target, Webhook,
 };
-use hayloft_gateway::delivery::{self, Subscriber, SubscriberKind};
-use hayloft_gateway::domain::DomainError;
+use hayloft_gateway::data::DomainError;
+use hayloft_gateway::jobs::delivery::{self, Subscriber, SubscriberKind};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

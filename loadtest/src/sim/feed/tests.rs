@@ -9,7 +9,7 @@ use crate::sim::quiet::on_a_changed_cluster;
 use crate::sim::world::{World, role};
 use hayloft_common::layout::{Phase, StagedChanges};
 use hayloft_common::schema::feed::FeedRow;
-use hayloft_gateway::domain::{Reader, Shard};
+use hayloft_gateway::data::{Reader, Shard};
 use std::time::Duration;
 
 const KEY: &str = "key";

@@ -6,7 +6,7 @@ use super::{stored, targets};
 use crate::sim::clients::Failure;
 use crate::sim::knobs::Trimming;
 use hayloft_common::schema::feed::FeedEntry;
-use hayloft_gateway::domain::{Retention, Shard, Trimmed};
+use hayloft_gateway::data::{Retention, Shard, Trimmed};
 use rand::RngExt as _;
 use std::sync::Arc;
 use std::time::Duration;

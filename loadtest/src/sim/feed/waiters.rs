@@ -5,7 +5,7 @@ use super::shared::{RETRY_PAUSE, Shared};
 use crate::check::Violation;
 use crate::sim::liveness;
 use crate::sim::world::Front;
-use hayloft_gateway::domain::DomainError;
+use hayloft_gateway::data::DomainError;
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use std::sync::Arc;

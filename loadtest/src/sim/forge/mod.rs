@@ -11,11 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::schema::{Row, TableId};
-use hayloft_proto::body::Body;
-use hayloft_proto::bridge::Bridge;
 use hayloft_proto::error::RpcError;
-use hayloft_proto::hello::Role;
-use hayloft_proto::join::Registrar;
 use hayloft_proto::message::cas::{PrepareRow, PrepareRowReply};
 use hayloft_proto::message::feed::{EventPage, ReadEvents};
 use hayloft_proto::message::k2v::{
@@ -25,7 +21,11 @@ use hayloft_proto::message::table::{
     ListEntry, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, ReadRowReply, RowBytes,
 };
 use hayloft_proto::message::{self, Message, MessageError};
-use hayloft_proto::server::{Connection, Handler, Incoming};
+use hayloft_proto::transport::body::Body;
+use hayloft_proto::transport::bridge::Bridge;
+use hayloft_proto::transport::handshake::hello::Role;
+use hayloft_proto::transport::join::Registrar;
+use hayloft_proto::transport::server::{Connection, Handler, Incoming};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;

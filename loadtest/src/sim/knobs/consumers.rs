@@ -1,6 +1,6 @@
 //! The settings of a run that concern the change feed and its consumers.
 
-use hayloft_gateway::domain::Retention;
+use hayloft_gateway::data::Retention;
 use std::time::Duration;
 
 /// No event gets this old, however the clocks jump.

@@ -4,8 +4,8 @@ use super::{Knobs, ThinLinks, ZONES, pick, rng};
 use crate::sim::options::Options;
 use hayloft_common::config::BlockRelay;
 use hayloft_common::limits::DEFAULT_BLOCK_SIZE;
-use hayloft_proto::flow::RateLimits;
 use hayloft_proto::limits::Limits;
+use hayloft_proto::transport::flow_control::RateLimits;
 use rand::RngExt as _;
 use std::time::Duration;
 

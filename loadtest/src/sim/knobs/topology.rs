@@ -2,7 +2,7 @@
 
 use crate::sim::net::{HostId, Inbound};
 use crate::sim::options::{Dishonesty, Encryption, Members};
-use hayloft_proto::flow::RateLimits;
+use hayloft_proto::transport::flow_control::RateLimits;
 
 /// The nodes that accept no connections from other zones.
 #[derive(Clone, Debug, Default)]

@@ -10,7 +10,7 @@ use crate::sim::net::HostId;
 use crate::sim::options::Members;
 use crate::sim::quiet::{on_a_changed_cluster, put};
 use crate::sim::world::{World, WriteFault};
-use hayloft_proto::join::{JoinError, JoinRefusal};
+use hayloft_proto::transport::join::{JoinError, JoinRefusal};
 use std::time::Duration;
 use tokio::time::sleep;
 

@@ -10,7 +10,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{BlockOwner, BlockRefRow, ObjectRow, ObjectState, Row, StorageClass};
 use hayloft_common::stamp::Stamp;
-use hayloft_gateway::store::row_bytes;
+use hayloft_gateway::data::store::row_bytes;
 use hayloft_proto::message::table::{WriteMode, WriteRows};
 use hayloft_storage::commit::Job;
 use hayloft_storage::tables::queue::{self, Kind};

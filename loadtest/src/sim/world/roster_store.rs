@@ -2,8 +2,8 @@
 
 use async_trait::async_trait;
 use hayloft_common::env::Env;
+use hayloft_proto::roster::file::{RosterFileError, RosterStore, SavedRoster};
 use hayloft_proto::roster::{Roster, RosterError};
-use hayloft_proto::roster_file::{RosterFileError, RosterStore, SavedRoster};
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;

@@ -7,11 +7,11 @@ use crate::sim::options::{Bug, Encryption};
 use hayloft_common::config::RpcSecret;
 use hayloft_common::crypt::Keys;
 use hayloft_common::env::Env;
+use hayloft_proto::roster::file::{Addresses, SavedRoster};
+use hayloft_proto::roster::trust::Trust;
 use hayloft_proto::roster::{
     Authority, Entry, Grant, MachineKeys, RecoveryKey, Roster, RosterError, SigningKey, Statement,
 };
-use hayloft_proto::roster_file::{Addresses, SavedRoster};
-use hayloft_proto::trust::Trust;
 use rand::RngExt as _;
 use std::sync::Arc;
 

@@ -1,9 +1,10 @@
 //! Which gateways get the cluster's keys, and which key generations a roster accepts.
 
 use super::{GATEWAY, NODE, ROOT, admit, entry, founded, grant, grown, id, key};
-use crate::identity::Identity;
+use crate::roster::identity::Identity;
 use crate::roster::{
-    Entry, Invitation, MachineKeys, NewKey, RecoveryKey, Roster, RosterError, RosterMember, Statement, share,
+    Entry, Invitation, MachineKeys, NewKey, RecoveryKey, Roster, RosterError, RosterMember, Statement,
+    wrapped_key,
 };
 use hayloft_common::crypt::{Generation, KeyState, Keys, MAX_GENERATION, PLAINTEXT, Ring};
 use hayloft_common::env::Entropy;
@@ -114,19 +115,19 @@ fn a_generated_identity_opens_its_share_also_after_it_was_saved() {
 #[test]
 fn a_share_opens_only_unchanged_and_only_for_its_gateway() {
     let (ring, gateway) = (ring(1), key(GATEWAY));
-    let wrapped = share::wrap(&ring, gateway.id(), &Fixed).unwrap();
-    assert_eq!(share::unwrap(&wrapped, 1, &gateway).unwrap().secret(), ring.secret());
-    assert!(share::unwrap(&wrapped, 1, &key(SECOND)).is_none());
+    let wrapped = wrapped_key::wrap(&ring, gateway.id(), &Fixed).unwrap();
+    assert_eq!(wrapped_key::unwrap(&wrapped, 1, &gateway).unwrap().secret(), ring.secret());
+    assert!(wrapped_key::unwrap(&wrapped, 1, &key(SECOND)).is_none());
     for at in 0..wrapped.len() {
         let mut changed = wrapped.clone();
         changed[at] ^= 0x80;
-        assert!(share::unwrap(&changed, 1, &gateway).is_none(), "{at}");
-        assert!(share::unwrap(&wrapped[..at], 1, &gateway).is_none(), "{at}");
+        assert!(wrapped_key::unwrap(&changed, 1, &gateway).is_none(), "{at}");
+        assert!(wrapped_key::unwrap(&wrapped[..at], 1, &gateway).is_none(), "{at}");
     }
     // The neutral element, with which anybody could compute the agreed key, and a value that is not on the curve.
     for y in [1, 2] {
         let invalid = NodeId(std::array::from_fn(|at| if at == 0 { y } else { 0 }));
-        assert!(share::wrap(&ring, invalid, &Fixed).is_none(), "{y}");
+        assert!(wrapped_key::wrap(&ring, invalid, &Fixed).is_none(), "{y}");
     }
 }
 
@@ -144,7 +145,7 @@ fn a_gateway_that_joins_gets_the_key_from_another_gateway_or_from_the_recovery_k
 #[test]
 fn a_share_of_another_secret_is_not_used() {
     let roster = with_gateway(&encrypted(), id(THIRD));
-    let wrong = share::wrap(&Ring::new(1, [1; 32]), id(THIRD), &Fixed).unwrap();
+    let wrong = wrapped_key::wrap(&Ring::new(1, [1; 32]), id(THIRD), &Fixed).unwrap();
     let statement = Statement::ShareKey { check: ring(1).check(), shares: vec![(id(THIRD), wrong.into())] };
     assert_eq!(held_by(&roster.signed(&statement, &key(SECOND)).unwrap(), THIRD), None);
 }
@@ -300,8 +301,8 @@ fn statements_shares_and_what_the_recovery_key_opens_keep_their_form() {
     golden.check_written("roster", &history().encode(), |bytes| {
         Roster::decode(bytes).is_ok_and(|roster| roster.encode() == bytes && is_end_of_history(&roster))
     });
-    golden.check_written("share", &share::wrap(&ring(1), id(GATEWAY), &Fixed).unwrap(), |bytes| {
-        share::unwrap(bytes, 1, &key(GATEWAY)).is_some_and(|shared| shared.check() == ring(1).check())
+    golden.check_written("share", &wrapped_key::wrap(&ring(1), id(GATEWAY), &Fixed).unwrap(), |bytes| {
+        wrapped_key::unwrap(bytes, 1, &key(GATEWAY)).is_some_and(|shared| shared.check() == ring(1).check())
     });
     let sealed = Keys::new(&ring(1), 1).seal(b"context", b"value").unwrap();
     golden.check_written("sealed under the recovery key", &sealed.0, |bytes| {

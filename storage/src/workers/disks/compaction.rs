@@ -10,12 +10,12 @@
 //! A reader that looked up the old location either has the file open already, or finds it missing and repeats the lookup
 //! (`serve::block`). Only the index determines which blocks are live. The usage counters by which segments are selected are hints.
 
-use super::block_copies::{Moved, entries_in_segment, lies_in, relocate, wait_for_puts};
-use super::scan_batch::ScanBatch;
 use crate::blocks::{DiskId, DiskUse, Location, SegmentUsage};
 use crate::meta::Space;
 use crate::node::Node;
-use crate::workers::repair::pull::reading;
+use crate::workers::support::block_copies::{Moved, entries_in_segment, lies_in, relocate, wait_for_puts};
+use crate::workers::support::pull::reading;
+use crate::workers::support::scan_batch::ScanBatch;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;

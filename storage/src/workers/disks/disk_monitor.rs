@@ -1,9 +1,9 @@
 //! Checks the data disks every few seconds: updates their health, triggers preallocation, and reopens disks that are back.
 
-use super::missing_disk;
 use crate::data_disks::{self, EngineIndex};
 use crate::rounds::BLOCK_SCAN;
 use crate::workers::Background;
+use crate::workers::disks::missing_disk;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -7,8 +7,8 @@
 
 use crate::meta::{JOURNAL_PADDING, MetaError, SpaceStats};
 use crate::node::Node;
+use crate::workers::background::PARTITION_DROP;
 use crate::workers::gc::tombstones;
-use crate::workers::layout::partition_drop;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_proto::error::{RemoteCode, RpcError};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ impl Worker for MetadataCompaction {
         blocking(node, move || engine.tidy()).await?;
         let waiting =
             |name| background.workers.get(name).and_then(|slot| slot.report.status().queue).unwrap_or(0);
-        let is_removing = waiting(tombstones::NAME) + waiting(partition_drop::NAME) > 0;
+        let is_removing = waiting(tombstones::NAME) + waiting(PARTITION_DROP) > 0;
         let is_asked = background.compaction_asked.swap(false, Ordering::Relaxed);
         if is_asked && node.control.cluster.key_state().is_encrypted() {
             if !node.rows.metadata_space.has_free_space(2 * JOURNAL_PADDING) {

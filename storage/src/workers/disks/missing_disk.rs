@@ -8,12 +8,12 @@
 //! - The disk appears after a layout change. Its records can no longer be replayed, so the node distrusts its metadata and refills it.
 //! - The disk stays missing for `DISK_TIMEOUT` and other nodes can refill this one. The node then also distrusts its metadata.
 
-use super::checkpoint;
 use crate::blocks::{DiskId, Returned};
 use crate::commit::CommitError;
 use crate::node::Node;
-use crate::workers::layout::layout_sync;
-use crate::workers::repair::pull;
+use crate::workers::background::LAYOUT_SYNC;
+use crate::workers::disks::checkpoint;
+use crate::workers::support::pull;
 use crate::workers::{Background, WorkerError};
 use crate::write_ahead;
 use hayloft_common::layout::ActiveLayout;
@@ -76,7 +76,7 @@ pub(crate) async fn catch_up(background: &Background, returned: &[Returned]) -> 
             tracing::info!(
                 "the missing disk is back and its write-ahead records were replayed; this node serves its partitions again"
             );
-            background.workers.wake(layout_sync::NAME);
+            background.workers.wake(LAYOUT_SYNC);
         } else {
             forget(node, vec![checkpoint.disk]).await?;
             node.control.pending_replay.store(Some(Arc::new(others)));

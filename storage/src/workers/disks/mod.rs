@@ -5,20 +5,13 @@
 //! - Space: [`compaction`] rewrites segments with dead blocks, [`metadata_compaction`] compacts the metadata engine, and [`rebalance`]
 //!   moves blocks between disks. [`trim`] reduces copies to this node's share; `trim_queue` selects them.
 //! - Backup: [`scheduled_snapshot`] takes periodic snapshots of the metadata.
-//!
-//! Three modules are shared with [`super::repair`]: `block_copies` stores, moves and removes a block under its lock (with `block_fragments` for less than the whole), `block_state`
-//! tracks rounds and errors, and `scan_batch` reads segments sequentially.
 
-pub(crate) mod block_copies;
-mod block_fragments;
-pub(super) mod block_state;
 pub mod checkpoint;
 pub mod compaction;
 pub mod disk_monitor;
 pub mod metadata_compaction;
 pub mod missing_disk;
 pub mod rebalance;
-pub(super) mod scan_batch;
 pub mod scheduled_snapshot;
 pub(crate) mod staged_rows;
 pub mod trim;

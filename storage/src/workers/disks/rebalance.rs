@@ -4,11 +4,11 @@
 //! Each block is copied durably, its index entry is updated by compare-and-set under the block's lock, and the old copy is freed. A
 //! round walks the index in hash order and resumes after a restart.
 
-use super::block_copies::{Moved, relocate};
 use crate::blocks::{DiskId, Location};
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
-use crate::workers::repair::pull::reading;
+use crate::workers::support::block_copies::{Moved, relocate};
+use crate::workers::support::pull::reading;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;

@@ -21,14 +21,14 @@ use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{BlockRefRow, ObjectRow, Row as _, TableId, place_of, place_of_block};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_common::{block, codec, fragment};
-use hayloft_proto::body::Body;
 use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::fanout::{self, FanoutError, Verdict};
-use hayloft_proto::fetch;
 use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::message::cas::PrepareRow;
 use hayloft_proto::message::sync::HaveBlocks;
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
+use hayloft_proto::quorum::fetch;
+use hayloft_proto::quorum::{self, QuorumError, Verdict};
+use hayloft_proto::transport::body::Body;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -279,7 +279,7 @@ async fn replicate(node: &Node, reference: RowBytes, assume: Assume) -> Result<b
             let check = |envelope: Bytes| block::open(&envelope, &block, MAX_BLOCK_SIZE).map(|_| envelope);
             match fetch::block(cluster, block, crate::limits::MAX_STORED_BLOCK, fragment, check).await {
                 Ok(found) => found.value,
-                Err(FanoutError::NoQuorum { errors, .. }) if errors.iter().all(|(_, e)| e.is_bad_copy()) => {
+                Err(QuorumError::NoQuorum { errors, .. }) if errors.iter().all(|(_, e)| e.is_bad_copy()) => {
                     return Ok(false);
                 }
                 Err(error) => return Err(not_ready(&error)),
@@ -291,11 +291,11 @@ async fn replicate(node: &Node, reference: RowBytes, assume: Assume) -> Result<b
     }
     let put = PutBlock::new(block, reference);
     let Err(error) =
-        fanout::write(cluster, place_of_block(&block), put, envelope, |()| Verdict::Accept).await
+        quorum::write(cluster, place_of_block(&block), put, envelope, |()| Verdict::Accept).await
     else {
         return Ok(true);
     };
-    let errors = if let FanoutError::NoQuorum { errors, .. } = &error { &errors[..] } else { &[] };
+    let errors = if let QuorumError::NoQuorum { errors, .. } = &error { &errors[..] } else { &[] };
     let is_full = |error: &RpcError| matches!(error, RpcError::Remote { code: RemoteCode::NoSpace, .. });
     let is_released = errors.iter().any(|(_, error)| error.is_conflict());
     if is_released || (errors.iter().any(|(_, error)| is_full(error)) && is_only_here(node, block).await) {
@@ -329,6 +329,6 @@ async fn own_copy(node: &Node, block: Hash, assume: Assume) -> Result<Option<Byt
     }
 }
 
-fn not_ready(error: &FanoutError) -> RpcError {
+fn not_ready(error: &QuorumError) -> RpcError {
     RpcError::remote(RemoteCode::NotReady, error.to_string())
 }

@@ -4,14 +4,14 @@
 //! references and at the same epoch. The commit fails if the epoch, the references or the copy have changed since. Each node decides for
 //! itself, and all may trim at once, because nobody goes below the share that it confirmed.
 
-use super::block_copies::{self, Trimmed};
 use super::trim_queue::{Candidate, read_page};
 use crate::commit::Job;
 use crate::meta::{Batch, Engine, Space};
 use crate::node::Node;
 use crate::rounds::BLOCK_SCAN;
 use crate::tables::queue::{self, Kind};
-use crate::workers::repair::pull::{self, Source};
+use crate::workers::support::block_copies::{self, Trimmed};
+use crate::workers::support::pull::{self, Source};
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};

@@ -20,15 +20,15 @@ use super::version_liveness::{Commit, Fate, Subject, committed, no_quorum};
 use crate::commit::Job;
 use crate::node::Node;
 use crate::tables::queue::{Entry, Kind, Work};
-use crate::workers::repair::pull;
+use crate::workers::support::pull;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{BlockRefRow, place_of_block};
-use hayloft_proto::fanout;
 use hayloft_proto::message::sync::{MAX_REFERENCES, ReadRenewals};
+use hayloft_proto::quorum;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -191,7 +191,7 @@ async fn renewed(
                 let place = references.first().map(|(block, _)| place_of_block(block));
                 let ask = ReadRenewals { references: references.clone() };
                 let replies = match place {
-                    Some(place) => fanout::read(&node.control.cluster, place, ask).await.map_err(no_quorum),
+                    Some(place) => quorum::read(&node.control.cluster, place, ask).await.map_err(no_quorum),
                     None => Ok(Vec::new()),
                 };
                 (references, replies)

@@ -6,7 +6,7 @@ use crate::meta::Space;
 use crate::node::Node;
 use crate::tables::stored::Stored;
 use crate::workers::WorkerError;
-use crate::workers::repair::pull;
+use crate::workers::support::pull;
 use hayloft_common::codec;
 use hayloft_common::id::NodeId;
 use hayloft_common::schema::{BucketRow, ObjectRow, ObjectState, Row as _, TableId, place_of};

@@ -6,7 +6,7 @@ use super::queue_reader::{Most, QueueReader, Turn};
 use crate::commit::Job;
 use crate::node::Node;
 use crate::tables::queue::{Kind, Work};
-use crate::workers::repair::pull;
+use crate::workers::support::pull;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use std::sync::Arc;
 use std::time::Duration;

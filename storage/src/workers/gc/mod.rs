@@ -6,12 +6,11 @@
 //! record the deletions, and `rollback` finds nodes that went back to before that. [`promises`] cleans up after conditional writes, and [`drop_events`] trims change feeds.
 //! `deleted_buckets` deletes the objects that arrived in a bucket after its deletion.
 //!
-//! The other modules are shared by these workers: `queue_reader` selects queued work that is due, `clock_monitor` guards its delays
-//! against clock jumps, `replicas` decides which node acts, `version_liveness` and `kept_versions` decide whether a version is garbage,
+//! The other modules are shared by these workers: `queue_reader` selects queued work that is due, `replicas` decides which node acts,
+//! `version_liveness` and `kept_versions` decide whether a version is garbage,
 //! and `references` performs the deletions.
 
 pub mod check_references;
-pub(super) mod clock_monitor;
 mod deleted_buckets;
 pub mod drop_events;
 pub mod drop_versions;

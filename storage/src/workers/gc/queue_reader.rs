@@ -15,7 +15,7 @@ use crate::meta::{Direction, Space, Step, View};
 use crate::node::Node;
 use crate::tables::TablesError;
 use crate::tables::queue::{self, Entry, Kind, Work};
-use crate::workers::repair::pull;
+use crate::workers::support::pull;
 use crate::workers::{Report, WorkerError};
 use bytes::Bytes;
 use hayloft_common::codec::{self, CodecError};

@@ -17,10 +17,10 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::{NodeId, VersionId};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::{BlockRefRow, ManifestRow, Row, StorageClass, TableId, place_of_block};
-use hayloft_proto::body::Body;
-use hayloft_proto::fanout;
 use hayloft_proto::message::sync::{MAX_WORK_DONE, WorkDone};
 use hayloft_proto::message::table::{ReadRange, RowBytes};
+use hayloft_proto::quorum;
+use hayloft_proto::transport::body::Body;
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -148,7 +148,7 @@ pub(super) async fn read_page<R: Row>(
     place: Hash,
     ask: ReadRange,
 ) -> Result<(Vec<R>, Option<Vec<u8>>), WorkerError> {
-    let replies = fanout::read(&node.control.cluster, place, ask).await.map_err(no_quorum)?;
+    let replies = quorum::read(&node.control.cluster, place, ask).await.map_err(no_quorum)?;
     let next = replies.iter().filter_map(|(_, reply)| reply.next.as_ref()).min().map(|next| next.to_vec());
     let mut rows: BTreeMap<Vec<u8>, R> = BTreeMap::new();
     for bytes in replies.iter().flat_map(|(_, reply)| &reply.rows) {

@@ -5,9 +5,9 @@ use futures::future::join_all;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition};
 use hayloft_common::times::CALL_DEADLINE;
-use hayloft_proto::body::Body;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::Message;
+use hayloft_proto::transport::body::Body;
 use std::sync::Arc;
 
 /// A node's place among those that see to a partition: its current set, then those that are leaving it.

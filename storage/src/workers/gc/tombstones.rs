@@ -16,7 +16,7 @@ use crate::node::Node;
 use crate::tables::queue::{Entry, Kind, Work};
 use crate::tables::stored::Stored;
 use crate::tables::with_row;
-use crate::workers::repair::pull;
+use crate::workers::support::pull;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};

@@ -12,7 +12,7 @@
 use super::replicas::{ask_all, members};
 use crate::node::Node;
 use crate::workers::WorkerError;
-use crate::workers::repair::pull;
+use crate::workers::support::pull;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::cas::{CasRow, supports_cas};
 use hayloft_common::codec;
@@ -22,11 +22,11 @@ use hayloft_common::id::VersionId;
 use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectVersion, PartRow, Row, RowError, TableId};
 use hayloft_common::stamp::HybridClock;
 use hayloft_common::times::REPAIR_MAX_AGE;
-use hayloft_proto::cas;
 use hayloft_proto::error::RpcError;
-use hayloft_proto::fanout::{self, Verdict};
 use hayloft_proto::message::sync::{MAX_READ_HEADS, ReadHeads};
 use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode, WriteRows, WriteRowsReply};
+use hayloft_proto::quorum::cas;
+use hayloft_proto::quorum::{self, Verdict};
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -185,7 +185,7 @@ fn by_place(asked: &ReadHeads, replies: Vec<Vec<Option<ByteBuf>>>) -> Heads {
 async fn quorum_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads, Option<WorkerError>) {
     let asked = questions(places).into_iter().map(|question| async move {
         let place = Hash::of(&question.partition_key);
-        let replies = fanout::read(&node.control.cluster, place, question.clone()).await;
+        let replies = quorum::read(&node.control.cluster, place, question.clone()).await;
         (question, replies)
     });
     let answers: Vec<_> = stream::iter(asked.collect::<Vec<_>>()).buffered(PARALLEL).collect().await;
@@ -314,7 +314,7 @@ pub(super) async fn read_and_write_back(
     let began = Began::now(&node.env);
     let ask = ReadRow { table, partition_key: partition_key.to_vec(), sort_key: sort_key.to_vec() };
     let place = Hash::of(partition_key);
-    let replies = fanout::read(&node.control.cluster, place, ask.clone()).await.map_err(no_quorum)?;
+    let replies = quorum::read(&node.control.cluster, place, ask.clone()).await.map_err(no_quorum)?;
     let mut rows: Vec<Option<Vec<u8>>> =
         replies.into_iter().map(|(_, reply)| reply.row.map(ByteBuf::into_vec)).collect();
     let tables = node.rows.plane()?.tables;
@@ -400,14 +400,14 @@ pub(crate) async fn write_merge(
 ) -> Result<(), WorkerError> {
     let write = WriteRows::new(WriteMode::Merge, rows);
     let accept = |_: &WriteRowsReply| Verdict::Accept;
-    fanout::write(&node.control.cluster, place, write, bytes::Bytes::new(), accept)
+    quorum::write(&node.control.cluster, place, write, bytes::Bytes::new(), accept)
         .await
         .map_err(no_quorum)?;
     Ok(())
 }
 
 /// An operation that found no quorum, as an error of a worker.
-pub(super) fn no_quorum<R>(error: fanout::FanoutError<R>) -> WorkerError {
+pub(super) fn no_quorum<R>(error: quorum::QuorumError<R>) -> WorkerError {
     WorkerError::Other(error.to_string())
 }
 

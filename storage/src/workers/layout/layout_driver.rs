@@ -17,7 +17,7 @@ use crate::workers::worker::start as start_worker;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::layout::{ActiveLayout, WaitReason, may_advance, waits_for};
 use hayloft_common::planted::PlantedBug;
-use hayloft_proto::agree::{AgreeError, Agreement};
+use hayloft_proto::membership::layout_consensus::{AgreeError, Agreement};
 use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::sync::Arc;

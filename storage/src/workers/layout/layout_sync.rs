@@ -15,8 +15,9 @@
 
 use crate::layout_store::SyncedError;
 use crate::workers::background::BLOCK_RESYNC;
+use crate::workers::repair::missing_blocks;
 use crate::workers::repair::pull_batch::{BATCH_PARTITIONS, pull_batch};
-use crate::workers::repair::{missing_blocks, pull};
+use crate::workers::support::pull;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -26,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-pub const NAME: &str = "layout sync";
+pub const NAME: &str = crate::workers::background::LAYOUT_SYNC;
 
 /// The time between checks when there is nothing to do, or nobody to pull from.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -17,8 +17,9 @@ use super::layout_sync;
 use crate::commit::Job;
 use crate::workers::background::BLOCK_RESYNC;
 use crate::workers::disks::missing_disk;
+use crate::workers::repair::former_members;
 use crate::workers::repair::pull_batch::{BATCH_PARTITIONS, pull_batch};
-use crate::workers::repair::{former_members, pull};
+use crate::workers::support::pull;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition, may_drop};
@@ -28,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub const NAME: &str = "partition drop";
+pub const NAME: &str = crate::workers::background::PARTITION_DROP;
 
 /// The time between checks of what has become droppable.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

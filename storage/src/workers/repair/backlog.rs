@@ -3,12 +3,12 @@
 //! A few missing blocks are normal, because writes do not wait for the slowest node. A block is *stuck* if that does not explain it: it
 //! was on a failed disk, or its fetches keep failing. With shares, one such block leaves an object without a spare.
 
-use super::resync_progress::is_indexed;
 use crate::meta::{Direction, Space, Step, View};
 use crate::node::Node;
 use crate::tables::queue::Kind;
 use crate::tables::{Overlay, Tables, TablesError};
 use crate::workers::Background;
+use crate::workers::state::resync_progress::is_indexed;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};
 use hayloft_common::schema::place_of_block;

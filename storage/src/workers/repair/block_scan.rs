@@ -8,14 +8,14 @@
 //! A scan runs after an unclean shutdown, when a disk is lost, removed from the configuration or partly deleted, after a change to a layout with shares, and on demand
 //! (`hayloft repair blocks`). It resumes after a restart.
 
-use super::pull::reading;
 use crate::blocks::{DiskAddress, DiskId, Location, ScanDepth, ScanItem};
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
 use crate::rounds::{BLOCK_SCAN, Round};
 use crate::tables::stored::Stored;
 use crate::tables::{Overlay, TablesError, key};
-use crate::workers::disks::block_copies::{not_queued, remove_unnamed};
+use crate::workers::support::block_copies::{not_queued, remove_unnamed};
+use crate::workers::support::pull::reading;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{TableId, place_of_block};

@@ -11,10 +11,10 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};
 use hayloft_common::planted::PlantedBug;
-use hayloft_proto::body::Body;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::sync::{HaveBlocks, ReadIncomplete};
 use hayloft_proto::roster::MemberRole;
+use hayloft_proto::transport::body::Body;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

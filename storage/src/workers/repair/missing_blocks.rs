@@ -1,11 +1,11 @@
 //! Finds the blocks that this node should store but has no readable copy of, and checks whether any other node has one.
 
-use super::pull::{self, Source};
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
 use crate::tables::queue::Work;
 use crate::tables::stored::Stored;
 use crate::tables::{Overlay, Tables, TablesError, key};
+use crate::workers::support::pull::{self, Source};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};

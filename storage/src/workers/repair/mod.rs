@@ -1,27 +1,23 @@
 //! Repair: detects missing or corrupt data on this node and restores it from other replicas.
 //!
-//! - Rows: [`table_sync`] runs anti-entropy, using [`pull`], `pull_batch` and `sync_state`, which layout changes share. [`recount`]
+//! - Rows: [`table_sync`] runs anti-entropy, using `pull_batch`, which layout changes share. [`recount`]
 //!   recomputes fingerprints and counters, and rebuilds leaf indexes.
 //! - Blocks: [`scrub`] verifies checksums, and [`block_scan`] compares the index with references and disks. Both queue what they find
-//!   for [`resync`], which fetches missing blocks and releases unreferenced ones, using `resync_queue`, `resync_window`, `resync_progress` and
+//!   for [`resync`], which fetches missing blocks and releases unreferenced ones, using `resync_queue`, `resync_window` and
 //!   [`read_ahead`]. [`missing_blocks`] lists the blocks that a partition lacks, and [`backlog`] counts those of the node.
-//! - Operator commands: [`on_demand`] dispatches `hayloft repair`, and [`verify`] is the read-only check behind `hayloft verify`.
+//! - [`verify`] is the read-only check behind `hayloft verify`.
 
 pub mod backlog;
 pub mod block_scan;
 pub(crate) mod former_members;
 pub mod missing_blocks;
-pub mod on_demand;
-pub mod pull;
 pub(super) mod pull_batch;
 pub mod read_ahead;
 pub mod recount;
 pub mod resync;
 mod resync_order;
-pub(super) mod resync_progress;
 mod resync_queue;
 mod resync_window;
 pub mod scrub;
-pub(super) mod sync_state;
 pub mod table_sync;
 pub mod verify;

@@ -3,9 +3,9 @@
 //! Between distant sites the time goes into round trips, not bytes. A batch shares one comparison per peer, and its
 //! partitions are pulled concurrently.
 
-use super::pull::{self, Compared, Source};
 use crate::node::Node;
 use crate::workers::gc::promises;
+use crate::workers::support::pull::{self, Compared, Source};
 use crate::workers::{Background, Report, WorkerError};
 use futures::StreamExt as _;
 use hayloft_common::id::NodeId;

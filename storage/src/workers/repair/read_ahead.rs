@@ -5,23 +5,23 @@
 //! outage. A disk is read only while that is faster than the seeks that it saves. This is purely an optimization: any block that it
 //! misses remains in the resync queue.
 
-use super::pull::reading;
 use super::resync_queue::{Action, Task, judge};
 use crate::meta::Space;
 use crate::node::Node;
 use crate::tables::Overlay;
 use crate::tables::queue::{Entry, Work};
 use crate::workers::WorkerError;
-use crate::workers::disks::scan_batch::ScanBatch;
+use crate::workers::support::pull::reading;
+use crate::workers::support::scan_batch::ScanBatch;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::schema::place_of_block;
 use hayloft_common::throttle::DutyCycle;
-use hayloft_proto::body::Body;
 use hayloft_proto::error::RpcError;
-use hayloft_proto::fetch;
 use hayloft_proto::message::sync::{DiskPosition, ReadAhead, ReadAheadReply};
+use hayloft_proto::quorum::fetch;
+use hayloft_proto::transport::body::Body;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,12 +1,12 @@
 //! The "recount" worker: recomputes the fingerprints and counters of every partition and corrects them while the node serves requests.
 //! It does so only on demand (`hayloft repair counters`). In between, it rebuilds the leaf indexes that were found to be stale.
 
-use super::pull::reading;
 use crate::commit::Job;
 use crate::node::Node;
 use crate::tables::leaf_index::Rebuild;
 use crate::tables::recount;
 use crate::workers::background::RECOUNT;
+use crate::workers::support::pull::reading;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::layout::Partition;
 use parking_lot::Mutex;

@@ -12,7 +12,6 @@
 //! for their grace period.
 
 use super::former_members;
-use super::pull::reading;
 use super::read_ahead::Source;
 use super::resync_order::{Ranked, holders, rank};
 use super::resync_queue::{Action, Page, Task, forget_purged, read_page};
@@ -25,7 +24,8 @@ use crate::node::Node;
 use crate::tables::queue::{self, Entry};
 use crate::tables::stored::Stored;
 use crate::workers::background::BLOCK_RESYNC;
-use crate::workers::disks::block_copies::{self, give_up, release, store, tidy};
+use crate::workers::support::block_copies::{self, give_up, release, store, tidy};
+use crate::workers::support::pull::reading;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -36,13 +36,13 @@ use hayloft_common::schema::{TableId, place_of_block};
 use hayloft_common::throttle::BandwidthLimiter;
 use hayloft_common::times::TRANSFER_LIFETIME;
 use hayloft_common::{block, fragment};
-use hayloft_proto::body::Body;
-use hayloft_proto::distance;
-use hayloft_proto::fanout::FanoutError;
-use hayloft_proto::fetch::{self, Length};
-use hayloft_proto::flow::Direction::Download;
 use hayloft_proto::message::block::ReportBlock;
 use hayloft_proto::message::operate::BlockErrorInfo;
+use hayloft_proto::quorum::QuorumError;
+use hayloft_proto::quorum::distance;
+use hayloft_proto::quorum::fetch::{self, Length};
+use hayloft_proto::transport::body::Body;
+use hayloft_proto::transport::flow_control::Direction::Download;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -500,8 +500,8 @@ fn note(
     }
 }
 
-fn fetch_error(node: &Arc<Node>, wanted: Hash, error: &FanoutError) -> WorkerError {
-    if let FanoutError::NoQuorum { errors, .. } = error {
+fn fetch_error(node: &Arc<Node>, wanted: Hash, error: &QuorumError) -> WorkerError {
+    if let QuorumError::NoQuorum { errors, .. } = error {
         let has_none = |node: &NodeId| errors.iter().any(|(from, e)| from == node && e.is_bad_copy());
         if holders(node, &wanted).iter().all(has_none) {
             return WorkerError::NoCopyElsewhere;
@@ -529,7 +529,7 @@ pub async fn errors(background: &Arc<Background>) -> Result<Vec<BlockErrorInfo>,
     let tables = node.rows.plane()?.tables;
     reading(node, move |node| {
         let view = node.rows.engine.snapshot();
-        let info = |(block, trouble): (Hash, crate::workers::disks::block_state::Trouble)| {
+        let info = |(block, trouble): (Hash, crate::workers::state::block_state::Trouble)| {
             let mut references = 0;
             let range = KeyRange::prefix(tables.key(block.as_bytes(), &[]).base());
             view.scan(Space::Table(TableId::BlockRef), &range, Direction::Forward, &mut |key, value| {

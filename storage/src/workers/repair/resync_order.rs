@@ -6,9 +6,9 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Share;
 use hayloft_common::schema::place_of_block;
-use hayloft_proto::body::Body;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::sync::HaveBlocks;
+use hayloft_proto::transport::body::Body;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -8,15 +8,15 @@
 //! A scrub ends by starting a block scan, which finds blocks that are in the index but not on disk.
 
 use super::block_scan;
-use super::pull::reading;
 use crate::blocks::format::plain_hash;
 use crate::blocks::{DiskAddress, DiskId, Location, ScanItem, SegmentUsage};
 use crate::meta::Space;
 use crate::node::Node;
 use crate::rounds::Round;
 use crate::tables::TablesError;
-use crate::workers::disks::block_copies::{entries_in_segment, remove_unnamed, verify};
-use crate::workers::disks::scan_batch::ScanBatch;
+use crate::workers::support::block_copies::{entries_in_segment, remove_unnamed, verify};
+use crate::workers::support::pull::reading;
+use crate::workers::support::scan_batch::ScanBatch;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::codec::{self, Format};
 use hayloft_common::hash::Hash;

@@ -7,9 +7,9 @@
 //! With sparse gossip it considers only the nodes that share a partition with this one. It is usually not connected to them, so it also
 //! compares when one of them restarts or a neighbour becomes reachable again.
 
-use super::pull::{self, Source};
 use crate::node::Node;
 use crate::workers::gc::rollback;
+use crate::workers::support::pull::{self, Source};
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;

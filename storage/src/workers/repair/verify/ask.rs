@@ -1,6 +1,5 @@
 //! The checks that need other nodes: whether the rows that a row refers to exist, and whether replicas are equal.
 
-use super::findings::{LOST_BLOCK, LOST_REFERENCE, StepFindings};
 use super::rows::{Claim, Page};
 use crate::meta::Space;
 use crate::node::Node;
@@ -8,6 +7,7 @@ use crate::tables::fingerprint::Leaves;
 use crate::tables::queue::Work;
 use crate::workers::WorkerError;
 use crate::workers::gc::write_merge;
+use crate::workers::state::findings::{LOST_BLOCK, LOST_REFERENCE, StepFindings};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
@@ -17,10 +17,10 @@ use hayloft_common::schema::{
     BlockOwner, BlockRefRow, ManifestRow, ObjectRow, PartRow, Row, StorageClass, TableId, UploadRow,
     index_partition_key, place_of_block,
 };
-use hayloft_proto::body::Body;
-use hayloft_proto::fanout;
 use hayloft_proto::message::sync::{AreQueued, ReadTotals, RowSum};
 use hayloft_proto::message::table::{ReadRow, RowBytes};
+use hayloft_proto::quorum;
+use hayloft_proto::transport::body::Body;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -129,7 +129,7 @@ async fn read<R: Row>(
 ) -> Result<Option<R>, WorkerError> {
     let place = Hash::of(&partition_key);
     let ask = ReadRow { table: R::TABLE, partition_key, sort_key };
-    let replies = fanout::read(&node.control.cluster, place, ask).await;
+    let replies = quorum::read(&node.control.cluster, place, ask).await;
     let replies = replies.map_err(|e| WorkerError::Other(e.to_string()))?;
     let mut merged: Option<R> = None;
     for (_, reply) in replies {

@@ -1,12 +1,12 @@
 //! The local checks of blocks: compares the index with the references and the disks, and counts queued work.
 
-use super::findings::StepFindings;
 use crate::blocks::{DiskAddress, Location, ScanDepth, ScanItem};
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
 use crate::tables::Overlay;
 use crate::tables::queue::{Kind, Work};
 use crate::workers::WorkerError;
+use crate::workers::state::findings::StepFindings;
 use hayloft_common::hash::Hash;
 use std::sync::Arc;
 

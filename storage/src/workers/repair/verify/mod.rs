@@ -11,15 +11,12 @@
 
 mod ask;
 mod disks;
-mod findings;
 mod rows;
 mod shares;
 
-pub use findings::Verification;
-
 use crate::rounds::{Round, VERIFY as NAME};
+use crate::workers::state::findings::{Cursor, StepFindings};
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
-use findings::{Cursor, StepFindings};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
 use std::sync::Arc;
@@ -28,7 +25,7 @@ use std::time::Duration;
 const SYNC_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Durably requests a verification, which begins once the node has copied what the others have.
-pub(super) async fn request(background: &Background) -> Result<(), WorkerError> {
+pub(crate) async fn request(background: &Background) -> Result<(), WorkerError> {
     let ask = |round: &mut Round| {
         round.ask(0);
         background.verification.set_required(true);

@@ -1,6 +1,5 @@
 //! The local checks of rows: reads a page of a partition, collects its references to other rows, and recomputes the partition's sums.
 
-use super::findings::StepFindings;
 use crate::meta::{Direction, KeyRange, Space, Step, View, range};
 use crate::node::Node;
 use crate::tables::fingerprint::Leaves;
@@ -9,6 +8,7 @@ use crate::tables::stored::{self, Stored};
 use crate::tables::{TablesError, counters, k2v, key, with_row};
 use crate::workers::WorkerError;
 use crate::workers::gc::tombstones::is_permanent;
+use crate::workers::state::findings::StepFindings;
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;

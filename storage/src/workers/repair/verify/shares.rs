@@ -4,18 +4,18 @@
 //! what one node lacks says little by itself.
 
 use super::ask::{ATTEMPTS, DEADLINE, PAUSE, describe, is_still_down, is_wanted};
-use super::findings::{LOST_BLOCK, NEEDS_ABSENT, StepFindings};
 use super::rows::{Claim, Page};
 use crate::node::Node;
 use crate::workers::WorkerError;
+use crate::workers::state::findings::{LOST_BLOCK, NEEDS_ABSENT, StepFindings};
 use futures::future::try_join_all;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, Share};
 use hayloft_common::schema::BlockRefRow;
-use hayloft_proto::body::Body;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::sync::HaveBlocks;
+use hayloft_proto::transport::body::Body;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

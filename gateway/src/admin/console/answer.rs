@@ -1,0 +1,44 @@
+//! What the console answers for itself: JSON, also when it refuses.
+
+use crate::data::DomainError;
+use crate::http::body::ResponseBody;
+use http::{HeaderValue, Response, StatusCode, header};
+use serde_json::Value;
+
+pub(super) type Answer = Response<ResponseBody>;
+
+/// Why something is not done.
+#[derive(Debug)]
+pub(super) struct Denied {
+    pub(super) status: StatusCode,
+    pub(super) message: String,
+}
+
+impl Denied {
+    pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into() }
+    }
+
+    pub(super) fn bad(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
+    }
+}
+
+impl From<DomainError> for Denied {
+    fn from(error: DomainError) -> Self {
+        let status = match &error {
+            DomainError::AccessDenied { .. } => StatusCode::FORBIDDEN,
+            DomainError::NoSuchBucket { .. } | DomainError::NoSuchKey { .. } => StatusCode::NOT_FOUND,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+pub(super) fn answer(status: StatusCode, value: &Value) -> Answer {
+    let mut response = Response::new(ResponseBody::from(value.to_string()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}

@@ -1,0 +1,296 @@
+//! Streams a ZIP archive of the objects below `prefix`, or of those that the `name` parameters select within it.
+//!
+//! Objects that the caller may not read, or that need a customer's key, are left out. They are named in last entries, so that the
+//! archive does not look complete.
+
+use super::Console;
+use super::answer::{Answer, Denied};
+use super::zip::Zip;
+use crate::api::auth::Caller;
+use crate::api::authorize::{self, AccessRequest, NotAuthorized, Permit, Requester};
+use crate::api::s3::actions::{self, Call};
+use crate::api::s3::operation::{GET_OBJECT, LIST_OBJECTS};
+use crate::data::{DomainError, Gateway, ListRequest, ListStart, Listed, OpenObject};
+use crate::http::body::ResponseBody;
+use crate::http::percent::encode;
+use crate::http::query::Query;
+use crate::http::server::RequestInfo;
+use bytes::Bytes;
+use crc_fast::{CrcAlgorithm, Digest};
+use futures::{Stream, StreamExt as _};
+use hayloft_common::limits::MAX_LIST_PAGE;
+use http::request::Parts;
+use http::{HeaderValue, Response, header};
+use std::io;
+use std::sync::Arc;
+use tokio::sync::mpsc::{self, Sender};
+
+/// Chunks buffered for the connection.
+const WAITING: usize = 4;
+/// The entries that name the objects that were left out, and their reasons.
+const DENIED_LIST: (&str, &str) = ("hayloft-access-denied.txt", "access was denied");
+const ENCRYPTED_LIST: (&str, &str) =
+    ("hayloft-customer-keys.txt", "they can be read only with their customer-provided key (SSE-C)");
+/// Keys that such an entry names. Further ones are only counted.
+const MAX_OMITTED_NAMES: usize = 1000;
+
+/// The browser closed the connection.
+struct Gone;
+
+enum Ended {
+    Gone,
+    Failed(DomainError),
+}
+
+impl From<Gone> for Ended {
+    fn from(Gone: Gone) -> Self {
+        Self::Gone
+    }
+}
+
+impl From<DomainError> for Ended {
+    fn from(error: DomainError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl Console {
+    pub(super) async fn archive(
+        &self,
+        caller: Caller,
+        request: &Parts,
+        info: &RequestInfo,
+    ) -> Result<Answer, Denied> {
+        let query = Query::parse(request.uri.query().unwrap_or_default()).unwrap_or_default();
+        let bucket =
+            query.get("bucket").ok_or_else(|| Denied::bad("the query parameter `bucket` is missing"))?;
+        let prefix = query.get("prefix").unwrap_or_default().to_owned();
+        let names = selection(&query);
+        let requester = Requester::new(caller, &request.headers, info, self.now_secs());
+        // The archive lists with a prefix and nothing else, whatever other parameters the request has.
+        let listed = Query::parse(&format!("prefix={}", encode(&prefix, true))).unwrap_or_default();
+        let list =
+            access_request(&requester, Call { query: &listed, ..Call::plain(&LIST_OBJECTS, bucket, "") })?;
+        if list.snapshot.is_some() {
+            return Err(Denied::bad("a folder of a snapshot cannot be downloaded as an archive"));
+        }
+        let listing = authorize::authorize(&self.gateway, list).await.map_err(DomainError::from)?;
+        let read = access_request(&requester, Call::plain(&GET_OBJECT, bucket, &prefix))?;
+        authorize::admit(&self.gateway, &read, &[]).await.map_err(DomainError::from)?;
+        let folder = prefix.trim_end_matches('/').rsplit('/').next().filter(|name| !name.is_empty());
+        let name = format!("{}.zip", folder.unwrap_or(bucket));
+        let (sender, mut pieces) = mpsc::channel(WAITING);
+        let (gateway, now_ms) = (self.gateway.clone(), self.env.wall_millis());
+        self.env.spawn("archive", async move {
+            if let Err(Ended::Failed(error)) =
+                write(&gateway, &listing, &prefix, &names, now_ms, &sender).await
+            {
+                // The connection breaks, so that a partial archive does not look complete.
+                let _ = sender.send(Err(io::Error::other(error.to_string()))).await;
+            }
+        });
+        let stream = futures::stream::poll_fn(move |cx| pieces.poll_recv(cx)).boxed();
+        let mut response = Response::new(ResponseBody::Stream { stream, left: None });
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/zip"));
+        let disposition = format!("attachment; filename*=UTF-8''{}", encode(&name, true));
+        headers
+            .extend(HeaderValue::from_str(&disposition).ok().map(|how| (header::CONTENT_DISPOSITION, how)));
+        Ok(response)
+    }
+}
+
+/// The selected names, each once and none inside a selected folder. The empty name is the whole prefix.
+fn selection(query: &Query) -> Vec<String> {
+    let given = query.iter().filter(|(parameter, _)| *parameter == "name");
+    let mut names: Vec<String> = given.map(|(_, name)| name.to_owned()).collect();
+    if names.is_empty() {
+        names.push(String::new());
+    }
+    names.sort();
+    names.dedup_by(|name, kept| name == kept || (is_folder(kept) && name.starts_with(kept.as_str())));
+    names
+}
+
+fn is_folder(name: &str) -> bool {
+    name.is_empty() || name.ends_with('/')
+}
+
+fn access_request(requester: &Requester, call: Call<'_>) -> Result<AccessRequest, DomainError> {
+    actions::access_request(requester.clone(), call).map_err(|error| DomainError::Internal(error.to_string()))
+}
+
+/// Why a listed object is not in the archive.
+enum Skipped {
+    Denied,
+    NeedsCustomerKey,
+    Deleted,
+}
+
+/// The objects that were left out for one reason.
+#[derive(Default)]
+struct Omitted {
+    count: u64,
+    names: Vec<String>,
+}
+
+impl Omitted {
+    fn add(&mut self, key: &str) {
+        self.count += 1;
+        if self.names.len() < MAX_OMITTED_NAMES {
+            self.names.push(key.escape_debug().to_string());
+        }
+    }
+}
+
+/// Opens a listed object as a GetObject of its own.
+async fn open(
+    gateway: &Gateway,
+    listing: &Permit,
+    key: &str,
+) -> Result<Result<OpenObject, Skipped>, DomainError> {
+    let AccessRequest { requester, bucket, .. } = listing.request();
+    let read = access_request(requester, Call::plain(&GET_OBJECT, bucket, key))?;
+    let permit = match authorize::authorize(gateway, read).await {
+        Ok(permit) => permit,
+        Err(NotAuthorized::Denied { .. }) => {
+            // A caller who has lost all access gets a broken download, not an archive that looks complete.
+            listing.confirm(gateway).await?;
+            return Ok(Err(Skipped::Denied));
+        }
+        Err(NotAuthorized::Failed(error)) => return Err(error),
+    };
+    match gateway.overlay.open(permit.bucket(), key, None, Some(0..u64::MAX)).await {
+        Ok(mut open) if permit.check_object(open.head.metadata()).is_ok() => match open.head.unlock(None) {
+            Ok(()) => Ok(Ok(open)),
+            Err(DomainError::CustomerKeyMissing) => Ok(Err(Skipped::NeedsCustomerKey)),
+            Err(error) => Err(error),
+        },
+        Ok(_) => Ok(Err(Skipped::Denied)),
+        Err(DomainError::NoSuchKey { .. }) => Ok(Err(Skipped::Deleted)),
+        Err(error) => Err(error),
+    }
+}
+
+async fn send(to: &Sender<io::Result<Bytes>>, bytes: impl Into<Bytes>) -> Result<(), Gone> {
+    to.send(Ok(bytes.into())).await.map_err(|_| Gone)
+}
+
+async fn write(
+    gateway: &Arc<Gateway>,
+    listing: &Permit,
+    prefix: &str,
+    names: &[String],
+    now_ms: u64,
+    to: &Sender<io::Result<Bytes>>,
+) -> Result<(), Ended> {
+    // Names in the archive begin with the folder itself.
+    let above = prefix.trim_end_matches('/').rfind('/').map_or(0, |slash| slash + 1);
+    let mut archive = Archive {
+        gateway,
+        listing,
+        above,
+        zip: Zip::default(),
+        to,
+        denied: Omitted::default(),
+        encrypted: Omitted::default(),
+    };
+    for name in names {
+        let key = format!("{prefix}{name}");
+        if is_folder(name) {
+            archive.add_folder(&key).await?;
+        } else {
+            archive.add_object(&key).await?;
+        }
+    }
+    let (denied, encrypted) = (std::mem::take(&mut archive.denied), std::mem::take(&mut archive.encrypted));
+    archive.add_list(DENIED_LIST, denied, now_ms).await?;
+    archive.add_list(ENCRYPTED_LIST, encrypted, now_ms).await?;
+    Ok(send(to, archive.zip.finish()).await?)
+}
+
+/// An archive that is being sent.
+struct Archive<'a> {
+    gateway: &'a Gateway,
+    listing: &'a Permit,
+    /// Bytes at the start of each key that are left out of its name.
+    above: usize,
+    zip: Zip,
+    to: &'a Sender<io::Result<Bytes>>,
+    denied: Omitted,
+    encrypted: Omitted,
+}
+
+impl Archive<'_> {
+    async fn add_folder(&mut self, prefix: &str) -> Result<(), Ended> {
+        let mut start = ListStart::Beginning;
+        loop {
+            let list = ListRequest { prefix: prefix.to_owned(), delimiter: None, start, max: MAX_LIST_PAGE };
+            self.listing.confirm(self.gateway).await.map_err(DomainError::from)?;
+            let page = self.gateway.overlay.list(self.listing.bucket(), list).await?;
+            for listed in page.entries {
+                if let Listed::Entry(entry) = listed {
+                    self.add_object(&entry.key).await?;
+                }
+            }
+            match page.next {
+                Some(next) => start = ListStart::Token(next),
+                None => return Ok(()),
+            }
+        }
+    }
+
+    async fn add_object(&mut self, key: &str) -> Result<(), Ended> {
+        let open = match open(self.gateway, self.listing, key).await? {
+            Ok(open) => open,
+            Err(Skipped::Deleted) => return Ok(()),
+            Err(Skipped::Denied) => {
+                self.denied.add(key);
+                return Ok(());
+            }
+            Err(Skipped::NeedsCustomerKey) => {
+                self.encrypted.add(key);
+                return Ok(());
+            }
+        };
+        let (size, modified_ms) = (open.head.version.size, open.head.version.modified_ms);
+        let name = key.get(self.above..).unwrap_or(key).trim_start_matches('/');
+        self.add_entry(name, size, modified_ms, open.read(0..u64::MAX)).await
+    }
+
+    async fn add_list(
+        &mut self,
+        (name, reason): (&str, &str),
+        omitted: Omitted,
+        now_ms: u64,
+    ) -> Result<(), Ended> {
+        if omitted.count == 0 {
+            return Ok(());
+        }
+        let (count, names) = (omitted.count, omitted.names.join("\n"));
+        let text = Bytes::from(format!("Objects left out because {reason}: {count}\n\n{names}\n"));
+        self.add_entry(name, text.len() as u64, now_ms, futures::stream::iter([Ok(text)])).await
+    }
+
+    async fn add_entry(
+        &mut self,
+        name: &str,
+        size: u64,
+        modified_ms: u64,
+        mut data: impl Stream<Item = Result<Bytes, DomainError>> + Unpin,
+    ) -> Result<(), Ended> {
+        send(self.to, self.zip.begin(name, size, modified_ms)).await?;
+        let mut crc = Digest::new(CrcAlgorithm::Crc32IsoHdlc);
+        while let Some(piece) = data.next().await {
+            let piece = piece?;
+            crc.update(&piece);
+            let mut begin = 0;
+            for (frame, end) in self.zip.frames(piece.len()) {
+                send(self.to, frame).await?;
+                send(self.to, piece.slice(begin..end)).await?;
+                begin = end;
+            }
+        }
+        Ok(send(self.to, self.zip.end(crc.finalize() as u32)).await?)
+    }
+}

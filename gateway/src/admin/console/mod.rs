@@ -1,0 +1,137 @@
+//! The console: its pages, and the routes that they call.
+//!
+//! The pages are in `gateway/console` and are embedded in the program. They call the admin API (`/api/`), S3 (`/s3/`) and K2V (`/k2v/`)
+//! on the port that served them, with a session cookie in place of a token or a signature: the browser signs nothing and contacts no
+//! other origin. A user who signs in with an access key has exactly that key's access.
+//!
+//! Stored content is served as a download or in a sandbox, so that it cannot act as the user.
+
+mod answer;
+mod archive;
+mod attempts;
+mod content;
+mod endpoints;
+mod files;
+mod forward;
+mod identity;
+mod oidc;
+mod pages;
+mod routes;
+mod session;
+mod share;
+mod sign_in;
+mod sign_on;
+mod user;
+mod zip;
+
+use crate::admin::Admin;
+use crate::api::k2v::K2vApi;
+use crate::api::s3::{S3Api, S3Config};
+use crate::data::Gateway;
+use crate::http::body::RequestBody;
+use crate::http::observe::Traffic;
+use crate::http::server::{Handler, Refusal, RequestInfo};
+use answer::{Answer, Denied};
+use attempts::Attempts;
+use endpoints::Endpoints;
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use hayloft_common::config::GatewayConfig;
+use hayloft_common::env::Env;
+use http::request::Parts;
+use http::{HeaderName, Request};
+use session::Sessions;
+use sign_on::SignOn;
+use std::sync::Arc;
+
+/// Required on every request that is not a read. Pages of other origins cannot send it, which prevents request forgery.
+const MARK: HeaderName = HeaderName::from_static("x-hayloft-console");
+/// Longest request for anything but S3, K2V and the admin API, in bytes.
+const MAX_BODY: usize = 64 << 10;
+/// Paths of the admin API outside `/v2/`.
+const OF_ADMIN: [&str; 3] = ["/health", "/metrics", "/check"];
+
+/// What a console is made of.
+pub struct Setup<'a> {
+    pub gateway: Arc<Gateway>,
+    /// With the cluster's time.
+    pub env: Env,
+    pub admin: Arc<Admin>,
+    pub s3: S3Config,
+    pub k2v: K2vApi,
+    /// Whether the ports for clients have TLS.
+    pub tls: bool,
+    pub config: &'a GatewayConfig,
+    pub traffic: Arc<Traffic>,
+}
+
+/// Its handler, for a port of its own and for the admin port.
+pub struct Console {
+    gateway: Arc<Gateway>,
+    env: Env,
+    admin: Arc<Admin>,
+    s3: S3Api,
+    /// `None` if this gateway has no K2V port.
+    k2v: Option<K2vApi>,
+    endpoints: Endpoints,
+    sessions: Sessions,
+    attempts: Attempts,
+    sign_on: Option<SignOn>,
+    traffic: Arc<Traffic>,
+}
+
+async fn read<T: serde::de::DeserializeOwned>(mut body: RequestBody) -> Result<T, Denied> {
+    let mut text = Vec::new();
+    while let Some(piece) = body.next().await {
+        text.extend_from_slice(&piece.map_err(|e| Denied::bad(e.to_string()))?);
+        if text.len() > MAX_BODY {
+            return Err(Denied::bad(format!("the request body is longer than {MAX_BODY} bytes")));
+        }
+    }
+    serde_json::from_slice(&text).map_err(|e| Denied::bad(format!("the request body is invalid: {e}")))
+}
+
+impl Console {
+    pub fn new(setup: Setup<'_>) -> Self {
+        let Setup { gateway, env, admin, mut s3, k2v, tls, config, traffic } = setup;
+        // Buckets are addressed by path only.
+        s3.root_domain = None;
+        s3.auth.root_domain = None;
+        Self {
+            s3: S3Api::new(gateway.clone(), env.clone(), s3),
+            sign_on: SignOn::new(&config.console, env.clone()),
+            sessions: Sessions::of(config, &env),
+            attempts: Attempts::default(),
+            gateway,
+            env,
+            admin,
+            k2v: config.k2v_api.api_bind_addr.is_some().then_some(k2v),
+            endpoints: Endpoints::new(config, tls),
+            traffic,
+        }
+    }
+
+    fn now_secs(&self) -> u64 {
+        self.env.wall_millis() / 1000
+    }
+}
+
+/// The admin port: its interface, and the console.
+pub struct BesideAdmin {
+    pub admin: Arc<Admin>,
+    pub console: Arc<Console>,
+}
+
+impl Handler for BesideAdmin {
+    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> BoxFuture<'_, Answer> {
+        let path = request.uri().path();
+        if OF_ADMIN.contains(&path) || path.starts_with("/v") {
+            return self.admin.handle(request, info);
+        }
+        self.console.handle(request, info)
+    }
+
+    fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Answer {
+        self.admin.refuse(request, info, why)
+    }
+}

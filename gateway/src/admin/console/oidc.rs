@@ -1,0 +1,363 @@
+//! The OpenID Connect provider: discovery, the code exchange, ID token verification and UserInfo.
+//!
+//! The `openidconnect` crate verifies tokens. Requests go through the gateway's own HTTP client, over TLS unless the provider is on
+//! loopback. The discovery document and the signing keys are fetched for every sign-in, so a rotated key works at once and a withdrawn
+//! key stops working at once.
+
+use crate::api::auth::sigv4::equal;
+use crate::http::body::ResponseBody;
+use crate::http::client::{Client, ClientError, Remote, read_all};
+use crate::http::percent::encode;
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use hayloft_common::config::Secret;
+use http::request::Builder;
+use http::{Method, Request, StatusCode, header};
+use openidconnect::core::{
+    CoreIdToken, CoreIdTokenVerifier, CoreJsonWebKeySet, CoreJwsSigningAlgorithm as Algorithm,
+    CoreUserInfoJsonWebToken, CoreUserInfoVerifier,
+};
+use openidconnect::url::{Host, Position, Url};
+use openidconnect::{ClientId, ClientSecret, IssuerUrl, Nonce, SubjectIdentifier};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::error::Error;
+use std::time::{Duration, UNIX_EPOCH};
+
+const MAX_RESPONSE: usize = 1 << 20;
+
+const PUBLIC_KEY_ALGORITHMS: [Algorithm; 9] = [
+    Algorithm::RsaSsaPkcs1V15Sha256,
+    Algorithm::RsaSsaPkcs1V15Sha384,
+    Algorithm::RsaSsaPkcs1V15Sha512,
+    Algorithm::RsaSsaPssSha256,
+    Algorithm::RsaSsaPssSha384,
+    Algorithm::RsaSsaPssSha512,
+    Algorithm::EcdsaP256Sha256,
+    Algorithm::EcdsaP384Sha384,
+    Algorithm::EdDsa,
+];
+/// Keyed with the client secret, and accepted only from a provider that announces them, as Authentik does without a signing key.
+const HMAC_ALGORITHMS: [(&str, Algorithm); 3] =
+    [("HS256", Algorithm::HmacSha256), ("HS384", Algorithm::HmacSha384), ("HS512", Algorithm::HmacSha512)];
+
+/// Why the provider did not identify the user.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OidcError {
+    #[error("`{0}` is not an HTTP or HTTPS URL")]
+    InvalidUrl(String),
+    #[error("`{0}` uses plain HTTP, which is allowed only on loopback; use the provider's https:// address")]
+    PlainHttp(String),
+    #[error(transparent)]
+    Unreachable(#[from] ClientError),
+    #[error("{url} answered {status}: {body}")]
+    Status { url: String, status: StatusCode, body: String },
+    #[error("the exchange with {url} failed: {reason}")]
+    Protocol { url: String, reason: String },
+    #[error("the provider's issuer is `{found}`, not `{configured}`; correct console.oidc_issuer")]
+    WrongIssuer { configured: String, found: String },
+    #[error("the provider publishes no signing keys (jwks_uri), so its tokens cannot be verified")]
+    NoSigningKeys,
+    #[error("the ID token is invalid: {0}")]
+    InvalidToken(String),
+    #[error("the UserInfo response is invalid: {0}")]
+    InvalidUserInfo(String),
+}
+
+/// An error with its causes, where `openidconnect` keeps the details.
+fn describe(error: impl Error) -> String {
+    let causes = std::iter::successors(error.source(), |&cause| cause.source());
+    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
+}
+
+fn is_loopback(url: &Url) -> bool {
+    match url.host() {
+        Some(Host::Domain(name)) => name == "localhost",
+        Some(Host::Ipv4(address)) => address.is_loopback(),
+        Some(Host::Ipv6(address)) => address.to_canonical().is_loopback(),
+        None => false,
+    }
+}
+
+/// Parses one of the provider's URLs, and refuses it if the traffic could be read or changed on the way.
+pub(super) fn secure_url(text: &str) -> Result<Url, OidcError> {
+    let url = Url::parse(text).map_err(|_| OidcError::InvalidUrl(text.to_owned()))?;
+    match url.scheme() {
+        "https" => Ok(url),
+        "http" if is_loopback(&url) => Ok(url),
+        "http" => Err(OidcError::PlainHttp(text.to_owned())),
+        _ => Err(OidcError::InvalidUrl(text.to_owned())),
+    }
+}
+
+/// The fields of the discovery document that are used. The crate's own type also insists on fields that are not.
+#[derive(Deserialize)]
+pub(super) struct Metadata {
+    issuer: String,
+    authorization_endpoint: String,
+    token_endpoint: String,
+    userinfo_endpoint: Option<String>,
+    jwks_uri: Option<String>,
+    scopes_supported: Option<Vec<String>>,
+    token_endpoint_auth_methods_supported: Option<Vec<String>>,
+    id_token_signing_alg_values_supported: Option<Vec<String>>,
+}
+
+fn lists(list: Option<&[String]>, value: &str) -> bool {
+    list.into_iter().flatten().any(|listed| listed == value)
+}
+
+impl Metadata {
+    pub(super) fn authorization_url(&self) -> Result<Url, OidcError> {
+        secure_url(&self.authorization_endpoint)
+    }
+
+    pub(super) fn offers_scope(&self, scope: &str) -> bool {
+        lists(self.scopes_supported.as_deref(), scope)
+    }
+}
+
+#[derive(Deserialize)]
+struct Tokens {
+    id_token: String,
+    access_token: Option<String>,
+}
+
+/// An authorization code, with the values of the request that led to it.
+pub(super) struct Grant<'a> {
+    pub(super) code: &'a str,
+    pub(super) redirect_uri: &'a str,
+    pub(super) pkce_verifier: &'a str,
+    pub(super) nonce: &'a str,
+}
+
+pub(super) struct Provider {
+    /// Without a trailing slash.
+    pub(super) issuer: String,
+    pub(super) client_id: String,
+    pub(super) client_secret: Secret,
+    pub(super) http: Client,
+}
+
+impl Provider {
+    async fn send(&self, url: &str, request: Builder, body: ResponseBody) -> Result<Vec<u8>, OidcError> {
+        let parsed = secure_url(url)?;
+        let remote = Remote::parse(&parsed[..Position::BeforePath]);
+        let remote = remote.ok_or_else(|| OidcError::InvalidUrl(url.to_owned()))?;
+        // Path and query stay as they are: Authentik's endpoints need their trailing slash.
+        let request = request.uri(&parsed[Position::BeforePath..Position::AfterQuery]);
+        let request = request.header(header::ACCEPT, "application/json").body(body);
+        let response = self.http.send(&remote, request.map_err(|e| protocol(url, e))?).await?;
+        let status = response.status();
+        let body = read_all(response.into_body(), MAX_RESPONSE).await.map_err(|e| protocol(url, e))?;
+        if !status.is_success() {
+            let body = String::from_utf8_lossy(&body).chars().take(200).collect();
+            return Err(OidcError::Status { url: url.to_owned(), status, body });
+        }
+        Ok(body)
+    }
+
+    async fn get<T: DeserializeOwned>(&self, url: &str) -> Result<T, OidcError> {
+        let body = self.send(url, Request::builder(), ResponseBody::Empty).await?;
+        serde_json::from_slice(&body).map_err(|e| protocol(url, e))
+    }
+
+    pub(super) async fn discover(&self) -> Result<Metadata, OidcError> {
+        let metadata: Metadata =
+            self.get(&format!("{}/.well-known/openid-configuration", self.issuer)).await?;
+        if metadata.issuer.trim_end_matches('/') != self.issuer {
+            return Err(OidcError::WrongIssuer { configured: self.issuer.clone(), found: metadata.issuer });
+        }
+        Ok(metadata)
+    }
+
+    /// Redeems a code. Returns the verified claims of the ID token, followed by those of UserInfo if there are any.
+    pub(super) async fn claims(&self, grant: &Grant<'_>, now_secs: u64) -> Result<Vec<Value>, OidcError> {
+        let metadata = self.discover().await?;
+        let tokens = self.exchange(&metadata, grant).await?;
+        let keys = self.signing_keys(&metadata).await?;
+        let claims = payload(&tokens.id_token);
+        let claims = claims.ok_or_else(|| OidcError::InvalidToken("it is not a signed JWT".into()))?;
+        if let Some(keys) = &keys {
+            self.verify_signed(&metadata, keys, &tokens.id_token, grant.nonce, now_secs)?;
+        }
+        self.check_claims(&metadata, &claims, grant.nonce, now_secs)?;
+        let (Some(url), Some(access_token)) = (&metadata.userinfo_endpoint, &tokens.access_token) else {
+            return Ok(vec![claims]);
+        };
+        let request = Request::builder().header(header::AUTHORIZATION, format!("Bearer {access_token}"));
+        match self.send(url, request, ResponseBody::Empty).await {
+            Ok(body) => {
+                let user_info = self.user_info(&metadata, keys, &body, &claims["sub"])?;
+                Ok(vec![claims, user_info])
+            }
+            // Some providers refuse UserInfo to ordinary clients, and put everything in the token instead.
+            Err(error @ OidcError::Status { .. }) if claims["email"].is_string() => {
+                tracing::warn!(%error, "UserInfo failed; only the claims of the ID token are used");
+                Ok(vec![claims])
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn exchange(&self, metadata: &Metadata, grant: &Grant<'_>) -> Result<Tokens, OidcError> {
+        let mut fields = vec![
+            ("grant_type", "authorization_code"),
+            ("code", grant.code),
+            ("redirect_uri", grant.redirect_uri),
+            ("code_verifier", grant.pkce_verifier),
+        ];
+        let mut request = Request::builder().method(Method::POST);
+        let (id, secret) = (self.client_id.as_str(), self.client_secret.expose());
+        let methods = metadata.token_endpoint_auth_methods_supported.as_deref();
+        if lists(methods, "client_secret_post") && !lists(methods, "client_secret_basic") {
+            fields.extend([("client_id", id), ("client_secret", secret)]);
+        } else {
+            let credentials = STANDARD.encode(format!("{}:{}", encode(id, true), encode(secret, true)));
+            request = request.header(header::AUTHORIZATION, format!("Basic {credentials}"));
+        }
+        let fields = fields.iter().map(|(name, value)| format!("{name}={}", encode(value, true)));
+        let body = fields.collect::<Vec<_>>().join("&");
+        let request = request
+            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
+            .header(header::CONTENT_LENGTH, body.len());
+        let url = &metadata.token_endpoint;
+        let response = self.send(url, request, ResponseBody::from(body)).await?;
+        serde_json::from_slice(&response).map_err(|e| protocol(url, e))
+    }
+
+    /// `None` only for a provider on loopback that publishes no keys. Its token never leaves this machine, so the connection
+    /// authenticates it (compare OpenID Connect Core, 3.1.3.7, point 6).
+    async fn signing_keys(&self, metadata: &Metadata) -> Result<Option<CoreJsonWebKeySet>, OidcError> {
+        let Some(url) = &metadata.jwks_uri else {
+            if !is_loopback(&secure_url(&self.issuer)?)
+                || !is_loopback(&secure_url(&metadata.token_endpoint)?)
+            {
+                return Err(OidcError::NoSigningKeys);
+            }
+            tracing::warn!(
+                "the OpenID provider on loopback has no jwks_uri; token signatures are not verified"
+            );
+            return Ok(None);
+        };
+        let set: Value = self.get(url).await?;
+        // Authentik answers `{}` when it signs with the client secret.
+        if set["keys"].is_null() {
+            return Ok(Some(CoreJsonWebKeySet::new(Vec::new())));
+        }
+        serde_json::from_value(set).map(Some).map_err(|e| protocol(url, e))
+    }
+
+    fn verify_signed(
+        &self,
+        metadata: &Metadata,
+        keys: &CoreJsonWebKeySet,
+        token: &str,
+        nonce: &str,
+        now_secs: u64,
+    ) -> Result<(), OidcError> {
+        let announced = metadata.id_token_signing_alg_values_supported.as_deref();
+        let hmacs = HMAC_ALGORITHMS.into_iter().filter(|(name, _)| lists(announced, name));
+        let verifier = CoreIdTokenVerifier::new_confidential_client(
+            ClientId::new(self.client_id.clone()),
+            ClientSecret::new(self.client_secret.expose().to_owned()),
+            issuer_url(metadata)?,
+            keys.clone(),
+        )
+        .set_allowed_algs(PUBLIC_KEY_ALGORITHMS.into_iter().chain(hmacs.map(|(_, algorithm)| algorithm)))
+        // `check_claims` requires `azp` when there are other audiences.
+        .set_other_audience_verifier_fn(|_| true)
+        .set_time_fn(move || (UNIX_EPOCH + Duration::from_secs(now_secs)).into());
+        let token = token.parse::<CoreIdToken>().map_err(|e| OidcError::InvalidToken(describe(e)))?;
+        let verified = token.claims(&verifier, &Nonce::new(nonce.to_owned()));
+        verified.map(drop).map_err(|e| OidcError::InvalidToken(describe(e)))
+    }
+
+    /// The checks that every token must pass, with or without signing keys. The crate does not check `azp`.
+    fn check_claims(
+        &self,
+        metadata: &Metadata,
+        claims: &Value,
+        nonce: &str,
+        now_secs: u64,
+    ) -> Result<(), OidcError> {
+        let audiences = claims["aud"].as_array().map_or(std::slice::from_ref(&claims["aud"]), Vec::as_slice);
+        let is_client = |value: &Value| *value == *self.client_id;
+        let is_authorized_party = claims.get("azp").map_or(audiences.len() == 1, is_client);
+        let checks = [
+            (claims["iss"] == *metadata.issuer, "it has another issuer"),
+            (audiences.iter().any(is_client) && is_authorized_party, "it was issued to another client"),
+            (
+                claims["nonce"].as_str().is_some_and(|sent| equal(sent, nonce)),
+                "it belongs to another sign-in",
+            ),
+            (claims["exp"].as_f64().is_some_and(|end| end > now_secs as f64), "it has expired"),
+            (claims["sub"].as_str().is_some_and(|subject| !subject.is_empty()), "it has no subject"),
+        ];
+        match checks.into_iter().find(|(passes, _)| !passes) {
+            Some((_, reason)) => Err(OidcError::InvalidToken(reason.to_owned())),
+            None => Ok(()),
+        }
+    }
+
+    /// Reads a UserInfo response, which is JSON or a signed JWT, and must be about the subject of the ID token.
+    fn user_info(
+        &self,
+        metadata: &Metadata,
+        keys: Option<CoreJsonWebKeySet>,
+        body: &[u8],
+        subject: &Value,
+    ) -> Result<Value, OidcError> {
+        let invalid = OidcError::InvalidUserInfo;
+        let text = String::from_utf8_lossy(body);
+        let text = text.trim();
+        let claims = if text.starts_with('{') {
+            serde_json::from_str(text).map_err(|e| invalid(describe(e)))?
+        } else {
+            let token: CoreUserInfoJsonWebToken =
+                serde_json::from_value(text.into()).map_err(|e| invalid(describe(e)))?;
+            let verifier = CoreUserInfoVerifier::new(
+                ClientId::new(self.client_id.clone()),
+                issuer_url(metadata)?,
+                keys.ok_or(OidcError::NoSigningKeys)?,
+                subject.as_str().map(|subject| SubjectIdentifier::new(subject.to_owned())),
+            );
+            token.claims(&verifier).map_err(|e| invalid(describe(e)))?;
+            payload(text).ok_or_else(|| invalid("it is neither JSON nor a signed JWT".into()))?
+        };
+        if claims["sub"] != *subject {
+            return Err(invalid("it describes another user than the ID token".into()));
+        }
+        Ok(claims)
+    }
+}
+
+fn protocol(url: &str, error: impl Error) -> OidcError {
+    OidcError::Protocol { url: url.to_owned(), reason: describe(error) }
+}
+
+fn issuer_url(metadata: &Metadata) -> Result<IssuerUrl, OidcError> {
+    IssuerUrl::new(metadata.issuer.clone()).map_err(|_| OidcError::InvalidUrl(metadata.issuer.clone()))
+}
+
+/// The claims of a JWT, not verified.
+fn payload(token: &str) -> Option<Value> {
+    let [_, payload, _] = token.split('.').collect::<Vec<_>>()[..] else { return None };
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload.trim_end_matches('=')).ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_http_is_allowed_only_on_loopback() {
+        for url in ["https://login.example", "http://127.0.0.1:9/a/", "http://localhost", "http://[::1]:9"] {
+            assert!(secure_url(url).is_ok(), "{url}");
+        }
+        for url in ["http://login.example", "http://127.0.0.1.example", "http://localhost@login.example"] {
+            assert!(matches!(secure_url(url), Err(OidcError::PlainHttp(_))), "{url}");
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Console sessions: a signed cookie that any gateway of the cluster can check. Only sign-outs are stored.
+//!
+//! The signature covers a secret of the gateways and the user's credential, so changing that credential ends the session.
+
+use crate::api::auth::sigv4::{equal, hmac};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use hayloft_common::config::{GatewayConfig, RpcSecret};
+use hayloft_common::env::Env;
+use http::{HeaderMap, HeaderValue, header};
+use serde::{Deserialize, Serialize};
+
+const NAME: &str = "hayloft";
+const LASTS_SECS: u64 = 12 * 3600;
+/// Characters of an admin token from which the cookie key is derived.
+const MIN_TOKEN: usize = 32;
+
+/// Whom a cookie names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Subject {
+    /// Who knows the admin token of the configuration.
+    Master,
+    /// The id of an admin token.
+    Token(String),
+    /// The id of an access key.
+    Key(String),
+    /// An operator who used single sign-on, by e-mail address.
+    Person(String),
+}
+
+impl Subject {
+    /// A name that no other subject has.
+    pub(super) fn id(&self) -> String {
+        match self {
+            Self::Master => "master".to_owned(),
+            Self::Token(id) => format!("token {id}"),
+            Self::Key(id) => format!("key {id}"),
+            Self::Person(name) => format!("person {name}"),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Seal {
+    pub(super) subject: Subject,
+    pub(super) until_secs: u64,
+    /// Tells apart sessions that began in the same second. Cookies of release 0.2 have none.
+    #[serde(default)]
+    pub(super) nonce: u64,
+}
+
+/// A cookie that was not checked yet.
+pub(super) struct Claimed<'a> {
+    pub(super) seal: Seal,
+    text: &'a str,
+    code: &'a str,
+}
+
+impl<'a> Claimed<'a> {
+    pub(super) fn parse(cookie: &'a str) -> Option<Self> {
+        let (text, code) = cookie.split_once('.')?;
+        Some(Self { seal: serde_json::from_slice(&BASE64.decode(text).ok()?).ok()?, text, code })
+    }
+}
+
+/// The secrets that seal cookies: the first is used, all are taken, so that the cluster's secret can change.
+pub(super) struct Sessions(Vec<[u8; 32]>);
+
+impl Sessions {
+    /// With a roster there is no cluster secret, so gateways accept each other's cookies if they have the same admin token.
+    /// A short token is not used, because any user could guess it offline from a cookie; sessions then end at a restart.
+    pub(super) fn of(config: &GatewayConfig, env: &Env) -> Self {
+        match (config.rpc_secret().filter(|_| config.roster_file.is_none()), config.admin.admin_token()) {
+            (Some(secret), _) => Self::new(secret),
+            (None, Some(token)) if token.expose().len() >= MIN_TOKEN => {
+                Self(vec![hmac(token.expose().as_bytes(), b"hayloft console")])
+            }
+            (None, _) => Self(vec![env.random_bytes()]),
+        }
+    }
+
+    fn new(secret: &RpcSecret) -> Self {
+        let others = secret.accepted().filter(|other| *other != secret.own());
+        Self(
+            [secret.own()].into_iter().chain(others).map(|secret| hmac(secret, b"hayloft console")).collect(),
+        )
+    }
+
+    fn code(secret: &[u8; 32], text: &str, proof: &str) -> String {
+        BASE64.encode(hmac(&hmac(secret, proof.as_bytes()), text.as_bytes()))
+    }
+
+    /// `Set-Cookie` for a user who authenticated with `proof`.
+    pub(super) fn cookie(
+        &self,
+        subject: Subject,
+        proof: &str,
+        nonce: u64,
+        now_secs: u64,
+        tls: bool,
+    ) -> HeaderValue {
+        let seal = Seal { subject, until_secs: now_secs + LASTS_SECS, nonce };
+        let text = BASE64.encode(serde_json::to_vec(&seal).unwrap_or_default());
+        let code = self.0.first().map(|secret| Self::code(secret, &text, proof)).unwrap_or_default();
+        let secure = if tls { "; Secure" } else { "" };
+        let cookie = format!("{NAME}={text}.{code}; Max-Age={LASTS_SECS}; HttpOnly; SameSite=Strict{secure}");
+        // It is made of letters, digits and signs that may stand there.
+        HeaderValue::from_str(&cookie).unwrap_or_else(|_| forget())
+    }
+
+    pub(super) fn holds(&self, claimed: &Claimed<'_>, proof: &str, now_secs: u64) -> bool {
+        claimed.seal.until_secs > now_secs
+            && self.0.iter().any(|secret| equal(&Self::code(secret, claimed.text, proof), claimed.code))
+    }
+}
+
+/// `Set-Cookie` that takes it away.
+pub(super) fn forget() -> HeaderValue {
+    HeaderValue::from_static("hayloft=; Max-Age=0; HttpOnly; SameSite=Strict")
+}
+
+/// The cookie of a request.
+pub(super) fn find(headers: &HeaderMap) -> Option<&str> {
+    named(headers, NAME)
+}
+
+pub(super) fn named<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    let cookies = headers.get_all(header::COOKIE).iter().filter_map(|cookies| cookies.to_str().ok());
+    let mut pairs =
+        cookies.flat_map(|cookies| cookies.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    pairs.find(|(found, _)| *found == name).map(|(_, value)| value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cookie_holds_for_its_time_its_secret_and_its_cluster() {
+        let sessions = Sessions::new(&RpcSecret::new([1; 32]));
+        let set = sessions.cookie(Subject::Key("GK1".into()), "secret", 7, 100, true);
+        let set = set.to_str().unwrap().to_owned();
+        assert!(set.ends_with("; Secure") && set.contains("HttpOnly; SameSite=Strict"));
+        let mut headers = HeaderMap::new();
+        let sent = format!("a=b; {}", set.split(';').next().unwrap());
+        headers.insert(header::COOKIE, sent.parse().unwrap());
+        let claimed = Claimed::parse(find(&headers).unwrap()).unwrap();
+        assert_eq!(claimed.seal.subject, Subject::Key("GK1".into()));
+        assert!(sessions.holds(&claimed, "secret", 200));
+        assert!(!sessions.holds(&claimed, "another", 200), "the key was replaced");
+        assert!(!sessions.holds(&claimed, "secret", 200 + LASTS_SECS));
+        assert!(!Sessions::new(&RpcSecret::new([2; 32])).holds(&claimed, "secret", 200));
+        let forged = BASE64.encode(
+            serde_json::to_vec(&Seal { subject: Subject::Master, until_secs: 900_000, nonce: 7 }).unwrap(),
+        );
+        let forged = format!("{forged}.{}", claimed.code);
+        assert!(!sessions.holds(&Claimed::parse(&forged).unwrap(), "secret", 200));
+        assert!(Claimed::parse("").is_none() && Claimed::parse("e30.x").is_none());
+    }
+}

@@ -1,0 +1,91 @@
+//! Share links: presigned URLs for one object.
+
+use super::answer::{Answer, Denied, answer};
+use super::user::User;
+use super::{Console, read};
+use crate::api::auth::Caller;
+use crate::api::auth::presigned::Link;
+use crate::api::authorize::{self, Requester};
+use crate::api::s3::actions::{self, Call};
+use crate::api::s3::operation::GET_OBJECT;
+use crate::http::body::RequestBody;
+use crate::http::date;
+use crate::http::server::RequestInfo;
+use hayloft_common::schema::{Encryption, KeyRow};
+use http::{Request, StatusCode};
+use serde::Deserialize;
+use serde_json::json;
+use std::sync::Arc;
+
+/// The longest lifetime of a presigned URL in Signature Version 4: seven days.
+const MAX_SECONDS: u64 = 7 * 24 * 3600;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Share {
+    bucket: String,
+    object: String,
+    #[serde(default)]
+    version: Option<String>,
+    seconds: u64,
+}
+
+impl Console {
+    /// Makes a link by which anybody can read an object for a while.
+    pub(super) async fn share(
+        &self,
+        user: &User,
+        caller: Caller,
+        request: Request<RequestBody>,
+        info: &RequestInfo,
+    ) -> Result<Answer, Denied> {
+        let (parts, body) = request.into_parts();
+        let Share { bucket, object, version, seconds } = read(body).await?;
+        if !(1..=MAX_SECONDS).contains(&seconds) {
+            return Err(Denied::bad(format!("`seconds` must be between 1 and {MAX_SECONDS} (seven days)")));
+        }
+        let requester = Requester::new(caller, &parts.headers, info, self.now_secs());
+        let name = version.as_deref().and_then(|version| version.parse().ok());
+        let read = Call { version: name, ..Call::plain(&GET_OBJECT, &bucket, &object) };
+        if matches!(self.encryption_of(requester, read).await, Some(Encryption::Customer(_))) {
+            let text = "this object cannot be shared by a link: it can be read only with its customer-provided key (SSE-C)";
+            return Err(Denied::new(StatusCode::CONFLICT, text));
+        }
+        let key = match user {
+            User::Key(key) => key.clone(),
+            User::Operator(_) => {
+                let id = self.gateway.control.resolve(&bucket).await?.id();
+                let keys = self.gateway.control.list_keys().await?;
+                let may = |key: &KeyRow| {
+                    key.buckets.get(&id).is_some_and(|given| given.value.read)
+                        && !self.gateway.control.is_expired(key)
+                };
+                let none = "no access key can read this bucket, so none can sign a share link: grant read access to a key first";
+                Arc::new(keys.into_iter().find(may).ok_or_else(|| Denied::new(StatusCode::CONFLICT, none))?)
+            }
+        };
+        let at = self.endpoints.s3_url(&parts, info.tls);
+        let query: Vec<(&str, &str)> =
+            version.iter().map(|version| ("versionId", version.as_str())).collect();
+        let region = &self.endpoints.region;
+        let link = Link { at: &at, region, bucket: &bucket, object: &object, query: &query, seconds };
+        let now_secs = self.now_secs();
+        let url = link.sign((&key.id.0, &key.secret), now_secs);
+        let until = date::iso((now_secs + seconds) * 1000);
+        Ok(answer(StatusCode::OK, &json!({"url": url, "until": until, "key": key.name.value})))
+    }
+
+    /// The mode of an object, if the caller can read it now. A link may be made before its object exists.
+    async fn encryption_of(&self, requester: Requester, read: Call<'_>) -> Option<Encryption> {
+        let wanted = actions::access_request(requester, read).ok()?;
+        let permit = authorize::authorize(&self.gateway, wanted).await.ok()?;
+        let head = self
+            .gateway
+            .objects
+            .head_version(permit.bucket(), read.object, permit.version(), None)
+            .await
+            .ok()?;
+        permit.check_object(head.metadata()).ok()?;
+        head.metadata().encryption()
+    }
+}

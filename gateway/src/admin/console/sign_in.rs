@@ -1,0 +1,143 @@
+//! Signing in with a token, an access key or single sign-on, and signing out.
+
+use super::answer::{Answer, Denied, answer};
+use super::identity::Identity;
+use super::session::{self, Subject};
+use super::sign_on::{self, SignOn};
+use super::{Console, read};
+use crate::admin::Holder;
+use crate::data::DomainError;
+use crate::http::body::RequestBody;
+use crate::http::server::RequestInfo;
+use hayloft_common::schema::{KeyId, KeyRow};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
+use serde::Deserialize;
+use serde_json::json;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", untagged)]
+enum SignIn {
+    Token {
+        token: String,
+    },
+    #[serde(rename_all = "camelCase")]
+    Key {
+        access_key_id: String,
+        secret_access_key: String,
+    },
+}
+
+impl Console {
+    pub(super) async fn sign_in(
+        &self,
+        request: Request<RequestBody>,
+        info: &RequestInfo,
+    ) -> Result<Answer, Denied> {
+        let from = info.peer.parse::<SocketAddr>().map_or(info.peer.clone(), |peer| peer.ip().to_string());
+        let now = self.env.now();
+        if !self.attempts.may_try(&from, now) {
+            let text = "too many failed attempts from your address: wait a minute";
+            return Err(Denied::new(StatusCode::TOO_MANY_REQUESTS, text));
+        }
+        let (wrong, subject) = match read(request.into_body()).await? {
+            SignIn::Token { token } => {
+                let subject = match self.admin.holder(Some(token.trim())).await {
+                    Ok(Holder::Token(row)) => Some((Subject::Token(row.id.clone()), row.secret.to_string())),
+                    Ok(_) => Some((Subject::Master, token.trim().to_owned())),
+                    Err(error) if error.is_outage() => {
+                        return Err(Denied::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()));
+                    }
+                    Err(_) => None,
+                };
+                ("the admin token is wrong or has expired", subject)
+            }
+            SignIn::Key { access_key_id, secret_access_key } => {
+                let id = KeyId(access_key_id.trim().to_owned());
+                let key = match self.gateway.control.key(&id).await {
+                    Ok(key) => Some(key),
+                    Err(DomainError::NoSuchKeyId { .. }) => None,
+                    Err(error) => return Err(error.into()),
+                };
+                let sent = crate::api::auth::sigv4::sha256_hex(secret_access_key.trim().as_bytes());
+                let is_right = |key: &Arc<KeyRow>| {
+                    crate::api::auth::sigv4::equal(
+                        &crate::api::auth::sigv4::sha256_hex(key.secret.as_bytes()),
+                        &sent,
+                    )
+                };
+                let subject =
+                    key.filter(is_right).map(|key| (Subject::Key(key.id.0.clone()), key.secret.clone()));
+                ("the access key ID or the secret is wrong", subject)
+            }
+        };
+        let Some((subject, proof)) = subject else {
+            self.attempts.failed(&from, now);
+            return Err(Denied::new(StatusCode::FORBIDDEN, wrong));
+        };
+        let mut response = answer(StatusCode::OK, &json!({}));
+        response.headers_mut().insert(header::SET_COOKIE, self.new_session(subject, &proof, info));
+        Ok(response)
+    }
+
+    fn new_session(&self, subject: Subject, proof: &str, info: &RequestInfo) -> HeaderValue {
+        self.sessions.cookie(subject, proof, self.env.random_u64(), self.now_secs(), info.tls)
+    }
+
+    /// Removes the cookie from the browser, and makes its copies useless.
+    pub(super) async fn sign_out(&self, headers: &HeaderMap) -> Result<Answer, Denied> {
+        let revoke = async {
+            if let Some((_, seal)) = self.user(headers).await? {
+                self.gateway.control.sign_out(&seal.subject.id(), seal.nonce, seal.until_secs).await?;
+            }
+            Ok::<_, Denied>(())
+        };
+        let mut response = match revoke.await {
+            Ok(()) => answer(StatusCode::OK, &json!({})),
+            Err(Denied { status, message }) => {
+                let message =
+                    format!("this browser is signed out, but the session was not revoked: {message}");
+                answer(status, &json!({ "message": message }))
+            }
+        };
+        response.headers_mut().insert(header::SET_COOKIE, session::forget());
+        Ok(response)
+    }
+
+    pub(super) fn sign_on(&self) -> Result<&SignOn, Denied> {
+        self.sign_on.as_ref().ok_or_else(|| {
+            Denied::new(StatusCode::NOT_FOUND, "single sign-on is not set up (console.oidc_issuer)")
+        })
+    }
+
+    pub(super) async fn signed_on(&self, request: &Parts, info: &RequestInfo) -> Result<Answer, Denied> {
+        let sign_on = self.sign_on()?;
+        let (subject, proof) = match sign_on.finish(request, info.tls, self.now_secs()).await? {
+            Identity::Operator(name) => (Subject::Person(name), sign_on.proof()),
+            Identity::User(email) => {
+                let keys = self.gateway.control.list_keys().await?;
+                let is_theirs = |key: &&KeyRow| {
+                    key.name.value.eq_ignore_ascii_case(&email) && !self.gateway.control.is_expired(key)
+                };
+                // The oldest, so that creating a key of the same name does not take over the user's sessions.
+                let key =
+                    keys.iter().filter(is_theirs).min_by_key(|key| key.created_ms).ok_or_else(|| {
+                        let text = format!(
+                            "{email} is not an operator (console.oidc_operators), and no access key has that name"
+                        );
+                        Denied::new(StatusCode::FORBIDDEN, text)
+                    })?;
+                (Subject::Key(key.id.0.clone()), key.secret.clone())
+            }
+            Identity::Unverified => {
+                let text = "sign-in refused: the provider sent no verified e-mail address and no operator group. \
+                    Verify the address there; if the provider never sends `email_verified`, \
+                    see console.oidc_assume_email_verified";
+                return Err(Denied::new(StatusCode::FORBIDDEN, text));
+            }
+        };
+        Ok(sign_on::back(self.new_session(subject, &proof, info)))
+    }
+}

@@ -1,0 +1,151 @@
+//! Single sign-on, the browser's side: the authorization code flow with `state`, `nonce` and PKCE.
+//!
+//! The values of a sign-in in progress are kept in a cookie, so any gateway can finish it.
+
+use super::answer::{Answer, Denied};
+use super::identity::{Identity, IdentityRules};
+use super::oidc::{Grant, OidcError, Provider, secure_url};
+use super::session::named;
+use crate::api::auth::sigv4::equal;
+use crate::api::pipeline::host_of;
+use crate::http::body::ResponseBody;
+use crate::http::client::Client;
+use crate::http::query::Query;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use hayloft_common::config::ConsoleConfig;
+use hayloft_common::env::Env;
+use http::request::Parts;
+use http::{HeaderValue, Response, StatusCode, header};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+/// Holds a [`Pending`].
+const COOKIE: &str = "hayloft-sign-in";
+
+pub(super) struct SignOn {
+    provider: Provider,
+    rules: IdentityRules,
+    proof: String,
+    public_url: Option<String>,
+    env: Env,
+}
+
+/// A sign-in in progress.
+#[derive(Serialize, Deserialize)]
+struct Pending {
+    state: String,
+    nonce: String,
+    verifier: String,
+}
+
+fn failed(error: impl std::fmt::Display) -> Denied {
+    Denied::new(StatusCode::BAD_GATEWAY, format!("single sign-on failed: {error}"))
+}
+
+impl From<OidcError> for Denied {
+    fn from(error: OidcError) -> Self {
+        failed(error)
+    }
+}
+
+impl SignOn {
+    pub(super) fn new(config: &ConsoleConfig, env: Env) -> Option<Self> {
+        let (issuer, client_id, client_secret) = config.provider()?;
+        let issuer = issuer.trim_end_matches('/').to_owned();
+        // The gateway starts all the same: S3 does not depend on single sign-on.
+        if let Err(error) = secure_url(&issuer) {
+            tracing::error!(%error, "console.oidc_issuer is unusable; every single sign-on will be refused");
+        }
+        let assumed = if config.oidc_assume_email_verified { " assume-email-verified" } else { "" };
+        Some(Self {
+            proof: format!(
+                "{issuer} {} {}{assumed}",
+                client_secret.expose(),
+                config.oidc_operators.join(" ")
+            ),
+            provider: Provider {
+                issuer,
+                client_id: client_id.to_owned(),
+                client_secret: client_secret.clone(),
+                http: Client::new(env.clone()),
+            },
+            rules: IdentityRules::new(config),
+            public_url: config.public_url.clone(),
+            env,
+        })
+    }
+
+    /// The settings that decide who is an operator. Operators' sessions end when they change.
+    pub(super) fn proof(&self) -> String {
+        self.proof.clone()
+    }
+
+    fn redirect_uri(&self, request: &Parts, tls: bool) -> String {
+        let public = self.public_url.as_deref().map(|url| url.trim_end_matches('/').to_owned());
+        let scheme = if tls { "https" } else { "http" };
+        let base = public.unwrap_or_else(|| format!("{scheme}://{}", host_of(request)));
+        format!("{base}/signed-in")
+    }
+
+    /// Redirects the browser to the provider.
+    pub(super) async fn begin(&self, request: &Parts, tls: bool) -> Result<Answer, Denied> {
+        let metadata = self.provider.discover().await?;
+        let random = || BASE64.encode(self.env.random_bytes::<32>());
+        let pending = Pending { state: random(), nonce: random(), verifier: random() };
+        // Dex and Authelia send groups only for this scope. Keycloak refuses a scope that it does not know.
+        let groups = if self.rules.uses_groups() && metadata.offers_scope("groups") { " groups" } else { "" };
+        let mut location = metadata.authorization_url()?;
+        location
+            .query_pairs_mut()
+            .append_pair("response_type", "code")
+            .append_pair("scope", &format!("openid email profile{groups}"))
+            .append_pair("client_id", &self.provider.client_id)
+            .append_pair("redirect_uri", &self.redirect_uri(request, tls))
+            .append_pair("state", &pending.state)
+            .append_pair("nonce", &pending.nonce)
+            .append_pair("code_challenge", &BASE64.encode(Sha256::digest(pending.verifier.as_bytes())))
+            .append_pair("code_challenge_method", "S256");
+        let text = BASE64.encode(serde_json::to_vec(&pending).map_err(failed)?);
+        let secure = if tls { "; Secure" } else { "" };
+        // `Lax`, because the browser comes back from another site.
+        let cookie = format!("{COOKIE}={text}; Max-Age=600; HttpOnly; SameSite=Lax{secure}");
+        Response::builder()
+            .status(StatusCode::FOUND)
+            .header(header::LOCATION, location.as_str())
+            .header(header::SET_COOKIE, cookie)
+            .body(ResponseBody::Empty)
+            .map_err(failed)
+    }
+
+    /// Identifies the user whom the provider has sent back.
+    pub(super) async fn finish(&self, request: &Parts, tls: bool, now_secs: u64) -> Result<Identity, Denied> {
+        let query = Query::parse(request.uri.query().unwrap_or_default()).unwrap_or_default();
+        let pending = named(&request.headers, COOKIE).and_then(|text| BASE64.decode(text).ok());
+        let pending: Option<Pending> = pending.and_then(|json| serde_json::from_slice(&json).ok());
+        let pending = pending
+            .filter(|pending| query.get("state").is_some_and(|state| equal(&pending.state, state)))
+            .ok_or_else(|| {
+                Denied::bad("this sign-in has expired or began in another browser; sign in again")
+            })?;
+        let Some(code) = query.get("code") else {
+            let reason = query.get("error_description").or_else(|| query.get("error"));
+            return Err(failed(reason.unwrap_or("the provider sent no authorization code")));
+        };
+        let redirect_uri = &self.redirect_uri(request, tls);
+        let grant = Grant { code, redirect_uri, pkce_verifier: &pending.verifier, nonce: &pending.nonce };
+        Ok(self.rules.identify(&self.provider.claims(&grant, now_secs).await?))
+    }
+}
+
+/// Sends the browser on to the console with its new cookie. By a page: browsers keep a strict cookie back in a redirection that
+/// began elsewhere.
+pub(super) fn back(cookie: HeaderValue) -> Answer {
+    let page = "<!DOCTYPE html><meta http-equiv=\"refresh\" content=\"0; url=./\"><title>Hayloft</title>\
+        <a href=\"./\">Continue to Hayloft</a>";
+    let mut response = Response::new(ResponseBody::from(page));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+    headers.insert(header::SET_COOKIE, cookie);
+    response
+}

@@ -1,0 +1,121 @@
+//! Who a session belongs to, and what that user may do.
+
+use super::Console;
+use super::answer::Denied;
+use super::session::{self, Seal, Subject};
+use crate::admin::Holder;
+use crate::api::auth::{Caller, Payload, Proof, SignatureVersion};
+use crate::data::DomainError;
+use crate::http::query::Query;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::{KeyId, KeyRow};
+use http::{HeaderMap, StatusCode};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a page about the cluster waits for the record of sign-outs.
+const SIGN_OUT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A signed-in user.
+pub(super) enum User {
+    Operator(Holder),
+    Key(Arc<KeyRow>),
+}
+
+impl Console {
+    /// The user and the session of a valid cookie. The session may have been signed out.
+    pub(super) async fn user(&self, headers: &HeaderMap) -> Result<Option<(User, Seal)>, Denied> {
+        let Some(claimed) = session::find(headers).and_then(session::Claimed::parse) else { return Ok(None) };
+        let (user, proof) = match &claimed.seal.subject {
+            Subject::Master => match &self.admin.access.load().admin_token {
+                Some(token) => (User::Operator(Holder::Master), token.expose().to_owned()),
+                None => return Ok(None),
+            },
+            Subject::Token(id) => match self.gateway.control.admin_token(id).await? {
+                Some(row) if !row.is_expired(self.env.wall_millis()) => {
+                    let proof = row.secret.to_string();
+                    (User::Operator(Holder::Token(row)), proof)
+                }
+                _ => return Ok(None),
+            },
+            Subject::Key(id) => match self.gateway.control.key(&KeyId(id.clone())).await {
+                Ok(key) => {
+                    let proof = key.secret.clone();
+                    (User::Key(key), proof)
+                }
+                Err(DomainError::NoSuchKeyId { .. }) => return Ok(None),
+                Err(error) => return Err(error.into()),
+            },
+            Subject::Person(name) => match &self.sign_on {
+                Some(sign_on) => (User::Operator(Holder::Person(name.clone())), sign_on.proof()),
+                None => return Ok(None),
+            },
+        };
+        Ok(self.sessions.holds(&claimed, &proof, self.now_secs()).then_some((user, claimed.seal)))
+    }
+
+    /// Whether a session was ended by signing out. If the record cannot be read, only cluster management stays available: operators
+    /// need it precisely when there is no quorum, or no layout yet.
+    pub(super) async fn is_signed_out(&self, seal: &Seal, path: &str, reads: bool) -> Result<bool, Denied> {
+        let user = seal.subject.id();
+        let lookup = self.gateway.control.is_signed_out(&user, seal.nonce, seal.until_secs);
+        if !is_cluster_management(path) {
+            return Ok(lookup.await?);
+        }
+        let found =
+            if reads { tokio::time::timeout(SIGN_OUT_TIMEOUT, lookup).await } else { Ok(lookup.await) };
+        let reason = match found {
+            Ok(Ok(is_signed_out)) => return Ok(is_signed_out),
+            Ok(Err(error)) => error.to_string(),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        tracing::warn!(
+            path,
+            reason,
+            "sign-outs cannot be read; the session is accepted for cluster management"
+        );
+        Ok(false)
+    }
+}
+
+/// The caller that S3 and K2V authorize for a user.
+pub(super) fn caller(user: &User) -> Result<Caller, Denied> {
+    match user {
+        User::Key(key) => Ok(Caller {
+            key: Some(key.clone()),
+            session: None,
+            payload: Payload::Unsigned,
+            proof: Proof::Header,
+            signature: Some(SignatureVersion::V4),
+        }),
+        User::Operator(holder) if holder.covers("*") => {
+            Ok(Caller { proof: Proof::Operator, ..Caller::anonymous() })
+        }
+        User::Operator(_) => Err(Denied::new(
+            StatusCode::FORBIDDEN,
+            "access to objects and K2V items needs an admin token with the scope `*`",
+        )),
+    }
+}
+
+/// Whether an access key asks about itself or about a bucket that it owns.
+pub(super) fn is_own(key: &KeyRow, endpoint: &str, query: &Query) -> bool {
+    let only_id = query.iter().all(|(name, _)| name == "id");
+    let Some(id) = query.get("id").filter(|_| only_id) else { return false };
+    match endpoint {
+        "GetKeyInfo" => id == key.id.0,
+        "GetBucketInfo" => {
+            let rights = id.parse::<BucketId>().ok().and_then(|id| key.buckets.get(&id));
+            rights.is_some_and(|rights| rights.value.owner)
+        }
+        _ => false,
+    }
+}
+
+/// Whether a path concerns machines, nodes and the layout, and no keys, tokens, buckets or objects.
+fn is_cluster_management(path: &str) -> bool {
+    let Some(endpoint) = path.strip_prefix("/api/") else { return ["/session", "/traffic"].contains(&path) };
+    ["Cluster", "Node", "Worker"].iter().any(|word| endpoint.contains(word))
+        || ["ListEvents", "ListBlockErrors", "GetRoster", "CreateInvitation", "RemoveMachine"]
+            .contains(&endpoint)
+}

@@ -1,0 +1,428 @@
+//! What operators want of the layout: stage changes, compute what they give, apply them, skip dead nodes
+//! (`common/docs/design.md`, "Layout").
+//!
+//! The pure parts (the computation, what may follow what) are in `common::layout`, the agreement among the storage
+//! nodes in `proto::agree`. A layout that is applied is introduced, or queued behind the change under way; the storage
+//! nodes carry it on from there. Guarantee: of several that apply a version, whatever they computed, at most one is
+//! told that it was its own. An epoch lost to a storage node that only carries the change on is no conflict: the
+//! same is tried again on top of it.
+
+use hayloft_common::capability::{Capability, OldMember, Release, UpgradeRequired, list_members};
+use hayloft_common::config::size::human_size;
+use hayloft_common::env::{Dropped, Env};
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{
+    ActiveLayout, Explanation, InvalidLayout, Layout, LayoutError, Loss, Phase, Role, StagedChanges, compute,
+    risk,
+};
+use hayloft_common::limits::DEFAULT_PARTITION_BITS;
+use hayloft_common::planted::PlantedBug;
+use hayloft_common::stamp::HybridClock;
+use hayloft_proto::cluster::Cluster;
+use hayloft_proto::error::RpcError;
+use hayloft_proto::membership::Membership;
+use hayloft_proto::membership::layout_consensus::{AgreeError, Agreement};
+use hayloft_proto::message::Message;
+use hayloft_proto::message::membership::{ReadStatus, StageChanges};
+use hayloft_proto::transport::body::Body;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// For one call of the procedure.
+const DEADLINE: Duration = Duration::from_secs(10);
+/// A layout of up to this many nodes and 256 partitions takes milliseconds, so it is computed on the request's thread.
+const MAX_INLINE_NODES: usize = 32;
+
+/// Why changes were not staged, a layout not applied, or nodes not skipped.
+#[derive(Debug, thiserror::Error)]
+pub enum ApplyError {
+    #[error("version {asked} cannot be applied: the next version is {next}; review the staged changes again")]
+    WrongVersion { asked: u64, next: u64 },
+    #[error("no changes are staged: assign or remove roles first")]
+    NothingStaged,
+    #[error(transparent)]
+    Layout(#[from] LayoutError),
+    #[error(transparent)]
+    Invalid(#[from] InvalidLayout),
+    #[error("node {node} has no known address: connect it to the cluster first")]
+    UnknownNode { node: NodeId },
+    #[error("the layout was changed concurrently and is now at version {version}; review it and try again")]
+    Conflict { version: u64 },
+    #[error(transparent)]
+    Agree(#[from] AgreeError),
+    #[error("not enough storage nodes answered: {detail}")]
+    Unreachable { detail: String },
+    #[error("no layout change is in progress, so there are no nodes to skip")]
+    NothingUnderWay,
+    #[error("the change in progress is to version {under_way}, not {asked}; check `hayloft layout history`")]
+    OtherChange { asked: u64, under_way: u64 },
+    #[error("every node that the change to version {version} waits for is reachable, so none can be skipped")]
+    NobodyDead { version: u64 },
+    #[error(
+        "without {nodes}, acknowledged writes of {partitions} partition(s) may be lost or missed: too few other copies are known to be complete. {loss}Bring a node back, or accept that with --allow-missing-data (`allowMissingData`)"
+    )]
+    DataAtRisk { partitions: usize, nodes: String, loss: String },
+    #[error(transparent)]
+    Upgrade(#[from] UpgradeRequired),
+    #[error(
+        "erasure coding and witnesses cannot be used yet, because the release of node(s) {nodes} is unknown and may be older than {since}: start them, or first remove them from the layout"
+    )]
+    UnknownRelease { nodes: String, since: Release },
+    #[error(
+        "the first layout would have {partitions} partitions, which needs release {since} on every node and gateway, but {members}. Upgrade them. To get 256 partitions instead, run `hayloft layout revert`, apply a first layout of at most 64 nodes, and add any others afterwards"
+    )]
+    PartitionsNeedUpgrade { partitions: usize, members: String, since: Release },
+    #[error(
+        "the change does not fit: node {node} would hold about {} before it can free anything, but its capacity is {}. Raise its capacity, add a node to its zone, or delete data first",
+        human_size(*peak),
+        human_size(*capacity)
+    )]
+    PeakTooLarge { node: String, peak: u64, capacity: u64 },
+    #[error("the layout was not computed: {0}")]
+    Interrupted(#[from] Dropped),
+    #[error("{0}")]
+    BadRequest(String),
+}
+
+/// What applying the staged changes would give.
+pub struct Plan {
+    pub layout: Layout,
+    pub explanation: Explanation,
+}
+
+/// A layout that was applied.
+pub struct Applied {
+    pub layout: Layout,
+    /// The one that it follows.
+    pub previous: Layout,
+    pub explanation: Explanation,
+    /// All of the state right after.
+    pub active: ActiveLayout,
+}
+
+/// Nodes that a change is no longer waiting for.
+pub struct Skipped {
+    pub nodes: BTreeSet<NodeId>,
+    /// Those that may not know of the change.
+    pub not_at_epoch: Vec<NodeId>,
+    /// Those that may lack data of the version.
+    pub not_synced: Vec<NodeId>,
+    /// Partitions of which acknowledged writes may be lost or missed.
+    pub partitions_at_risk: usize,
+}
+
+/// Manages the layout on behalf of operators.
+pub struct LayoutManager {
+    env: Env,
+    membership: Arc<Membership>,
+    agreement: Agreement,
+    clock: HybridClock,
+}
+
+impl LayoutManager {
+    pub fn new(env: Env, membership: Arc<Membership>) -> Self {
+        let agreement = Agreement::new(membership.clone());
+        Self { clock: HybridClock::new(env.clone()), env, membership, agreement }
+    }
+
+    fn cluster(&self) -> &Arc<Cluster> {
+        self.membership.cluster()
+    }
+
+    /// The layout in force and the staged changes, asked of the storage nodes now.
+    pub async fn current(&self) -> Result<(Arc<ActiveLayout>, StagedChanges), ApplyError> {
+        if !self.membership.round().await {
+            let detail = "no storage node is reachable; check `storage_peers` and the network".into();
+            return Err(ApplyError::Unreachable { detail });
+        }
+        Ok((self.cluster().layout(), self.membership.staged()))
+    }
+
+    /// Stages changes on top of those that are staged; `edit` gets a stamp above all of them.
+    pub async fn stage(
+        &self,
+        edit: impl FnOnce(&mut StagedChanges, hayloft_common::stamp::Stamp),
+    ) -> Result<(Arc<ActiveLayout>, StagedChanges), ApplyError> {
+        let (layout, mut staged) = self.current().await?;
+        let stamp = self.clock.above(staged.floor());
+        let had_shares = asks_for_shares(&staged);
+        edit(&mut staged, stamp);
+        if asks_for_shares(&staged) && !had_shares {
+            self.check_releases(&layout, &[])?;
+        }
+        self.send_staged(&staged).await?;
+        Ok((layout, self.membership.staged()))
+    }
+
+    /// Gives the staged changes to all storage nodes; at least one has to keep them.
+    async fn send_staged(&self, staged: &StagedChanges) -> Result<(), ApplyError> {
+        let message = StageChanges { staged: staged.clone() };
+        let nodes = self.membership.peers().into_iter().map(|peer| peer.id).collect();
+        let mut kept = false;
+        let mut errors = Vec::new();
+        for (node, result) in self.ask_all(nodes, &message).await {
+            match result {
+                Ok(merged) => {
+                    kept = true;
+                    self.membership.merge_staged(&merged);
+                }
+                Err(error) => errors.push(format!("{}: {error}", node.short())),
+            }
+        }
+        if kept { Ok(()) } else { Err(ApplyError::Unreachable { detail: errors.join("; ") }) }
+    }
+
+    async fn ask_all<M: Message>(
+        &self,
+        nodes: Vec<NodeId>,
+        message: &M,
+    ) -> Vec<(NodeId, Result<M::Reply, RpcError>)> {
+        let calls = nodes.into_iter().map(|node| async move {
+            let answer = self.cluster().call(node, message, Body::empty(), DEADLINE).await;
+            (node, answer.map(|(reply, _)| reply))
+        });
+        futures::future::join_all(calls).await
+    }
+
+    /// Computes what applying would do, without doing it: the layout that follows the newest one.
+    pub async fn plan(&self, layout: &ActiveLayout, staged: &StagedChanges) -> Result<Plan, ApplyError> {
+        if staged.is_empty() {
+            return Err(ApplyError::NothingStaged);
+        }
+        let newest = layout.newest();
+        let roles: BTreeMap<NodeId, Role> = staged.apply_to(newest);
+        let parameters = staged.parameters_for(newest);
+        let bits = staged.partition_bits_for(newest);
+        let (layout, explanation) = if roles.len() <= MAX_INLINE_NODES && bits <= DEFAULT_PARTITION_BITS {
+            compute(Some(newest), &roles, &parameters, bits)?
+        } else {
+            let previous = newest.clone();
+            self.env.run_blocking(move || compute(Some(&previous), &roles, &parameters, bits)).await??
+        };
+        check_partitions(newest.bits, bits, self.may_choose_partitions())?;
+        Ok(Plan { layout, explanation })
+    }
+
+    /// Applies the staged changes as `version`, which must be the one after the newest: introduces the layout, or
+    /// queues it if a change is under way.
+    pub async fn apply(&self, version: u64) -> Result<Applied, ApplyError> {
+        self.apply_if(version, |_, _| Ok(())).await
+    }
+
+    /// As [`Self::apply`], unless `check` refuses the computed layout, which it gets after the state that it would follow.
+    pub async fn apply_if(
+        &self,
+        version: u64,
+        check: impl FnOnce(&ActiveLayout, &Layout) -> Result<(), ApplyError>,
+    ) -> Result<Applied, ApplyError> {
+        let (before, staged) = self.current().await?;
+        let next = before.newest().version.saturating_add(1);
+        if version != next {
+            return Err(ApplyError::WrongVersion { asked: version, next });
+        }
+        // What is staged from now on was not seen here, and stays staged.
+        let cleared = self.clock.above(staged.floor());
+        let Plan { mut layout, explanation } = self.plan(&before, &staged).await?;
+        layout.applied_by = self.env.random_u64();
+        self.check_nodes(&before, &layout)?;
+        if !layout.shares.is_empty() {
+            self.check_releases(&before, &layout.nodes)?;
+        }
+        check(&before, &layout)?;
+        let previous = before.newest().clone();
+        let agreed = self
+            .agreement
+            .change(|now| {
+                if *now.newest() != previous {
+                    return Err(ApplyError::Conflict { version: now.newest().version });
+                }
+                Ok(now.apply(layout.clone())?)
+            })
+            .await;
+        let active = match agreed {
+            Ok(active) => active,
+            Err(error) => {
+                // It may have been decided and moved on from before this gateway could tell.
+                let now = self.cluster().layout();
+                let known = now.old.iter().chain([&now.current]).chain(&now.queued);
+                if !known.into_iter().any(|known| *known == layout) {
+                    return Err(error);
+                }
+                (*now).clone()
+            }
+        };
+        let mut rest = staged;
+        rest.clear(cleared);
+        if let Err(error) = self.send_staged(&rest).await {
+            tracing::warn!(%error, version, "the layout was applied, but its staged changes could not be cleared; run `hayloft layout revert`");
+        }
+        Ok(Applied { layout, previous, explanation, active })
+    }
+
+    /// A node that gets a role must be known, or nobody could reach it.
+    fn check_nodes(&self, before: &ActiveLayout, next: &Layout) -> Result<(), ApplyError> {
+        let known: BTreeSet<NodeId> = self.membership.peers().into_iter().map(|peer| peer.id).collect();
+        let has_role = |node: &NodeId| !before.is_empty() && before.newest().roles.contains_key(node);
+        match next.nodes.iter().find(|node| !known.contains(node) && !has_role(node)) {
+            Some(node) => Err(ApplyError::UnknownNode { node: *node }),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a number of partitions may be staged or applied. Release 0.2 ignores a staged number, and its gateways cannot
+    /// serve a cluster that has more than 256. Nodes without a role count too, because no node has one yet.
+    pub fn may_choose_partitions(&self) -> Result<(), UpgradeRequired> {
+        let capability = Capability::PartitionCount;
+        let refusal = self.cluster().require(capability).err();
+        let mut old: BTreeSet<OldMember> = refusal.into_iter().flat_map(|refusal| refusal.members).collect();
+        for peer in self.membership.peers() {
+            if Release::of(&peer.program).is_some_and(|release| release < capability.since()) {
+                old.insert(OldMember::Node { id: peer.id, host: peer.hostname, version: peer.program });
+            }
+        }
+        if old.is_empty() {
+            Ok(())
+        } else {
+            Err(UpgradeRequired { requirement: capability.into(), members: old.into_iter().collect() })
+        }
+    }
+
+    /// Release 0.2 would take a fragment for a copy, so a node must have said that it is newer: silence is not enough. Once a
+    /// layout has shares, its members have passed this test, and a node that is lost since must not block its replacement.
+    fn check_releases(&self, before: &ActiveLayout, next: &[NodeId]) -> Result<(), ApplyError> {
+        let (newest, since) = (before.newest(), Capability::Shares.since());
+        let mut nodes: BTreeSet<NodeId> = next.iter().copied().collect();
+        let mut old = BTreeSet::new();
+        if newest.shares.is_empty() {
+            nodes.extend(before.storage_nodes());
+            nodes.extend(before.queued.iter().flat_map(Layout::storage_nodes));
+            old.extend(
+                self.cluster()
+                    .require(Capability::Shares)
+                    .err()
+                    .into_iter()
+                    .flat_map(|refusal| refusal.members),
+            );
+        } else {
+            nodes.retain(|node| !newest.roles.contains_key(node));
+        }
+        for peer in self.membership.peers() {
+            if Release::of(&peer.program).is_some_and(|release| nodes.remove(&peer.id) && release < since) {
+                old.insert(OldMember::Node { id: peer.id, host: peer.hostname, version: peer.program });
+            }
+        }
+        if !old.is_empty() {
+            let members = old.into_iter().collect();
+            return Err(UpgradeRequired { requirement: Capability::Shares.into(), members }.into());
+        }
+        if nodes.is_empty() {
+            Ok(())
+        } else {
+            Err(ApplyError::UnknownRelease { nodes: names(&nodes), since })
+        }
+    }
+
+    /// Stops waiting for the nodes that can't be reached, in the change to `version` that is under way. If that may lose acknowledged
+    /// writes, it is done only when `allow_missing_data`.
+    pub async fn skip_dead(
+        &self,
+        version: u64,
+        allow_missing_data: bool,
+        loss_without: impl FnOnce(&BTreeSet<NodeId>) -> Loss,
+    ) -> Result<Skipped, ApplyError> {
+        let (before, _) = self.current().await?;
+        Self::check_change(&before, version)?;
+        let asked: Vec<NodeId> =
+            before.storage_nodes().into_iter().filter(|node| !before.skipped.contains(node)).collect();
+        let answers = self.ask_all(asked, &ReadStatus {}).await;
+        let dead: BTreeSet<NodeId> =
+            answers.into_iter().filter(|(_, answer)| answer.is_err()).map(|(node, _)| node).collect();
+        if dead.is_empty() {
+            return Err(ApplyError::NobodyDead { version });
+        }
+        let acks = self.membership.progress();
+        let loss = if self.cluster().has_bug(PlantedBug::OnlyRowsCount) {
+            Loss::default()
+        } else {
+            loss_without(&dead)
+        };
+        let partitions_at_risk = risk(&before, &acks, &dead).max(loss.affected);
+        if partitions_at_risk > 0 && !allow_missing_data {
+            let loss = loss.lines().into_iter().map(|line| line + " ").collect();
+            return Err(ApplyError::DataAtRisk { partitions: partitions_at_risk, nodes: names(&dead), loss });
+        }
+        let agreed = self
+            .agreement
+            .change(|now| {
+                Self::check_change(now, version)?;
+                Ok::<_, ApplyError>(now.skip(&dead)?)
+            })
+            .await?;
+        let behind = |node: &&NodeId| acks.get(node).is_none_or(|progress| progress.epoch < agreed.epoch);
+        let unsynced = |node: &&NodeId| acks.get(node).is_none_or(|progress| progress.synced < version);
+        Ok(Skipped {
+            not_at_epoch: dead.iter().filter(behind).copied().collect(),
+            not_synced: dead.iter().filter(unsynced).copied().collect(),
+            nodes: dead,
+            partitions_at_risk,
+        })
+    }
+
+    fn check_change(layout: &ActiveLayout, version: u64) -> Result<(), ApplyError> {
+        if layout.phase == Phase::Stable {
+            return Err(ApplyError::NothingUnderWay);
+        }
+        if layout.current.version != version {
+            return Err(ApplyError::OtherChange { asked: version, under_way: layout.current.version });
+        }
+        Ok(())
+    }
+}
+
+/// Refuses a first layout that changes the number of partitions while a member is too old. The check at staging is not enough:
+/// the member may have started since, and the default for a large layout is never staged.
+fn check_partitions(
+    present_bits: u8,
+    next_bits: u8,
+    may_choose: Result<(), UpgradeRequired>,
+) -> Result<(), ApplyError> {
+    if next_bits == present_bits {
+        return Ok(());
+    }
+    may_choose.map_err(|refusal| ApplyError::PartitionsNeedUpgrade {
+        partitions: 2_usize.saturating_pow(u32::from(next_bits)),
+        members: list_members(&refusal.members),
+        since: Capability::PartitionCount.since(),
+    })
+}
+
+fn asks_for_shares(staged: &StagedChanges) -> bool {
+    staged.parameters().is_some_and(|parameters| parameters.coding)
+        || staged.roles().any(|(_, role)| role.is_some_and(|role| role.witness))
+}
+
+/// Short ids in one line.
+fn names(nodes: &BTreeSet<NodeId>) -> String {
+    nodes.iter().map(NodeId::short).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_member_blocks_only_a_layout_that_changes_the_number_of_partitions() {
+        let old = || UpgradeRequired {
+            requirement: Capability::PartitionCount.into(),
+            members: vec![OldMember::Gateway { id: NodeId([1; 32]), host: "lyon".to_owned() }],
+        };
+        assert!(check_partitions(8, 9, Ok(())).is_ok());
+        assert!(check_partitions(8, 8, Err(old())).is_ok());
+        assert!(check_partitions(9, 9, Err(old())).is_ok());
+        let refusal = check_partitions(8, 9, Err(old())).unwrap_err().to_string();
+        for part in ["512 partitions", "runs an earlier release on lyon", "`hayloft layout revert`"] {
+            assert!(refusal.contains(part), "{refusal}");
+        }
+    }
+}

@@ -1,0 +1,516 @@
+//! Authentication of a request's head: one function, in the order in which S3 answers.
+//!
+//! After it the caller is known, and so is how the body must be verified.
+
+use super::canonical::{self, CanonicalForm, Signable};
+use super::chunked::ChunkSigner;
+use super::error::Signed;
+use super::error::{AuthError, SignatureMismatch};
+use super::payload::Payload;
+use super::presigned::{self, Presigned};
+use super::public_url::PublicUrl;
+use super::session::{Claimed, Narrowed};
+use super::sigv2;
+use super::sigv4::{self, Authorization, Credential, SigningKey, SigningKeys};
+use crate::data::{DomainError, Gateway};
+use crate::http::{date, vhost};
+use async_trait::async_trait;
+use hayloft_common::schema::{KeyId, KeyRow};
+use http::HeaderMap;
+use http::header::{AUTHORIZATION, DATE};
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// `x-amz-*` headers that need not be signed: they ask for nothing, or are covered otherwise.
+const MAY_BE_UNSIGNED: [&str; 3] = ["x-amz-content-sha256", "x-amz-user-agent", "x-amz-cf-id"];
+/// Headers that the user of a presigned URL may add, as in S3. They are refused without the SSE-C algorithm, which is signed.
+const MAY_BE_ADDED_TO_URL: [&str; 2] =
+    ["x-amz-server-side-encryption-customer-key", "x-amz-server-side-encryption-customer-key-md5"];
+
+/// What signatures are checked against.
+#[derive(Debug, Clone)]
+pub struct AuthConfig {
+    /// `s3` or `k2v`.
+    pub service: &'static str,
+    /// Our region: what answers name. Signatures may name any: they are checked with the one that their scope names.
+    pub region: String,
+    /// How far clocks may be apart, in seconds.
+    pub max_skew_secs: u64,
+    /// Whether signatures of version 2 are taken.
+    pub version_2: bool,
+    /// Hosts below it name buckets; version 2 signs those.
+    pub root_domain: Option<String>,
+    /// What clients call us by, if a proxy changes that on the way.
+    pub public: Option<PublicUrl>,
+    pub(crate) keys: SigningKeys,
+}
+
+impl AuthConfig {
+    /// S3's rules: 15 minutes of skew.
+    pub fn new(service: &'static str, region: &str) -> Self {
+        Self {
+            service,
+            region: region.to_owned(),
+            max_skew_secs: 15 * 60,
+            version_2: false,
+            root_domain: None,
+            public: None,
+            keys: SigningKeys::default(),
+        }
+    }
+}
+
+/// The head of a request, with path and query decoded once.
+pub type RequestHead<'a> = Signable<'a>;
+
+/// Where access keys are looked up.
+#[async_trait]
+pub trait KeyLookup: Send + Sync {
+    /// The key, if it exists and may be used now.
+    async fn find(&self, id: &str) -> Result<Option<Arc<KeyRow>>, DomainError>;
+}
+
+#[async_trait]
+impl KeyLookup for Gateway {
+    async fn find(&self, id: &str) -> Result<Option<Arc<KeyRow>>, DomainError> {
+        // Nothing is asked for ids that no key can have.
+        if !KeyId::is_possible(id) {
+            return Ok(None);
+        }
+        match self.control.key(&KeyId(id.to_owned())).await {
+            Ok(key) => Ok(Some(key)),
+            Err(DomainError::NoSuchKeyId { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The authenticated sender of a request, and how its body was signed.
+#[derive(Debug, Clone)]
+pub struct Caller {
+    /// `None`: nobody signed the request.
+    pub key: Option<Arc<KeyRow>>,
+    /// The restrictions of temporary credentials on the key's permissions.
+    pub session: Option<Arc<Narrowed>>,
+    pub payload: Payload,
+    pub proof: Proof,
+    /// `None`: the request has no signature.
+    pub signature: Option<SignatureVersion>,
+}
+
+/// The algorithm that a request was signed with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SignatureVersion {
+    V2,
+    V4,
+}
+
+impl SignatureVersion {
+    /// The value of the condition key `s3:signatureversion`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::V2 => "AWS",
+            Self::V4 => sigv4::ALGORITHM,
+        }
+    }
+}
+
+impl Caller {
+    /// Nobody in particular.
+    pub fn anonymous() -> Self {
+        Self { key: None, session: None, payload: Payload::Unsigned, proof: Proof::None, signature: None }
+    }
+
+    /// Checks that the credentials of a long-running request are still valid, and loads the current state of its key.
+    pub async fn refresh(&mut self, now_secs: u64, keys: &dyn KeyLookup) -> Result<(), AuthError> {
+        if let Proof::Query { expires_secs, .. } = self.proof
+            && expires_secs < now_secs
+        {
+            return Err(AuthError::Expired { expires_secs, server_secs: now_secs });
+        }
+        if self.session.as_ref().is_some_and(|session| session.is_expired(now_secs)) {
+            return Err(AuthError::SessionExpired);
+        }
+        if let Some(key) = &mut self.key {
+            let found = keys.find(&key.id.0).await.map_err(AuthError::Lookup)?;
+            *key = found.ok_or_else(|| AuthError::UnknownKey { id: key.id.0.clone() })?;
+        }
+        Ok(())
+    }
+}
+
+/// Where the signature stood.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Proof {
+    None,
+    Header,
+    Query {
+        /// 0 for version 2, which does not say when it was signed: a policy that limits the age must refuse it.
+        signed_secs: u64,
+        expires_secs: u64,
+    },
+    /// In an HTML form.
+    Form,
+    /// There is no signature: an operator was authenticated in another way, and has full access.
+    Operator,
+}
+
+/// The parts of both kinds of signature.
+struct Claim {
+    credential: Credential,
+    signed_headers: Vec<String>,
+    signature: String,
+    date_secs: u64,
+    /// As it stands in the canonical request.
+    payload_hash: String,
+    /// When a presigned URL expires. `None`: the signature is in a header.
+    expires_secs: Option<u64>,
+}
+
+/// Authenticates a request; `now_secs` is the wall clock in seconds since the epoch.
+pub async fn authenticate(
+    config: &AuthConfig,
+    now_secs: u64,
+    request: RequestHead<'_>,
+    keys: &dyn KeyLookup,
+) -> Result<Caller, AuthError> {
+    let in_header = request.headers.contains_key(AUTHORIZATION);
+    let in_query = presigned::is_presigned(request.query);
+    if config.version_2 && presigned::is_version_2(request.query) && (in_header || in_query) {
+        // Its parameters stand for headers, which the other signature may not cover.
+        return Err(AuthError::TwoMechanisms);
+    }
+    if config.version_2
+        && !in_query
+        && let Some(claim) = version_2_claim(request)?
+    {
+        return Box::pin(by_version_2(config, now_secs, request, claim, keys)).await;
+    }
+    let claim = match (in_header, in_query) {
+        (true, true) => return Err(AuthError::TwoMechanisms),
+        (true, false) => header_claim(config, now_secs, request)?,
+        (false, true) => query_claim(config, now_secs, request)?,
+        (false, false) if presigned::is_version_2(request.query) => {
+            return Err(AuthError::UnsupportedMechanism);
+        }
+        (false, false) => return anonymous(request.headers),
+    };
+    check_headers_signed(request.headers, &claim)?;
+    let payload = Kind::parse(&claim.payload_hash)?;
+    let (key, session, secret) = credentials(now_secs, request, &claim.credential.access_key, keys).await?;
+    let signing_key = config.keys.derive(secret.as_deref().unwrap_or(&key.secret), &claim.credential);
+    check_signature(config, request, &claim, &signing_key)?;
+    let payload = payload.with_signer(&claim, signing_key);
+    let proof = match claim.expires_secs {
+        Some(expires_secs) => Proof::Query { signed_secs: claim.date_secs, expires_secs },
+        None => Proof::Header,
+    };
+    Ok(Caller { key: Some(key), session, payload, proof, signature: Some(SignatureVersion::V4) })
+}
+
+/// A key, what a session leaves of its rights, and that session's secret.
+type Credentials = (Arc<KeyRow>, Option<Arc<Narrowed>>, Option<String>);
+
+/// The key that an id means; with a security token, the one that the session was made with.
+async fn credentials(
+    now_secs: u64,
+    request: RequestHead<'_>,
+    id: &str,
+    keys: &dyn KeyLookup,
+) -> Result<Credentials, AuthError> {
+    let token =
+        unique(request.headers, "x-amz-security-token").or_else(|| request.query.get("X-Amz-Security-Token"));
+    credentials_of(now_secs, id, token, keys).await
+}
+
+pub(super) async fn credentials_of(
+    now_secs: u64,
+    id: &str,
+    token: Option<&str>,
+    keys: &dyn KeyLookup,
+) -> Result<Credentials, AuthError> {
+    let claimed = match token {
+        None => None,
+        Some(token) => Some(Claimed::parse(token).ok_or(AuthError::SecurityToken)?),
+    };
+    let owner = claimed.as_ref().map_or(id, |claimed| claimed.session.key.as_str());
+    let key = keys.find(owner).await.map_err(AuthError::Lookup)?;
+    let key = key.ok_or_else(|| AuthError::UnknownKey { id: id.to_owned() })?;
+    let Some(claimed) = claimed else { return Ok((key, None, None)) };
+    let secret = claimed.secret(&key.secret, id).ok_or(AuthError::SecurityToken)?;
+    if claimed.session.until_secs < now_secs {
+        return Err(AuthError::SessionExpired);
+    }
+    let narrowed = claimed.session.narrowed().map_err(|_| AuthError::SecurityToken)?;
+    Ok((key, Some(Arc::new(narrowed)), Some(secret)))
+}
+
+fn version_2_claim(request: RequestHead<'_>) -> Result<Option<sigv2::Claim>, AuthError> {
+    match unique(request.headers, AUTHORIZATION.as_str()) {
+        Some(header) if header.starts_with("AWS ") => sigv2::Claim::of_header(header).map(Some),
+        None if presigned::is_version_2(request.query) => sigv2::Claim::of_query(request.query).map(Some),
+        _ => Ok(None),
+    }
+}
+
+async fn by_version_2(
+    config: &AuthConfig,
+    now_secs: u64,
+    request: RequestHead<'_>,
+    claim: sigv2::Claim,
+    keys: &dyn KeyLookup,
+) -> Result<Caller, AuthError> {
+    let of_url;
+    let (request, proof) = match claim.expires {
+        Some(expires_secs) if expires_secs < now_secs => {
+            return Err(AuthError::Expired { expires_secs, server_secs: now_secs });
+        }
+        Some(expires_secs) => {
+            of_url = sigv2::headers_of_url(request.query, request.headers)?;
+            (Signable { headers: &of_url, ..request }, Proof::Query { signed_secs: 0, expires_secs })
+        }
+        None => {
+            check_skew(
+                config,
+                now_secs,
+                sigv2::request_date(request.headers).ok_or(AuthError::MissingDate)?,
+            )?;
+            (request, Proof::Header)
+        }
+    };
+    let payload = plain_payload(request.headers)?.ok_or(AuthError::UnsupportedMechanism)?;
+    let (key, session, secret) = credentials(now_secs, request, &claim.access_key, keys).await?;
+    let is_by = |request: RequestHead<'_>| {
+        let bucket = vhost::bucket_of_host(request.host, config.root_domain.as_deref());
+        claim.is_by(secret.as_deref().unwrap_or(&key.secret), request, bucket.as_deref())
+    };
+    // Clients sign the public path, including the prefix that a proxy strips.
+    let is_by_public_url = |PublicUrl { path, .. }: &PublicUrl| {
+        is_by(Signable { raw_path: &format!("{path}{}", request.raw_path), ..request })
+    };
+    if !is_by(request) && !config.public.as_ref().is_some_and(is_by_public_url) {
+        return Err(AuthError::BadSignature2 { access_key: claim.access_key });
+    }
+    Ok(Caller { key: Some(key), session, payload, proof, signature: Some(SignatureVersion::V2) })
+}
+
+fn check_skew(config: &AuthConfig, server_secs: u64, request_secs: u64) -> Result<(), AuthError> {
+    let max_secs = config.max_skew_secs;
+    if request_secs.abs_diff(server_secs) > max_secs {
+        return Err(AuthError::Skewed { request_secs, server_secs, max_secs });
+    }
+    Ok(())
+}
+
+/// Nobody: what such a caller may do is for the bucket to say.
+fn anonymous(headers: &HeaderMap) -> Result<Caller, AuthError> {
+    let payload = plain_payload(headers)?.ok_or(AuthError::Anonymous)?;
+    Ok(Caller { payload, ..Caller::anonymous() })
+}
+
+/// How the body is verified without a version 4 signature. `None`: it has signed chunks, which need one.
+fn plain_payload(headers: &HeaderMap) -> Result<Option<Payload>, AuthError> {
+    let name = "x-amz-content-sha256";
+    if !headers.contains_key(name) {
+        return Ok(Some(Payload::Unsigned));
+    }
+    Ok(match Kind::parse(unique(headers, name).ok_or(AuthError::InvalidContentSha256)?)? {
+        Kind::Plain(payload) => Some(payload),
+        Kind::SignedChunks { .. } => None,
+    })
+}
+
+fn header_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> Result<Claim, AuthError> {
+    let malformed = |text: &str| AuthError::MalformedHeader(text.to_owned());
+    let header = unique(request.headers, AUTHORIZATION.as_str())
+        .ok_or_else(|| malformed("it is repeated or contains invalid characters."))?;
+    let parsed = Authorization::parse(header)?;
+    check_scope(config, &parsed.credential, false)?;
+    let date_secs = request_date(request.headers).ok_or(AuthError::MissingDate)?;
+    if date::amz(date_secs)[..8] != parsed.credential.date {
+        return Err(malformed("the date in the Credential does not match the date of the request."));
+    }
+    check_skew(config, now_secs, date_secs)?;
+    let payload_hash =
+        unique(request.headers, "x-amz-content-sha256").ok_or(AuthError::MissingContentSha256)?.to_owned();
+    Ok(Claim {
+        credential: parsed.credential,
+        signed_headers: parsed.signed_headers,
+        signature: parsed.signature,
+        date_secs,
+        payload_hash,
+        expires_secs: None,
+    })
+}
+
+fn query_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> Result<Claim, AuthError> {
+    let parsed = Presigned::parse(request.query)?;
+    check_scope(config, &parsed.credential, true)?;
+    if date::amz(parsed.date_secs)[..8] != parsed.credential.date {
+        return Err(AuthError::MalformedQuery(
+            "Error parsing the X-Amz-Credential parameter; its date does not match X-Amz-Date.".to_owned(),
+        ));
+    }
+    parsed.check_time(now_secs, config.max_skew_secs)?;
+    // The body is usually not known when the URL is made. A hash that is sent all the same is verified.
+    let (in_header, in_query) =
+        (unique(request.headers, "x-amz-content-sha256"), request.query.get("X-Amz-Content-Sha256"));
+    let is_signed = parsed.signed_headers.iter().any(|name| name == "x-amz-content-sha256");
+    if !is_signed && in_query.is_some() && in_header.is_some_and(|header| Some(header) != in_query) {
+        // A URL that was presigned for one body must not accept another.
+        let text =
+            "The header x-amz-content-sha256 and the X-Amz-Content-Sha256 parameter of the URL differ.";
+        return Err(AuthError::MalformedQuery(text.to_owned()));
+    }
+    let payload_hash = in_header.or(in_query).unwrap_or("UNSIGNED-PAYLOAD").to_owned();
+    Ok(Claim {
+        credential: parsed.credential,
+        signed_headers: parsed.signed_headers,
+        signature: parsed.signature,
+        date_secs: parsed.date_secs,
+        payload_hash,
+        expires_secs: Some(parsed.date_secs + parsed.expires),
+    })
+}
+
+/// A header's value, if it is given once and is text.
+fn unique<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    let mut values = headers.get_all(name).iter();
+    let value = values.next()?;
+    if values.next().is_some() {
+        return None;
+    }
+    std::str::from_utf8(value.as_bytes()).ok().map(str::trim)
+}
+
+fn request_date(headers: &HeaderMap) -> Option<u64> {
+    if headers.contains_key("x-amz-date") {
+        return unique(headers, "x-amz-date").and_then(date::parse_amz);
+    }
+    let date = unique(headers, DATE.as_str())?;
+    date::parse_amz(date).or_else(|| date::parse_http(date))
+}
+
+fn check_scope(config: &AuthConfig, credential: &Credential, presigned: bool) -> Result<(), AuthError> {
+    let malformed = |text: String| {
+        if presigned {
+            AuthError::MalformedQuery(format!("Error parsing the X-Amz-Credential parameter; {text}"))
+        } else {
+            AuthError::MalformedHeader(text)
+        }
+    };
+    if credential.service != config.service {
+        let (given, expected) = (&credential.service, config.service);
+        return Err(malformed(format!(
+            "incorrect service \"{given}\". This endpoint belongs to \"{expected}\"."
+        )));
+    }
+    Ok(())
+}
+
+/// Every `x-amz-*` header must be signed, or a third party could add a meaning.
+fn check_headers_signed(headers: &HeaderMap, claim: &Claim) -> Result<(), AuthError> {
+    let mut unsigned: Vec<&str> = headers
+        .keys()
+        .map(http::HeaderName::as_str)
+        .filter(|n| n.starts_with("x-amz-") && !MAY_BE_UNSIGNED.contains(n))
+        .filter(|n| !(claim.expires_secs.is_some() && MAY_BE_ADDED_TO_URL.contains(n)))
+        .filter(|n| !claim.signed_headers.iter().any(|s| s == n))
+        .collect();
+    if unsigned.is_empty() {
+        return Ok(());
+    }
+    unsigned.sort_unstable();
+    Err(AuthError::HeadersNotSigned(unsigned.join(", ")))
+}
+
+fn check_signature(
+    config: &AuthConfig,
+    request: RequestHead<'_>,
+    claim: &Claim,
+    key: &SigningKey,
+) -> Result<(), AuthError> {
+    let signed_headers: Vec<&str> = claim.signed_headers.iter().map(String::as_str).collect();
+    let hash_is_signed = signed_headers.contains(&"x-amz-content-sha256");
+    let stated_hash: &str = match request.query.get("X-Amz-Content-Sha256") {
+        _ if claim.expires_secs.is_none() || hash_is_signed => &claim.payload_hash,
+        Some(in_query) => in_query,
+        None => "UNSIGNED-PAYLOAD",
+    };
+    let sign_as = |request: Signable<'_>, form| -> Result<Signed, AuthError> {
+        let canonical = canonical::canonical_request(request, form, &signed_headers, stated_hash)
+            .map_err(|missing| AuthError::SignedHeaderMissing(missing.0))?;
+        Ok(Signed::new(canonical, claim.date_secs, &claim.credential))
+    };
+    let sign = |form| sign_as(request, form);
+    let signed = sign(CanonicalForm::Encoded)?;
+    if sigv4::equal(&key.sign(&signed.string_to_sign), &claim.signature) {
+        return Ok(());
+    }
+    let others: &[CanonicalForm] = if claim.credential.service == "s3" {
+        &[CanonicalForm::Raw, CanonicalForm::ValuesAsSent]
+    } else {
+        &[CanonicalForm::Raw, CanonicalForm::Twice]
+    };
+    for form in others {
+        if sigv4::equal(&key.sign(&sign(*form)?.string_to_sign), &claim.signature) {
+            return Ok(());
+        }
+    }
+    // Browsers and most SDKs leave out a default port that the configuration spells out.
+    let normalized = config.public.iter().map(|url| Cow::Owned(url.clone().normalized()));
+    for url in config.public.iter().map(Cow::Borrowed).chain(normalized) {
+        let PublicUrl { host, path, .. } = &*url;
+        // What a proxy made of it was signed otherwise.
+        let (raw_path, decoded) = (format!("{path}{}", request.raw_path), format!("{path}{}", request.path));
+        let public = Signable { raw_path: &raw_path, path: &decoded, host, ..request };
+        for form in [CanonicalForm::Encoded, CanonicalForm::Raw, CanonicalForm::ValuesAsSent] {
+            if sigv4::equal(&key.sign(&sign_as(public, form)?.string_to_sign), &claim.signature) {
+                return Ok(());
+            }
+        }
+    }
+    Err(AuthError::BadSignature(Box::new(SignatureMismatch {
+        access_key: claim.credential.access_key.clone(),
+        provided: claim.signature.clone(),
+        signed,
+    })))
+}
+
+/// `x-amz-content-sha256`, before the key is known.
+enum Kind {
+    Plain(Payload),
+    SignedChunks { trailers: bool },
+}
+
+impl Kind {
+    fn parse(text: &str) -> Result<Self, AuthError> {
+        Ok(match text {
+            "UNSIGNED-PAYLOAD" => Self::Plain(Payload::Unsigned),
+            "STREAMING-UNSIGNED-PAYLOAD-TRAILER" => {
+                Self::Plain(Payload::Chunked { signer: None, trailers: true })
+            }
+            "STREAMING-AWS4-HMAC-SHA256-PAYLOAD" => Self::SignedChunks { trailers: false },
+            "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER" => Self::SignedChunks { trailers: true },
+            other if other.starts_with("STREAMING-") => {
+                return Err(AuthError::UnsupportedPayload(other.chars().take(80).collect()));
+            }
+            other => {
+                let mut hash = [0; 32];
+                hex::decode_to_slice(other, &mut hash).map_err(|_| AuthError::InvalidContentSha256)?;
+                Self::Plain(Payload::Hashed(hash))
+            }
+        })
+    }
+
+    fn with_signer(self, claim: &Claim, key: SigningKey) -> Payload {
+        match self {
+            Self::Plain(payload) => payload,
+            Self::SignedChunks { trailers } => {
+                let (date, scope) = (date::amz(claim.date_secs), claim.credential.scope());
+                let signer = ChunkSigner::new(key, &date, &scope, &claim.signature);
+                Payload::Chunked { signer: Some(signer), trailers }
+            }
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The decision itself, from the session policy and the bucket's rules. No I/O.
+
+use super::request::{AccessRequest, Action, Values};
+use crate::api::auth::session::Narrowed;
+use crate::data::CallerAccess;
+use crate::data::access::{Answer, Basis};
+use hayloft_common::policy::{Evaluation, Fact, PolicyQuery, Verdict};
+
+/// Decides all actions of a request. The error is the first action that is denied.
+pub(super) fn all_actions(access: &CallerAccess, values: Values<'_>) -> Result<Answer, Action> {
+    let request = values.request;
+    let decide = |values: Values<'_>| {
+        let evaluation = Evaluation::new(&values, request.max_steps);
+        let mut combined = Answer::Yes;
+        for action in std::iter::once(&request.action).chain(&request.further_actions) {
+            match action_within(access, request, *action, request.object.as_deref(), &evaluation).0 {
+                Answer::No => return Err(*action),
+                Answer::Yes => {}
+                answer => combined = answer,
+            }
+        }
+        Ok(combined)
+    };
+    let if_new = Values { assumed: Some((&Fact::Header("if-none-match"), "*")), ..values };
+    match decide(values) {
+        // A caller who may only create objects gets the condition added, so that any program works with such a key.
+        Err(_) if request.overwrites() => decide(if_new).map(|_| Answer::IfNew),
+        decided => decided,
+    }
+}
+
+/// Whether one more action would be allowed, on an object or on the bucket.
+pub(super) fn allows(
+    access: &CallerAccess,
+    values: Values<'_>,
+    action: Action,
+    object: Option<&str>,
+) -> bool {
+    let evaluation = Evaluation::new(&values, values.request.max_steps);
+    action_within(access, values.request, action, object, &evaluation).0 == Answer::Yes
+}
+
+/// Whether anything could allow the action, whatever the object and the condition values are.
+pub(super) fn could_allow(access: &CallerAccess, request: &AccessRequest, action: Action) -> bool {
+    let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object: None };
+    request.requester.is_operator()
+        || (session(request).is_none_or(|policy| policy.could_allow(&query))
+            && (action.right.is_in(access.given) || access.rules.could_allow(&query)))
+}
+
+pub(super) fn session(request: &AccessRequest) -> Option<&hayloft_common::policy::Policy> {
+    request.requester.caller.session.as_deref().and_then(Narrowed::policy)
+}
+
+pub(super) fn action_within(
+    access: &CallerAccess,
+    request: &AccessRequest,
+    action: Action,
+    object: Option<&str>,
+    evaluation: &Evaluation<'_>,
+) -> (Answer, Option<Basis>) {
+    if request.requester.is_operator() {
+        return (Answer::Yes, None);
+    }
+    let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object };
+    if let Some(policy) = session(request) {
+        let called = &access.bucket.name;
+        // A denial holds under every name of the bucket; otherwise an alias would get around it.
+        let is_denied =
+            |name: &String| name != called && policy.evaluate(name, &query, evaluation) == Verdict::Denied;
+        if policy.evaluate(called, &query, evaluation) != Verdict::Allowed
+            || names(access, request).any(is_denied)
+        {
+            return (Answer::No, None);
+        }
+    }
+    let is_upload = request.action.name == "s3:PutObject";
+    // As in S3, write permission from the bucket's ACL includes setting the upload's ACL and tags, but not its lock.
+    let is_part_of_write = is_upload
+        && matches!(action.name, "s3:PutObjectAcl" | "s3:PutObjectTagging")
+        && access.rules.acl_allows_writes(query.key);
+    let is_given = action.right.is_in(access.given) || is_part_of_write;
+    match access.rules.evaluate(&query, access.given, is_given, evaluation) {
+        // The ACL of the object that an upload replaces has no say about the new one.
+        (Answer::CheckObjectAcl, _) if is_upload => (Answer::No, None),
+        answer => answer,
+    }
+}
+
+/// The bucket's global aliases, and those that are local to the caller's key.
+pub(super) fn names<'a>(
+    access: &'a CallerAccess,
+    request: &'a AccessRequest,
+) -> impl Iterator<Item = &'a String> {
+    let row = &access.bucket.row;
+    let global = row.aliases.iter().filter(|(_, in_use)| in_use.value).map(|(name, _)| name);
+    let local = request.requester.caller.key.iter().flat_map(|key| key.local_aliases.iter());
+    global.chain(local.filter(|(_, target)| target.value == Some(row.id)).map(|(name, _)| name))
+}

@@ -1,0 +1,221 @@
+//! Effective access: what a caller could do in a bucket, found by putting imagined requests to the real decision.
+//!
+//! One request is made for each set of objects that the policy tells apart. Values that only a real request has, such as its
+//! address, are assumed once for the caller and once against; if the answers differ, the access is conditional.
+
+use super::decide::action_within;
+use super::request::{AccessRequest, Action, Requester, Values};
+use crate::data::access::{Answer, Basis};
+use crate::data::{CallerAccess, Right};
+use hayloft_common::policy::{Assumption, Evaluation, Fact, Facts, PolicyQuery, Region, is_listing};
+use hayloft_common::schema::KeyRow;
+use hayloft_proto::admin::{AccessGrant, AccessSource};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Regions examined for one action. It bounds the work that a bucket's owner can cause with a long policy.
+const MAX_REGIONS: usize = 64;
+/// Stands among the conditions of a grant whose policy has more regions than that.
+const TOO_MANY_REGIONS: &str = "the object key";
+
+const GET: Action = Action { name: "s3:GetObject", right: Right::Read };
+const PUT: Action = Action { name: "s3:PutObject", right: Right::Write };
+const DELETE_VERSION: Action = Action { name: "s3:DeleteObjectVersion", right: Right::Write };
+
+/// The operations that are reported. Within a group, the others are mentioned only where they go beyond the first.
+const OPERATIONS: [&[(&str, Action)]; 4] = [
+    &[
+        ("read", GET),
+        ("read versions", Action { name: "s3:GetObjectVersion", right: Right::Read }),
+        ("read K2V items", Action { name: "k2v:ReadItem", right: Right::Read }),
+    ],
+    &[("list", super::LIST), ("list versions", Action { name: "s3:ListBucketVersions", right: Right::Read })],
+    &[("write", PUT), ("write K2V items", Action { name: "k2v:InsertItem", right: Right::Write })],
+    &[
+        ("delete", Action { name: "s3:DeleteObject", right: Right::Write }),
+        ("delete versions", DELETE_VERSION),
+        ("delete K2V items", Action { name: "k2v:DeleteItem", right: Right::Write }),
+    ],
+];
+
+/// What a key, or an anonymous caller, could do in a bucket. The ACLs of single objects are not considered.
+pub fn grants(access: &CallerAccess, key: Option<&Arc<KeyRow>>) -> Vec<AccessGrant> {
+    let mut all = Vec::new();
+    for group in OPERATIONS {
+        let mut each = group.iter().map(|(name, action)| Probe::new(access, key, *action).grants(name));
+        let main = each.next().unwrap_or_default();
+        let further: Vec<_> =
+            each.flatten().filter(|grant| !main.iter().any(|it| covers(it, grant))).collect();
+        all.extend(main.into_iter().chain(further));
+    }
+    all
+}
+
+/// Whether a key could delete any version permanently.
+pub fn could_delete_versions(access: &CallerAccess, key: &Arc<KeyRow>) -> bool {
+    !Probe::new(access, Some(key), DELETE_VERSION).grants("").is_empty()
+}
+
+/// Whether an object's own ACL could let anonymous callers read it.
+pub fn object_acls_can_publish(access: &CallerAccess) -> bool {
+    let probe = Probe::new(access, None, GET);
+    let region = Region::everything(GET.name);
+    let facts = probe.facts(region.sample.as_deref(), false);
+    probe.evaluate(&facts, Assumption::BestCase).0 == Answer::CheckObjectAcl
+}
+
+fn covers(wide: &AccessGrant, narrow: &AccessGrant) -> bool {
+    (wide.objects == "*" || wide.objects == narrow.objects)
+        && wide.except.iter().all(|pattern| narrow.except.contains(pattern))
+        && wide.conditions.iter().all(|key| narrow.conditions.contains(key))
+        && (narrow.create_only || !wide.create_only)
+}
+
+/// How one region is allowed.
+struct Outcome {
+    conditions: Vec<String>,
+    create_only: bool,
+    source: AccessSource,
+}
+
+/// Orders outcomes from denied to allowed without restriction.
+fn rank(outcome: Option<&Outcome>) -> Option<(bool, bool)> {
+    outcome.map(|outcome| (!outcome.create_only, outcome.conditions.is_empty()))
+}
+
+/// One caller and one action.
+struct Probe<'a> {
+    access: &'a CallerAccess,
+    request: AccessRequest,
+}
+
+impl<'a> Probe<'a> {
+    fn new(access: &'a CallerAccess, key: Option<&Arc<KeyRow>>, action: Action) -> Self {
+        let request = AccessRequest::new(Requester::imagined(key.cloned()), &access.bucket.name, action);
+        Self { access, request }
+    }
+
+    fn query<'w>(&'w self, object: Option<&'w str>) -> PolicyQuery<'w> {
+        PolicyQuery { key: self.request.requester.key_id(), action: self.request.action.name, object }
+    }
+
+    fn facts<'f>(&'f self, sample: Option<&'f str>, if_new: bool) -> Imagined<'f> {
+        Imagined { request: &self.request, sample, if_new, unknown: RefCell::default() }
+    }
+
+    fn grants(&self, operation: &str) -> Vec<AccessGrant> {
+        let facts = self.facts(None, false);
+        let evaluation = Evaluation::assuming(&facts, Assumption::BestCase);
+        let regions = self.access.rules.regions(&self.query(None), &evaluation, MAX_REGIONS);
+        let everything = Region::everything(self.request.action.name);
+        let mut base = self.outcome(&everything);
+        if regions.len() == MAX_REGIONS {
+            let source = AccessSource::Policy;
+            let base = base.get_or_insert(Outcome { conditions: Vec::new(), create_only: false, source });
+            base.conditions.push(TOO_MANY_REGIONS.to_owned());
+        }
+        let outcomes: Vec<_> = regions.iter().map(|region| (region, self.outcome(region))).collect();
+        let allowed = outcomes.iter().filter_map(|(region, outcome)| Some((*region, outcome.as_ref()?)));
+        let mut found: Vec<(&Region, &Outcome, Vec<&Region>)> = Vec::new();
+        for (region, outcome) in base.iter().map(|base| (&everything, base)).chain(allowed) {
+            let contains = |other: &&Region| other.contains(region, &evaluation);
+            let is_implied = found.iter().any(|(wider, known, except)| {
+                rank(Some(known)) == rank(Some(outcome)) && contains(wider) && !except.iter().any(contains)
+            });
+            if !is_implied {
+                let less = outcomes.iter().filter(|(_, other)| rank(other.as_ref()) < rank(Some(outcome)));
+                let except = less.map(|(other, _)| *other);
+                let except =
+                    except.filter(|other| other.is_excluded && other.may_overlap(region) && !contains(other));
+                found.push((region, outcome, except.collect()));
+            }
+        }
+        let grant = |(region, outcome, except): (&Region, &Outcome, Vec<&Region>)| AccessGrant {
+            operation: operation.to_owned(),
+            objects: region.pattern.clone(),
+            except: except.iter().map(|other| other.pattern.clone()).collect(),
+            conditions: outcome.conditions.clone(),
+            create_only: outcome.create_only,
+            source: outcome.source,
+        };
+        found.into_iter().map(grant).collect()
+    }
+
+    fn outcome(&self, region: &Region) -> Option<Outcome> {
+        let attempt = |create_only: bool| {
+            let facts = self.facts(region.sample.as_deref(), create_only);
+            let allowed = |assumption| match self.evaluate(&facts, assumption) {
+                (Answer::Yes, basis) => basis,
+                _ => None,
+            };
+            let best = allowed(Assumption::BestCase)?;
+            let (basis, conditions) = match allowed(Assumption::WorstCase) {
+                Some(basis) => (basis, Vec::new()),
+                None => (best, facts.unknown.take().into_iter().collect()),
+            };
+            let source = match basis {
+                Basis::KeyRights => AccessSource::KeyRights,
+                Basis::Policy => AccessSource::Policy,
+                Basis::BucketAcl => AccessSource::Acl,
+            };
+            Some(Outcome { conditions, create_only, source })
+        };
+        attempt(false).or_else(|| (self.request.action == PUT).then(|| attempt(true)).flatten())
+    }
+
+    fn evaluate(&self, facts: &Imagined<'_>, assumption: Assumption) -> (Answer, Option<Basis>) {
+        let action = self.request.action;
+        let object = facts.sample.filter(|_| !is_listing(action.name));
+        action_within(self.access, &self.request, action, object, &Evaluation::assuming(facts, assumption))
+    }
+}
+
+/// The condition values of an imagined request.
+struct Imagined<'a> {
+    request: &'a AccessRequest,
+    /// The object's key, or the listing's prefix.
+    sample: Option<&'a str>,
+    if_new: bool,
+    /// The unknown keys that the policy asked for.
+    unknown: RefCell<BTreeSet<String>>,
+}
+
+impl Facts for Imagined<'_> {
+    fn values(&self, fact: &Fact) -> Vec<String> {
+        let action = self.request.action;
+        let own = match fact {
+            Fact::Prefix => self.sample.filter(|_| is_listing(action.name)),
+            Fact::ObjectCreationOperation => (action == PUT).then_some("true"),
+            Fact::Header("if-none-match") => self.if_new.then_some("*"),
+            _ => {
+                return Values { request: self.request, version: None, existing_tags: &[], assumed: None }
+                    .values(fact);
+            }
+        };
+        own.map(str::to_owned).into_iter().collect()
+    }
+
+    fn is_unknown(&self, fact: &Fact) -> bool {
+        let is_unknown = match fact {
+            Fact::Username
+            | Fact::UserId
+            | Fact::PrincipalArn
+            | Fact::PrincipalAccount
+            | Fact::PrincipalType
+            | Fact::ResourceAccount
+            | Fact::S3ResourceAccount
+            | Fact::Prefix
+            | Fact::ObjectCreationOperation
+            | Fact::Header("if-none-match") => false,
+            Fact::AuthType | Fact::SignatureVersion | Fact::SignatureAge => {
+                !self.request.requester.is_anonymous()
+            }
+            _ => true,
+        };
+        if is_unknown {
+            self.unknown.borrow_mut().insert(fact.to_string());
+        }
+        is_unknown
+    }
+}

@@ -1,0 +1,115 @@
+//! CORS: matches cross-origin requests against a bucket's rules and sets the response headers.
+
+use crate::data::{DomainError, Gateway};
+use crate::http::body::ResponseBody;
+use hayloft_common::schema::setting::{Cors, CorsRule};
+use http::header::{
+    ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
+    ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
+    ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN, VARY,
+};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
+
+/// What an answer depends on.
+const VARIES_BY: HeaderValue =
+    HeaderValue::from_static("Origin, Access-Control-Request-Headers, Access-Control-Request-Method");
+
+/// Why a preflight is refused.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum CorsError {
+    #[error("Insufficient information. Origin request header needed.")]
+    NoOrigin,
+    #[error("Invalid Access-Control-Request-Method: null")]
+    NoMethod,
+    #[error("CORSResponse: CORS is not enabled for this bucket.")]
+    NotEnabled,
+    #[error(
+        "CORSResponse: This CORS request is not allowed. This is usually because the evaluation of Origin, request method / Access-Control-Request-Method or Access-Control-Request-Headers are not whitelisted by the resource's CORS spec."
+    )]
+    NotAllowed,
+    #[error(transparent)]
+    Lookup(#[from] DomainError),
+}
+
+/// Answers a browser that asks before it sends a request.
+pub(crate) async fn preflight(
+    gateway: &Gateway,
+    bucket: Option<&str>,
+    headers: &HeaderMap,
+) -> Result<Response<ResponseBody>, CorsError> {
+    let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
+    let origin = text(ORIGIN).ok_or(CorsError::NoOrigin)?;
+    let method = text(ACCESS_CONTROL_REQUEST_METHOD).ok_or(CorsError::NoMethod)?;
+    let wanted = text(ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default();
+    let wanted: Vec<&str> = wanted.split(',').map(str::trim).filter(|name| !name.is_empty()).collect();
+    let cors = rules(gateway, bucket.ok_or(CorsError::NotEnabled)?).await?.ok_or(CorsError::NotEnabled)?;
+    let rule = cors.rule_for(origin, method, &wanted).ok_or(CorsError::NotAllowed)?;
+    let mut response = Response::new(ResponseBody::Empty);
+    let out = response.headers_mut();
+    admit(rule, origin, out);
+    if !wanted.is_empty() {
+        set(out, ACCESS_CONTROL_ALLOW_HEADERS, &wanted.join(", ").to_ascii_lowercase());
+    }
+    if let Some(seconds) = rule.max_age {
+        set(out, ACCESS_CONTROL_MAX_AGE, &seconds.to_string());
+    }
+    Ok(response)
+}
+
+/// The page that a request comes from, if a browser says so.
+pub(crate) struct Page {
+    origin: String,
+    method: String,
+}
+
+impl Page {
+    pub(crate) fn of(request: &Parts) -> Option<Self> {
+        let origin = request.headers.get(ORIGIN)?.to_str().ok()?.to_owned();
+        // S3 matches rules against this header on any request. Scripts in a browser cannot set it.
+        let named =
+            request.headers.get(ACCESS_CONTROL_REQUEST_METHOD).and_then(|method| method.to_str().ok());
+        let method = named.unwrap_or(request.method.as_str()).to_owned();
+        (request.method != Method::OPTIONS).then_some(Self { origin, method })
+    }
+
+    /// Lets the page see an answer, be it an error, if the bucket's rules do.
+    pub(crate) async fn admit(&self, gateway: &Gateway, bucket: &str, out: &mut HeaderMap) {
+        // Without rules nothing is said, and the browser keeps the answer to itself.
+        if let Ok(Some(cors)) = rules(gateway, bucket).await {
+            out.insert(VARY, VARIES_BY);
+            if let Some(rule) = cors.rule_for(&self.origin, &self.method, &[]) {
+                admit(rule, &self.origin, out);
+            }
+        }
+    }
+}
+
+async fn rules(gateway: &Gateway, bucket: &str) -> Result<Option<Cors>, DomainError> {
+    match gateway.control.bucket_access(None, bucket, false).await {
+        Ok(access) => gateway.control.settings(access.bucket.id()).await?.get(),
+        Err(DomainError::NoSuchBucket { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn admit(rule: &CorsRule, origin: &str, out: &mut HeaderMap) {
+    if rule.is_for_all() {
+        out.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+    } else {
+        set(out, ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        out.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+    }
+    set(out, ACCESS_CONTROL_ALLOW_METHODS, &rule.methods.join(", "));
+    if !rule.exposed.is_empty() {
+        set(out, ACCESS_CONTROL_EXPOSE_HEADERS, &rule.exposed.join(", "));
+    }
+    out.insert(VARY, VARIES_BY);
+}
+
+/// Sets a header from text; text that can't stand in a header is left out.
+fn set(out: &mut HeaderMap, name: HeaderName, text: &str) {
+    if let Ok(value) = HeaderValue::from_str(text) {
+        out.insert(name, value);
+    }
+}

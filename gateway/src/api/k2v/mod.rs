@@ -1,0 +1,120 @@
+//! The K2V interface: from an HTTP request to a call of the domain, and back.
+//!
+//! After the steps that all interfaces share ([`crate::api::pipeline`]) come headers, rights, operation. Nothing of the body is read
+//! before the last. Every error is JSON ([`error`]).
+//!
+//! Polls give their place among the requests under way to others while they wait, and end early (304, as when nothing
+//! came) when the gateway stops: their client goes on with the same token or marker at another one.
+
+pub mod accept;
+pub mod error;
+pub mod json;
+mod op;
+mod request;
+pub mod route;
+
+use crate::api::auth::payload::Payload;
+use crate::api::auth::{AuthConfig, AuthError, Proof};
+use crate::api::authorize::{self, AccessRequest, Requester};
+use crate::api::pipeline::{Accepted, Api, ErrorContext, Front, FrontError, Head};
+use crate::data::{DomainError, Gateway};
+use crate::http::body::ResponseBody;
+use crate::http::percent;
+use error::{K2vFailure, K2vResult};
+use futures::future::BoxFuture;
+use hayloft_common::env::Env;
+use http::{HeaderMap, Response};
+use request::K2vRequest;
+use route::{Operation, Target};
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// The handler of the K2V port.
+pub type K2vApi = Front<K2v>;
+
+/// The interface itself.
+pub struct K2v {
+    gateway: Arc<Gateway>,
+    /// Ends polls.
+    stop: CancellationToken,
+}
+
+impl K2vApi {
+    /// `auth` must be for the service `k2v`. `stop`: the gateway ends.
+    pub fn new(gateway: Arc<Gateway>, env: Env, auth: AuthConfig, stop: CancellationToken) -> Self {
+        Self::of(K2v { gateway: gateway.clone(), stop }, gateway, env, auth)
+    }
+}
+
+impl Api for K2v {
+    type Operation = (Operation, Target);
+    type Failure = K2vFailure;
+
+    /// Parameters of presigned URLs that stand for headers ask for nothing that K2V has.
+    fn find(&self, head: &Head) -> K2vResult<(Operation, Target)> {
+        let target = Target::of(&head.path, &head.query)?;
+        Ok((route::route(&head.method, &target, &head.query)?, target))
+    }
+
+    fn name((operation, _): &(Operation, Target)) -> &'static str {
+        operation.name()
+    }
+
+    fn bucket(&self, _: &str, path: &str) -> Option<String> {
+        let name = path.trim_start_matches('/').split('/').next()?;
+        percent::decode(name, false).ok().filter(|name| !name.is_empty())
+    }
+
+    fn run(
+        &self,
+        request: Accepted<(Operation, Target)>,
+    ) -> BoxFuture<'_, K2vResult<Response<ResponseBody>>> {
+        Box::pin(async move {
+            let Accepted { operation: (operation, target), mut caller, now_secs, head, body, info } = request;
+            if caller.key.is_none() && caller.proof != Proof::Operator {
+                return Err(FrontError::Auth(AuthError::Anonymous).into());
+            }
+            check_headers(&head.headers)?;
+            let payload = std::mem::replace(&mut caller.payload, Payload::Unsigned);
+            let requester = Requester::new(caller, &head.headers, &info, now_secs);
+            let wanted = AccessRequest::new(requester, &target.bucket, operation.action());
+            if wanted.snapshot.is_some() {
+                // Items have no versions.
+                return Err(DomainError::NoSuchBucket { name: target.bucket }.into());
+            }
+            let permit =
+                Arc::new(authorize::authorize(&self.gateway, wanted).await.map_err(DomainError::from)?);
+            let Head { query, headers, .. } = head;
+            let (body, slot) = (body.into(), info.slot);
+            let request =
+                K2vRequest { operation, target, query, headers, payload, body, slot, permit: permit.clone() };
+            let call = op::Call { gateway: &self.gateway, bucket: permit.bucket(), stop: &self.stop };
+            let answer = call.run(request).await?;
+            if !operation.writes() {
+                // A poll may have waited for minutes: its result is only for callers who may read it now.
+                permit.confirm(&self.gateway).await.map_err(DomainError::from)?;
+            }
+            Ok(answer)
+        })
+    }
+
+    fn answer(&self, failure: K2vFailure, context: ErrorContext<'_>) -> Response<ResponseBody> {
+        failure.response(context.path, context.region)
+    }
+}
+
+/// Refuses conditions, and checksums of the body that nobody would verify. Other headers pass, as in S3: signers and proxies
+/// add their own.
+fn check_headers(headers: &HeaderMap) -> K2vResult<()> {
+    let asks = |name: &str| {
+        name.starts_with("x-amz-checksum-")
+            || matches!(
+                name,
+                "x-amz-trailer" | "if-match" | "if-none-match" | "if-modified-since" | "if-unmodified-since"
+            )
+    };
+    match headers.keys().find(|name| asks(name.as_str())) {
+        Some(name) => Err(K2vFailure::not_implemented(format_args!("the header `{name}` in K2V"))),
+        None => Ok(()),
+    }
+}

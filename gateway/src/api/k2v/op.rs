@@ -1,0 +1,287 @@
+//! The operations, one function each: parameters in, a call of the domain, an answer out.
+
+use super::accept::{self, Form};
+use super::error::{K2vFailure, K2vResult, TOKEN};
+use super::json;
+use super::request::{K2vRequest, header_text};
+use super::route::Operation;
+use crate::data::{Bucket, Claimed, DomainError, Gateway, K2vDelete, K2vSearch};
+use crate::http::body::ResponseBody;
+use crate::limits::{K2V_INDEX_PAGE, MAX_K2V_INDEX_PAGE};
+use bytes::Bytes;
+use hayloft_common::k2v::{Context, Item};
+use http::{HeaderValue, Response, StatusCode, header};
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// How long a poll waits, if it does not say, and at most, in seconds.
+const POLL_SECS: u64 = 300;
+const MAX_POLL_SECS: u64 = 600;
+/// Longest body of a PollRange: three keys and a marker, each byte of the keys an escape such as `\u0001`.
+const MAX_POLL_BODY: usize = 128 << 10;
+/// What is made of a JSON body: the text, what is parsed of it, and what is sent to nodes.
+const JSON_TIMES: usize = 3;
+
+type Answer = K2vResult<Response<ResponseBody>>;
+
+/// An operation on a bucket that the caller has the right for.
+pub(super) struct Call<'a> {
+    pub(super) gateway: &'a Gateway,
+    pub(super) bucket: &'a Bucket,
+    pub(super) stop: &'a CancellationToken,
+}
+
+impl K2vRequest {
+    fn partition_key(&self) -> &str {
+        self.target.partition_key.as_deref().unwrap_or_default()
+    }
+
+    fn sort_key(&self) -> K2vResult<&str> {
+        self.query
+            .get("sort_key")
+            .ok_or_else(|| K2vFailure::invalid("the query parameter `sort_key` is missing"))
+    }
+
+    /// The token in the header.
+    fn token(&self) -> K2vResult<Option<Context>> {
+        let Some(text) = header_text(&self.headers, TOKEN.as_str())? else { return Ok(None) };
+        Ok(Some(Context::from_token(text)?))
+    }
+
+    fn number(&self, name: &str) -> K2vResult<Option<u64>> {
+        let Some(text) = self.query.get(name) else { return Ok(None) };
+        let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
+        let number = digits.then(|| text.parse().ok()).flatten();
+        number.map(Some).ok_or_else(|| K2vFailure::invalid(format!("`{name}` is not a whole number")))
+    }
+
+    fn form(&self) -> K2vResult<Form> {
+        accept::form(&self.headers).ok_or_else(|| {
+            let text = "the Accept header must allow application/json or application/octet-stream";
+            K2vFailure::new(406, "NotAcceptable", text)
+        })
+    }
+}
+
+/// A poll's time; more than the most is the most: a poll may end early at any time.
+fn poll_time(asked: Option<u64>) -> Duration {
+    Duration::from_secs(asked.unwrap_or(POLL_SECS).min(MAX_POLL_SECS))
+}
+
+fn empty(status: StatusCode) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::Empty);
+    *response.status_mut() = status;
+    response
+}
+
+fn json_answer(body: Bytes) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::from(body));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// An item in the form that the client takes.
+fn item_answer(item: Claimed<Item>, form: Form) -> Answer {
+    let token = item.get().context().to_token();
+    let values = item.get().values();
+    let single = <[_; 1]>::try_from(&values[..]).ok().map(|[value]: [Option<&Bytes>; 1]| value.is_some());
+    let mut response = match (form, single) {
+        (Form::Raw, None) => {
+            let text = "the item has several concurrent values: accept application/json to read them";
+            return Err(K2vFailure { token: Some(token), ..K2vFailure::new(409, "Conflict", text) });
+        }
+        (Form::Json, _) | (Form::Either, None) => {
+            let size = item.get().value_bytes() / 3 * 4 + 64;
+            json_answer(item.into_bytes(|item| json::write(&json::Values(&item), size)))
+        }
+        (Form::Raw | Form::Either, Some(is_value)) => {
+            let mut response = empty(StatusCode::NO_CONTENT);
+            if is_value {
+                *response.status_mut() = StatusCode::OK;
+                let value =
+                    |item: Item| item.values().into_iter().flatten().next().cloned().unwrap_or_default();
+                *response.body_mut() = ResponseBody::from(item.into_bytes(value));
+            }
+            let kind = HeaderValue::from_static("application/octet-stream");
+            response.headers_mut().insert(header::CONTENT_TYPE, kind);
+            response
+        }
+    };
+    // A token is base64, which stands in a header.
+    if let Ok(token) = HeaderValue::from_str(&token) {
+        response.headers_mut().insert(TOKEN, token);
+    }
+    Ok(response)
+}
+
+impl Call<'_> {
+    pub(super) async fn run(&self, request: K2vRequest) -> Answer {
+        match request.operation {
+            Operation::ReadItem => self.read_item(&request).await,
+            Operation::PollItem => self.poll_item(&request).await,
+            Operation::InsertItem => self.insert_item(request).await,
+            Operation::DeleteItem => self.delete_item(&request).await,
+            Operation::ReadIndex => self.read_index(&request).await,
+            Operation::InsertBatch => self.insert_batch(request).await,
+            Operation::ReadBatch => self.read_batch(request).await,
+            Operation::DeleteBatch => self.delete_batch(request).await,
+            Operation::PollRange => self.poll_range(request).await,
+        }
+    }
+
+    async fn read_item(&self, request: &K2vRequest) -> Answer {
+        let form = request.form()?;
+        let item = self.gateway.items.read(self.bucket, request.partition_key(), request.sort_key()?).await?;
+        item_answer(item, form)
+    }
+
+    /// Polls until the gateway stops; without a place among the requests under way, if it `waits`.
+    async fn waiting<T, E: Into<K2vFailure>>(
+        &self,
+        request: &K2vRequest,
+        waits: bool,
+        poll: impl Future<Output = Result<Option<T>, E>>,
+    ) -> K2vResult<Option<T>> {
+        if waits {
+            request.slot.release();
+        }
+        tokio::select! {
+            biased; // Stopping goes first; it happens once, so it starves nothing.
+            () = self.stop.cancelled() => Ok(None),
+            polled = poll => polled.map_err(Into::into),
+        }
+    }
+
+    async fn poll_item(&self, request: &K2vRequest) -> Answer {
+        let form = request.form()?;
+        let seen = Context::from_token(request.query.get("causality_token").unwrap_or_default())?;
+        let timeout = poll_time(request.number("timeout")?);
+        let sort_key = request.sort_key()?;
+        let poll =
+            self.gateway.items.poll_item(self.bucket, request.partition_key(), sort_key, seen, timeout);
+        match self.waiting(request, true, poll).await? {
+            Some(item) => item_answer(item, form),
+            None => Ok(empty(StatusCode::NOT_MODIFIED)),
+        }
+    }
+
+    async fn insert_item(&self, mut request: K2vRequest) -> Answer {
+        let seen = request.token()?.unwrap_or_default();
+        let sort_key = request.sort_key()?.to_owned();
+        let value = request.receive(self.gateway, self.gateway.items.limits().max_value_size, 1).await?;
+        let value = value.into_bytes(|data| data);
+        self.gateway.items.insert(self.bucket, request.partition_key(), &sort_key, seen, Some(value)).await?;
+        Ok(empty(StatusCode::NO_CONTENT))
+    }
+
+    async fn delete_item(&self, request: &K2vRequest) -> Answer {
+        let sort_key = request.sort_key()?;
+        let seen = request.token()?.filter(|seen| !seen.is_empty()).ok_or_else(|| {
+            K2vFailure::invalid(format!(
+                "a deletion needs the header `{TOKEN}` from a previous read, to identify the values to delete"
+            ))
+        })?;
+        self.gateway.items.insert(self.bucket, request.partition_key(), sort_key, seen, None).await?;
+        Ok(empty(StatusCode::NO_CONTENT))
+    }
+
+    async fn read_index(&self, request: &K2vRequest) -> Answer {
+        let query = &request.query;
+        let reverse = match query.get("reverse") {
+            None | Some("false") => false,
+            Some("true") => true,
+            Some(_) => return Err(K2vFailure::invalid("`reverse` must be `true` or `false`")),
+        };
+        let limit = request.number("limit")?;
+        if limit == Some(0) {
+            return Err(K2vFailure::invalid("`limit` must be at least 1"));
+        }
+        let (prefix, start, end) = (query.get("prefix"), query.get("start"), query.get("end"));
+        let most = limit.map_or(K2V_INDEX_PAGE, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
+        let most = most.min(MAX_K2V_INDEX_PAGE);
+        let page = self.gateway.items.index(self.bucket, prefix, (start, end), most, reverse).await?;
+        let question = json::IndexQuestion { prefix, start, end, limit, reverse };
+        Ok(json_answer(json::write(&json::Index(question, &page), 256).into()))
+    }
+
+    fn max_batch(&self) -> usize {
+        self.gateway.items.limits().max_batch_size
+    }
+
+    async fn insert_batch(&self, mut request: K2vRequest) -> Answer {
+        let body = request.receive(self.gateway, self.max_batch(), JSON_TIMES).await?;
+        let items: Vec<json::BatchItem> = json::parse(body.get())?;
+        let delete = Operation::DeleteItem.action();
+        if items.iter().any(json::BatchItem::is_deletion) && !request.permit.allows(delete) {
+            return Err(
+                DomainError::AccessDenied { bucket: self.bucket.name.clone(), action: delete.name }.into()
+            );
+        }
+        let inserts = items
+            .into_iter()
+            .enumerate()
+            .map(|(index, item)| item.into_insert(index))
+            .collect::<K2vResult<Vec<_>>>()?;
+        // The text is done with; its claim stays for what was made of it.
+        let claimed = body.map(drop);
+        self.gateway.items.insert_batch(self.bucket, inserts).await?;
+        drop(claimed);
+        Ok(empty(StatusCode::NO_CONTENT))
+    }
+
+    async fn read_batch(&self, mut request: K2vRequest) -> Answer {
+        let body = request.receive(self.gateway, self.max_batch(), JSON_TIMES).await?;
+        let searches: Vec<json::Search> = json::parse(body.get())?;
+        let claimed = body.map(drop);
+        let wanted: Vec<K2vSearch> = searches.iter().map(Into::into).collect();
+        let found = self.gateway.items.read_batch(self.bucket, &wanted).await?;
+        drop(wanted);
+        let body = found.into_bytes(|pages| json::write(&json::ReadBatchResponse(&searches, &pages), 4096));
+        drop(claimed);
+        Ok(json_answer(body))
+    }
+
+    async fn delete_batch(&self, mut request: K2vRequest) -> Answer {
+        let body = request.receive(self.gateway, self.max_batch(), JSON_TIMES).await?;
+        let ranges: Vec<json::Delete> = json::parse(body.get())?;
+        let claimed = body.map(drop);
+        let wanted: Vec<K2vDelete> = ranges.iter().map(Into::into).collect();
+        let counts = self.gateway.items.delete_batch(self.bucket, &wanted).await?;
+        let deleted: Vec<json::Deleted> = ranges
+            .into_iter()
+            .zip(counts)
+            .map(|(range, deleted_items)| json::Deleted { range, deleted_items })
+            .collect();
+        drop(claimed);
+        Ok(json_answer(json::write(&deleted, 256).into()))
+    }
+
+    async fn poll_range(&self, mut request: K2vRequest) -> Answer {
+        let body = request.receive(self.gateway, MAX_POLL_BODY, 1).await?;
+        let poll: json::Poll =
+            if body.get().is_empty() { json::Poll::default() } else { json::parse(body.get())? };
+        drop(body);
+        let timeout = poll_time(poll.timeout);
+        let poll = poll.into_poll(request.partition_key().to_owned());
+        // Without a marker it is a read of the whole range: an ordinary request.
+        let waits = poll.marker.is_some();
+        let polled = self.gateway.items.poll_range(self.bucket, &poll, timeout);
+        match self.waiting(&request, waits, polled).await? {
+            Some(seen) => {
+                Ok(json_answer(seen.into_bytes(|seen| json::write(&json::PollRangeResponse(&seen), 4096))))
+            }
+            None => Ok(empty(StatusCode::NOT_MODIFIED)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_poll_lasts_five_minutes_unless_it_says_and_ten_at_most() {
+        let times = [None, Some(0), Some(600), Some(601), Some(u64::MAX)];
+        assert_eq!(times.map(|asked| poll_time(asked).as_secs()), [300, 0, 600, 600, 600]);
+    }
+}

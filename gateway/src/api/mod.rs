@@ -1,0 +1,11 @@
+//! The interfaces for clients: S3, STS, K2V and websites, with their authentication and authorization. None of them calls a storage node.
+
+pub mod auth;
+pub mod authorize;
+pub mod cors;
+pub mod k2v;
+pub(crate) mod offline;
+pub mod pipeline;
+pub mod s3;
+pub mod sts;
+pub mod web;

@@ -1,0 +1,202 @@
+//! Offline reads: without a quorum, a bucket that allows it is read from the reachable replicas (`deploy/docs/offline-reads.md`).
+//!
+//! Each port has a second handler for this, over a second [`Gateway`] with its own caches and a store that refuses every write. A
+//! request is authenticated, authorized and answered entirely by one of the two, so stale records never reach the ordinary one.
+
+use crate::data::{Gateway, OfflineReads};
+use crate::http::body::{RequestBody, ResponseBody};
+use crate::http::query::Query;
+use crate::http::server::{Handler, Refusal, RequestInfo};
+use futures::future::BoxFuture;
+use futures::stream;
+use hayloft_proto::cluster::Cluster;
+use hayloft_proto::quorum::reachable::Outage;
+use http::request::Parts;
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Marks every response that may be out of date, errors included.
+const STALE: &str = "x-hayloft-stale";
+/// How long a finding about the quorums is used, and how often a read that waits asks for a new one.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// A write is refused only if there is still no quorum after this long. A node may be back before the gateway has dialled it again.
+const RECONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A handler whose requests are about buckets.
+pub(crate) trait BucketHandler: Handler {
+    /// The name of the bucket that a request is about.
+    fn bucket_name(&self, request: &Parts) -> Option<String>;
+
+    /// The response to a write that is refused for lack of a quorum. `None` if this port takes no writes.
+    fn refuse_write(&self, request: &Parts, info: &RequestInfo) -> Option<Response<ResponseBody>>;
+}
+
+/// What the ports of a gateway share for offline reads.
+pub(crate) struct Offline {
+    cluster: Arc<Cluster>,
+    ordinary: Arc<Gateway>,
+    /// Reads from the reachable replicas.
+    stale: Arc<Gateway>,
+    /// The last finding, and when it was made.
+    last: Mutex<Option<(Duration, Outage)>>,
+}
+
+impl Offline {
+    pub(crate) fn new(cluster: Arc<Cluster>, ordinary: Arc<Gateway>, stale: Arc<Gateway>) -> Arc<Self> {
+        Arc::new(Self { cluster, ordinary, stale, last: Mutex::default() })
+    }
+
+    /// The handler of a port, made of what `handler` builds over each of the two gateways.
+    pub(crate) fn port<H>(self: &Arc<Self>, handler: impl Fn(Arc<Gateway>) -> H) -> WithOfflineReads<H> {
+        let (ordinary, stale) = (handler(self.ordinary.clone()), handler(self.stale.clone()));
+        WithOfflineReads { ordinary, stale, offline: self.clone() }
+    }
+
+    fn outage(&self) -> Outage {
+        let (now, mut last) = (self.cluster.env().now(), self.last.lock());
+        if let Some((_, outage)) = last.filter(|(at, _)| now.saturating_sub(*at) < CHECK_INTERVAL) {
+            return outage;
+        }
+        let outage = Outage::of(&self.cluster);
+        let had_stopped = last.replace((now, outage)).is_some_and(|(_, before)| before.stops_some_reads());
+        match (had_stopped, outage.stops_some_reads()) {
+            (false, true) => tracing::warn!(
+                partitions = outage.without_read_quorum,
+                "no read quorum is reachable; buckets with offline reads are served from the reachable replicas, and may be stale"
+            ),
+            (true, false) => tracing::info!("a read quorum is reachable again; offline reads have ended"),
+            _ => {}
+        }
+        outage
+    }
+
+    async fn read_quorum_lost(&self) {
+        while !self.outage().stops_some_reads() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn refuses_writes(&self, bucket: &str) -> bool {
+        if !self.outage().stops_all_writes()
+            || !matches!(self.stale.control.offline_reads(bucket).await, Ok(OfflineReads::On))
+        {
+            return false;
+        }
+        tokio::time::sleep(RECONNECT_TIMEOUT).await;
+        self.outage().stops_all_writes()
+    }
+}
+
+/// The handler of a port with offline reads.
+pub(crate) struct WithOfflineReads<H> {
+    ordinary: H,
+    stale: H,
+    offline: Arc<Offline>,
+}
+
+/// Whether a request waits for changes, which only a quorum can report.
+fn awaits_changes(request: &Parts) -> bool {
+    let listens = |query| Query::parse(query).is_ok_and(|query| query.has("events"));
+    request.headers.contains_key("x-hayloft-wait") || request.uri.query().is_some_and(listens)
+}
+
+fn without_body(head: &Parts) -> Request<RequestBody> {
+    let body: RequestBody = Box::pin(stream::empty());
+    Request::from_parts(head.clone(), body)
+}
+
+impl<H: BucketHandler> WithOfflineReads<H> {
+    /// Reads from a quorum while there may be one. A read that is under way when the quorum is lost starts again.
+    async fn read(
+        &self,
+        bucket: String,
+        head: Parts,
+        body: RequestBody,
+        info: RequestInfo,
+    ) -> Response<ResponseBody> {
+        let ordinary = self.ordinary.handle(Request::from_parts(head.clone(), body), info.clone());
+        let failure = tokio::select! { biased;
+            () = self.offline.read_quorum_lost() => None,
+            response = ordinary => {
+                if response.status() != StatusCode::SERVICE_UNAVAILABLE {
+                    return response;
+                }
+                // A monotonic read also needs a write quorum, and the last finding may be older than the outage.
+                if !Outage::of(&self.offline.cluster).stops_some_writes() {
+                    return response;
+                }
+                Some(response)
+            }
+        };
+        match self.read_stale(&bucket, &head, &info).await.or(failure) {
+            Some(response) => response,
+            None => self.ordinary.handle(without_body(&head), info).await,
+        }
+    }
+
+    /// `None` if the bucket is not known to have offline reads.
+    async fn read_stale(
+        &self,
+        bucket: &str,
+        head: &Parts,
+        info: &RequestInfo,
+    ) -> Option<Response<ResponseBody>> {
+        let setting = self.offline.stale.control.offline_reads(bucket).await;
+        let setting =
+            setting.inspect_err(|error| tracing::debug!(%error, "no offline read is possible")).ok()?;
+        if setting == OfflineReads::Off {
+            return None;
+        }
+        let mut response = self.stale.handle(without_body(head), info.clone()).await;
+        // Only the handler can resolve a key's local alias. If it refuses, the bucket may be one without offline reads.
+        let is_refused =
+            [StatusCode::FORBIDDEN, StatusCode::SERVICE_UNAVAILABLE].contains(&response.status());
+        if setting == OfflineReads::UnknownName && is_refused {
+            return None;
+        }
+        response.headers_mut().insert(STALE, HeaderValue::from_static("true"));
+        Some(response)
+    }
+
+    /// Refuses a write that cannot succeed before its body is read. A write under way is left to its own timeouts, because it may
+    /// survive a short interruption.
+    async fn write(
+        &self,
+        bucket: String,
+        head: Parts,
+        body: RequestBody,
+        info: RequestInfo,
+    ) -> Response<ResponseBody> {
+        if self.offline.refuses_writes(&bucket).await
+            && let Some(refusal) = self.ordinary.refuse_write(&head, &info)
+        {
+            return refusal;
+        }
+        self.ordinary.handle(Request::from_parts(head, body), info).await
+    }
+}
+
+impl<H: BucketHandler> Handler for WithOfflineReads<H> {
+    fn handle(
+        &self,
+        request: Request<RequestBody>,
+        info: RequestInfo,
+    ) -> BoxFuture<'_, Response<ResponseBody>> {
+        let (head, body) = request.into_parts();
+        let control = &self.offline.ordinary.control;
+        let bucket = self.ordinary.bucket_name(&head);
+        match bucket.filter(|name| !control.is_known_without_offline_reads(name)) {
+            Some(bucket) if ![Method::GET, Method::HEAD, Method::OPTIONS].contains(&head.method) => {
+                Box::pin(self.write(bucket, head, body, info))
+            }
+            Some(bucket) if !awaits_changes(&head) => Box::pin(self.read(bucket, head, body, info)),
+            _ => self.ordinary.handle(Request::from_parts(head, body), info),
+        }
+    }
+
+    fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {
+        self.ordinary.refuse(request, info, why)
+    }
+}

@@ -1,0 +1,233 @@
+//! The request pipeline that S3 and K2V share.
+//!
+//! Each step can refuse the request: the head is parsed once, the API finds the operation, the signature authenticates the
+//! caller, and the API [authorizes](crate::api::authorize) and runs the operation. Each API renders errors in its own format.
+
+use crate::api::auth::{self, AuthConfig, AuthError, Caller, RequestHead, presigned, sigv2};
+use crate::api::cors::{self, CorsError};
+use crate::data::Gateway;
+use crate::http::access_log;
+use crate::http::body::{RequestBody, ResponseBody};
+use crate::http::observe::Endpoint;
+use crate::http::percent::{self, PercentError};
+use crate::http::proxies::ForwardedHost;
+use crate::http::query::Query;
+use crate::http::server::{Handler, Refusal, RequestInfo};
+use futures::future::BoxFuture;
+use hayloft_common::env::Env;
+use http::request::Parts;
+use http::{HeaderMap, Method, Request, Response, Version, header};
+use std::sync::Arc;
+
+/// An interface behind the door.
+pub trait Api: Send + Sync + 'static {
+    /// What a request's head asks for.
+    type Operation: Send;
+    /// An error in the interface's own form.
+    type Failure: From<FrontError> + std::fmt::Display + Send;
+
+    /// Finds the operation.
+    fn find(&self, head: &Head) -> Result<Self::Operation, Self::Failure>;
+
+    /// Its name in metrics.
+    fn name(operation: &Self::Operation) -> &'static str;
+
+    /// The name of the bucket that a request is about.
+    fn bucket(&self, host: &str, path: &str) -> Option<String>;
+
+    /// Boxed by hand, for the reason given at [`Handler`].
+    fn run(
+        &self,
+        request: Accepted<Self::Operation>,
+    ) -> BoxFuture<'_, Result<Response<ResponseBody>, Self::Failure>>;
+
+    /// The answer to a request that failed.
+    fn answer(&self, failure: Self::Failure, context: ErrorContext<'_>) -> Response<ResponseBody>;
+}
+
+/// Why a request does not come through the door.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum FrontError {
+    #[error("Couldn't parse the specified URI: {0}.")]
+    Uri(#[from] PercentError),
+    #[error(transparent)]
+    Auth(#[from] AuthError),
+    #[error(transparent)]
+    Cors(#[from] CorsError),
+    #[error("Please reduce your request rate.")]
+    Overloaded,
+    #[error("Your request header section exceeds the maximum allowed size.")]
+    HeadersTooLarge,
+    #[error("Missing required header for this request: Host")]
+    NoHost,
+}
+
+/// What an error says about where it happened.
+#[derive(Debug, Clone, Copy)]
+pub struct ErrorContext<'a> {
+    /// The path as sent.
+    pub path: &'a str,
+    pub request_id: &'a str,
+    pub region: &'a str,
+    /// The answer can't have a body.
+    pub is_head: bool,
+}
+
+/// A request's head, taken apart.
+#[derive(Debug)]
+pub struct Head {
+    pub method: Method,
+    pub host: String,
+    /// The path as sent.
+    pub path: String,
+    /// Without the parameters of a presigned URL.
+    pub query: Query,
+    /// Those of them that stand for headers.
+    pub hoisted: Vec<(String, String)>,
+    pub headers: HeaderMap,
+}
+
+/// A request extension with a caller that another port of this gateway has authenticated. Clients cannot set it.
+#[derive(Clone)]
+pub(crate) struct Known(pub(crate) Caller);
+
+/// A request whose caller is known.
+pub struct Accepted<O> {
+    pub operation: O,
+    pub caller: Caller,
+    /// The cluster's time, in seconds since the epoch.
+    pub now_secs: u64,
+    pub head: Head,
+    pub body: RequestBody,
+    pub info: RequestInfo,
+}
+
+/// An interface with its door: the handler of a port.
+pub struct Front<A> {
+    api: A,
+    gateway: Arc<Gateway>,
+    env: Env,
+    auth: AuthConfig,
+}
+
+impl<A: Api> Front<A> {
+    pub(crate) fn of(api: A, gateway: Arc<Gateway>, env: Env, auth: AuthConfig) -> Self {
+        Self { api, gateway, env, auth }
+    }
+
+    /// The name of the bucket that a request is about.
+    pub(crate) fn bucket(&self, request: &Parts) -> Option<String> {
+        self.api.bucket(&host_of(request), request.uri.path())
+    }
+
+    async fn serve(
+        &self,
+        parts: Parts,
+        body: RequestBody,
+        info: RequestInfo,
+        endpoint: &mut &'static str,
+    ) -> Result<Response<ResponseBody>, A::Failure> {
+        let signed_query = Query::parse(parts.uri.query().unwrap_or_default()).map_err(FrontError::from)?;
+        let decoded_path = percent::decode(parts.uri.path(), false).map_err(FrontError::from)?;
+        let host = host_of(&parts);
+        if host.is_empty() && parts.version == Version::HTTP_11 {
+            return Err(FrontError::NoHost.into());
+        }
+        if presigned::is_version_2(&signed_query) && !self.auth.version_2 {
+            // Named before its parameters are refused one by one.
+            return Err(FrontError::Auth(AuthError::UnsupportedMechanism).into());
+        }
+        if parts.method == Method::OPTIONS {
+            *endpoint = "Preflight";
+            let bucket = self.api.bucket(&host, parts.uri.path());
+            let answer = Box::pin(cors::preflight(&self.gateway, bucket.as_deref(), &parts.headers)).await;
+            return Ok(answer.map_err(FrontError::from)?);
+        }
+        let known = parts.extensions.get::<Known>().cloned();
+        let mut query = signed_query.clone();
+        let hoisted = if presigned::is_presigned(&query) {
+            presigned::hoisted(&mut query)
+        } else if presigned::is_version_2(&query) {
+            sigv2::hoisted(&mut query, &parts.headers)
+        } else {
+            Vec::new()
+        };
+        let path = parts.uri.path().to_owned();
+        let head = Head { method: parts.method, host, path, query, hoisted, headers: parts.headers };
+        let operation = self.api.find(&head)?;
+        *endpoint = A::name(&operation);
+
+        let signed = RequestHead {
+            method: head.method.as_str(),
+            raw_path: &head.path,
+            path: &decoded_path,
+            query: &signed_query,
+            headers: &head.headers,
+            host: &head.host,
+        };
+        let now_secs = self.env.wall_millis() / 1000;
+        let caller = match known {
+            Some(Known(caller)) => caller,
+            None => auth::authenticate(&self.auth, now_secs, signed, self.gateway.as_ref())
+                .await
+                .map_err(FrontError::from)?,
+        };
+        access_log::note(|request| request.access_key = caller.key.as_ref().map(|key| key.id.to_string()));
+        self.api.run(Accepted { operation, caller, now_secs, head, body, info }).await
+    }
+
+    pub(crate) fn answer(
+        &self,
+        failure: A::Failure,
+        path: &str,
+        request_id: &str,
+        method: &Method,
+    ) -> Response<ResponseBody> {
+        let (region, is_head) = (self.auth.region.as_str(), *method == Method::HEAD);
+        self.api.answer(failure, ErrorContext { path, request_id, region, is_head })
+    }
+}
+
+pub(crate) fn host_of(parts: &Parts) -> String {
+    if let Some(ForwardedHost(host)) = parts.extensions.get() {
+        return host.clone();
+    }
+    // HTTP/2 puts the host in the request's URI.
+    if let Some(authority) = parts.uri.authority() {
+        return authority.as_str().to_owned();
+    }
+    parts.headers.get(header::HOST).and_then(|h| h.to_str().ok()).unwrap_or_default().to_owned()
+}
+
+impl<A: Api> Handler for Front<A> {
+    fn handle(
+        &self,
+        request: Request<RequestBody>,
+        info: RequestInfo,
+    ) -> BoxFuture<'_, Response<ResponseBody>> {
+        Box::pin(async move {
+            let (parts, body) = request.into_parts();
+            let (path, method, id) = (parts.uri.path().to_owned(), parts.method.clone(), info.id.clone());
+            let page = cors::Page::of(&parts).map(|page| (page, self.bucket(&parts)));
+            let mut endpoint = "Unknown";
+            let done = self.serve(parts, body, info, &mut endpoint).await;
+            let mut response = done.unwrap_or_else(|failure| {
+                tracing::debug!(error = %failure, "request refused");
+                self.answer(failure, &path, &id, &method)
+            });
+            response.extensions_mut().insert(Endpoint(endpoint));
+            if let Some((page, Some(bucket))) = page {
+                Box::pin(page.admit(&self.gateway, &bucket, response.headers_mut())).await;
+            }
+            response
+        })
+    }
+
+    fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {
+        let error = match why {
+            Refusal::Overloaded => FrontError::Overloaded,
+            Refusal::HeadersTooLarge => FrontError::HeadersTooLarge,
+        };
+        self.answer(error.into(), request.uri.path(), &info.id, &request.method)
+    }
+}

@@ -1,0 +1,34 @@
+//! What the change feed records about the request behind a write.
+
+use super::error::{S3Error, S3Result};
+use super::request::S3Request;
+use crate::api::auth::Proof;
+use hayloft_common::schema::feed::Cause;
+
+/// Marks a write of another cluster's replication. Such writes are not replicated further, which ends loops.
+pub(super) const REPLICA: &str = "x-hayloft-replica";
+
+/// The cause of the writes of `request`, which the client sent as `operation`.
+pub(super) fn of(operation: &str, request: &S3Request) -> S3Result<Cause> {
+    let requester = &request.requester;
+    let is_replica = match request.header(REPLICA)? {
+        None => false,
+        // The holder of a presigned URL can add headers that its signer never saw.
+        Some(value) if matches!(requester.caller.proof, Proof::Query { .. }) => {
+            return Err(S3Error::argument(
+                REPLICA,
+                value,
+                "This header cannot be used with a presigned URL.",
+            ));
+        }
+        Some("true") => true,
+        Some(value) => return Err(S3Error::argument(REPLICA, value, "The only valid value is `true`.")),
+    };
+    Ok(Cause {
+        operation: operation.to_owned(),
+        access_key: requester.key_id().unwrap_or_default().to_owned(),
+        request_id: request.id.clone(),
+        address: requester.ip().map(|ip| ip.to_string()).unwrap_or_default(),
+        is_replica,
+    })
+}

@@ -1,0 +1,74 @@
+//! Redacts response headers and error details that the caller is not authorized to see.
+
+use super::actions::on_version;
+use super::answer::S3Response;
+use super::error::{Code, S3Error, S3Result};
+use super::headers::{LOCK_HOLD, LOCK_MODE, LOCK_UNTIL, has};
+use crate::api::auth::AuthError;
+use crate::api::authorize::{Action, NotAuthorized, Permit, Requester};
+use crate::data::Right;
+
+/// Response headers, each with the action that a caller needs to see it.
+const GUARDED_HEADERS: [(&str, &str); 4] = [
+    (LOCK_MODE, "s3:GetObjectRetention"),
+    (LOCK_UNTIL, "s3:GetObjectRetention"),
+    (LOCK_HOLD, "s3:GetObjectLegalHold"),
+    ("x-amz-tagging-count", "s3:GetObjectTagging"),
+];
+
+/// The S3 error for a request that is not authorized.
+pub fn refusal(requester: &Requester, error: NotAuthorized) -> S3Error {
+    match error {
+        NotAuthorized::Denied { .. } if requester.is_anonymous() => AuthError::Anonymous.into(),
+        NotAuthorized::Denied { ref bucket, .. } => {
+            S3Error::new(Code::AccessDenied, error.to_string()).with("BucketName", bucket)
+        }
+        NotAuthorized::Failed(error) => without_internals(requester, error.into()),
+    }
+}
+
+/// The result of an operation, as far as the caller may see it.
+pub(super) fn result(permit: &Permit, done: S3Result<S3Response>) -> S3Result<S3Response> {
+    let mut response = done.map_err(|failure| error(permit, failure))?;
+    if permit.awaits_object() {
+        return Err(refusal(&permit.request().requester, permit.denied()));
+    }
+    headers(permit, &mut response);
+    Ok(response)
+}
+
+/// Replaces an operation's error if it would show what exists to a caller who may not know.
+pub fn error(permit: &Permit, error: S3Error) -> S3Error {
+    let request = permit.request();
+    let is_hidden = match error.code {
+        Code::NoSuchKey => request.object.is_some() && !permit.reveals_absence(),
+        Code::NoSuchVersion => permit.awaits_object() || !permit.reveals_absence(),
+        code => permit.awaits_object() && code.status() < 500,
+    };
+    if is_hidden {
+        refusal(&request.requester, permit.denied())
+    } else {
+        without_internals(&request.requester, error)
+    }
+}
+
+/// Server errors name nodes, origins and their messages. Anonymous callers get the code only.
+fn without_internals(requester: &Requester, mut error: S3Error) -> S3Error {
+    if requester.is_anonymous() && matches!(error.code.status(), 500 | 503) {
+        tracing::info!(%error, "an anonymous request failed");
+        "The request could not be completed. Try again later.".clone_into(&mut error.message);
+    }
+    error
+}
+
+/// Removes the headers of an object that the caller may not see.
+pub fn headers(permit: &Permit, response: &mut S3Response) {
+    for (header, name) in GUARDED_HEADERS {
+        if has(response.headers(), header) {
+            let action = Action { name, right: Right::Read };
+            if !permit.allows(if permit.version().is_some() { on_version(action) } else { action }) {
+                response.headers_mut().remove(header);
+            }
+        }
+    }
+}

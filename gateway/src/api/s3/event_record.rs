@@ -1,0 +1,262 @@
+//! The JSON of one event: S3's `Records` with a single record, inside MinIO's envelope. Consumers of either can parse it.
+
+use crate::data::feed::Gap;
+use hayloft_common::date::write_iso;
+use hayloft_common::percent;
+use hayloft_common::schema::feed::{ChangeKind, Event};
+use hayloft_common::schema::setting::{Dialect, EventName};
+use serde::Serialize;
+
+/// The name of the record which says that events were dropped before delivery.
+pub const GAP: &str = "hayloft:Gap";
+
+/// What a record says besides the event.
+#[derive(Clone, Copy, Debug)]
+pub struct Source<'a> {
+    pub bucket: &'a str,
+    pub region: &'a str,
+    pub configuration_id: &'a str,
+    pub dialect: Dialect,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Message {
+    event_name: &'static str,
+    /// `BUCKET/KEY`, not encoded.
+    key: String,
+    records: [Record; 1],
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Record {
+    event_version: &'static str,
+    event_source: &'static str,
+    aws_region: String,
+    event_time: String,
+    event_name: &'static str,
+    user_identity: Identity,
+    request_parameters: RequestParameters,
+    response_elements: ResponseElements,
+    s3: Entity,
+    source: Client,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gap: Option<Period>,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Identity {
+    principal_id: String,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+struct RequestParameters {
+    #[serde(rename = "sourceIPAddress")]
+    address: String,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+struct ResponseElements {
+    #[serde(rename = "x-amz-request-id")]
+    request_id: String,
+    /// Always empty. Some parsers require the field.
+    #[serde(rename = "x-amz-id-2")]
+    host_id: &'static str,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Entity {
+    s3_schema_version: &'static str,
+    configuration_id: String,
+    bucket: BucketEntity,
+    object: ObjectEntity,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct BucketEntity {
+    name: String,
+    /// Always empty: a bucket has no single owner.
+    owner_identity: Identity,
+    arn: String,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ObjectEntity {
+    key: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    size: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    e_tag: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version_id: Option<String>,
+    sequencer: String,
+}
+
+/// MinIO's description of the client. The feed records only its address.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Client {
+    host: String,
+    port: &'static str,
+    user_agent: &'static str,
+}
+
+/// The approximate times between which events are missing.
+#[derive(Clone, Debug, Serialize)]
+struct Period {
+    from: String,
+    to: String,
+}
+
+impl Record {
+    fn new(source: &Source<'_>, event_name: &'static str, time_ms: u64) -> Self {
+        let (event_version, event_source) = match source.dialect {
+            Dialect::Aws => ("2.1", "aws:s3"),
+            Dialect::Minio => ("2.0", "minio:s3"),
+        };
+        let bucket = BucketEntity {
+            name: source.bucket.to_owned(),
+            owner_identity: Identity::default(),
+            arn: format!("arn:aws:s3:::{}", source.bucket),
+        };
+        Self {
+            event_version,
+            event_source,
+            aws_region: source.region.to_owned(),
+            event_time: write_iso(time_ms),
+            event_name,
+            s3: Entity {
+                s3_schema_version: "1.0",
+                configuration_id: source.configuration_id.to_owned(),
+                bucket,
+                object: ObjectEntity::default(),
+            },
+            ..Self::default()
+        }
+    }
+}
+
+pub fn event(source: &Source<'_>, name: EventName, event: &Event) -> Message {
+    let (change, cause) = (&event.change, &event.cause);
+    let record_name = if source.dialect == Dialect::Aws { name.without_prefix() } else { name.as_str() };
+    let mut record = Record::new(source, record_name, event.time_ms);
+    record.user_identity.principal_id.clone_from(&cause.access_key);
+    record.request_parameters.address.clone_from(&cause.address);
+    record.response_elements.request_id.clone_from(&cause.request_id);
+    record.source.host.clone_from(&cause.address);
+    let has_content = !matches!(change.kind, ChangeKind::Delete | ChangeKind::DeleteMarker);
+    record.s3.object = ObjectEntity {
+        // Form encoding, as at AWS: a space is `+`, and slashes stay.
+        key: percent::encode(&change.key, false).replace("%20", "+"),
+        size: has_content.then_some(change.size),
+        e_tag: has_content.then(|| change.etag.clone()),
+        version_id: change.version.clone(),
+        sequencer: event.sequencer(),
+    };
+    Message { event_name: name.as_str(), key: format!("{}/{}", source.bucket, change.key), records: [record] }
+}
+
+/// It has the shape of an event with an empty key, so that a consumer's parser accepts it.
+pub fn gap(source: &Source<'_>, gap: &Gap, now_ms: u64) -> Message {
+    let period = Period { from: write_iso(gap.from / 1000), to: write_iso(gap.to / 1000) };
+    let record = Record { gap: Some(period), ..Record::new(source, GAP, now_ms) };
+    Message { event_name: GAP, key: source.bucket.to_owned(), records: [record] }
+}
+
+/// As [`event`], but with the key not encoded. MinIO's listen call sends it so, and `mc` does not decode it.
+pub fn listen_event(source: &Source<'_>, name: EventName, listened: &Event) -> Message {
+    let mut message = event(source, name, listened);
+    message.records[0].s3.object.key.clone_from(&listened.change.key);
+    message
+}
+
+impl Message {
+    /// One line for people. Control characters in the key are replaced, so that a key cannot forge further lines.
+    pub fn text(&self) -> String {
+        let [record] = &self.records;
+        let key = self.key.replace(char::is_control, "\u{fffd}");
+        let name = self.event_name.trim_start_matches("s3:");
+        match (&record.gap, record.s3.object.size) {
+            (Some(Period { from, to }), _) => {
+                format!(
+                    "Events of bucket {key} between {from} and {to} were dropped before they could be delivered."
+                )
+            }
+            (None, Some(1)) => format!("{name} {key} (1 byte)"),
+            (None, Some(size)) => format!("{name} {key} ({size} bytes)"),
+            (None, None) => format!("{name} {key}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::schema::feed::{Cause, Change};
+    use hayloft_common::stamp::Stamp;
+    use serde_json::{Value, json};
+
+    fn source(dialect: Dialect) -> Source<'static> {
+        Source { bucket: "photos", region: "eu", configuration_id: "thumbs", dialect }
+    }
+
+    fn sample(kind: ChangeKind, key: &str) -> Event {
+        let change = Change { kind, key: key.into(), version: None, size: 5, etag: "abc".into() };
+        let cause = Cause { access_key: "HK1".into(), request_id: "R1".into(), ..Cause::default() };
+        Event { date: 1, stamp: Stamp::default(), time_ms: 1500, change, cause }
+    }
+
+    fn to_json(message: &Message) -> Value {
+        serde_json::to_value(message).unwrap()
+    }
+
+    #[test]
+    fn the_key_is_encoded_in_the_record_and_plain_in_the_envelope() {
+        let put = sample(ChangeKind::Put, "a/b c+é%20.jpg");
+        let message = to_json(&event(&source(Dialect::Aws), EventName::Put, &put));
+        assert_eq!(message["Key"], "photos/a/b c+é%20.jpg");
+        let record = &message["Records"][0];
+        let object =
+            json!({"key": "a/b+c%2B%C3%A9%2520.jpg", "size": 5, "eTag": "abc", "sequencer": put.sequencer()});
+        assert_eq!(record["s3"]["object"], object);
+        assert_eq!(record["s3"]["s3SchemaVersion"], "1.0");
+        assert_eq!(record["eventTime"], "1970-01-01T00:00:01.500Z");
+        assert_eq!(record["responseElements"]["x-amz-request-id"], "R1");
+    }
+
+    #[test]
+    fn a_listener_gets_the_literal_key() {
+        let put = sample(ChangeKind::Put, "a/b c+é%20.jpg");
+        let message = to_json(&listen_event(&source(Dialect::Minio), EventName::Put, &put));
+        assert_eq!(message["Records"][0]["s3"]["object"]["key"], "a/b c+é%20.jpg");
+    }
+
+    #[test]
+    fn the_dialect_decides_the_name_and_a_deletion_has_no_size() {
+        for (dialect, name) in
+            [(Dialect::Aws, "ObjectRemoved:Delete"), (Dialect::Minio, "s3:ObjectRemoved:Delete")]
+        {
+            let message = event(&source(dialect), EventName::Delete, &sample(ChangeKind::Delete, "a\nb"));
+            let record = &to_json(&message)["Records"][0];
+            assert_eq!(record["eventName"], name);
+            assert!(record["s3"]["object"].get("size").is_none());
+            assert_eq!(message.text(), "ObjectRemoved:Delete photos/a\u{fffd}b");
+        }
+    }
+
+    #[test]
+    fn a_gap_has_both_times() {
+        let message = to_json(&gap(&source(Dialect::Aws), &Gap { from: 1_000_000, to: 2_000_000 }, 0));
+        let record = &message["Records"][0];
+        assert_eq!((&message["EventName"], &record["eventName"]), (&json!(GAP), &json!(GAP)));
+        assert_eq!(
+            record["gap"],
+            json!({"from": "1970-01-01T00:00:01.000Z", "to": "1970-01-01T00:00:02.000Z"})
+        );
+    }
+}

@@ -1,0 +1,318 @@
+//! Shares one reader of a shard's change feed among the listeners of a gateway.
+//!
+//! A task reads the feed and keeps the latest batches, whatever the listeners do. A listener whose cursor is older than these,
+//! because it resumed or is slow, uses a reader of its own until it has caught up.
+
+use crate::data::{Batch, Feed, Reader, Shard};
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use hayloft_common::env::{BackOff, Env, TaskHandle};
+use hayloft_common::schema::feed::Cursor;
+use hayloft_common::schema::setting::EventFilter;
+use hayloft_common::watch;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// What a shared reader keeps of the past. It always keeps its last batch.
+const RECENT_BATCHES: usize = 64;
+const RECENT_EVENTS: usize = 2000;
+/// The events that a listener takes at once, and so holds while its client is slow. Events of one date stay together.
+const PIECE_EVENTS: usize = 64;
+/// Lagging listeners that may keep a whole batch while they send it. Further ones read the rest of it again.
+const KEPT_BATCHES: usize = 64;
+const RETRY: BackOff = BackOff { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
+
+/// The shared readers of a gateway.
+pub(super) struct FeedReaders {
+    env: Env,
+    shared: Mutex<BTreeMap<Shard, Weak<SharedReader>>>,
+    kept_batches: Arc<Semaphore>,
+}
+
+impl FeedReaders {
+    pub(super) fn new(env: Env) -> Self {
+        Self { env, shared: Mutex::default(), kept_batches: Arc::new(Semaphore::new(KEPT_BATCHES)) }
+    }
+
+    /// The events of a shard after the cursor `after` that `filter` selects, in small batches. `opened` is the cursor that
+    /// opening the feed returned. Failed reads are retried.
+    pub(super) fn follow(
+        &self,
+        feed: &Arc<Feed>,
+        shard: Shard,
+        (opened, after): (Cursor, Cursor),
+        filter: Arc<EventFilter>,
+    ) -> BoxStream<'static, Batch> {
+        let shared = self.join(feed, shard, opened);
+        let rewind = shared.recent.borrow().rewind.clone();
+        let follower = Follower {
+            feed: feed.clone(),
+            shard,
+            cursor: after,
+            filter,
+            shared,
+            rewind,
+            is_ahead: after > opened,
+            kept: None,
+            kept_batches: self.kept_batches.clone(),
+        };
+        stream::unfold(follower, |mut follower| async move { Some((follower.next().await, follower)) })
+            .boxed()
+    }
+
+    fn join(&self, feed: &Arc<Feed>, shard: Shard, opened: Cursor) -> Arc<SharedReader> {
+        let mut all = self.shared.lock();
+        if let Some(shared) = all.get(&shard).and_then(Weak::upgrade) {
+            return shared;
+        }
+        all.retain(|_, shared| shared.strong_count() > 0);
+        let recent = watch::Sender::new(Recent::new(opened));
+        let (mut reader, publisher) = (feed.reader(shard, opened), recent.clone());
+        let task = self.env.spawn("feed reader", async move {
+            loop {
+                let batch = read(&mut reader).await;
+                publisher.send_modify(|recent| recent.push(batch));
+            }
+        });
+        let shared = Arc::new(SharedReader { recent, task });
+        all.insert(shard, Arc::downgrade(&shared));
+        shared
+    }
+}
+
+async fn read(reader: &mut Reader) -> Batch {
+    let mut failures = 0u32;
+    loop {
+        match reader.next().await {
+            Ok(batch) => return batch,
+            Err(error) => tracing::debug!(%error, "cannot read the change feed for listeners; will retry"),
+        }
+        failures = failures.saturating_add(1);
+        tokio::time::sleep(RETRY.wait(failures)).await;
+    }
+}
+
+/// Its task ends with its last listener.
+struct SharedReader {
+    recent: watch::Sender<Recent>,
+    task: TaskHandle,
+}
+
+impl Drop for SharedReader {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The consecutive batches that follow the cursor `start`.
+struct Recent {
+    start: Cursor,
+    batches: VecDeque<Arc<Batch>>,
+    /// The last gap that moved the cursor back, as happens when the nodes are restored from a snapshot. It concerns all listeners.
+    rewind: Option<Arc<Batch>>,
+}
+
+enum Lookup {
+    Found(Arc<Batch>),
+    /// The shared reader will find what follows the cursor.
+    NotYet,
+    /// It will not: the cursor is too old, or of another generation of the feed.
+    Elsewhere,
+}
+
+impl Recent {
+    fn new(start: Cursor) -> Self {
+        Self { start, batches: VecDeque::new(), rewind: None }
+    }
+
+    fn end(&self) -> Cursor {
+        self.batches.back().map_or(self.start, |batch| batch.cursor)
+    }
+
+    fn push(&mut self, batch: Batch) {
+        if batch.cursor <= self.end() {
+            *self = Self { start: batch.cursor, batches: VecDeque::new(), rewind: Some(Arc::new(batch)) };
+            return;
+        }
+        let mut events =
+            batch.events.len() + self.batches.iter().map(|kept| kept.events.len()).sum::<usize>();
+        while (events > RECENT_EVENTS || self.batches.len() >= RECENT_BATCHES)
+            && let Some(oldest) = self.batches.pop_front()
+        {
+            events -= oldest.events.len();
+            self.start = oldest.cursor;
+        }
+        self.batches.push_back(Arc::new(batch));
+    }
+
+    fn after(&self, cursor: Cursor) -> Lookup {
+        if cursor < self.start || cursor.generation != self.end().generation {
+            return Lookup::Elsewhere;
+        }
+        let batch = self.batches.iter().find(|batch| batch.cursor > cursor);
+        batch.cloned().map_or(Lookup::NotYet, Lookup::Found)
+    }
+}
+
+/// One listener's position in one shard.
+struct Follower {
+    feed: Arc<Feed>,
+    shard: Shard,
+    cursor: Cursor,
+    filter: Arc<EventFilter>,
+    shared: Arc<SharedReader>,
+    /// The last [`Recent::rewind`] that the listener knows of.
+    rewind: Option<Arc<Batch>>,
+    /// The client's cursor lies beyond the end of the feed. A reader of its own reports that as a gap.
+    is_ahead: bool,
+    /// A batch of the listener's own reader that is not finished.
+    kept: Option<(Batch, OwnedSemaphorePermit)>,
+    kept_batches: Arc<Semaphore>,
+}
+
+impl Follower {
+    async fn next(&mut self) -> Batch {
+        let (batch, permit) = if let Some((batch, permit)) = self.kept.take() {
+            (batch, Some(permit))
+        } else if let Some(batch) = self.next_shared().await {
+            return self.advance(&batch);
+        } else {
+            let batch = read(&mut self.feed.reader(self.shard, self.cursor)).await;
+            (batch, self.kept_batches.clone().try_acquire_owned().ok())
+        };
+        let piece = self.advance(&batch);
+        self.kept = permit.filter(|_| self.cursor != batch.cursor).map(|permit| (batch, permit));
+        piece
+    }
+
+    async fn next_shared(&mut self) -> Option<Arc<Batch>> {
+        if std::mem::take(&mut self.is_ahead) {
+            return None;
+        }
+        let mut recent = self.shared.recent.subscribe();
+        loop {
+            let (lookup, rewind) = {
+                let recent = recent.borrow_and_update();
+                (recent.after(self.cursor), recent.rewind.clone())
+            };
+            if rewind != self.rewind {
+                self.rewind.clone_from(&rewind);
+                return rewind;
+            }
+            match lookup {
+                Lookup::Found(batch) => return Some(batch),
+                Lookup::NotYet => recent.changed().await.ok()?,
+                Lookup::Elsewhere => return None,
+            }
+        }
+    }
+
+    fn advance(&mut self, batch: &Batch) -> Batch {
+        let piece = piece_of(batch, self.cursor, &self.filter);
+        self.cursor = piece.cursor;
+        piece
+    }
+}
+
+/// The first of the selected events of `batch` that follow the cursor `after`, with the gap if `after` has not passed it.
+fn piece_of(batch: &Batch, after: Cursor, filter: &EventFilter) -> Batch {
+    let is_new = |date: u64| after.generation != batch.cursor.generation || date > after.date;
+    let mut piece = Batch {
+        gap: batch.gap.filter(|gap| batch.events.is_empty() || is_new(gap.to)),
+        events: Vec::new(),
+        cursor: batch.cursor,
+    };
+    for event in batch.events.iter().filter(|event| is_new(event.date) && filter.select(event).is_some()) {
+        if piece.events.len() >= PIECE_EVENTS
+            && piece.events.last().is_some_and(|last| last.date < event.date)
+        {
+            piece.cursor.date = event.date - 1;
+            break;
+        }
+        piece.events.push(event.clone());
+    }
+    piece
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::Gap;
+    use hayloft_common::schema::feed::{Cause, Change, ChangeKind, Event};
+    use hayloft_common::schema::setting::EventSet;
+    use hayloft_common::stamp::Stamp;
+
+    fn at(date: u64) -> Cursor {
+        Cursor { generation: 1, date }
+    }
+
+    fn batch(dates: impl IntoIterator<Item = u64>, end: u64) -> Batch {
+        let event = |date: u64| Event {
+            date,
+            stamp: Stamp::default(),
+            time_ms: 0,
+            change: Change {
+                kind: ChangeKind::Put,
+                key: date.to_string(),
+                version: None,
+                size: 0,
+                etag: String::new(),
+            },
+            cause: Cause::default(),
+        };
+        Batch { gap: None, events: dates.into_iter().map(event).collect(), cursor: at(end) }
+    }
+
+    fn dates(batch: &Batch) -> Vec<u64> {
+        batch.events.iter().map(|event| event.date).collect()
+    }
+
+    #[test]
+    fn pieces_cover_a_batch_once_and_never_split_a_date() {
+        let all = EventFilter { events: EventSet::ALL, ..EventFilter::default() };
+        let whole = Batch { gap: Some(Gap { from: 1, to: 9 }), ..batch((0..300).map(|n| 10 + n / 3), 500) };
+        let (mut cursor, mut seen, mut gaps) = (at(1), Vec::new(), 0);
+        while cursor != whole.cursor {
+            let piece = piece_of(&whole, cursor, &all);
+            assert!(piece.events.len() < PIECE_EVENTS + 3);
+            gaps += usize::from(piece.gap.is_some());
+            seen.extend(dates(&piece));
+            cursor = piece.cursor;
+        }
+        assert_eq!((seen, gaps), (dates(&whole), 1));
+    }
+
+    #[test]
+    fn the_cursor_passes_events_that_are_not_selected() {
+        let filter = EventFilter { events: EventSet::ALL, suffix: "7".into(), ..EventFilter::default() };
+        let piece = piece_of(&batch(1..30, 40), at(7), &filter);
+        assert_eq!((dates(&piece), piece.cursor), (vec![17, 27], at(40)));
+    }
+
+    #[test]
+    fn a_gap_that_moves_the_cursor_back_is_reported_to_a_listener_that_is_ahead() {
+        let mut recent = Recent::new(at(0));
+        recent.push(batch([90], 100));
+        let rewind = Batch { gap: Some(Gap { from: 100, to: 100 }), ..batch([], 50) };
+        recent.push(rewind.clone());
+        assert_eq!((recent.rewind.as_deref(), recent.end()), (Some(&rewind), at(50)));
+        assert_eq!(piece_of(&rewind, at(100), &EventFilter::default()), rewind);
+    }
+
+    #[test]
+    fn a_cursor_before_the_kept_batches_needs_its_own_reader() {
+        let mut recent = Recent::new(at(0));
+        assert!(matches!(recent.after(at(0)), Lookup::NotYet));
+        for end in [1000, 2000, 3000] {
+            recent.push(batch(end - 999..=end, end));
+        }
+        assert!(matches!(recent.after(at(999)), Lookup::Elsewhere));
+        assert!(matches!(recent.after(at(1000)), Lookup::Found(batch) if batch.cursor == at(2000)));
+        assert!(matches!(recent.after(at(2000)), Lookup::Found(batch) if batch.cursor == at(3000)));
+        assert!(matches!(recent.after(at(3000)), Lookup::NotYet));
+        assert!(matches!(recent.after(Cursor { generation: 2, date: 0 }), Lookup::Elsewhere));
+    }
+}

@@ -1,0 +1,102 @@
+//! GetObjectAttributes.
+
+use super::{Context, set, xml_response};
+use crate::api::s3::error::{Code, S3Error, S3Result};
+use crate::api::s3::xml::XmlWriter;
+use crate::api::s3::{S3Response, checksum};
+use crate::data::{Bucket, ObjectHead};
+use crate::http::date;
+use hayloft_common::limits::MAX_LIST_PAGE;
+use std::sync::Arc;
+
+const KNOWN: [&str; 5] = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"];
+
+/// A page of parts: behind which number, and how many.
+struct Page {
+    after: u64,
+    max: usize,
+}
+
+pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    let request = &cx.request;
+    let name = cx.version();
+    let mut wanted = Vec::new();
+    for value in request.headers.get_all("x-amz-object-attributes") {
+        wanted.extend(value.to_str().unwrap_or_default().split(',').map(str::trim).filter(|a| !a.is_empty()));
+    }
+    if wanted.is_empty() {
+        let text = "The x-amz-object-attributes header specifying the attributes to be retrieved is either missing or empty";
+        return Err(S3Error::new(Code::InvalidRequest, text));
+    }
+    if let Some(unknown) = wanted.iter().find(|a| !KNOWN.contains(*a)) {
+        return Err(S3Error::argument(
+            "x-amz-object-attributes",
+            unknown,
+            "Invalid attribute name specified.",
+        ));
+    }
+    let page = Page {
+        after: number(&cx, "x-amz-part-number-marker")?.unwrap_or(0),
+        max: number(&cx, "x-amz-max-parts")?
+            .map_or(MAX_LIST_PAGE, |n| usize::try_from(n).unwrap_or(MAX_LIST_PAGE).min(MAX_LIST_PAGE)),
+    };
+    let mut head = match cx.gateway.overlay.head(&bucket, cx.object_key()?, name, None).await {
+        Ok(head) => head,
+        Err(error) => return Err(cx.missing(&bucket, error).await),
+    };
+    cx.check_object(&head)?;
+    head.unlock(cx.encryption.customer_key())?;
+    let mut response = xml_response(document(&head, &wanted, &page));
+    set(response.headers_mut(), "last-modified", &date::http(head.version.modified_ms));
+    cx.tell_version(response.headers_mut(), &bucket, head.version.id).await?;
+    Ok(response)
+}
+
+fn number(cx: &Context, name: &str) -> S3Result<Option<u64>> {
+    let Some(text) = cx.request.header(name)? else { return Ok(None) };
+    let number = text.parse().map_err(|_| S3Error::argument(name, text, "Expecting a whole number."))?;
+    Ok(Some(number))
+}
+
+fn document(head: &ObjectHead, wanted: &[&str], page: &Page) -> XmlWriter {
+    let version = &head.version;
+    let parts = version.detail.as_ref().map_or(&[][..], |d| &d.parts);
+    let mut xml = XmlWriter::with_root("GetObjectAttributesResponse");
+    if wanted.contains(&"ETag") {
+        // Without quotes here, alone of all places.
+        xml.text("ETag", &version.etag);
+    }
+    let sum = head.checksum();
+    if let Some(sum) = sum.as_ref().filter(|_| wanted.contains(&"Checksum")) {
+        // S3 omits the `-N` of a composite checksum here, and only here.
+        xml.open("Checksum").text(checksum::element(sum.algorithm), &checksum::encode(&sum.value));
+        xml.text("ChecksumType", checksum::kind_name(sum.kind)).close("Checksum");
+    }
+    if wanted.contains(&"ObjectParts") && !parts.is_empty() {
+        let mut left = parts.iter().filter(|p| u64::from(p.number) > page.after).peekable();
+        xml.open("ObjectParts").value("PartsCount", parts.len());
+        xml.value("PartNumberMarker", page.after).value("MaxParts", page.max);
+        let mut last = None;
+        for part in left.by_ref().take(page.max) {
+            xml.open("Part");
+            if let (Some(sum), Some(value)) = (&sum, &part.checksum) {
+                xml.text(checksum::element(sum.algorithm), &checksum::encode(value));
+            }
+            xml.value("PartNumber", part.number).value("Size", part.size).close("Part");
+            last = Some(part.number);
+        }
+        // Also on the last page, as in S3: minio-go recognizes that page by comparing the marker with the number of parts.
+        if let Some(last) = last {
+            xml.value("NextPartNumberMarker", last);
+        }
+        xml.value("IsTruncated", left.peek().is_some()).close("ObjectParts");
+    }
+    if wanted.contains(&"StorageClass") {
+        xml.text("StorageClass", version.class().s3_name());
+    }
+    if wanted.contains(&"ObjectSize") {
+        xml.value("ObjectSize", version.size);
+    }
+    xml.close("GetObjectAttributesResponse");
+    xml
+}

@@ -1,0 +1,189 @@
+//! Helpers on [`Context`] that several operations share.
+
+use super::authorized::Context;
+use crate::api::auth::AuthError;
+use crate::api::s3::answer::Running;
+use crate::api::s3::error::{Code, DELETE_MARKER, S3Error, S3Result, VERSION_ID};
+use crate::api::s3::request::S3Request;
+use crate::api::s3::xml::XmlWriter;
+use crate::api::s3::{S3Response, checksum};
+use crate::data::{Bucket, Checksum, DomainError, ObjectHead, VersionName, VersioningMode};
+use crate::http::body::ResponseBody;
+use crate::limits::CONTROL_TOLD;
+use hayloft_common::id::VersionId;
+use hayloft_common::limits::MAX_OBJECT_KEY;
+use hayloft_common::policy::ACCOUNT;
+use hayloft_common::schema::ObjectMetadata;
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+
+impl Context {
+    /// Refuses an object that its ACL or its tags close to the caller.
+    pub(super) fn check_object(&self, head: &ObjectHead) -> S3Result<()> {
+        self.permit()?.check_object(head.metadata()).map_err(|error| self.refusal(error))
+    }
+
+    /// Changes the metadata of the authorized version, if its ACL and tags allow that at the time. Returns its id.
+    pub(super) async fn update_metadata(
+        &self,
+        bucket: &Bucket,
+        change: impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync,
+    ) -> S3Result<VersionId> {
+        let permit = self.permit()?;
+        let checked = |metadata: &mut ObjectMetadata| {
+            permit.check_object(metadata)?;
+            change(metadata)
+        };
+        Ok(self.gateway.overlay.update_metadata(bucket, self.object_key()?, self.version(), checked).await?)
+    }
+
+    /// The id of the caller's access key.
+    pub(super) fn key(&self) -> Option<&str> {
+        self.request.requester.key_id()
+    }
+
+    /// The object's key, if it is one.
+    pub(super) fn object_key(&self) -> Result<&str, DomainError> {
+        let len = self.request.object.len();
+        if len > MAX_OBJECT_KEY {
+            return Err(DomainError::KeyLength { len });
+        }
+        Ok(&self.request.object)
+    }
+}
+
+impl Context {
+    /// Says which version an answer is about, where there can be several.
+    pub(super) async fn tell_version(
+        &self,
+        headers: &mut HeaderMap,
+        bucket: &Bucket,
+        id: VersionId,
+    ) -> S3Result<()> {
+        // An object that is read through from an origin has no id yet.
+        if self.gateway.control.versioning_mode(bucket.id()).await? != VersioningMode::Unversioned
+            && id != VersionId::default()
+        {
+            set(headers, "x-amz-version-id", &VersionName::of(id).to_string());
+        }
+        Ok(())
+    }
+
+    /// The error for an object that is not there, with the delete marker that is there instead.
+    pub(super) async fn missing(&self, bucket: &Bucket, error: DomainError) -> S3Error {
+        let DomainError::NoSuchKey { key } = &error else { return error.into() };
+        let marker = match self.gateway.control.versioning_mode(bucket.id()).await {
+            Ok(VersioningMode::Unversioned) => Ok(None),
+            Ok(_) => self.gateway.objects.latest_marker(bucket, key).await,
+            Err(error) => Err(error),
+        };
+        match marker {
+            Ok(None) => error.into(),
+            Ok(Some(marker)) => S3Error::from(error)
+                .with_header(DELETE_MARKER, "true")
+                .with_header(VERSION_ID, VersionName::of(marker.id).to_string()),
+            Err(error) => error.into(),
+        }
+    }
+}
+
+/// Says which version was made, if it is kept.
+pub(super) fn set_new_version(headers: &mut HeaderMap, version: VersionName) {
+    if version != VersionName::Null {
+        set(headers, "x-amz-version-id", &version.to_string());
+    }
+}
+
+/// Says when the object will go, if it will.
+pub(super) fn set_expiry(headers: &mut HeaderMap, expiry: Option<&str>) {
+    if let Some(expiry) = expiry {
+        set(headers, "x-amz-expiration", expiry);
+    }
+}
+
+/// Makes a write one of a new name, for a caller who may do no other.
+pub(super) fn only_new(running: Running) -> Running {
+    Box::pin(async move {
+        running.await.map_err(|error| if error.code == Code::PreconditionFailed { not_new() } else { error })
+    })
+}
+
+/// For who may write new names only.
+fn not_new() -> S3Error {
+    let text = "Access Denied: you may only create new objects, and this key already exists.";
+    S3Error::new(Code::AccessDenied, text)
+}
+
+/// The same whatever exists.
+fn denied(request: &S3Request) -> S3Error {
+    if request.requester.caller.key.is_none() {
+        return AuthError::Anonymous.into();
+    }
+    S3Error::new(Code::AccessDenied, "Access Denied").with("BucketName", &request.bucket)
+}
+
+/// Refuses a request whose client takes the bucket for somebody else's.
+pub(super) fn check_owner(request: &S3Request, header: &'static str) -> S3Result<()> {
+    match request.header(header)? {
+        Some(wanted) if wanted != ACCOUNT && wanted != owner(request).0 => Err(denied(request)),
+        _ => Ok(()),
+    }
+}
+
+/// Answers when other gateways have heard of a setting, for those on which what is written rests.
+pub(super) async fn told(response: S3Response) -> S3Result<S3Response> {
+    tokio::time::sleep(CONTROL_TOLD).await;
+    Ok(response)
+}
+
+/// 200 with a document.
+pub(super) fn xml_response(xml: XmlWriter) -> S3Response {
+    let mut response = Response::new(ResponseBody::from(xml.finish()));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+    response
+}
+
+/// An answer without a body.
+pub(super) fn empty(status: StatusCode) -> S3Response {
+    let mut response = Response::new(ResponseBody::Empty);
+    *response.status_mut() = status;
+    response
+}
+
+/// Sets a header from text; text that can't stand in a header is left out.
+pub(super) fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
+    if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
+        headers.insert(HeaderName::from_static(name), value);
+    }
+}
+
+pub(super) fn set_etag(headers: &mut HeaderMap, etag: &str) {
+    set(headers, "etag", &["\"", etag, "\""].concat());
+}
+
+/// `x-amz-checksum-…` and its type. `parts`: of a multipart object.
+pub(super) fn set_checksum(headers: &mut HeaderMap, sum: Option<&Checksum>, parts: usize) {
+    if let Some(sum) = sum {
+        set(headers, checksum::header(sum.algorithm), &checksum::display(sum, parts));
+        set(headers, "x-amz-checksum-type", checksum::kind_name(sum.kind));
+    }
+}
+
+/// `<ChecksumCRC32>…</ChecksumCRC32><ChecksumType>…</ChecksumType>`.
+pub(super) fn write_checksum(xml: &mut XmlWriter, sum: Option<&Checksum>, parts: usize) {
+    if let Some(sum) = sum {
+        xml.text(checksum::element(sum.algorithm), &checksum::display(sum, parts));
+        xml.text("ChecksumType", checksum::kind_name(sum.kind));
+    }
+}
+
+/// Id and name of the owner: the only one there is, for the caller, is himself. Strangers are told of nobody.
+pub(super) fn owner(request: &S3Request) -> (&str, &str) {
+    let key = request.requester.caller.key.as_deref();
+    key.map_or(("anonymous", "anonymous"), |key| (key.id.0.as_str(), key.name.value.as_str()))
+}
+
+/// `<Owner>`, or what else `element` says.
+pub(super) fn write_owner(xml: &mut XmlWriter, element: &str, request: &S3Request) {
+    let (id, name) = owner(request);
+    xml.open(element).text("ID", id).text("DisplayName", name).close(element);
+}

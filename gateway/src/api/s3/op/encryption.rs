@@ -1,0 +1,91 @@
+//! A bucket's default encryption: its operations, and its effect on writes.
+
+use super::{Context, empty, setting, xml_response};
+use crate::api::s3::S3Response;
+use crate::api::s3::error::{Code, S3Error, S3Result};
+use crate::api::s3::xml;
+use crate::data::{Bucket, DomainError, EncryptionStatus};
+use hayloft_common::schema::Encryption;
+use hayloft_common::schema::setting::{
+    BucketEncryption, DefaultEncryption, EncryptionRule, Setting as _, SseAlgorithm, encode,
+};
+use http::StatusCode;
+use std::sync::Arc;
+
+const MAX_BODY: usize = 64 << 10;
+
+/// Reports what new objects get, which may be more than is set.
+pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    let control = &cx.gateway.control;
+    let stored = control.setting::<BucketEncryption>(&bucket).await?;
+    let mut rule = stored.map(BucketEncryption::into_rule).unwrap_or_default();
+    if control.check_algorithm(SseAlgorithm::Aes256).is_ok() {
+        rule.default
+            .get_or_insert(DefaultEncryption { algorithm: SseAlgorithm::Aes256, key_id: String::new() });
+    } else {
+        // It was set while the disks were declared to be encrypted.
+        rule.default = None;
+    }
+    if rule == EncryptionRule::default() {
+        let text = "The server side encryption configuration was not found";
+        return Err(S3Error::new(Code::ServerSideEncryptionConfigurationNotFoundError, text)
+            .with("BucketName", &bucket.name));
+    }
+    let xml = xml::write_setting(&BucketEncryption { rules: vec![rule] });
+    Ok(xml_response(xml.map_err(|error| DomainError::Internal(error.to_string()))?))
+}
+
+pub(in crate::api::s3) async fn put(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    let wanted = xml::read_setting::<BucketEncryption>(&cx.read_xml(MAX_BODY, false).await?)?;
+    let document = encode(&wanted)?;
+    // `set_setting` checks this too, but its error is a 400.
+    cx.gateway.control.check_default_encryption(&wanted)?;
+    cx.gateway.control.set_setting(bucket.id(), BucketEncryption::NUMBER, Some(document)).await?;
+    Ok(empty(StatusCode::OK))
+}
+
+pub(in crate::api::s3) async fn delete(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    setting::delete::<BucketEncryption>(cx, bucket).await
+}
+
+impl Context {
+    /// The mode to store with a new object or upload.
+    pub(super) async fn encryption_mode(&self, bucket: &Bucket) -> S3Result<Option<Encryption>> {
+        let (control, objects) = (&self.gateway.control, &self.gateway.objects);
+        self.check_not_blocked(bucket).await?;
+        if let Some(algorithm) = self.encryption.algorithm() {
+            control.check_algorithm(algorithm)?;
+        }
+        let managed = self.encryption.managed_mode(&control.encryption_rule(bucket.id()).await?)?;
+        match self.encryption.customer_key() {
+            Some(key) => Ok(Some(objects.customer_encryption(key)?)),
+            // With encrypted disks alone, no mode is stored: the operator can withdraw that declaration.
+            None => Ok(managed.filter(|_| objects.is_encrypted())),
+        }
+    }
+
+    /// Refuses a write with a customer's key if the bucket blocks SSE-C.
+    pub(super) async fn check_not_blocked(&self, bucket: &Bucket) -> S3Result<()> {
+        if self.encryption.customer_key().is_some()
+            && self.gateway.control.encryption_rule(bucket.id()).await?.blocks_customer_keys()
+        {
+            let text = "Access Denied: this bucket blocks uploads with customer-provided keys (SSE-C). Its owner can allow them \
+                        by setting BlockedEncryptionTypes to NONE.";
+            return Err(S3Error::new(Code::AccessDenied, text).with("BucketName", &bucket.name));
+        }
+        Ok(())
+    }
+
+    /// A function that adds the encryption headers to a response. It outlives the context, which a body consumes.
+    pub(super) fn encryption_reporter(&self) -> impl Fn(&mut S3Response, &EncryptionStatus) + Send + use<> {
+        let (requested, by_disks) = (self.encryption.clone(), self.gateway.control.disks_are_encrypted());
+        move |response: &mut S3Response, status: &EncryptionStatus| {
+            requested.report(response.headers_mut(), status, by_disks);
+        }
+    }
+
+    /// Says how the object that a response is about is encrypted.
+    pub(super) fn report_encryption(&self, response: &mut S3Response, status: &EncryptionStatus) {
+        self.encryption.report(response.headers_mut(), status, self.gateway.control.disks_are_encrypted());
+    }
+}

@@ -1,0 +1,233 @@
+//! GetObject and HeadObject: conditions, ranges, parts, and the headers of an object.
+
+use super::{Context, empty, lifecycle, set, set_checksum, set_etag, set_expiry, wait};
+use crate::api::s3::error::{Code, S3Error, S3Result, precondition_failed};
+use crate::api::s3::headers::{date_of, has, text_of, to_answer};
+use crate::api::s3::{S3Response, checksum, storage_class};
+use crate::data::{Bucket, ObjectHead, OpenObject, PartView};
+use crate::http::body::ResponseBody;
+use crate::http::conditional::{Conditions, Verdict};
+use crate::http::date;
+use crate::http::query::Query;
+use crate::http::range::{self, ByteRange, RangeSpec};
+use futures::stream::{self, StreamExt as _};
+use http::header::CONTENT_RANGE;
+use http::{HeaderMap, Method, Response, StatusCode};
+use std::borrow::Cow;
+use std::io;
+use std::sync::Arc;
+
+pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    if has(&cx.request.headers, wait::HEADER) {
+        return Box::pin(wait::read(cx, |cx, bucket| Box::pin(get_now(cx, bucket)))).await;
+    }
+    get_now(&cx, &bucket).await
+}
+
+async fn get_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
+    let part = prepare(cx)?;
+    let wanted = match cx.request.header("range")?.and_then(range::parse) {
+        None => Some(0..u64::MAX),
+        Some(RangeSpec::From { first, last }) => {
+            Some(first..last.map_or(u64::MAX, |last| last.saturating_add(1)))
+        }
+        Some(RangeSpec::Suffix(_)) => None,
+    };
+    let (objects, key) = (&cx.gateway.objects, cx.object_key()?);
+    let open = match cx.version() {
+        None => cx.gateway.overlay.open(bucket, key, part, wanted).await,
+        Some(name) => Box::pin(objects.open_version(bucket, key, name, part)).await,
+    };
+    let mut open = match open {
+        Ok(open) => open,
+        Err(error) => return Err(cx.missing(bucket, error).await),
+    };
+    cx.check_object(&open.head)?;
+    open.head.unlock(cx.encryption.customer_key())?;
+    let encryption = open.head.encryption();
+    let (version, expiry) = (open.head.version.id, expiry(cx, bucket, &open.head).await?);
+    let mut response = answer_read(&Method::GET, &cx.request.headers, &cx.request.query, open).await?;
+    cx.report_encryption(&mut response, &encryption);
+    cx.tell_version(response.headers_mut(), bucket, version).await?;
+    set_expiry(response.headers_mut(), expiry.as_deref());
+    Ok(response)
+}
+
+/// The answer to a read: as much of the object as the headers ask for.
+///
+/// It waits for the first block, so that a client gets an error if that cannot be read. Once the status is sent, a failure can only
+/// close the connection.
+pub async fn answer_read(
+    method: &Method,
+    headers: &HeaderMap,
+    query: &Query,
+    open: OpenObject,
+) -> S3Result<S3Response> {
+    let (mut response, bytes) = answer_head(headers, query, &open.head)?;
+    if let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty() && *method != Method::HEAD) {
+        let len = bytes.end - bytes.start;
+        let mut rest = open.read(bytes).fuse();
+        let first = rest.next().await.transpose()?;
+        let pieces = stream::iter(first.map(Ok)).chain(rest.map(|piece| piece.map_err(io::Error::other)));
+        *response.body_mut() = ResponseBody::sized(pieces, len);
+    }
+    Ok(response)
+}
+
+pub(in crate::api::s3) async fn head(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    if has(&cx.request.headers, wait::HEADER) {
+        return Box::pin(wait::read(cx, |cx, bucket| Box::pin(head_now(cx, bucket)))).await;
+    }
+    head_now(&cx, &bucket).await
+}
+
+async fn head_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
+    let part = prepare(cx)?;
+    let name = cx.version();
+    let mut head = match cx.gateway.overlay.head(bucket, cx.object_key()?, name, part).await {
+        Ok(head) => head,
+        Err(error) => return Err(cx.missing(bucket, error).await),
+    };
+    cx.check_object(&head)?;
+    head.unlock(cx.encryption.customer_key())?;
+    let mut response = answer_head(&cx.request.headers, &cx.request.query, &head)?.0;
+    cx.report_encryption(&mut response, &head.encryption());
+    cx.tell_version(response.headers_mut(), bucket, head.version.id).await?;
+    set_expiry(response.headers_mut(), expiry(cx, bucket, &head).await?.as_deref());
+    Ok(response)
+}
+
+/// When the object will go, if it is not read by its version.
+async fn expiry(cx: &Context, bucket: &Bucket, head: &ObjectHead) -> S3Result<Option<String>> {
+    let is_latest = !cx.request.query.has("versionId") && cx.snapshot.is_none();
+    let Some(rules) = lifecycle::of(&cx.gateway, bucket).await?.filter(|_| is_latest) else {
+        return Ok(None);
+    };
+    let written = (head.version.size, head.version.modified_ms);
+    Ok(lifecycle::expiry(&rules, cx.object_key()?, written, head.metadata()))
+}
+
+/// Checks the parameters; returns the part that is asked for.
+fn prepare(cx: &Context) -> S3Result<Option<u16>> {
+    let request = &cx.request;
+    let part = request.part_to_read()?;
+    if part.is_some() && request.headers.contains_key("range") {
+        let text = "Cannot specify both Range header and partNumber query parameter";
+        return Err(S3Error::new(Code::InvalidRequest, text));
+    }
+    Ok(part)
+}
+
+/// The conditions of a request that reads.
+pub(super) fn conditions(headers: &HeaderMap, prefix: &str) -> S3Result<Conditions> {
+    let name =
+        |end: &'static str| if prefix.is_empty() { Cow::from(end) } else { [prefix, end].concat().into() };
+    let text = |end| text_of(headers, &name(end)).map(|t| t.map(str::to_owned));
+    Ok(Conditions {
+        if_match: text("if-match")?,
+        if_none_match: text("if-none-match")?,
+        if_modified_since: date_of(headers, &name("if-modified-since")),
+        if_unmodified_since: date_of(headers, &name("if-unmodified-since")),
+    })
+}
+
+/// The answer without its body, and the bytes that make it up, if there are to be any.
+fn answer_head(
+    asked: &HeaderMap,
+    query: &Query,
+    head: &ObjectHead,
+) -> S3Result<(S3Response, Option<std::ops::Range<u64>>)> {
+    let version = &head.version;
+    // With room for those that every answer gets.
+    let mut headers = HeaderMap::with_capacity(12);
+    set_etag(&mut headers, &version.etag);
+    set(&mut headers, "last-modified", &date::http(version.modified_ms));
+    let modified_secs = version.modified_ms / 1000;
+    match conditions(asked, "")?.judge(&version.etag, modified_secs) {
+        Verdict::Proceed => {}
+        Verdict::Failed(name) => return Err(precondition_failed(name)),
+        Verdict::NotModified => {
+            for (name, value) in head.metadata().headers() {
+                match name {
+                    "cache-control" => set(&mut headers, "cache-control", value),
+                    "expires" => set(&mut headers, "expires", value),
+                    _ => {}
+                }
+            }
+            let mut response = empty(StatusCode::NOT_MODIFIED);
+            *response.headers_mut() = headers;
+            return Ok((response, None));
+        }
+    }
+    to_answer(head.metadata(), query, &mut headers)?;
+    set(&mut headers, "accept-ranges", "bytes");
+    storage_class::report(&mut headers, version.class());
+    let chosen = choose(asked, head, modified_secs)?;
+    let (status, bytes) = match chosen {
+        None => (StatusCode::OK, 0..version.size),
+        Some(range) => {
+            let text = format!("bytes {}-{}/{}", range.first, range.last, version.size);
+            set(&mut headers, "content-range", &text);
+            (StatusCode::PARTIAL_CONTENT, range.first..range.last + 1)
+        }
+    };
+    set(&mut headers, "content-length", &(bytes.end - bytes.start).to_string());
+    if let Some(part) = head.part.filter(|p| p.count > 0) {
+        set(&mut headers, "x-amz-mp-parts-count", &part.count.to_string());
+    }
+    if asked.contains_key("x-amz-checksum-mode") {
+        set_checksums(&mut headers, head, chosen);
+    }
+    let mut response = Response::new(ResponseBody::Empty);
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
+    Ok((response, Some(bytes)))
+}
+
+/// The range to send; `None`: everything.
+fn choose(asked: &HeaderMap, head: &ObjectHead, modified_secs: u64) -> S3Result<Option<ByteRange>> {
+    if let Some(PartView { offset, size, .. }) = head.part {
+        // An empty part can't be told in a Content-Range.
+        return Ok((size > 0).then(|| ByteRange { first: offset, last: offset + size - 1 }));
+    }
+    let Some(text) = text_of(asked, "range")? else { return Ok(None) };
+    let Some(spec) = range::parse(text) else { return Ok(None) };
+    if let Some(if_range) = text_of(asked, "if-range")? {
+        let same = match date::parse_http(if_range) {
+            Some(since) => since == modified_secs,
+            None => if_range.trim_matches('"') == head.version.etag,
+        };
+        if !same {
+            return Ok(None);
+        }
+    }
+    let size = head.version.size;
+    if size == 0 && matches!(spec, RangeSpec::Suffix(1..)) {
+        // The last bytes of nothing are all of it.
+        return Ok(None);
+    }
+    range::resolve(spec, size).map(Some).map_err(|_| {
+        S3Error::new(Code::InvalidRange, "The requested range is not satisfiable")
+            .with("RangeRequested", text)
+            .with("ActualObjectSize", size.to_string())
+            .with_header(CONTENT_RANGE, format!("bytes */{size}"))
+    })
+}
+
+/// The checksum of what is sent: the object's, or the part's. There is none of any other range.
+fn set_checksums(headers: &mut HeaderMap, head: &ObjectHead, range: Option<ByteRange>) {
+    let Some(detail) = &head.version.detail else { return };
+    let whole = range.is_none_or(|r| r.len() == head.version.size);
+    if whole && head.part.is_none_or(|p| p.count == 0) {
+        return set_checksum(headers, head.checksum().as_ref(), detail.parts.len());
+    }
+    let Some(view) = head.part else { return };
+    let part = detail.parts.iter().find(|p| p.number == view.number).or_else(|| {
+        // Parts may be counted rather than numbered.
+        detail.parts.get(usize::from(view.number).wrapping_sub(1))
+    });
+    if let (Some(sum), Some(value)) = (head.checksum(), part.and_then(|p| p.checksum.as_ref())) {
+        set(headers, checksum::header(sum.algorithm), &checksum::encode(value));
+        set(headers, "x-amz-checksum-type", checksum::kind_name(sum.kind));
+    }
+}

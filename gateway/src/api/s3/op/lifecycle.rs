@@ -1,0 +1,69 @@
+//! Lifecycle configuration operations, and the `x-amz-expiration` response header.
+
+use super::{Context, set, setting};
+use crate::api::s3::S3Response;
+use crate::api::s3::error::{Code, S3Error, S3Result};
+use crate::data::{Bucket, Gateway};
+use crate::http::{date, percent};
+use hayloft_common::schema::ObjectMetadata;
+use hayloft_common::schema::setting::number::TRANSITION_MINIMUM;
+use hayloft_common::schema::setting::{Aged, Lifecycle};
+use std::sync::Arc;
+
+/// Both values mean 128 KiB for `STANDARD_IA`, but Terraform's AWS provider waits until it reads back the value that it sent.
+const MINIMUM: &str = "x-amz-transition-default-minimum-object-size";
+const DEFAULT_MINIMUM: &str = "all_storage_classes_128K";
+const VARYING_MINIMUM: &str = "varies_by_storage_class";
+
+pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    let (gateway, id) = (cx.gateway.clone(), bucket.id());
+    let unset = setting::Unset::Missing(
+        Code::NoSuchLifecycleConfiguration,
+        "The lifecycle configuration does not exist",
+    );
+    let mut response = setting::get::<Lifecycle>(cx, bucket, unset).await?;
+    // Reading the rules has just refreshed the cache.
+    let varies = gateway.control.settings(id).await?.row.document(TRANSITION_MINIMUM).is_some();
+    set(response.headers_mut(), MINIMUM, if varies { VARYING_MINIMUM } else { DEFAULT_MINIMUM });
+    Ok(response)
+}
+
+pub(in crate::api::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    let (minimum, note) = match cx.request.header(MINIMUM)? {
+        None | Some(DEFAULT_MINIMUM) => (DEFAULT_MINIMUM, None),
+        Some(VARYING_MINIMUM) => (VARYING_MINIMUM, Some(format!("\"{VARYING_MINIMUM}\"").into_bytes())),
+        Some(other) => {
+            let text = format!("Invalid TransitionDefaultMinimumObjectSize found: {other}");
+            return Err(S3Error::new(Code::InvalidRequest, text));
+        }
+    };
+    let (gateway, id) = (cx.gateway.clone(), bucket.id());
+    let mut response = setting::put_completed(cx, bucket, Lifecycle::name_rules).await?;
+    gateway.control.set_setting(id, TRANSITION_MINIMUM, note).await?;
+    set(response.headers_mut(), MINIMUM, minimum);
+    Ok(response)
+}
+
+pub(in crate::api::s3) async fn delete(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    cx.gateway.control.set_setting(bucket.id(), TRANSITION_MINIMUM, None).await?;
+    setting::delete::<Lifecycle>(cx, bucket).await
+}
+
+/// The bucket's rules, if it has some.
+pub(super) async fn of(gateway: &Gateway, bucket: &Bucket) -> S3Result<Option<Lifecycle>> {
+    Ok(gateway.control.settings(bucket.id()).await?.get::<Lifecycle>()?)
+}
+
+/// What an answer says of when an object will go, and by which rule. `written`: its size and when that was.
+pub(super) fn expiry(
+    rules: &Lifecycle,
+    key: &str,
+    written: (u64, u64),
+    metadata: &ObjectMetadata,
+) -> Option<String> {
+    let tags = metadata.tags().tags;
+    let object = Aged { key, size: written.0, tags: Some(&tags), since_ms: written.1 };
+    let (when, rule) = rules.first_to_expire(&object)?;
+    let id = percent::encode(rule.id.as_deref().unwrap_or_default(), true);
+    Some(format!("expiry-date=\"{}\", rule-id=\"{id}\"", date::http(when)))
+}

@@ -1,0 +1,234 @@
+//! ListenBucketNotification, MinIO's extension: a response that has a line of JSON for each event of a bucket.
+//!
+//! Each line carries the position from which a later request resumes. The response ends without an error when the gateway stops
+//! or the caller can no longer be authorized; the client's next request is then told why.
+
+use super::{Context, set};
+use crate::api::auth::SignatureVersion;
+use crate::api::s3::S3Response;
+use crate::api::s3::error::{Code, S3Error, S3Result};
+use crate::api::s3::event_record::{self, Message, Source};
+use crate::api::s3::request::S3Request;
+use crate::data::items::poll::PollPermit;
+use crate::data::{Batch, Bucket, Shard};
+use crate::http::body::ResponseBody;
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream, SelectAll};
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::feed::Cursor;
+use hayloft_common::schema::setting::{Dialect, EventFilter, EventName, EventNameError, EventSet};
+use http::Response;
+use serde::Serialize;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+use tokio::time::{Instant, sleep_until};
+
+const AFTER: &str = "hayloft-after";
+const DEFAULT_PING_SECS: u64 = 10;
+const MAX_PING_SECS: u64 = 300;
+const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(in crate::api::s3) async fn listen(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    let request = &cx.request;
+    if request.requester.caller.signature == Some(SignatureVersion::V2) {
+        // Version 2 does not sign `events`, so a presigned listing could be turned into this call.
+        return Err(S3Error::new(Code::InvalidRequest, "Listening for events requires signature version 4."));
+    }
+    let (filter, ping_interval) = (Arc::new(filter(request)?), ping_interval(request)?);
+    let count = usize::from(bucket.row.index_shards);
+    let resumed =
+        request.query.get(AFTER).map(|text| Position::parse(text, bucket.id(), count)).transpose()?;
+    let poll = cx.gateway.items.admit_poll(count, request.requester.is_anonymous())?;
+    // Clients rely on getting an event for every write that begins after the response's head.
+    let opened = cx.gateway.control.open_feed(bucket.id()).await?;
+    let position = resumed.unwrap_or_else(|| Position { bucket: bucket.id(), cursors: opened.clone() });
+    let cursors = opened.into_iter().zip(position.cursors.iter().copied());
+    let batches = stream::select_all(Shard::all(&bucket.row).zip(cursors).map(|(shard, cursors)| {
+        let batches = cx.config.polls.readers.follow(&cx.gateway.feed, shard, cursors, filter.clone());
+        batches.map(move |batch| (usize::from(shard.index), batch)).boxed()
+    }));
+    request.slot.release();
+    let now = Instant::now();
+    let (next_ping, next_check) = (now + ping_interval, now + REAUTHORIZE_INTERVAL);
+    let mut listener = Listener { cx, batches, position, ping_interval, next_ping, next_check, _poll: poll };
+    let first = stream::iter([Ok(listener.ping())]);
+    let lines =
+        stream::unfold(listener, |mut listener| async move { Some((listener.next().await?, listener)) });
+    let mut response = Response::new(ResponseBody::Stream { stream: first.chain(lines).boxed(), left: None });
+    set(response.headers_mut(), "content-type", "application/x-ndjson");
+    set(response.headers_mut(), "cache-control", "no-store");
+    // Otherwise nginx holds lines back.
+    set(response.headers_mut(), "x-accel-buffering", "no");
+    Ok(response)
+}
+
+fn filter(request: &S3Request) -> S3Result<EventFilter> {
+    let mut events = EventSet::default();
+    for (parameter, name) in request.query.iter().filter(|(parameter, _)| *parameter == "events") {
+        match EventSet::parse(name) {
+            Ok(named) => events = events.union(named),
+            Err(EventNameError::NeverSent(_)) => {}
+            Err(error) => return Err(S3Error::argument(parameter, name, error.to_string())),
+        }
+    }
+    let text = |name| request.query.get(name).unwrap_or_default().to_owned();
+    Ok(EventFilter { events, prefix: text("prefix"), suffix: text("suffix") })
+}
+
+fn ping_interval(request: &S3Request) -> S3Result<Duration> {
+    let seconds = request.number("ping")?.unwrap_or(DEFAULT_PING_SECS);
+    if !(1..=MAX_PING_SECS).contains(&seconds) {
+        let text = format!("ping must be a number of seconds from 1 to {MAX_PING_SECS}.");
+        return Err(S3Error::argument("ping", &seconds.to_string(), text));
+    }
+    Ok(Duration::from_secs(seconds))
+}
+
+/// A cursor for each shard of a bucket. Clients see it as one opaque token.
+#[derive(Debug, PartialEq, Eq)]
+struct Position {
+    bucket: BucketId,
+    cursors: Vec<Cursor>,
+}
+
+impl Position {
+    /// Enough of a bucket's id to tell it from an earlier bucket of the same name.
+    fn tag(bucket: BucketId) -> String {
+        bucket.to_string().chars().take(12).collect()
+    }
+
+    fn parse(text: &str, bucket: BucketId, shards: usize) -> S3Result<Self> {
+        let refused =
+            |why: &str| S3Error::argument(AFTER, text, format!("{why} Listen without it to start from now."));
+        let mut parts = text.split('_');
+        let tag = parts.next().unwrap_or_default();
+        match parts.map(str::parse).collect::<Result<Vec<Cursor>, _>>() {
+            Ok(cursors) if cursors.len() == shards && tag == Self::tag(bucket) => {
+                Ok(Self { bucket, cursors })
+            }
+            Ok(cursors) if !cursors.is_empty() => {
+                Err(refused("The cursor belongs to another bucket, or to a deleted one of this name."))
+            }
+            _ => Err(refused("The cursor is not valid.")),
+        }
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&Self::tag(self.bucket))?;
+        self.cursors.iter().try_for_each(|cursor| write!(f, "_{cursor}"))
+    }
+}
+
+#[derive(Serialize)]
+struct Line {
+    #[serde(flatten)]
+    message: Message,
+    #[serde(rename = "Cursor")]
+    cursor: String,
+}
+
+/// The state of one response. It advances only while the client reads.
+struct Listener {
+    cx: Context,
+    /// Each with the index of its shard.
+    batches: SelectAll<BoxStream<'static, (usize, Batch)>>,
+    position: Position,
+    ping_interval: Duration,
+    next_ping: Instant,
+    next_check: Instant,
+    _poll: PollPermit,
+}
+
+impl Listener {
+    /// The next lines, or `None` at the end of the response.
+    async fn next(&mut self) -> Option<io::Result<Bytes>> {
+        let stop = self.cx.config.polls.stop.clone();
+        loop {
+            let (shard, batch) = tokio::select! {
+                biased; // A steady stream of events must not delay the others.
+                () = stop.cancelled() => return None,
+                () = sleep_until(self.next_check) => {
+                    self.reauthorize().await?;
+                    continue;
+                }
+                () = sleep_until(self.next_ping) => return Some(Ok(self.ping())),
+                next = self.batches.next() => next?,
+            };
+            // Deleting the bucket closes its feed, which looks like a gap.
+            if batch.gap.is_some() || Instant::now() >= self.next_check {
+                self.reauthorize().await?;
+            }
+            match self.lines(shard, &batch) {
+                Ok(lines) if lines.is_empty() => {}
+                lines => return Some(lines.map(Bytes::from)),
+            }
+        }
+    }
+
+    /// Returns `None` if the response must end.
+    async fn reauthorize(&mut self) -> Option<()> {
+        // Only the console can check an operator's session, which it does when the client reconnects.
+        if self.cx.request.requester.is_operator() && Instant::now() >= self.next_check {
+            return None;
+        }
+        let checked = Box::pin(self.cx.reauthorize()).await;
+        checked.inspect_err(|error| tracing::debug!(%error, "disconnecting a listener")).ok()?;
+        if Instant::now() >= self.next_check {
+            self.next_check = Instant::now() + REAUTHORIZE_INTERVAL;
+        }
+        Some(())
+    }
+
+    fn ping(&mut self) -> Bytes {
+        self.next_ping = Instant::now() + self.ping_interval;
+        format!("{{\"Records\":[],\"Cursor\":\"{}\"}}\n", self.position).into()
+    }
+
+    fn lines(&mut self, shard: usize, batch: &Batch) -> io::Result<Vec<u8>> {
+        let Self { cx, position, .. } = self;
+        let (bucket, region) = (&cx.request.bucket, &cx.config.auth.region);
+        let source = Source { bucket, region, configuration_id: "", dialect: Dialect::Minio };
+        let mut text = Vec::new();
+        // A line's cursor resumes at the next event. Events of one date are then repeated, never skipped.
+        let mut write = |message: Option<Message>, next: usize| {
+            let date = batch.events.get(next).map_or(batch.cursor.date, |event| event.date.saturating_sub(1));
+            position.cursors[shard] = Cursor { date, ..batch.cursor };
+            if let Some(message) = message {
+                serde_json::to_writer(&mut text, &Line { message, cursor: position.to_string() })?;
+                text.push(b'\n');
+            }
+            Ok::<_, io::Error>(())
+        };
+        write(batch.gap.map(|gap| event_record::gap(&source, &gap, cx.config.polls.env.wall_millis())), 0)?;
+        for (index, event) in batch.events.iter().enumerate() {
+            write(
+                EventName::of(event).map(|name| event_record::listen_event(&source, name, event)),
+                index + 1,
+            )?;
+        }
+        Ok(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_position_is_read_back_only_for_its_bucket() {
+        let (own, other) = (BucketId([0xab; 16]), BucketId([0xcd; 16]));
+        let cursors = vec![Cursor { generation: 1, date: 2 }, Cursor { generation: 3, date: 0 }];
+        let position = Position { bucket: own, cursors };
+        let text = position.to_string();
+        assert_eq!(Position::parse(&text, own, 2).unwrap(), position);
+        assert!(Position::parse(&text, other, 2).unwrap_err().message.contains("another bucket"));
+        assert!(Position::parse(&text, own, 1).is_err());
+        for text in ["", "abababababab", "abababababab_x"] {
+            assert!(Position::parse(text, own, 1).unwrap_err().message.contains("not valid"), "{text}");
+        }
+    }
+}

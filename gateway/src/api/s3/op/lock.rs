@@ -1,0 +1,152 @@
+//! Object Lock operations: the bucket's configuration, and the retention and legal hold of a version.
+//!
+//! Write permission is enough to set or extend a lock. Removing one needs owner permission, or a policy that allows the action.
+
+use super::{Context, empty, setting, told, xml_response};
+use crate::api::authorize::{Action, Permit};
+use crate::api::s3::S3Response;
+use crate::api::s3::actions::Document;
+use crate::api::s3::error::{Code, S3Error, S3Result};
+use crate::api::s3::object_lock::of_request;
+use crate::api::s3::xml::XmlWriter;
+use crate::data::{Bucket, DomainError, Right};
+use hayloft_common::capability::Capability;
+use hayloft_common::date::write_iso;
+use hayloft_common::schema::setting::{
+    Enabled, ObjectLock, Setting as _, Versioning, VersioningStatus, encode,
+};
+use hayloft_common::schema::{Lock, ObjectMetadata, RetentionMode};
+use http::StatusCode;
+use std::sync::Arc;
+
+const IN_NEW_BUCKET: &str = "x-amz-bucket-object-lock-enabled";
+
+pub(in crate::api::s3) async fn get_configuration(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    let text = "Object Lock configuration does not exist for this bucket";
+    let unset = setting::Unset::Missing(Code::ObjectLockConfigurationNotFoundError, text);
+    setting::get::<ObjectLock>(cx, bucket, unset).await
+}
+
+pub(in crate::api::s3) async fn put_configuration(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    told(setting::put::<ObjectLock>(cx, bucket).await?).await
+}
+
+/// Whether a new bucket is to have an object lock. Fails where it could not be stored.
+pub(super) fn is_wanted(cx: &Context) -> S3Result<bool> {
+    let wanted = cx.request.header(IN_NEW_BUCKET)?.is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    if wanted {
+        cx.gateway.control.require(Capability::BucketSettings)?;
+    }
+    Ok(wanted)
+}
+
+/// Gives a new bucket its object lock, and the versions that this rests on.
+pub(super) async fn begin_bucket(cx: &Context, bucket: &Bucket) -> S3Result<()> {
+    let versioning = Versioning { status: VersioningStatus::Enabled, mfa_delete: None };
+    let lock = ObjectLock { object_lock_enabled: Enabled::Enabled, rule: None };
+    let documents = [
+        (Versioning::NUMBER, encode(&versioning).map_err(setting::refused)?),
+        (ObjectLock::NUMBER, encode(&lock).map_err(setting::refused)?),
+    ];
+    for (number, document) in documents {
+        cx.gateway.control.set_setting(bucket.id(), number, Some(document)).await?;
+    }
+    Ok(cx.gateway.objects.versioning_began(bucket).await?)
+}
+
+async fn configuration(cx: &Context, bucket: &Bucket) -> S3Result<Option<ObjectLock>> {
+    Ok(cx.gateway.control.settings(bucket.id()).await?.get()?)
+}
+
+/// Refuses locks where versions are not kept for long enough.
+async fn check_bucket(cx: &Context, bucket: &Bucket) -> S3Result<ObjectLock> {
+    let missing = || S3Error::new(Code::InvalidRequest, "Bucket is missing Object Lock Configuration");
+    configuration(cx, bucket).await?.ok_or_else(missing)
+}
+
+/// Sets a new object's lock from the request, or else from the bucket's default retention. A copy never inherits its source's lock.
+pub(super) async fn add(cx: &Context, bucket: &Bucket, metadata: &mut ObjectMetadata) -> S3Result<()> {
+    let now_ms = cx.request.requester.now_secs * 1000;
+    let mut lock = of_request(&cx.request.headers, now_ms)?;
+    let rules = if lock == Lock::default() {
+        configuration(cx, bucket).await?
+    } else {
+        Some(check_bucket(cx, bucket).await?)
+    };
+    lock.retention = lock.retention.or_else(|| rules?.retention(now_ms));
+    metadata.set_lock(lock);
+    Ok(())
+}
+
+/// Whether the request asks to bypass governance retention, and the permit allows that.
+pub(super) fn bypasses(cx: &Context, permit: &Permit) -> S3Result<bool> {
+    let header = cx.request.header("x-amz-bypass-governance-retention")?;
+    let wanted = header.is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    Ok(wanted && permit.allows(Action { name: "s3:BypassGovernanceRetention", right: Right::Owner }))
+}
+
+/// The lock in the request's body.
+fn wanted(cx: &Context) -> Lock {
+    if let Document::Lock(lock) = cx.document() { *lock } else { Lock::default() }
+}
+
+async fn lock_of(cx: &Context, bucket: &Bucket) -> S3Result<Lock> {
+    check_bucket(cx, bucket).await?;
+    let head = cx.gateway.overlay.head(bucket, cx.object_key()?, cx.version(), None).await?;
+    cx.check_object(&head)?;
+    Ok(head.metadata().lock())
+}
+
+fn nothing_set() -> S3Error {
+    let text = "The specified object does not have a ObjectLock configuration";
+    S3Error::new(Code::NoSuchObjectLockConfiguration, text)
+}
+
+pub(in crate::api::s3) async fn get_retention(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    let retention = lock_of(&cx, &bucket).await?.retention.ok_or_else(nothing_set)?;
+    let mode = if retention.mode == RetentionMode::Governance { "GOVERNANCE" } else { "COMPLIANCE" };
+    let mut xml = XmlWriter::with_root("Retention");
+    xml.text("Mode", mode).text("RetainUntilDate", &write_iso(retention.until_ms)).close("Retention");
+    Ok(xml_response(xml))
+}
+
+pub(in crate::api::s3) async fn put_retention(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    check_bucket(&cx, &bucket).await?;
+    let (key, next, now_ms) = (cx.object_key()?, wanted(&cx).retention, cx.request.requester.now_secs * 1000);
+    let bypass = bypasses(&cx, cx.permit()?)?;
+    let change = |metadata: &mut ObjectMetadata| {
+        let lock = metadata.lock();
+        if !lock.allows_retention(next, now_ms, bypass) {
+            let why = "its retention can only be extended".to_owned();
+            return Err(DomainError::Locked { key: key.to_owned(), why });
+        }
+        metadata.set_lock(Lock { retention: next, ..lock });
+        Ok(())
+    };
+    cx.update_metadata(&bucket, change).await?;
+    Ok(empty(StatusCode::OK))
+}
+
+pub(in crate::api::s3) async fn get_hold(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    let hold = lock_of(&cx, &bucket).await?.legal_hold.ok_or_else(nothing_set)?;
+    let mut xml = XmlWriter::with_root("LegalHold");
+    xml.text("Status", if hold { "ON" } else { "OFF" }).close("LegalHold");
+    Ok(xml_response(xml))
+}
+
+pub(in crate::api::s3) async fn put_hold(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    check_bucket(&cx, &bucket).await?;
+    let (key, hold) = (cx.object_key()?, wanted(&cx).legal_hold == Some(true));
+    let may_end = cx.permit()?.allows(Action { name: "s3:PutObjectLegalHold", right: Right::Owner });
+    let change = |metadata: &mut ObjectMetadata| {
+        let lock = metadata.lock();
+        if lock.legal_hold == Some(true) && !hold && !may_end {
+            let why = "only the bucket's owner may remove its legal hold".to_owned();
+            return Err(DomainError::Locked { key: key.to_owned(), why });
+        }
+        metadata.set_lock(Lock { legal_hold: Some(hold), ..lock });
+        Ok(())
+    };
+    cx.update_metadata(&bucket, change).await?;
+    Ok(empty(StatusCode::OK))
+}

@@ -1,0 +1,104 @@
+//! The S3 operations. Each is a function that parses its parameters, calls the domain and builds the response.
+
+pub(super) mod acl;
+pub(super) mod attributes;
+mod authorized;
+pub(super) mod bucket;
+mod context;
+pub(super) mod copy;
+pub(super) mod delete;
+pub(super) mod encryption;
+pub(super) mod get;
+pub(super) mod lifecycle;
+pub(super) mod list;
+pub(super) mod listen;
+pub(super) mod lock;
+pub(super) mod multipart;
+pub(super) mod policy;
+pub(super) mod put;
+pub(super) mod setting;
+pub(super) mod tags;
+pub(super) mod versioning;
+mod wait;
+
+use authorized::Context;
+use context::{
+    check_owner, empty, only_new, owner, set, set_checksum, set_etag, set_expiry, set_new_version, told,
+    write_checksum, write_owner, xml_response,
+};
+pub use get::answer_read;
+
+use super::answer::{Running, S3Response};
+use super::config::S3Config;
+use super::encryption::Requested;
+use super::error::{Code, S3Result};
+use super::keep_alive::{self, RequestDetails};
+use super::operation::Operation;
+use super::request::S3Request;
+use super::strict;
+use super::{cause, conceal};
+use crate::api::auth::AuthError;
+use crate::data::{Bucket, Gateway, caused_by};
+use std::sync::Arc;
+
+/// What runs an operation.
+pub(super) enum Function {
+    /// Gets a request that concerns no bucket that is there already.
+    Alone(fn(Context) -> Running),
+    OnBucket(fn(Context, Arc<Bucket>) -> Running),
+}
+
+/// Authorizes a request and runs its operation. For a form, `sent` is PostObject and `request` the PutObject that it stands for.
+pub(super) async fn run(
+    gateway: Arc<Gateway>,
+    config: Arc<S3Config>,
+    request: S3Request,
+    sent: &'static Operation,
+    function: &'static Function,
+) -> S3Result<S3Response> {
+    let operation = request.operation;
+    let at = operation.may_take_long().then(|| RequestDetails {
+        path: format!("/{}/{}", request.bucket, request.object),
+        id: request.id.clone(),
+        region: config.auth.region.clone(),
+    });
+    let supported = strict::check(operation, &request.headers)
+        .and_then(|()| config.unknown.check(operation, &request.headers, &request.query))
+        .and_then(|()| Requested::of(operation, &request.headers, request.requester.is_confidential()));
+    let cx = match Context::authorize(gateway, config, request).await {
+        // As in S3, a denial comes before any complaint about the request.
+        Err(error) if error.code == Code::AccessDenied => return Err(error),
+        authorized => {
+            let encryption = supported?;
+            let mut cx = authorized?;
+            cx.encryption = encryption;
+            cx
+        }
+    };
+    let permit = cx.permit().ok().cloned();
+    let cause = sent.changes_objects().then(|| cause::of(sent.name, &cx.request)).transpose()?;
+    let mut running = match (function, cx.access.as_ref().map(|access| access.bucket.clone())) {
+        (Function::Alone(function), _) => function(cx),
+        (Function::OnBucket(function), Some(bucket)) => {
+            check_owner(&cx.request, "x-amz-expected-bucket-owner")?;
+            function(cx, bucket)
+        }
+        (Function::OnBucket(_), None) => return Err(AuthError::Anonymous.into()),
+    };
+    if permit.as_ref().is_some_and(|permit| permit.is_create_only()) {
+        running = only_new(running);
+    }
+    if let Some(cause) = cause {
+        // The cause belongs to the boxed future, so it still applies when a keep-alive body continues the operation.
+        running = Box::pin(caused_by(cause, running));
+    }
+    let guarded = async move {
+        let done = running.await;
+        let Some(permit) = permit else { return done };
+        conceal::result(&permit, done)
+    };
+    match at {
+        Some(at) => keep_alive::respond(Box::pin(guarded), at).await,
+        None => guarded.await,
+    }
+}

@@ -1,0 +1,68 @@
+//! Bucket policy operations. Policies are stored like other settings, but have their own operations because they are JSON.
+
+use super::{Context, empty, xml_response};
+use crate::api::s3::S3Response;
+use crate::api::s3::error::{Code, S3Error, S3Result};
+use crate::api::s3::xml::XmlWriter;
+use crate::data::{Bucket, DomainError};
+use crate::http::body::ResponseBody;
+use hayloft_common::policy::{MAX_POLICY, PolicyError};
+use hayloft_common::schema::setting::{self, BucketPolicy, Setting as _};
+use http::{HeaderValue, Response, StatusCode, header};
+use std::sync::Arc;
+
+fn none(bucket: &Bucket) -> S3Error {
+    S3Error::new(Code::NoSuchBucketPolicy, "The bucket policy does not exist")
+        .with("BucketName", &bucket.name)
+}
+
+fn malformed(error: &PolicyError) -> S3Error {
+    S3Error::new(Code::MalformedPolicy, error.to_string())
+}
+
+pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    let policy = cx.gateway.control.setting::<BucketPolicy>(&bucket).await?.ok_or_else(|| none(&bucket))?;
+    let mut response = Response::new(ResponseBody::from(policy.policy.into_bytes()));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    Ok(response)
+}
+
+pub(in crate::api::s3) async fn put(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    let body = cx.read_xml(MAX_POLICY + 1, false).await?;
+    let text = String::from_utf8(body).map_err(|_| {
+        S3Error::new(Code::MalformedPolicy, "The policy is not valid UTF-8. Save it in that encoding.")
+    })?;
+    let document = BucketPolicy { bucket: bucket.name.clone(), policy: text };
+    let policy = document.read().map_err(|error| malformed(&error))?;
+    for key in policy.keys() {
+        let key = hayloft_common::schema::KeyId(key.to_owned());
+        match cx.gateway.control.key(&key).await {
+            Err(DomainError::NoSuchKeyId { .. }) => {
+                let text = format!("Invalid principal in policy: there is no access key `{key}`");
+                return Err(S3Error::new(Code::MalformedPolicy, text));
+            }
+            found => found?,
+        };
+    }
+    if cx.access.as_ref().is_some_and(|access| !access.rules.takes_policy(&policy)) {
+        return Err(S3Error::new(
+            Code::AccessDenied,
+            "The bucket's public access block refuses public policies",
+        ));
+    }
+    let document = setting::encode(&document).map_err(super::setting::refused)?;
+    cx.gateway.control.set_setting(bucket.id(), BucketPolicy::NUMBER, Some(document)).await?;
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+pub(in crate::api::s3) async fn delete(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    cx.gateway.control.set_setting(bucket.id(), BucketPolicy::NUMBER, None).await?;
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+pub(in crate::api::s3) async fn status(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    let rules = cx.gateway.control.read_settings(bucket.id()).await?.rules()?;
+    let mut xml = XmlWriter::with_root("PolicyStatus");
+    xml.value("IsPublic", rules.is_public()).close("PolicyStatus");
+    Ok(xml_response(xml))
+}

@@ -1,0 +1,121 @@
+//! PutObject.
+//!
+//! If the client sent `Expect: 100-continue`, a failed precondition is reported before the body is requested. Otherwise it is reported as
+//! soon as it is known. A short body is then drained first, because many clients send everything before they read the response. With a
+//! long body the connection is closed.
+
+use super::{
+    Context, acl, empty, lifecycle, lock, set_checksum, set_etag, set_expiry, set_new_version, tags,
+};
+use crate::api::auth::payload::TrailerSink;
+use crate::api::authorize::{NotAuthorized, Permit};
+use crate::api::s3::error::{S3Error, S3Result};
+use crate::api::s3::request::S3Request;
+use crate::api::s3::{S3Response, headers, storage_class};
+use crate::data::{
+    Body, BodyError, BodyFault, Bucket, ChecksumAlgorithm, ChecksumRequest, DomainError, Expected, Gateway,
+    PutObject, USUAL_CHECKSUM,
+};
+use bytes::Bytes;
+use futures::stream::{self, Stream, StreamExt as _};
+use http::StatusCode;
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// Longest body that is read only to be dropped.
+const MAX_DROPPED: u64 = 8 << 20;
+
+pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    let key = cx.object_key()?.to_owned();
+    let mut stored = headers::to_store(&cx.request.headers)?;
+    acl::add(&cx, &mut stored).await?;
+    tags::add(&cx, &mut stored)?;
+    lock::add(&cx, &bucket, &mut stored).await?;
+    stored.set_encryption(cx.encryption_mode(&bucket).await?.as_ref());
+    let condition = cx.request.condition()?;
+    let (mut checks, trailer) = cx.request.checks()?;
+    checks.customer_key = cx.encryption.customer_key().cloned();
+    // Forms name the algorithm under this name, with or without a value.
+    let named = cx.request.header("x-amz-checksum-algorithm")?.and_then(ChecksumAlgorithm::by_name);
+    // An SSE-C object gets no checksum unasked: the customer's key does not cover it.
+    if let Some(algorithm) = named.or(checks.customer_key.is_none().then_some(USUAL_CHECKSUM)) {
+        checks.checksum.get_or_insert(ChecksumRequest { algorithm, expected: Expected::Unknown });
+    }
+    // Until here nothing of the body was read: a refusal comes before it.
+    let (waits, length) = (is_waiting(&cx.request), checks.length.unwrap_or(u64::MAX));
+    let rules = lifecycle::of(&cx.gateway, &bucket).await?.map(|rules| (rules, key.clone(), stored.clone()));
+    let class = storage_class::requested(&cx.request.headers)?;
+    let put = PutObject { bucket, key, metadata: stored, checks, class };
+    let (gateway, report_encryption) = (cx.gateway.clone(), cx.encryption_reporter());
+    let store = |body| gateway.overlay.put_if(put, condition, waits, body);
+    let done = with_body(cx, length, trailer, store, S3Error::from).await?;
+    let mut response = empty(StatusCode::OK);
+    set_etag(response.headers_mut(), &done.etag);
+    report_encryption(&mut response, &done.encryption);
+    set_new_version(response.headers_mut(), done.version);
+    set_checksum(response.headers_mut(), done.checksum.as_ref(), 0);
+    let written = (done.size, done.modified_ms);
+    let expiry = rules.and_then(|(rules, key, stored)| lifecycle::expiry(&rules, &key, written, &stored));
+    set_expiry(response.headers_mut(), expiry.as_deref());
+    Ok(response)
+}
+
+/// Gives `store` the request's body. If it refuses the request without having read all of it, a short rest is read and dropped.
+pub(super) async fn with_body<T, F: Future<Output = Result<T, DomainError>>>(
+    cx: Context,
+    length: u64,
+    trailer: Option<TrailerSink>,
+    store: impl FnOnce(Body) -> F,
+    to_s3_error: fn(DomainError) -> S3Error,
+) -> S3Result<T> {
+    let (waits, permit) = (is_waiting(&cx.request), cx.permit()?.clone());
+    let (body, rest) = shared(cx.request.into_body(length, trailer));
+    let done = store(confirmed(body, cx.gateway, permit)).await;
+    if done.as_ref().is_err_and(is_refusal) && !waits && length <= MAX_DROPPED {
+        while let Some(Ok(_)) = stream::poll_fn(|task| rest.lock().poll_next_unpin(task)).next().await {}
+    }
+    done.map_err(to_s3_error)
+}
+
+/// The body, with an error in place of its end if the write is no longer allowed by then.
+fn confirmed(
+    body: impl Stream<Item = Result<Bytes, BodyError>> + Send + 'static,
+    gateway: Arc<Gateway>,
+    permit: Arc<Permit>,
+) -> Body {
+    let end = async move {
+        let error = permit.confirm(&gateway).await.err()?;
+        let is_denied = matches!(error, NotAuthorized::Denied { .. });
+        let fault = if is_denied { BodyFault::Revoked } else { BodyFault::Incomplete };
+        Some(Err(BodyError { fault, reason: error.to_string() }))
+    };
+    body.chain(stream::once(end).filter_map(std::future::ready)).boxed()
+}
+
+/// Whether the client sends its body only when it is asked to.
+fn is_waiting(request: &S3Request) -> bool {
+    let expect = request.headers.get("expect").map(http::HeaderValue::as_bytes);
+    expect.is_some_and(|expect| expect.eq_ignore_ascii_case(b"100-continue"))
+}
+
+/// Whether the request was refused for what is there, not for what was sent.
+fn is_refusal(error: &DomainError) -> bool {
+    matches!(
+        error,
+        DomainError::PreconditionFailed { .. }
+            | DomainError::NoSuchKey { .. }
+            | DomainError::Conflict
+            | DomainError::CustomerKeyMissing
+            | DomainError::CustomerKeyWrong
+            | DomainError::CustomerKeyUnexpected
+            | DomainError::CodingDisabled
+            | DomainError::QuotaExceeded { .. }
+    )
+}
+
+/// A body, and the same again for what is left of it when nobody reads the first any more.
+fn shared(body: Body) -> (impl Stream<Item = Result<Bytes, BodyError>>, Arc<Mutex<Body>>) {
+    let rest = Arc::new(Mutex::new(body));
+    let body = rest.clone();
+    (stream::poll_fn(move |task| body.lock().poll_next_unpin(task)), rest)
+}

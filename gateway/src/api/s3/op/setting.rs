@@ -1,0 +1,90 @@
+//! Generic get, put and delete operations for bucket settings, and the responses for settings that are not set.
+
+use super::{Context, acl, empty, xml_response};
+use crate::api::s3::S3Response;
+use crate::api::s3::error::{Code, S3Error, S3Result};
+use crate::api::s3::xml::{self, XmlWriter};
+use crate::data::{Bucket, DomainError};
+use hayloft_common::limits::MAX_SETTING;
+use hayloft_common::schema::setting::{self, Acl, OwnershipControls, Refusal, Setting};
+use http::StatusCode;
+use std::any::Any;
+use std::sync::Arc;
+
+/// Longest document: what is stored is shorter.
+const MAX_BODY: usize = 4 * MAX_SETTING;
+
+/// What is answered for a setting that is not set.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::api::s3) enum Unset {
+    Missing(Code, &'static str),
+    /// An empty document.
+    Empty,
+    /// A document that says only this: an element and its text.
+    Says(&'static str, &'static str),
+}
+
+impl Unset {
+    /// `root`: the document's element.
+    pub(in crate::api::s3) fn answer(self, root: &str, bucket: &Bucket) -> S3Result<S3Response> {
+        let mut xml = XmlWriter::with_root(root);
+        match self {
+            Self::Missing(code, text) => {
+                return Err(S3Error::new(code, text).with("BucketName", &bucket.name));
+            }
+            Self::Empty => {}
+            Self::Says(name, text) => {
+                xml.text(name, text);
+            }
+        }
+        xml.close(root);
+        Ok(xml_response(xml))
+    }
+}
+
+pub(in crate::api::s3) async fn get<S: Setting>(
+    cx: Context,
+    bucket: Arc<Bucket>,
+    unset: Unset,
+) -> S3Result<S3Response> {
+    match cx.gateway.control.setting::<S>(&bucket).await? {
+        None => unset.answer(S::ELEMENT, &bucket),
+        Some(setting) => {
+            let xml = xml::write_setting(&setting).map_err(|e| DomainError::Internal(e.to_string()))?;
+            Ok(xml_response(xml))
+        }
+    }
+}
+
+pub(in crate::api::s3) async fn put<S: Setting>(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    put_completed(cx, bucket, |_: &mut S| {}).await
+}
+
+/// The same for a setting in which `complete` adds what was left out.
+pub(super) async fn put_completed<S: Setting>(
+    mut cx: Context,
+    bucket: Arc<Bucket>,
+    complete: fn(&mut S),
+) -> S3Result<S3Response> {
+    let body = cx.read_xml(MAX_BODY, false).await?;
+    let mut setting = xml::read_setting::<S>(&body)?;
+    complete(&mut setting);
+    let document = setting::encode(&setting).map_err(refused)?;
+    let controls = (&setting as &dyn Any).downcast_ref::<OwnershipControls>();
+    if let Some(controls) = controls
+        && let Some(acl) = cx.gateway.control.setting::<Acl>(&bucket).await?
+    {
+        acl::check_ownership(controls, &acl.canned)?;
+    }
+    cx.gateway.control.set_setting(bucket.id(), S::NUMBER, Some(document)).await?;
+    Ok(empty(StatusCode::OK))
+}
+
+pub(in crate::api::s3) async fn delete<S: Setting>(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    cx.gateway.control.set_setting(bucket.id(), S::NUMBER, None).await?;
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+pub(super) fn refused(why: Refusal) -> S3Error {
+    why.into()
+}

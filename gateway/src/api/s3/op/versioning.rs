@@ -1,0 +1,20 @@
+//! GetBucketVersioning and PutBucketVersioning.
+
+use super::{Context, setting, told};
+use crate::api::s3::S3Response;
+use crate::api::s3::error::S3Result;
+use crate::data::Bucket;
+use hayloft_common::schema::setting::Versioning;
+use std::sync::Arc;
+
+pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    setting::get::<Versioning>(cx, bucket, setting::Unset::Empty).await
+}
+
+/// What is written from the answer on is kept, through whatever gateway.
+pub(in crate::api::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    let gateway = cx.gateway.clone();
+    let response = told(setting::put::<Versioning>(cx, bucket.clone()).await?).await?;
+    gateway.objects.versioning_began(&bucket).await?;
+    Ok(response)
+}

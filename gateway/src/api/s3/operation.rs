@@ -1,0 +1,120 @@
+//! The description of one S3 operation. [`super::operations`] has the table.
+
+use crate::data::Right;
+
+/// What a path names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Level {
+    Service,
+    Bucket,
+    Object,
+}
+
+/// Who may ask for an operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Who {
+    /// Any key: it concerns no bucket that is there already.
+    Key,
+    /// The signer of a form, which is then authorized as a PutObject.
+    Form,
+    /// Keys with this right on the bucket, and whom its policy lets.
+    Right(Right),
+}
+
+/// An operation of S3.
+pub struct Operation {
+    /// Its name in AWS's documents, and in metrics.
+    pub name: &'static str,
+    pub method: &'static str,
+    pub level: Level,
+    /// The query parameters (`name`, or `name=value`) of which any selects it.
+    pub selected_by: &'static [&'static str],
+    /// Headers (`name`, or `name=start of its value`) without which it is not meant.
+    pub with: &'static [&'static str],
+    /// The other query parameters that it takes.
+    pub takes: &'static [&'static str],
+    /// The headers that it can't honour, if any.
+    pub lacks: &'static [&'static [Lacking]],
+    /// What a caller must be allowed to do, in the words of bucket policies.
+    pub action: &'static str,
+    pub caller: Who,
+}
+
+/// The operations as which copy sources, websites, ZIP downloads and the entries of DeleteObjects are authorized.
+pub static GET_OBJECT: Operation =
+    Operation::implied("GetObject", Level::Object, "s3:GetObject", Right::Read);
+pub static DELETE_OBJECT: Operation =
+    Operation::implied("DeleteObject", Level::Object, "s3:DeleteObject", Right::Write);
+pub static LIST_OBJECTS: Operation =
+    Operation::implied("ListObjectsV2", Level::Bucket, "s3:ListBucket", Right::Read);
+
+impl Operation {
+    /// An operation that is only authorized, never routed.
+    const fn implied(name: &'static str, level: Level, action: &'static str, right: Right) -> Self {
+        let caller = Who::Right(right);
+        Self { name, method: "", level, selected_by: &[], with: &[], takes: &[], lacks: &[], action, caller }
+    }
+
+    /// The right of a key that allows it; none where any key may, or its body says who asks.
+    pub fn right(&self) -> Option<Right> {
+        match self.caller {
+            Who::Right(right) => Some(right),
+            Who::Key | Who::Form => None,
+        }
+    }
+
+    /// Whether it makes, changes or deletes a bucket, not only what is in it.
+    pub fn changes_bucket(&self) -> bool {
+        self.level == Level::Bucket && ["PUT", "DELETE"].contains(&self.method)
+    }
+
+    /// For the event log: what an operation that changes a bucket did, as a sentence without its subject.
+    pub fn describe_change(&self, bucket: &str) -> String {
+        let verb = match (self.name, self.method) {
+            ("CreateBucket", _) => "created",
+            ("DeleteBucket", _) => "deleted",
+            (_, "DELETE") => "removed a setting of",
+            _ => "changed a setting of",
+        };
+        format!("{verb} the bucket \"{bucket}\" with {}", self.name)
+    }
+
+    /// Whether a write of objects makes one, or only prepares that.
+    pub fn creates(&self) -> Option<bool> {
+        let prepares = ["CreateMultipartUpload", "UploadPart", "UploadPartCopy"];
+        (self.action == "s3:PutObject").then(|| !prepares.contains(&self.name))
+    }
+
+    /// Whether it can create, change or delete an object, and so cause an event in the change feed.
+    pub fn changes_objects(&self) -> bool {
+        matches!(self.caller, Who::Form | Who::Right(Right::Write))
+            && self.creates() != Some(false)
+            && self.name != "AbortMultipartUpload"
+    }
+
+    /// Whether it may take longer than clients wait for the head of an answer.
+    pub fn may_take_long(&self) -> bool {
+        ["CopyObject", "UploadPartCopy", "CompleteMultipartUpload"].contains(&self.name)
+    }
+
+    /// Whether it takes the query parameter `name`.
+    pub fn knows(&self, name: &str) -> bool {
+        let selects = |selector: &&str| selector.split('=').next() == Some(name);
+        self.takes.contains(&name) || self.selected_by.iter().any(selects)
+    }
+}
+
+impl std::fmt::Debug for Operation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+/// A header by which S3 changes what an operation does, and we can't.
+#[derive(Debug)]
+pub struct Lacking {
+    /// In lower case. `*` at the end stands for any end: what S3 adds to such a family later is refused too.
+    pub header: &'static str,
+    /// Values that ask for nothing, in any case.
+    pub harmless: &'static [&'static str],
+}

@@ -1,0 +1,407 @@
+//! The table of S3 operations, used for routing, header validation, authorization and metrics.
+//!
+//! To add an operation, add its row, its function in [`op`] and a test. Among the rows with the same method and level, the first that
+//! matches a request wins, so rows without a selector come last.
+
+use super::error::Code;
+use super::op::setting;
+use super::op::setting::Unset::{Empty, Missing, Says};
+use super::op::{self, Function};
+pub use super::operation::Level;
+use super::operation::{Lacking, Operation, Who};
+use crate::data::Right;
+use hayloft_common::schema::setting::{
+    Accelerate, Cors, Notification, OwnershipControls, PublicAccessBlock, Replication, RequestPayment,
+    Setting as _, Tagging, Website,
+};
+
+/// An operation, and what runs it.
+pub(super) struct Row {
+    pub(super) operation: Operation,
+    pub(super) function: Function,
+}
+
+const fn lacking(header: &'static str) -> Lacking {
+    Lacking { header, harmless: &[] }
+}
+
+const fn but(header: &'static str, harmless: &'static [&'static str]) -> Lacking {
+    Lacking { header, harmless }
+}
+
+/// How an object is to be kept. `strict` exempts the supported storage classes, and the encryption headers that exist today.
+const KEEPING: &[Lacking] = &[
+    lacking("x-amz-object-lock-event-*"),
+    lacking("x-amz-server-side-encryption*"),
+    but("x-amz-storage-class", &[]),
+];
+const CUSTOMER_KEY: &[Lacking] = &[lacking("x-amz-server-side-encryption-customer-*")];
+const SOURCE: &[Lacking] = &[lacking("x-amz-copy-source-server-side-encryption-customer-*")];
+/// A part of an object would take the place of the whole.
+const RANGE: &[Lacking] = &[lacking("content-range")];
+const OFFSET: &[Lacking] = &[lacking("x-amz-write-offset-bytes")];
+const DATES: &[Lacking] = &[lacking("if-modified-since"), lacking("if-unmodified-since")];
+const ETAGS: &[Lacking] = &[lacking("if-match"), lacking("if-none-match")];
+const ABSENCE: &[Lacking] = &[lacking("if-none-match")];
+/// Of directory buckets.
+const OTHER_CONDITIONS: &[Lacking] = &[lacking("x-amz-if-match-*")];
+/// Nothing was ever archived, so nothing is being restored.
+const ATTRIBUTES: &[Lacking] = &[but("x-amz-optional-object-attributes", &["RestoreStatus"])];
+const NEW_BUCKET: &[Lacking] = &[
+    but("x-amz-bucket-object-lock-enabled", &["false", "true"]),
+    but("x-amz-bucket-namespace", &["global"]),
+];
+/// The parameters of a read object.
+const READING: [&str; 8] = [
+    "versionId",
+    "partNumber",
+    "response-cache-control",
+    "response-content-disposition",
+    "response-content-encoding",
+    "response-content-language",
+    "response-content-type",
+    "response-expires",
+];
+
+macro_rules! function {
+    (Key $($path:ident)::+) => {
+        Function::Alone(|cx| Box::pin(op::$($path)::+(cx)))
+    };
+    ($right:ident $($path:ident)::+) => {
+        Function::OnBucket(|cx, bucket| Box::pin(op::$($path)::+(cx, bucket)))
+    };
+}
+
+macro_rules! caller {
+    (Key) => {
+        Who::Key
+    };
+    (Form) => {
+        Who::Form
+    };
+    ($right:ident) => {
+        Who::Right(Right::$right)
+    };
+}
+
+const fn or_none(lists: &'static [&'static [&'static str]]) -> &'static [&'static str] {
+    if let [list, ..] = lists { list } else { &[] }
+}
+
+/// Rows: method, level, name; what selects it, what else it takes, what it lacks; its action, the right that allows it
+/// (`Key`: that of any key), its function.
+macro_rules! operations {
+    ($(
+        $method:ident $level:ident $name:ident
+            $(by [$($by:literal),+])? $(with $with:literal)? $(takes $takes:expr,)? $(lacks [$($lacks:ident),+])?
+            ($action:literal, $right:ident) => $($path:ident)::+;
+    )*) => {
+        &[$(Row {
+            operation: Operation {
+                name: stringify!($name),
+                method: stringify!($method),
+                level: Level::$level,
+                selected_by: &[$($($by),+)?],
+                with: &[$($with)?],
+                takes: or_none(&[$(&$takes)?]),
+                lacks: &[$($($lacks),+)?],
+                action: $action,
+                caller: caller!($right),
+            },
+            function: function!($right $($path)::+),
+        },)*]
+    };
+}
+
+/// All but those of bucket settings.
+pub(super) static OPERATIONS: &[Row] = operations! {
+    GET Service ListBuckets
+        takes ["max-buckets", "prefix", "continuation-token", "bucket-region"],
+        ("s3:ListAllMyBuckets", Key) => bucket::list;
+
+    PUT Bucket PutBucketAcl by ["acl"] ("s3:PutBucketAcl", Owner) => acl::put_bucket;
+    GET Bucket GetBucketEncryption by ["encryption"] ("s3:GetEncryptionConfiguration", Read) => encryption::get;
+    PUT Bucket PutBucketEncryption by ["encryption"]
+        ("s3:PutEncryptionConfiguration", Owner) => encryption::put;
+    DELETE Bucket DeleteBucketEncryption by ["encryption"] ("s3:PutEncryptionConfiguration", Owner) => encryption::delete;
+    GET Bucket GetBucketPolicyStatus by ["policyStatus"] ("s3:GetBucketPolicyStatus", Read) => policy::status;
+    GET Bucket GetBucketPolicy by ["policy"] ("s3:GetBucketPolicy", Owner) => policy::get;
+    PUT Bucket PutBucketPolicy by ["policy"] ("s3:PutBucketPolicy", Owner) => policy::put;
+    DELETE Bucket DeleteBucketPolicy by ["policy"] ("s3:DeleteBucketPolicy", Owner) => policy::delete;
+    GET Bucket GetBucketVersioning by ["versioning"] ("s3:GetBucketVersioning", Read) => versioning::get;
+    PUT Bucket PutBucketVersioning by ["versioning"]
+        ("s3:PutBucketVersioning", Owner) => versioning::put;
+    GET Bucket GetObjectLockConfiguration by ["object-lock"]
+        ("s3:GetBucketObjectLockConfiguration", Read) => lock::get_configuration;
+    PUT Bucket PutObjectLockConfiguration by ["object-lock"]
+        ("s3:PutBucketObjectLockConfiguration", Owner) => lock::put_configuration;
+    GET Bucket GetBucketLifecycleConfiguration by ["lifecycle"]
+        ("s3:GetLifecycleConfiguration", Read) => lifecycle::get;
+    PUT Bucket PutBucketLifecycleConfiguration by ["lifecycle"]
+        ("s3:PutLifecycleConfiguration", Owner) => lifecycle::put;
+    DELETE Bucket DeleteBucketLifecycle by ["lifecycle"]
+        ("s3:PutLifecycleConfiguration", Owner) => lifecycle::delete;
+    GET Bucket ListenBucketNotification by ["events"]
+        takes ["prefix", "suffix", "ping", "hayloft-after"],
+        ("s3:ListenBucketNotification", Read) => listen::listen;
+
+    PUT Bucket CreateBucket
+        lacks [ETAGS, DATES, NEW_BUCKET]
+        ("s3:CreateBucket", Key) => bucket::create;
+    HEAD Bucket HeadBucket ("s3:ListBucket", Read) => bucket::head;
+    DELETE Bucket DeleteBucket lacks [ETAGS, DATES] ("s3:DeleteBucket", Owner) => bucket::delete;
+    GET Bucket ListMultipartUploads by ["uploads"]
+        takes ["prefix", "delimiter", "key-marker", "upload-id-marker", "max-uploads", "encoding-type"],
+        ("s3:ListBucketMultipartUploads", Read) => list::uploads;
+    GET Bucket GetBucketLocation by ["location"] ("s3:GetBucketLocation", Read) => bucket::location;
+    GET Bucket ListObjectVersions by ["versions"]
+        takes ["prefix", "delimiter", "key-marker", "version-id-marker", "max-keys", "encoding-type"],
+        lacks [ATTRIBUTES]
+        ("s3:ListBucketVersions", Read) => list::versions;
+    GET Bucket GetBucketAcl by ["acl"] ("s3:GetBucketAcl", Read) => acl::get_bucket;
+    GET Bucket ListObjectsV2 by ["list-type=2"]
+        takes [
+            "prefix", "delimiter", "start-after", "continuation-token", "max-keys", "encoding-type", "fetch-owner"
+        ],
+        lacks [ATTRIBUTES]
+        ("s3:ListBucket", Read) => list::objects_v2;
+    GET Bucket ListObjects
+        takes ["prefix", "delimiter", "marker", "max-keys", "encoding-type"],
+        lacks [ATTRIBUTES]
+        ("s3:ListBucket", Read) => list::objects_v1;
+    POST Bucket DeleteObjects by ["delete"]
+        lacks [ETAGS, DATES]
+        ("s3:DeleteObject", Write) => delete::many;
+
+    POST Bucket PostObject with "content-type=multipart/form-data" ("s3:PutObject", Form) => put::object;
+
+    GET Object ListParts by ["uploadId"]
+        takes ["max-parts", "part-number-marker", "encoding-type"],
+        lacks [CUSTOMER_KEY]
+        ("s3:ListMultipartUploadParts", Read) => multipart::list_parts;
+    GET Object GetObjectAcl by ["acl"] takes ["versionId"], ("s3:GetObjectAcl", Read) => acl::get_object;
+    PUT Object PutObjectAcl by ["acl"]
+        takes ["versionId"],
+        ("s3:PutObjectAcl", Write) => acl::put_object;
+    GET Object GetObjectTagging by ["tagging"]
+        takes ["versionId"],
+        ("s3:GetObjectTagging", Read) => tags::get;
+    PUT Object PutObjectTagging by ["tagging"]
+        takes ["versionId"],
+        ("s3:PutObjectTagging", Write) => tags::put;
+    DELETE Object DeleteObjectTagging by ["tagging"]
+        takes ["versionId"],
+        ("s3:DeleteObjectTagging", Write) => tags::delete;
+    GET Object GetObjectRetention by ["retention"]
+        takes ["versionId"],
+        ("s3:GetObjectRetention", Read) => lock::get_retention;
+    PUT Object PutObjectRetention by ["retention"]
+        takes ["versionId"],
+        ("s3:PutObjectRetention", Write) => lock::put_retention;
+    GET Object GetObjectLegalHold by ["legal-hold"]
+        takes ["versionId"],
+        ("s3:GetObjectLegalHold", Read) => lock::get_hold;
+    PUT Object PutObjectLegalHold by ["legal-hold"]
+        takes ["versionId"],
+        ("s3:PutObjectLegalHold", Write) => lock::put_hold;
+    GET Object GetObjectAttributes by ["attributes"]
+        takes ["versionId"],
+        lacks [CUSTOMER_KEY, ETAGS, DATES]
+        ("s3:GetObjectAttributes", Read) => attributes::get;
+    GET Object GetObject takes READING, lacks [CUSTOMER_KEY] ("s3:GetObject", Read) => get::get;
+    HEAD Object HeadObject takes READING, lacks [CUSTOMER_KEY] ("s3:GetObject", Read) => get::head;
+    PUT Object UploadPartCopy by ["partNumber", "uploadId"] with "x-amz-copy-source"
+        lacks [CUSTOMER_KEY, SOURCE, ETAGS, DATES]
+        ("s3:PutObject", Write) => copy::part;
+    PUT Object UploadPart by ["partNumber", "uploadId"]
+        lacks [CUSTOMER_KEY, RANGE, ETAGS, DATES]
+        ("s3:PutObject", Write) => multipart::put_part;
+    PUT Object CopyObject with "x-amz-copy-source"
+        lacks [KEEPING, SOURCE, DATES]
+        ("s3:PutObject", Write) => copy::object;
+    PUT Object PutObject
+        lacks [KEEPING, RANGE, OFFSET, DATES]
+        ("s3:PutObject", Write) => put::object;
+    POST Object CreateMultipartUpload by ["uploads"]
+        lacks [KEEPING, ETAGS, DATES]
+        ("s3:PutObject", Write) => multipart::create;
+    POST Object CompleteMultipartUpload by ["uploadId"]
+        lacks [CUSTOMER_KEY, DATES]
+        ("s3:PutObject", Write) => multipart::complete;
+    DELETE Object AbortMultipartUpload by ["uploadId"]
+        lacks [ETAGS, DATES, OTHER_CONDITIONS]
+        ("s3:AbortMultipartUpload", Write) => multipart::abort;
+    DELETE Object DeleteObject
+        takes ["versionId"],
+        lacks [ABSENCE, DATES]
+        ("s3:DeleteObject", Write) => delete::one;
+};
+
+/// An operation on a setting of buckets.
+const fn of_setting(
+    (name, method): (&'static str, &'static str),
+    selected_by: &'static [&'static str],
+    (action, right): (&'static str, Right),
+    function: Function,
+) -> Row {
+    let operation = Operation {
+        name,
+        method,
+        level: Level::Bucket,
+        selected_by,
+        with: &[],
+        takes: &[],
+        lacks: &[],
+        action,
+        caller: Who::Right(right),
+    };
+    Row { operation, function }
+}
+
+/// The action that deletes a setting. It is the one that puts it, except for the website.
+const fn to_delete(put: &'static str) -> &'static str {
+    if matches!(put.as_bytes(), b"s3:PutBucketWebsite") { "s3:DeleteBucketWebsite" } else { put }
+}
+
+/// Rows: a setting's type, the operations that read, write and delete it, their action behind `s3:Get` and `s3:Put`, and what is
+/// answered while it is not set.
+macro_rules! settings {
+    ($($setting:ident: $get:ident $put:ident $($delete:ident)? ($action:literal) $unset:expr;)*) => {
+        &[$(&[
+            of_setting((stringify!($get), "GET"), &[$setting::NAME], (concat!("s3:Get", $action), Right::Read),
+                Function::OnBucket(|cx, bucket| Box::pin(setting::get::<$setting>(cx, bucket, $unset)))),
+            of_setting((stringify!($put), "PUT"), &[$setting::NAME], (concat!("s3:Put", $action), Right::Owner),
+                Function::OnBucket(|cx, bucket| Box::pin(setting::put::<$setting>(cx, bucket)))),
+            $(of_setting((stringify!($delete), "DELETE"), &[$setting::NAME], (to_delete(concat!("s3:Put", $action)), Right::Owner),
+                Function::OnBucket(|cx, bucket| Box::pin(setting::delete::<$setting>(cx, bucket)))),)?
+        ],)*]
+    };
+}
+
+/// Settings that can be stored.
+pub(super) static SETTINGS: &[&[Row]] = settings! {
+    Tagging: GetBucketTagging PutBucketTagging DeleteBucketTagging ("BucketTagging")
+        Missing(Code::NoSuchTagSet, "The TagSet does not exist");
+    RequestPayment: GetBucketRequestPayment PutBucketRequestPayment ("BucketRequestPayment")
+        Says("Payer", "BucketOwner");
+    Accelerate: GetBucketAccelerateConfiguration PutBucketAccelerateConfiguration ("AccelerateConfiguration") Empty;
+    Cors: GetBucketCors PutBucketCors DeleteBucketCors ("BucketCORS")
+        Missing(Code::NoSuchCORSConfiguration, "The CORS configuration does not exist");
+    PublicAccessBlock: GetPublicAccessBlock PutPublicAccessBlock DeletePublicAccessBlock ("BucketPublicAccessBlock")
+        Missing(Code::NoSuchPublicAccessBlockConfiguration, "The public access block configuration was not found");
+    Website: GetBucketWebsite PutBucketWebsite DeleteBucketWebsite ("BucketWebsite")
+        Missing(Code::NoSuchWebsiteConfiguration, "The specified bucket does not have a website configuration");
+    OwnershipControls: GetBucketOwnershipControls PutBucketOwnershipControls DeleteBucketOwnershipControls
+        ("BucketOwnershipControls")
+        Missing(Code::OwnershipControlsNotFoundError, "The bucket ownership controls were not found");
+    Notification: GetBucketNotificationConfiguration PutBucketNotificationConfiguration ("BucketNotification") Empty;
+    Replication: GetBucketReplication PutBucketReplication DeleteBucketReplication ("ReplicationConfiguration")
+        Missing(Code::ReplicationConfigurationNotFoundError, "The replication configuration was not found");
+};
+
+/// Settings that we lack: they are never set. Programs that read them all go on when that is said in S3's words.
+pub(super) static NEVER_SET: &[&[Row]] = &[&[of_setting(
+    ("GetBucketLogging", "GET"),
+    &["logging"],
+    ("s3:GetBucketLogging", Right::Read),
+    Function::OnBucket(|_, bucket| Box::pin(async move { Empty.answer("BucketLoggingStatus", &bucket) })),
+)]];
+
+pub(super) fn rows() -> impl Iterator<Item = &'static Row> {
+    SETTINGS.iter().chain(NEVER_SET).copied().flatten().chain(OPERATIONS)
+}
+
+/// Every operation.
+pub fn all() -> impl Iterator<Item = &'static Operation> {
+    rows().map(|row| &row.operation)
+}
+
+/// The parameters that choose an operation of S3, be it ours or one that we lack.
+pub const SUB_RESOURCES: &[&str] = &[
+    "abac",
+    "accelerate",
+    "acl",
+    "analytics",
+    "annotation",
+    "attributes",
+    "cors",
+    "delete",
+    "encryption",
+    "intelligent-tiering",
+    "inventory",
+    "legal-hold",
+    "lifecycle",
+    "location",
+    "logging",
+    "metadataAnnotationTable",
+    "metadataConfiguration",
+    "metadataInventoryTable",
+    "metadataJournalTable",
+    "metadataTable",
+    "metrics",
+    "notification",
+    "object-lock",
+    "ownershipControls",
+    "policy",
+    "policyStatus",
+    "publicAccessBlock",
+    "renameObject",
+    "replication",
+    "replication-metrics",
+    "requestPayment",
+    "restore",
+    "retention",
+    "select",
+    "session",
+    "tagging",
+    "torrent",
+    "uploads",
+    "versioning",
+    "versions",
+    "website",
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    /// The manual's section on operations names all of them, and no others.
+    #[test]
+    fn the_manual_lists_the_operations() {
+        let manual = include_str!("../../../../deploy/docs/s3.md");
+        let section = manual.split("\n## ").find(|section| section.starts_with("Operations\n")).unwrap();
+        let is_operation = |word: &&str| {
+            let verbs = [
+                "Abort", "Complete", "Copy", "Create", "Delete", "Get", "Head", "Listen", "List", "Post",
+                "Put", "Upload",
+            ];
+            let object = verbs.iter().find_map(|verb| word.strip_prefix(verb));
+            object.is_some_and(|object| object.starts_with(|c: char| c.is_ascii_uppercase()))
+        };
+        let listed: BTreeSet<&str> =
+            section.split(|c: char| !c.is_ascii_alphanumeric()).filter(is_operation).collect();
+        let ours: BTreeSet<&str> = all().map(|operation| operation.name).collect();
+        let (lacks, invents): (Vec<_>, Vec<_>) =
+            (ours.difference(&listed).collect(), listed.difference(&ours).collect());
+        assert!(
+            lacks.is_empty() && invents.is_empty(),
+            "deploy/docs/s3.md lacks {lacks:?} and invents {invents:?}"
+        );
+    }
+
+    #[test]
+    fn implied_operations_are_authorized_like_their_rows() {
+        use crate::api::s3::operation::{DELETE_OBJECT, GET_OBJECT, LIST_OBJECTS};
+        for implied in [&GET_OBJECT, &DELETE_OBJECT, &LIST_OBJECTS] {
+            let row = all().find(|operation| operation.name == implied.name).unwrap();
+            assert_eq!((row.action, row.caller, row.level), (implied.action, implied.caller, implied.level));
+        }
+    }
+
+    #[test]
+    fn no_operation_has_two_rows() {
+        let mut names = BTreeSet::new();
+        assert!(all().all(|operation| names.insert(operation.name)));
+    }
+}

@@ -1,0 +1,280 @@
+//! An authenticated and routed S3 request, with typed access to its parameters and body.
+
+use super::error::{Code, S3Error, S3Result};
+use super::headers::text_of;
+use super::operation::Operation;
+use super::{checksum, condition};
+use crate::api::auth::AuthError;
+use crate::api::auth::payload::{self, Payload, TrailerSink};
+use crate::api::authorize::Requester;
+use crate::data::{
+    self, Body, BodyChecks, BodyError, BodyFault, BodyMemory, Condition, DomainError, Expected, Gateway,
+    IdempotencyToken, Precondition, VersionName,
+};
+use crate::http::body::RequestBody;
+use crate::http::query::Query;
+use crate::http::server::Slot;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use futures::StreamExt as _;
+use hayloft_common::id::UploadId;
+use hayloft_common::limits::{MAX_LIST_PAGE, MAX_PARTS, MAX_PUT_SIZE};
+use hayloft_common::schema::KeyRow;
+use http::{HeaderMap, HeaderValue};
+use md5::{Digest as _, Md5};
+use parking_lot::Mutex;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+/// An authenticated request.
+pub struct S3Request {
+    pub operation: &'static Operation,
+    pub requester: Requester,
+    /// Empty for requests on the service.
+    pub bucket: String,
+    /// Empty for requests on a bucket.
+    pub object: String,
+    /// Without the parameters of a presigned URL.
+    pub query: Query,
+    /// With the parameters of a presigned URL that stand for headers.
+    pub headers: HeaderMap,
+    /// `https://host/path`, for `Location`.
+    pub url: String,
+    pub id: String,
+    pub(super) slot: Slot,
+    /// The sizes that a form's policy allows for its file.
+    pub(super) allowed_sizes: Option<RangeInclusive<u64>>,
+    pub(super) payload: Payload,
+    /// Never locked: the mutex makes the stream `Sync`, so that `&S3Request` may live across an await.
+    pub(super) body: Mutex<RequestBody>,
+}
+
+impl S3Request {
+    /// The key that signed it, for operations that only keys have.
+    pub fn key(&self) -> S3Result<&Arc<KeyRow>> {
+        self.requester.caller.key.as_ref().ok_or_else(|| AuthError::Anonymous.into())
+    }
+
+    /// The condition of a write, and which call of the client makes it: SDKs say so, the same for each try.
+    pub fn condition(&self) -> S3Result<Option<Condition>> {
+        Ok(condition::of_write(&self.headers)?.map(|holds| self.with_call(holds)))
+    }
+
+    pub fn with_call(&self, holds: Precondition) -> Condition {
+        let call = self.headers.get("amz-sdk-invocation-id").zip(self.requester.caller.key.as_ref());
+        let mark = |(call, key): (&HeaderValue, &Arc<KeyRow>)| {
+            IdempotencyToken::of(&[key.id.0.as_bytes(), b"\n", call.as_bytes()].concat())
+        };
+        Condition { holds, call: call.map(mark) }
+    }
+
+    /// A header as text.
+    pub fn header(&self, name: &str) -> S3Result<Option<&str>> {
+        text_of(&self.headers, name)
+    }
+
+    /// A query parameter that is a whole number.
+    pub fn number(&self, name: &str) -> S3Result<Option<u64>> {
+        let Some(text) = self.query.get(name) else { return Ok(None) };
+        let valid = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
+        let number = valid.then(|| text.parse().ok()).flatten();
+        number.map(Some).ok_or_else(|| {
+            S3Error::argument(name, text, format!("Provided {name} not an integer or within integer range"))
+        })
+    }
+
+    /// The size of a page: `name`, at most 1,000.
+    pub fn page(&self, name: &str) -> S3Result<usize> {
+        let wanted = self.number(name)?.unwrap_or(MAX_LIST_PAGE as u64);
+        if wanted > u64::from(i32::MAX as u32) {
+            let text = self.query.get(name).unwrap_or_default();
+            return Err(S3Error::argument(name, text, format!("Argument {name} must be at most 2147483647")));
+        }
+        Ok(usize::try_from(wanted).unwrap_or(MAX_LIST_PAGE).min(MAX_LIST_PAGE))
+    }
+
+    /// Whether `encoding-type=url` is asked for.
+    pub fn url_encoding(&self) -> S3Result<bool> {
+        match self.query.get("encoding-type") {
+            None | Some("") => Ok(false),
+            Some("url") => Ok(true),
+            Some(other) => {
+                Err(S3Error::argument("encoding-type", other, "Invalid Encoding Method specified in Request"))
+            }
+        }
+    }
+
+    /// `partNumber` of an object that is read.
+    pub fn part_to_read(&self) -> S3Result<Option<u16>> {
+        let Some(number) = self.number("partNumber")? else { return Ok(None) };
+        match u16::try_from(number) {
+            Ok(n) if (1..=MAX_PARTS).contains(&n) => Ok(Some(n)),
+            _ => Err(self.bad_part_number()),
+        }
+    }
+
+    /// `partNumber` of a part that is written.
+    pub fn part_to_write(&self) -> S3Result<u32> {
+        let number = self.number("partNumber")?.ok_or_else(|| self.bad_part_number())?;
+        if (1..=u64::from(MAX_PARTS)).contains(&number) {
+            return Ok(number as u32);
+        }
+        Err(self.bad_part_number())
+    }
+
+    fn bad_part_number(&self) -> S3Error {
+        let text = self.query.get("partNumber").unwrap_or_default();
+        S3Error::argument("partNumber", text, "Part number must be an integer between 1 and 10000, inclusive")
+    }
+
+    /// `uploadId`; one that we can't have made does not exist.
+    pub fn upload_id(&self) -> S3Result<UploadId> {
+        let text = self.query.get("uploadId").unwrap_or_default();
+        text.parse().map_err(|_| DomainError::NoSuchUpload { upload: text.to_owned() }.into())
+    }
+
+    /// The version that is asked for.
+    pub fn version(&self) -> S3Result<Option<VersionName>> {
+        let Some(text) = self.query.get("versionId") else { return Ok(None) };
+        let invalid = |_| S3Error::argument("versionId", text, "Invalid version id specified");
+        text.parse().map(Some).map_err(invalid)
+    }
+
+    /// The payload's announced length, if it is.
+    fn announced_length(&self) -> S3Result<Option<u64>> {
+        let name = if self.payload.is_chunked() { "x-amz-decoded-content-length" } else { "content-length" };
+        let Some(text) = self.header(name)? else { return Ok(None) };
+        let number = text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok()).flatten();
+        number.map(Some).ok_or_else(|| S3Error::argument(name, text, "The length is not a number."))
+    }
+
+    fn content_md5(&self) -> S3Result<Option<[u8; 16]>> {
+        let Some(text) = self.header("content-md5")? else { return Ok(None) };
+        let digest = BASE64.decode(text).ok().and_then(|d| <[u8; 16]>::try_from(d).ok());
+        let invalid = || {
+            S3Error::new(Code::InvalidDigest, "The Content-MD5 you specified was invalid.")
+                .with("Content-MD5", text)
+        };
+        digest.map(Some).ok_or_else(invalid)
+    }
+
+    fn has_trailers(&self) -> bool {
+        matches!(self.payload, Payload::Chunked { trailers: true, .. })
+    }
+
+    /// What is to be checked of the data of an object or part. Nothing of the body is read.
+    pub fn checks(&self) -> S3Result<(BodyChecks, Option<TrailerSink>)> {
+        let length = self.announced_length()?;
+        // A body in chunks of HTTP's own tells its length by its end.
+        let is_open = self.headers.contains_key("transfer-encoding") && !self.payload.is_chunked();
+        if length.is_none() && !is_open {
+            let text = "You must provide the Content-Length HTTP header.";
+            return Err(S3Error::new(Code::MissingContentLength, text));
+        }
+        if let Some(size) = length.filter(|length| *length > MAX_PUT_SIZE) {
+            return Err(DomainError::EntityTooLarge { size, max: MAX_PUT_SIZE }.into());
+        }
+        let sum = checksum::of_body(&self.headers, self.has_trailers())?;
+        Ok((
+            BodyChecks { length, md5: self.content_md5()?, checksum: sum.request, customer_key: None },
+            sum.trailer,
+        ))
+    }
+
+    /// The data of an object or part, verified as it streams.
+    pub fn into_body(self, length: u64, trailer: Option<TrailerSink>) -> Body {
+        let body = payload::verified(self.body.into_inner(), self.payload, length, trailer);
+        match self.allowed_sizes {
+            Some(sizes) => within(body, sizes),
+            None => body,
+        }
+    }
+
+    /// Reads the whole body, at most `limit` bytes, and verifies it. `digest_needed`: refuse a body that nothing
+    /// protects.
+    pub(super) async fn read_xml(
+        &mut self,
+        limit: usize,
+        digest_needed: bool,
+        (gateway, body_memory): (&Gateway, &mut BodyMemory),
+    ) -> S3Result<Vec<u8>> {
+        let sum = checksum::of_body(&self.headers, self.has_trailers())?;
+        let md5 = self.content_md5()?;
+        let is_signed = !matches!(self.payload, Payload::Unsigned | Payload::Chunked { signer: None, .. });
+        if digest_needed && md5.is_none() && sum.request.is_none() && !is_signed {
+            let text = "Missing required header for this request: Content-MD5 OR x-amz-checksum-*";
+            return Err(S3Error::new(Code::InvalidRequest, text));
+        }
+        let length = self.announced_length()?;
+        if length.is_some_and(|l| l > limit as u64) {
+            return Err(too_large(limit));
+        }
+        if self.payload.is_chunked() && length.is_none() {
+            let text = "You must provide the x-amz-decoded-content-length HTTP header.";
+            return Err(S3Error::new(Code::MissingContentLength, text));
+        }
+        let raw = std::mem::replace(self.body.get_mut(), futures::stream::empty().boxed());
+        let payload = std::mem::replace(&mut self.payload, Payload::Unsigned);
+        let mut body = payload::verified(raw, payload, length.unwrap_or_default(), sum.trailer);
+        let mut data = Vec::new();
+        while let Some(piece) = body.next().await {
+            let piece = piece.map_err(DomainError::Body)?;
+            if data.len() + piece.len() > limit {
+                return Err(too_large(limit));
+            }
+            gateway.reserve_body_memory(body_memory, data.len() + piece.len()).await?;
+            data.extend_from_slice(&piece);
+        }
+        if md5.is_some_and(|expected| Md5::digest(&data)[..] != expected) {
+            return Err(DomainError::BadDigest.into());
+        }
+        if let Some(request) = sum.request {
+            let found = data::digest(request.algorithm, &data);
+            let expected = match request.expected {
+                Expected::Value(value) => value,
+                Expected::Trailer(slot) => slot.get().cloned().ok_or(DomainError::MissingTrailer)?,
+                Expected::Unknown => found.clone(),
+            };
+            if expected != found {
+                return Err(DomainError::BadChecksum {
+                    algorithm: request.algorithm,
+                    expected: checksum::encode(&expected),
+                    found: checksum::encode(&found),
+                }
+                .into());
+            }
+        }
+        Ok(data)
+    }
+}
+
+/// The body, with an error as soon as it is too long, or at its end if it is too short.
+fn within(mut body: Body, sizes: RangeInclusive<u64>) -> Body {
+    let (mut seen, mut has_ended) = (0, false);
+    let wrong = |fault, reason: &str| Some(Err(BodyError { fault, reason: reason.to_owned() }));
+    let next = move |task: &mut std::task::Context<'_>| {
+        if has_ended {
+            return std::task::Poll::Ready(None);
+        }
+        let next = body.poll_next_unpin(task).map(|piece| {
+            seen += piece.iter().flatten().map(|piece| piece.len() as u64).sum::<u64>();
+            match piece {
+                _ if seen > *sizes.end() => {
+                    wrong(BodyFault::AboveLimit, "Your proposed upload exceeds the maximum allowed size")
+                }
+                None if seen < *sizes.start() => wrong(
+                    BodyFault::BelowLimit,
+                    "Your proposed upload is smaller than the minimum allowed size",
+                ),
+                piece => piece,
+            }
+        });
+        has_ended = matches!(next, std::task::Poll::Ready(None | Some(Err(_))));
+        next
+    };
+    futures::stream::poll_fn(next).boxed()
+}
+
+fn too_large(limit: usize) -> S3Error {
+    S3Error::malformed_xml(format!("it is longer than {limit} bytes"))
+}

@@ -1,0 +1,176 @@
+//! Header validation: an unsupported header that would change what an operation does is rejected by name, before anything is stored.
+//!
+//! All other headers pass. SDKs and proxies add their own to every request, and S3 ignores unknown headers and those of other operations.
+//! Rejecting them would break every application that uses such an SDK.
+
+use super::error::{S3Error, S3Result};
+use super::operation::{Lacking, Operation};
+use super::{encryption, storage_class};
+use http::{HeaderMap, HeaderValue};
+
+/// Headers with which MinIO gives these operations another meaning, and what to do instead.
+const MINIO_EXTENSIONS: [(&str, &[&str], &str); 3] = [
+    (
+        "x-amz-meta-snowball-auto-extract",
+        &["PutObject", "CreateMultipartUpload"],
+        "upload the archive's files one by one",
+    ),
+    (
+        "x-minio-force-delete",
+        &["DeleteObject", "DeleteObjects"],
+        "delete each version, as `mc rm --versions` does,",
+    ),
+    ("x-minio-extract", &["GetObject", "HeadObject", "ListObjectsV2"], "download the ZIP file"),
+];
+
+impl Lacking {
+    fn names(&self, header: &str) -> bool {
+        match self.header.strip_suffix('*') {
+            Some(start) => header.starts_with(start),
+            None => header == self.header,
+        }
+    }
+
+    fn is_harmless(&self, value: &HeaderValue) -> bool {
+        self.harmless.iter().any(|harmless| value.as_bytes().eq_ignore_ascii_case(harmless.as_bytes()))
+    }
+}
+
+/// Refuses headers that the operation can't honour.
+pub fn check(operation: &Operation, headers: &HeaderMap) -> S3Result<()> {
+    for (name, value) in headers {
+        let header = name.as_str();
+        if let Some((.., instead)) =
+            MINIO_EXTENSIONS.iter().find(|(name, of, _)| *name == header && of.contains(&operation.name))
+            && value.as_bytes().eq_ignore_ascii_case(b"true")
+        {
+            let text = format_args!("MinIO's header `{header}` ({instead} instead)");
+            return Err(S3Error::not_implemented(text).with("Header", header));
+        }
+        let may_ask = header.starts_with("x-amz-") || header.starts_with("if-") || header == "content-range";
+        if !may_ask || encryption::is_known(header) {
+            continue;
+        }
+        let mut lacking = operation.lacks.iter().copied().flatten();
+        match lacking.find(|lacking| lacking.names(header)) {
+            None => {}
+            Some(_) if header == storage_class::HEADER => storage_class::parse(value).map(drop)?,
+            Some(lacking) if lacking.is_harmless(value) => {}
+            Some(lacking) => {
+                let what = if lacking.harmless.is_empty() { "" } else { "this value of " };
+                let text = format_args!("{what}the header `{header}` for {}", operation.name);
+                return Err(S3Error::not_implemented(text).with("Header", header));
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::s3::error::Code;
+    use crate::api::s3::operations;
+    use http::HeaderName;
+
+    fn ask(operation: &str, name: &'static str, value: &'static str) -> Result<(), Code> {
+        let headers =
+            [(HeaderName::from_static(name), HeaderValue::from_static(value))].into_iter().collect();
+        let operation = operations::all().find(|o| o.name == operation).expect(operation);
+        check(operation, &headers).map_err(|e| e.code)
+    }
+
+    #[test]
+    fn writes_refuse_what_they_cannot_honour() {
+        let refused = [
+            ("if-modified-since", "x"),
+            ("if-unmodified-since", "x"),
+            ("x-amz-storage-class", "GLACIER"),
+            ("x-amz-server-side-encryption-of-later-years", "1"),
+        ];
+        for operation in ["PutObject", "CopyObject", "CreateMultipartUpload"] {
+            for (name, value) in refused {
+                assert_eq!(ask(operation, name, value), Err(Code::NotImplemented), "{operation:?} {name}");
+            }
+        }
+        for operation in ["CreateMultipartUpload", "UploadPart", "DeleteObjects"] {
+            assert_eq!(ask(operation, "if-match", "x"), Err(Code::NotImplemented));
+            assert_eq!(ask(operation, "if-none-match", "*"), Err(Code::NotImplemented));
+        }
+        assert_eq!(ask("DeleteObject", "if-none-match", "*"), Err(Code::NotImplemented));
+        let hold = "x-amz-object-lock-event-hold";
+        assert_eq!(ask("PutObject", hold, "ON"), Err(Code::NotImplemented));
+        for (name, value) in [("x-amz-write-offset-bytes", "3"), ("content-range", "bytes 0-1/2")] {
+            assert_eq!(ask("PutObject", name, value), Err(Code::NotImplemented), "{name}");
+        }
+        for operation in ["GetObject", "UploadPart", "ListParts"] {
+            let name = "x-amz-server-side-encryption-customer-of-later-years";
+            assert_eq!(ask(operation, name, "1"), Err(Code::NotImplemented), "{operation:?}");
+        }
+        assert_eq!(ask("PutObject", "x-amz-storage-class", "FAST"), Err(Code::InvalidStorageClass));
+        assert_eq!(ask("CreateBucket", "x-amz-bucket-object-lock-enabled", "1"), Err(Code::NotImplemented));
+    }
+
+    #[test]
+    fn what_can_be_honoured_passes() {
+        for (operation, name, value) in [
+            ("PutObject", "x-amz-acl", "private"),
+            ("PutObject", "x-amz-storage-class", "STANDARD"),
+            ("CopyObject", "x-amz-storage-class", "STANDARD_IA"),
+            ("PutObject", "x-amz-meta-a", "1"),
+            ("PutObject", "x-amz-checksum-sha1", "x"),
+            ("PutObject", "x-amz-tagging", "a=b"),
+            ("PutObject", "cache-control", "no-cache"),
+            ("GetObject", "if-none-match", "x"),
+            ("GetObject", "range", "bytes=0-"),
+            ("GetObject", "x-amz-checksum-mode", "ENABLED"),
+            ("ListObjectsV2", "if-modified-since", "x"),
+            ("CopyObject", "x-amz-copy-source-if-match", "x"),
+            ("PutObject", "if-none-match", "*"),
+            ("CopyObject", "if-match", "\"a\""),
+            ("CompleteMultipartUpload", "if-none-match", "*"),
+            ("DeleteObject", "if-match", "*"),
+            ("CreateBucket", "x-amz-object-ownership", "BucketOwnerEnforced"),
+            ("CreateBucket", "x-amz-bucket-object-lock-enabled", "False"),
+        ] {
+            assert_eq!(ask(operation, name, value), Ok(()), "{operation:?} {name}");
+        }
+    }
+
+    /// What was seen on the wire, or in the sources, of SDKs and proxies.
+    #[test]
+    fn what_others_add_to_every_call_passes() {
+        for Operation { name: operation, .. } in operations::all() {
+            for (name, value) in [
+                ("x-amz-api-version", "2006-03-01"),
+                ("x-amz-te", "append-md5"),
+                ("x-amz-checksum-crc32", "AAAAAA=="),
+                ("x-amz-sdk-checksum-algorithm", "CRC32"),
+                ("x-amz-checksum-algorithm", "CRC32C"),
+                ("x-amz-checksum-type", "full_object"),
+                ("x-amz-checksum-mode", "enabled"),
+                ("x-amz-request-payer", "requester"),
+                ("x-amz-bypass-governance-retention", "true"),
+                ("x-amz-mfa", "20899872 301749"),
+                ("x-amz-user-agent", "aws-sdk-js/3"),
+                ("x-amz-cf-id", "a"),
+                ("x-amzn-trace-id", "Root=1-67891233-abcdef012345678912345678"),
+                ("x-amz-of-later-years", "1"),
+                ("amz-sdk-invocation-id", "a"),
+                ("range", "bytes=0-"),
+                ("if-range", "x"),
+            ] {
+                assert_eq!(ask(operation, name, value), Ok(()), "{operation:?} {name}");
+            }
+        }
+        // What belongs to other operations is ignored, as in S3.
+        for (operation, name, value) in [
+            ("UploadPart", "x-amz-meta-a", "1"),
+            ("UploadPart", "x-amz-acl", "public-read"),
+            ("GetObject", "x-amz-tagging", "a=b"),
+            ("DeleteObject", "x-amz-storage-class", "GLACIER"),
+        ] {
+            assert_eq!(ask(operation, name, value), Ok(()), "{operation:?} {name}");
+        }
+    }
+}

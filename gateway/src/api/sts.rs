@@ -1,0 +1,273 @@
+//! STS on the S3 port: AssumeRole, GetSessionToken and GetCallerIdentity.
+//!
+//! Temporary credentials have the permissions of the key that requested them, optionally restricted by a session policy. There
+//! are no roles, and nothing is stored ([`crate::api::auth::session`]).
+
+use crate::api::auth::session::{self, Credentials, Session};
+use crate::api::auth::{self, AuthConfig, Caller, Proof, RequestHead};
+use crate::api::pipeline::{FrontError, host_of};
+use crate::api::s3::error::{Code, S3Error, S3Result};
+use crate::api::s3::xml::XmlWriter;
+use crate::data::Gateway;
+use crate::http::body::{RequestBody, ResponseBody};
+use crate::http::observe::Endpoint;
+use crate::http::query::Query;
+use crate::http::server::{Handler, Refusal, RequestInfo};
+use crate::http::{access_log, date, percent};
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use hayloft_common::env::Env;
+use hayloft_common::policy::ACCOUNT;
+use hayloft_common::policy::arn_of_key;
+use hayloft_common::schema::KeyRow;
+use http::request::Parts;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+/// Longest request, in bytes.
+const MAX_BODY: usize = 64 << 10;
+/// Seconds that credentials may last, and do if nobody says.
+const ROLE: (RangeInclusive<u64>, u64) = (900..=43_200, 3600);
+const TOKEN: (RangeInclusive<u64>, u64) = (900..=129_600, 43_200);
+
+/// The handler of the S3 port, which serves both S3 and STS.
+pub struct WithSts<H> {
+    s3: H,
+    gateway: Arc<Gateway>,
+    env: Env,
+    auth: AuthConfig,
+}
+
+impl<H: Handler> WithSts<H> {
+    /// `auth`: S3's.
+    pub fn new(s3: H, gateway: Arc<Gateway>, env: Env, auth: &AuthConfig) -> Self {
+        // The action and its policy are in the body, which version 2 does not sign.
+        Self { s3, gateway, env, auth: AuthConfig { service: "sts", version_2: false, ..auth.clone() } }
+    }
+
+    async fn answer(
+        &self,
+        mut parts: Parts,
+        mut body: RequestBody,
+        info: &RequestInfo,
+        action: &mut &'static str,
+    ) -> S3Result<XmlWriter> {
+        let mut text = Vec::new();
+        while let Some(piece) = body.next().await {
+            let piece = piece.map_err(|e| S3Error::new(Code::IncompleteBody, e.to_string()))?;
+            if text.len() + piece.len() > MAX_BODY {
+                return Err(S3Error::new(Code::InvalidRequest, "The request is too long."));
+            }
+            text.extend_from_slice(&piece);
+        }
+        // Other services than S3 sign the body's hash without sending it.
+        let hash = HeaderValue::from_str(&auth::sigv4::sha256_hex(&text)).ok();
+        parts.headers.remove("x-amz-content-sha256");
+        parts.headers.extend(hash.map(|hash| (http::HeaderName::from_static("x-amz-content-sha256"), hash)));
+        let query = Query::parse(parts.uri.query().unwrap_or_default()).map_err(FrontError::from)?;
+        let path = percent::decode(parts.uri.path(), false).map_err(FrontError::from)?;
+        // These are never signed, so the refusal must come before authentication.
+        let form = Query::parse(&String::from_utf8_lossy(&text)).unwrap_or_default();
+        if let Some(name) = [&form, &query]
+            .into_iter()
+            .filter_map(|form| form.get("Action"))
+            .find(|name| name.starts_with("AssumeRoleWith"))
+        {
+            return Err(S3Error::not_implemented(format_args!(
+                "`{name}` (sign AssumeRole with an access key instead)"
+            )));
+        }
+        let host = host_of(&parts);
+        let head = RequestHead {
+            method: parts.method.as_str(),
+            raw_path: parts.uri.path(),
+            path: &path,
+            query: &query,
+            headers: &parts.headers,
+            host: &host,
+        };
+        let now_secs = self.env.wall_millis() / 1000;
+        let caller = auth::authenticate(&self.auth, now_secs, head, self.gateway.as_ref()).await;
+        let Caller { key, session, proof, .. } = caller.map_err(FrontError::from)?;
+        let key = key.ok_or_else(|| S3Error::from(FrontError::Auth(auth::AuthError::Anonymous)))?;
+        access_log::note(|request| request.access_key = Some(key.id.to_string()));
+
+        if proof != Proof::Header {
+            let text = "A presigned URL does not sign the request's body. Use the Authorization header.";
+            return Err(S3Error::new(Code::AccessDenied, text));
+        }
+
+        // Parameters may be in the URL too. Ignoring one, such as a policy, would hand out more than was asked for.
+        let in_url = parts.uri.query().unwrap_or_default();
+        let form =
+            String::from_utf8(text).ok().and_then(|text| Query::parse(&format!("{in_url}&{text}")).ok());
+        let form = form.ok_or_else(|| {
+            S3Error::new(Code::InvalidRequest, "The request body is not a valid URL-encoded form.")
+        })?;
+        if let Some(name) = form.duplicate() {
+            return Err(S3Error::argument(
+                name,
+                "",
+                format!("The parameter `{name}` is given more than once."),
+            ));
+        }
+        let ask = Ask { form, key: &key, now_secs, id: &info.id };
+        let only_keys = || match session {
+            Some(_) => Err(S3Error::new(
+                Code::AccessDenied,
+                "Temporary credentials cannot be used to request new credentials. Use an access key.",
+            )),
+            None => Ok(()),
+        };
+        match ask.form.get("Action").unwrap_or_default() {
+            "GetCallerIdentity" => {
+                *action = "GetCallerIdentity";
+                Ok(ask.identity())
+            }
+            "AssumeRole" => {
+                *action = "AssumeRole";
+                only_keys()?;
+                ask.assume_role()
+            }
+            "GetSessionToken" => {
+                *action = "GetSessionToken";
+                only_keys()?;
+                ask.session_token()
+            }
+            other => Err(S3Error::not_implemented(format_args!("the action `{other}`"))),
+        }
+    }
+}
+
+/// A request whose caller is known.
+struct Ask<'a> {
+    form: Query,
+    key: &'a KeyRow,
+    now_secs: u64,
+    id: &'a str,
+}
+
+impl Ask<'_> {
+    fn document(&self, action: &str, result: impl FnOnce(&mut XmlWriter)) -> XmlWriter {
+        let mut xml = XmlWriter::in_namespace(
+            &format!("{action}Response"),
+            "https://sts.amazonaws.com/doc/2011-06-15/",
+        );
+        let element = format!("{action}Result");
+        xml.open(&element);
+        result(&mut xml);
+        xml.close(&element).open("ResponseMetadata").text("RequestId", self.id).close("ResponseMetadata");
+        xml.close(&format!("{action}Response"));
+        xml
+    }
+
+    fn identity(&self) -> XmlWriter {
+        self.document("GetCallerIdentity", |xml| {
+            xml.text("Arn", &arn_of_key(&self.key.id.0))
+                .text("UserId", &self.key.id.0)
+                .text("Account", ACCOUNT);
+        })
+    }
+
+    fn session_token(&self) -> S3Result<XmlWriter> {
+        if let Some((name, _)) = self.form.iter().find(|(name, _)| name.starts_with("Policy")) {
+            let text =
+                format!("GetSessionToken does not accept `{name}`. Use AssumeRole to restrict credentials.");
+            return Err(S3Error::new(Code::InvalidArgument, text));
+        }
+        let (made, until_secs) = self.credentials(&TOKEN, String::new())?;
+        Ok(self.document("GetSessionToken", |xml| write(xml, &made, until_secs)))
+    }
+
+    fn assume_role(&self) -> S3Result<XmlWriter> {
+        let policy = self.form.get("Policy").unwrap_or_default();
+        if policy.len() > session::MAX_POLICY {
+            let text = format!("The policy is longer than {} bytes.", session::MAX_POLICY);
+            return Err(S3Error::new(Code::MalformedPolicy, text));
+        }
+        if let Some((name, _)) = self.form.iter().find(|(name, _)| name.starts_with("PolicyArns.")) {
+            return Err(S3Error::not_implemented(format_args!("`{name}` (use an inline `Policy` instead)")));
+        }
+        let (made, until_secs) = self.credentials(&ROLE, policy.to_owned())?;
+        let name = self.form.get("RoleSessionName").unwrap_or("session");
+        Ok(self.document("AssumeRole", |xml| {
+            write(xml, &made, until_secs);
+            let arn = format!("arn:aws:sts::{ACCOUNT}:assumed-role/{}/{name}", self.key.id);
+            xml.open("AssumedRoleUser").text("Arn", &arn);
+            xml.text("AssumedRoleId", &format!("{}:{name}", self.key.id)).close("AssumedRoleUser");
+        }))
+    }
+
+    fn credentials(
+        &self,
+        (lasts, usual): &(RangeInclusive<u64>, u64),
+        policy: String,
+    ) -> S3Result<(Credentials, u64)> {
+        let wanted = self.form.get("DurationSeconds").map(str::parse).transpose();
+        let seconds =
+            wanted.ok().map(|wanted| wanted.unwrap_or(*usual)).filter(|seconds| lasts.contains(seconds));
+        let seconds = seconds.ok_or_else(|| {
+            let text = format!("DurationSeconds must be {} to {}.", lasts.start(), lasts.end());
+            S3Error::new(Code::InvalidArgument, text)
+        })?;
+        let session = Session { key: self.key.id.0.clone(), until_secs: self.now_secs + seconds, policy };
+        session.narrowed().map_err(|error| S3Error::new(Code::MalformedPolicy, error.to_string()))?;
+        Ok((session.credentials(&self.key.secret), session.until_secs))
+    }
+}
+
+fn write(xml: &mut XmlWriter, made: &Credentials, until_secs: u64) {
+    xml.open("Credentials")
+        .text("AccessKeyId", &made.id)
+        .text("SecretAccessKey", &made.secret)
+        .text("SessionToken", &made.token)
+        .text("Expiration", &date::iso(until_secs * 1000))
+        .close("Credentials");
+}
+
+/// An error in the form of this service.
+fn refusal(error: &S3Error, id: &str) -> XmlWriter {
+    let mut xml = XmlWriter::document();
+    xml.open("ErrorResponse").open("Error");
+    xml.text("Type", if error.code.status() < 500 { "Sender" } else { "Receiver" });
+    xml.text("Code", error.code.name()).text("Message", &error.message).close("Error");
+    xml.text("RequestId", id).close("ErrorResponse");
+    xml
+}
+
+impl<H: Handler> Handler for WithSts<H> {
+    fn handle(
+        &self,
+        request: Request<RequestBody>,
+        info: RequestInfo,
+    ) -> BoxFuture<'_, Response<ResponseBody>> {
+        let kind = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+        let is_ours = request.method() == Method::POST
+            && request.uri().path() == "/"
+            && kind.starts_with(b"application/x-www-form-urlencoded");
+        if !is_ours {
+            return self.s3.handle(request, info);
+        }
+        Box::pin(async move {
+            let (parts, body) = request.into_parts();
+            let mut action = "Unknown";
+            let (status, xml) = match self.answer(parts, body, &info, &mut action).await {
+                Ok(xml) => (StatusCode::OK, xml),
+                Err(error) => {
+                    let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::BAD_REQUEST);
+                    (status, refusal(&error, &info.id))
+                }
+            };
+            let mut response = Response::new(ResponseBody::from(xml.finish()));
+            *response.status_mut() = status;
+            response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/xml"));
+            response.extensions_mut().insert(Endpoint(action));
+            response
+        })
+    }
+
+    fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {
+        self.s3.refuse(request, info, why)
+    }
+}

@@ -1,0 +1,293 @@
+//! Static website hosting: serves buckets by host name.
+//!
+//! Requests are anonymous. The bucket's website configuration selects the object, and its policy and ACLs must allow anonymous
+//! reads of it. A page costs one read; a directory path without its trailing slash costs two.
+
+use crate::api::auth::Caller;
+use crate::api::authorize::{self, NotAuthorized, Permit, Requester};
+use crate::api::cors;
+use crate::api::offline::BucketHandler;
+use crate::api::pipeline::{self, FrontError};
+use crate::api::s3::actions::{self, Call};
+use crate::api::s3::conceal;
+use crate::api::s3::error::{Code, S3Error};
+use crate::api::s3::headers::REDIRECT;
+use crate::api::s3::op::answer_read;
+use crate::api::s3::operation::GET_OBJECT;
+use crate::data::{DomainError, Gateway, OpenObject};
+use crate::http::body::{RequestBody, ResponseBody};
+use crate::http::observe::Endpoint;
+use crate::http::query::Query;
+use crate::http::server::{Handler, Refusal, RequestInfo};
+use crate::http::{percent, vhost};
+use futures::future::BoxFuture;
+use hayloft_common::env::Env;
+use hayloft_common::schema::setting::{Protocol, RedirectTarget, Website};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use std::sync::Arc;
+
+/// The handler of the website port.
+pub struct Web {
+    pub gateway: Arc<Gateway>,
+    pub env: Env,
+    /// `BUCKET.web.example.org` names a bucket below it; any other host is a bucket's name itself.
+    pub root_domain: Option<String>,
+}
+
+/// A visit under way.
+struct Visit<'a> {
+    gateway: &'a Arc<Gateway>,
+    parts: &'a Parts,
+    info: &'a RequestInfo,
+    host: &'a str,
+    bucket: &'a str,
+    site: Website,
+    requester: Requester,
+}
+
+/// What a visitor gets instead of a page.
+enum Detour {
+    Redirect(RedirectTarget),
+    /// A `Location` as it is.
+    Location(StatusCode, String),
+    Error(S3Error),
+}
+
+impl From<S3Error> for Detour {
+    fn from(error: S3Error) -> Self {
+        Self::Error(error)
+    }
+}
+
+impl From<DomainError> for Detour {
+    fn from(error: DomainError) -> Self {
+        Self::Error(error.into())
+    }
+}
+
+impl Web {
+    fn bucket(&self, host: &str) -> String {
+        let below = vhost::bucket_of_host(host, self.root_domain.as_deref());
+        below.unwrap_or_else(|| vhost::without_port(host).trim_end_matches('.').to_ascii_lowercase())
+    }
+
+    async fn answer(&self, parts: &Parts, info: &RequestInfo) -> Response<ResponseBody> {
+        let host = pipeline::host_of(parts);
+        let bucket = self.bucket(&host);
+        if parts.method == Method::OPTIONS {
+            let answer = cors::preflight(&self.gateway, Some(&bucket), &parts.headers).await;
+            return answer.unwrap_or_else(|error| page(&FrontError::from(error).into(), info));
+        }
+        let visit = match self.begin(parts, info, &host, &bucket).await {
+            Ok(visit) => visit,
+            Err(error) => return page(&error, info),
+        };
+        let path = parts.uri.path();
+        let key = match percent::decode(path.strip_prefix('/').unwrap_or(path), false) {
+            Ok(key) => key,
+            Err(error) => return page(&FrontError::Uri(error).into(), info),
+        };
+        match visit.page(&key).await {
+            Ok(response) => response,
+            Err(Detour::Redirect(to)) => redirect(&visit, &to),
+            Err(Detour::Location(status, to)) => moved(status, &to),
+            Err(Detour::Error(error)) => visit.error_page(&key, error).await,
+        }
+    }
+
+    async fn begin<'a>(
+        &'a self,
+        parts: &'a Parts,
+        info: &'a RequestInfo,
+        host: &'a str,
+        bucket: &'a str,
+    ) -> Result<Visit<'a>, S3Error> {
+        if ![Method::GET, Method::HEAD].contains(&parts.method) {
+            let text = "The specified method is not allowed against this resource.";
+            return Err(S3Error::new(Code::MethodNotAllowed, text));
+        }
+        let access = self.gateway.control.bucket_access(None, bucket, false).await?;
+        let settings = self.gateway.control.settings(access.bucket.id()).await?;
+        let site = settings.get::<Website>()?.ok_or_else(|| {
+            let text = "The specified bucket does not have a website configuration";
+            S3Error::new(Code::NoSuchWebsiteConfiguration, text).with("BucketName", bucket)
+        })?;
+        let requester =
+            Requester::new(Caller::anonymous(), &parts.headers, info, self.env.wall_millis() / 1000);
+        Ok(Visit { gateway: &self.gateway, parts, info, host, bucket, site, requester })
+    }
+}
+
+impl Visit<'_> {
+    async fn page(&self, path: &str) -> Result<Response<ResponseBody>, Detour> {
+        if let Some(to) = self.site.redirect(path, None) {
+            return Err(Detour::Redirect(to));
+        }
+        let key = self.site.key_of(path);
+        match self.open(&key).await {
+            Ok((open, permit)) => {
+                if let Some(to) = open.head.metadata().header(REDIRECT) {
+                    return Err(Detour::Location(StatusCode::MOVED_PERMANENTLY, to.to_owned()));
+                }
+                Ok(self.response(&self.parts.headers, open, &permit).await?)
+            }
+            Err(error) if [Code::NoSuchKey, Code::AccessDenied].contains(&error.code) && key == path => {
+                // A folder is asked for without its last slash.
+                let folder = format!("{path}/");
+                match self.open(&self.site.key_of(&folder)).await {
+                    Ok(_) => Err(Detour::Location(StatusCode::FOUND, folder_location(&folder))),
+                    Err(_) => Err(error.into()),
+                }
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Opens an object as an anonymous GetObject would.
+    async fn open(&self, key: &str) -> Result<(OpenObject, Permit), S3Error> {
+        let refusal = |error| match error {
+            NotAuthorized::Denied { .. } => S3Error::new(Code::AccessDenied, "Access Denied"),
+            NotAuthorized::Failed(_) => conceal::refusal(&self.requester, error),
+        };
+        let wanted =
+            actions::access_request(self.requester.clone(), Call::plain(&GET_OBJECT, self.bucket, key))?;
+        let permit = authorize::authorize(self.gateway, wanted).await.map_err(refusal)?;
+        let mut open = match self.gateway.overlay.open(permit.bucket(), key, None, Some(0..u64::MAX)).await {
+            Ok(open) => open,
+            // Unlike the S3 port, a website says that a page is missing if the page would be public.
+            Err(error @ DomainError::NoSuchKey { .. })
+                if !permit.awaits_object() || permit.reveals_absence() =>
+            {
+                return Err(error.into());
+            }
+            Err(DomainError::NoSuchKey { .. }) => return Err(refusal(permit.denied())),
+            Err(error) => return Err(conceal::error(&permit, error.into())),
+        };
+        permit.check_object(open.head.metadata()).map_err(refusal)?;
+        open.head.unlock(None)?;
+        Ok((open, permit))
+    }
+
+    /// The error document, or a plain page.
+    async fn error_page(&self, path: &str, error: S3Error) -> Response<ResponseBody> {
+        if let Some(to) = self.site.redirect(path, Some(error.code.status())) {
+            return redirect(self, &to);
+        }
+        let plain = page(&error, self.info);
+        let Some(document) = &self.site.error_document else { return plain };
+        let Ok((open, permit)) = self.open(&document.key).await else { return plain };
+        // Conditions and ranges are about the page that was asked for.
+        match self.response(&HeaderMap::new(), open, &permit).await {
+            Ok(mut document) => {
+                *document.status_mut() = plain.status();
+                document
+            }
+            Err(_) => plain,
+        }
+    }
+
+    /// The response with an object. The query is ignored: visitors must not choose its headers by `response-*`.
+    async fn response(
+        &self,
+        asked: &HeaderMap,
+        open: OpenObject,
+        permit: &Permit,
+    ) -> Result<Response<ResponseBody>, S3Error> {
+        let mut response = answer_read(&self.parts.method, asked, &Query::default(), open).await?;
+        conceal::headers(permit, &mut response);
+        Ok(response)
+    }
+}
+
+fn redirect(visit: &Visit<'_>, to: &RedirectTarget) -> Response<ResponseBody> {
+    let protocol = match to.protocol {
+        Some(Protocol::Https) => "https",
+        None if visit.info.tls => "https",
+        Some(Protocol::Http) | None => "http",
+    };
+    let host = to.host.as_deref().unwrap_or(visit.host);
+    let status = StatusCode::from_u16(to.code).unwrap_or(StatusCode::MOVED_PERMANENTLY);
+    let (start, rest) = (url_text(&to.replacement), percent::encode(&to.key, false));
+    moved(status, &format!("{protocol}://{host}/{start}{rest}"))
+}
+
+/// A rule's text as it was written, with only the characters encoded that no URL can hold.
+fn url_text(text: &str) -> String {
+    let piece =
+        |c: char| if c.is_ascii_graphic() { c.to_string() } else { percent::encode(&c.to_string(), false) };
+    text.chars().map(piece).collect()
+}
+
+/// The path of a folder. Its own leading slash is encoded, because browsers read `//name` as a host.
+fn folder_location(folder: &str) -> String {
+    match folder.strip_prefix('/') {
+        Some(rest) => format!("/%2F{}", percent::encode(rest, false)),
+        None => format!("/{}", percent::encode(folder, false)),
+    }
+}
+
+fn moved(status: StatusCode, to: &str) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::Empty);
+    *response.status_mut() = status;
+    if let Ok(to) = HeaderValue::from_str(to) {
+        response.headers_mut().insert(header::LOCATION, to);
+    }
+    response
+}
+
+/// A small page that says what is wrong. Texts in it may come from visitors, so they stay text.
+fn page(error: &S3Error, info: &RequestInfo) -> Response<ResponseBody> {
+    let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let text = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    let (code, message) = (error.code.name(), text(&error.message));
+    let html = format!(
+        "<!DOCTYPE html>\n<html><head><meta charset=\"utf-8\"><title>{status}</title></head>\n<body><h1>{status}</h1>\
+         <ul><li>Code: {code}</li><li>Message: {message}</li><li>RequestId: {}</li></ul></body></html>\n",
+        text(&info.id)
+    );
+    let mut response = Response::new(ResponseBody::from(html.into_bytes()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+    response
+}
+
+impl BucketHandler for Web {
+    fn bucket_name(&self, request: &Parts) -> Option<String> {
+        Some(self.bucket(&pipeline::host_of(request)))
+    }
+
+    fn refuse_write(&self, _: &Parts, _: &RequestInfo) -> Option<Response<ResponseBody>> {
+        None
+    }
+}
+
+impl Handler for Web {
+    fn handle(
+        &self,
+        request: Request<RequestBody>,
+        info: RequestInfo,
+    ) -> BoxFuture<'_, Response<ResponseBody>> {
+        Box::pin(async move {
+            let (parts, _) = request.into_parts();
+            let mut response = self.answer(&parts, &info).await;
+            if parts.method == Method::HEAD {
+                *response.body_mut() = ResponseBody::Empty;
+            }
+            response.extensions_mut().insert(Endpoint("Website"));
+            if let Some(page) = cors::Page::of(&parts) {
+                let bucket = self.bucket(&pipeline::host_of(&parts));
+                page.admit(&self.gateway, &bucket, response.headers_mut()).await;
+            }
+            response
+        })
+    }
+
+    fn refuse(&self, _: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {
+        let error = match why {
+            Refusal::Overloaded => FrontError::Overloaded,
+            Refusal::HeadersTooLarge => FrontError::HeadersTooLarge,
+        };
+        page(&error.into(), info)
+    }
+}

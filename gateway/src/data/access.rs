@@ -1,0 +1,298 @@
+//! A bucket's authorization rules: key permissions, bucket policy, ACLs and public access block. [`crate::api::authorize`] applies
+//! them.
+//!
+//! An explicit denial in the policy overrides everything; otherwise any one grant is enough. An owner can always change the
+//! policy, so that a policy that locks everyone out can be repaired.
+
+use hayloft_common::policy::{Evaluation, Policy, PolicyQuery, Region, Verdict};
+use hayloft_common::schema::setting::{
+    AccessList, Acl, BucketPolicy, ObjectOwnership, OwnershipControls, Permission, PublicAccessBlock, Setting,
+};
+use hayloft_common::schema::{Permissions, SettingsRow};
+
+/// What the bucket's ACL allows.
+const OF_BUCKETS: &[(&str, Permission)] = &[
+    ("s3:ListBucket", Permission::Read),
+    ("s3:ListBucketVersions", Permission::Read),
+    ("s3:ListBucketMultipartUploads", Permission::Read),
+    ("s3:PutObject", Permission::Write),
+    ("s3:DeleteObject", Permission::Write),
+    ("s3:AbortMultipartUpload", Permission::Write),
+    ("s3:GetBucketAcl", Permission::ReadAcp),
+    ("s3:PutBucketAcl", Permission::WriteAcp),
+];
+/// What an object's own ACL allows.
+const OF_OBJECTS: &[&str] = &[
+    "s3:GetObject",
+    "s3:GetObjectVersion",
+    "s3:GetObjectAcl",
+    "s3:GetObjectVersionAcl",
+    "s3:PutObjectAcl",
+    "s3:PutObjectVersionAcl",
+];
+/// Actions that a policy cannot deny to an owner.
+const POLICY_ACTIONS: [&str; 3] = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"];
+
+/// The access rules in a bucket's settings.
+#[derive(Debug, Default)]
+pub struct Rules {
+    policy: Option<Policy>,
+    block: PublicAccessBlock,
+    acl: AccessList,
+    /// Whether its ACLs, and those of its objects, are switched off.
+    without_acls: bool,
+}
+
+/// Whether a caller may do something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    Yes,
+    No,
+    /// If the object's own ACL says so ([`Rules::opens`]).
+    CheckObjectAcl,
+    /// If nothing is written over: as `If-None-Match: *` says.
+    IfNew,
+}
+
+/// What allows a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Basis {
+    KeyRights,
+    Policy,
+    BucketAcl,
+}
+
+/// Why an ACL is not taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AclRefusal {
+    /// The bucket has none.
+    SwitchedOff,
+    /// It would open something in a bucket that must stay closed.
+    Public,
+}
+
+impl Rules {
+    /// The error says which document is damaged.
+    pub fn of(settings: &SettingsRow) -> Result<Self, String> {
+        let policy = read::<BucketPolicy>(settings)?;
+        let policy = policy.map(|policy| policy.read()).transpose();
+        let ownership = read::<OwnershipControls>(settings)?;
+        let enforced = |controls: OwnershipControls| {
+            controls.rules.iter().any(|rule| rule.object_ownership == ObjectOwnership::BucketOwnerEnforced)
+        };
+        Ok(Self {
+            policy: policy.map_err(|error| format!("the bucket's policy: {error}"))?,
+            block: read(settings)?.unwrap_or_default(),
+            acl: read::<Acl>(settings)?.map(|acl| acl.canned).unwrap_or_default(),
+            without_acls: ownership.is_some_and(enforced),
+        })
+    }
+
+    /// Decides one action, and says what allows it. `given`: the rights of the key; `is_enough`: whether they cover the action.
+    pub fn evaluate(
+        &self,
+        query: &PolicyQuery<'_>,
+        given: Permissions,
+        is_enough: bool,
+        request: &Evaluation<'_>,
+    ) -> (Answer, Option<Basis>) {
+        let allowed = |basis| (Answer::Yes, Some(basis));
+        if given.owner && POLICY_ACTIONS.contains(&query.action) {
+            return allowed(Basis::KeyRights);
+        }
+        let verdict = self
+            .policy
+            .as_ref()
+            .map_or(Verdict::Silent, |policy| policy.evaluate(policy.bucket(), query, request));
+        match verdict {
+            Verdict::Denied => return (Answer::No, None),
+            _ if is_enough => return allowed(Basis::KeyRights),
+            Verdict::Allowed if !self.is_restricted(given) => return allowed(Basis::Policy),
+            Verdict::Allowed | Verdict::Silent => {}
+        }
+        let of_bucket = OF_BUCKETS.iter().find(|(action, _)| *action == query.action);
+        if self.without_acls {
+            (Answer::No, None)
+        } else if of_bucket.is_some_and(|(_, permission)| self.opens(&self.acl, *permission, query.key)) {
+            allowed(Basis::BucketAcl)
+        } else if OF_OBJECTS.contains(&query.action)
+            && (query.key.is_some() || !self.block.ignore_public_acls)
+        {
+            (Answer::CheckObjectAcl, None)
+        } else {
+            (Answer::No, None)
+        }
+    }
+
+    /// The sets of objects for which [`Rules::evaluate`] may answer differently.
+    pub fn regions(&self, query: &PolicyQuery<'_>, request: &Evaluation<'_>, limit: usize) -> Vec<Region> {
+        self.policy.as_ref().map(|policy| policy.regions(query, request, limit)).unwrap_or_default()
+    }
+
+    /// Whether the policy or the bucket's ACL could allow this, on some object and with some condition values.
+    pub fn could_allow(&self, query: &PolicyQuery<'_>) -> bool {
+        let by_acl = |(action, permission): &(&str, Permission)| {
+            *action == query.action && self.opens(&self.acl, *permission, query.key)
+        };
+        self.policy_could_allow(query)
+            || OF_BUCKETS.iter().any(by_acl)
+            || (!self.without_acls && OF_OBJECTS.contains(&query.action))
+    }
+
+    pub fn acl_allows_writes(&self, key: Option<&str>) -> bool {
+        self.opens(&self.acl, Permission::Write, key)
+    }
+
+    pub fn policy_could_allow(&self, query: &PolicyQuery<'_>) -> bool {
+        self.policy.as_ref().is_some_and(|policy| policy.could_allow(query))
+    }
+
+    /// Whether the bucket's policy has to know an object's tags.
+    pub fn ask_for_tags(&self) -> bool {
+        self.policy.as_ref().is_some_and(Policy::asks_for_tags)
+    }
+
+    /// Whether what a public policy allows is kept from callers that have no right of their own.
+    fn is_restricted(&self, given: Permissions) -> bool {
+        self.block.restrict_public_buckets
+            && !given.any()
+            && self.policy.as_ref().is_some_and(Policy::is_public)
+    }
+
+    /// Whether an ACL gives that to a caller with this key, or with none.
+    pub fn opens(&self, acl: &AccessList, permission: Permission, key: Option<&str>) -> bool {
+        !self.without_acls
+            && if self.block.ignore_public_acls {
+                acl.without_public().gives(permission, key)
+            } else {
+                acl.gives(permission, key)
+            }
+    }
+
+    /// Whether an ACL may be put on the bucket or on something in it.
+    pub fn takes_acl(&self, acl: &AccessList) -> Result<(), AclRefusal> {
+        if self.without_acls {
+            Err(AclRefusal::SwitchedOff)
+        } else if self.block.block_public_acls && acl.is_public() {
+            Err(AclRefusal::Public)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether such a policy may be put.
+    pub fn takes_policy(&self, policy: &Policy) -> bool {
+        !(self.block.block_public_policy && policy.is_public())
+    }
+
+    /// Whether the bucket's policy, or an ACL that is in effect, grants access to the public.
+    pub fn is_public(&self) -> bool {
+        let acl_applies = !self.without_acls && !self.block.ignore_public_acls;
+        self.policy.as_ref().is_some_and(Policy::is_public) || acl_applies && self.acl.is_public()
+    }
+}
+
+fn read<S: Setting>(settings: &SettingsRow) -> Result<Option<S>, String> {
+    let document = settings.document(S::NUMBER).map(serde_json::from_slice);
+    document.transpose().map_err(|error| format!("the bucket's setting `{}`: {error}", S::NAME))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::policy::{Fact, Facts, MAX_STEPS};
+    use hayloft_common::schema::setting::CannedAcl;
+
+    struct Nothing;
+
+    impl Facts for Nothing {
+        fn values(&self, _: &Fact) -> Vec<String> {
+            Vec::new()
+        }
+    }
+
+    const NONE: Permissions = Permissions { read: false, write: false, owner: false };
+
+    fn evaluate(
+        rules: &Rules,
+        key: Option<&str>,
+        given: Permissions,
+        action: &str,
+        object: Option<&str>,
+    ) -> Answer {
+        let is_enough = given.read && matches!(action, "s3:GetObject" | "s3:ListBucket");
+        rules
+            .evaluate(
+                &PolicyQuery { key, action, object },
+                given,
+                is_enough,
+                &Evaluation::new(&Nothing, MAX_STEPS),
+            )
+            .0
+    }
+
+    fn policy(effect: &str, action: &str) -> Policy {
+        let text = format!(
+            r#"{{"Version": "2012-10-17", "Statement": [{{"Effect": "{effect}", "Principal": "*", "Action": "{action}",
+                "Resource": ["arn:aws:s3:::b", "arn:aws:s3:::b/*"]}}]}}"#
+        );
+        Policy::parse(text.as_bytes(), "b").unwrap()
+    }
+
+    #[test]
+    fn without_settings_only_rights_count() {
+        let rules = Rules::default();
+        let reader = Permissions { read: true, ..NONE };
+        assert_eq!(evaluate(&rules, Some("k"), reader, "s3:GetObject", Some("a")), Answer::Yes);
+        assert_eq!(evaluate(&rules, Some("k"), NONE, "s3:ListBucket", None), Answer::No);
+        assert_eq!(evaluate(&rules, None, NONE, "s3:PutObject", Some("a")), Answer::No);
+        assert_eq!(evaluate(&rules, None, NONE, "s3:GetObject", Some("a")), Answer::CheckObjectAcl);
+        let opens = |acl, key| rules.opens(&AccessList::Canned(acl), Permission::Read, key);
+        assert!(!opens(CannedAcl::Private, Some("k")));
+        assert!(opens(CannedAcl::PublicRead, None));
+    }
+
+    #[test]
+    fn a_denial_stops_everybody_but_the_owner_who_mends_it() {
+        let rules = Rules { policy: Some(policy("Deny", "s3:*")), ..Rules::default() };
+        assert_eq!(evaluate(&rules, Some("k"), Permissions::ALL, "s3:GetObject", Some("a")), Answer::No);
+        assert_eq!(evaluate(&rules, Some("k"), Permissions::ALL, "s3:DeleteBucketPolicy", None), Answer::Yes);
+        let writer = Permissions { owner: false, ..Permissions::ALL };
+        assert_eq!(evaluate(&rules, Some("k"), writer, "s3:DeleteBucketPolicy", None), Answer::No);
+    }
+
+    #[test]
+    fn what_is_public_can_be_blocked() {
+        let open = || Rules {
+            policy: Some(policy("Allow", "s3:GetObject")),
+            acl: AccessList::Canned(CannedAcl::PublicReadWrite),
+            ..Rules::default()
+        };
+        assert_eq!(evaluate(&open(), None, NONE, "s3:GetObject", Some("a")), Answer::Yes);
+        assert_eq!(evaluate(&open(), None, NONE, "s3:ListBucket", None), Answer::Yes);
+        assert_eq!(evaluate(&open(), None, NONE, "s3:DeleteObject", Some("a")), Answer::Yes);
+        assert_eq!(evaluate(&open(), None, NONE, "s3:DeleteBucket", None), Answer::No);
+        let all = PublicAccessBlock {
+            block_public_acls: true,
+            ignore_public_acls: true,
+            block_public_policy: true,
+            restrict_public_buckets: true,
+        };
+        let closed = Rules { block: all, ..open() };
+        assert_eq!(evaluate(&closed, None, NONE, "s3:GetObject", Some("a")), Answer::No);
+        assert_eq!(evaluate(&closed, None, NONE, "s3:ListBucket", None), Answer::No);
+        let writer = Permissions { write: true, ..NONE };
+        assert_eq!(evaluate(&closed, Some("k"), writer, "s3:GetObject", Some("a")), Answer::Yes);
+        let public = AccessList::Canned(CannedAcl::PublicRead);
+        assert!(!closed.opens(&public, Permission::Read, None));
+        assert_eq!(closed.takes_acl(&public), Err(AclRefusal::Public));
+        assert_eq!(closed.takes_acl(&AccessList::PRIVATE), Ok(()));
+        let chosen: AccessList = "grants:READ=k".parse().unwrap();
+        assert!(closed.opens(&chosen, Permission::Read, Some("k")), "he was chosen");
+        assert_eq!(closed.takes_acl(&chosen), Ok(()));
+        assert!(!closed.takes_policy(&policy("Allow", "s3:GetObject")));
+        let enforced = Rules { without_acls: true, ..open() };
+        assert_eq!(evaluate(&enforced, None, NONE, "s3:ListBucket", None), Answer::No);
+        assert_eq!(enforced.takes_acl(&AccessList::PRIVATE), Err(AclRefusal::SwitchedOff));
+    }
+}

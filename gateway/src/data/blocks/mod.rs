@@ -1,0 +1,40 @@
+//! Bytes to blocks and back: what clients send is cut, compressed, encrypted and stored; what they ask for is fetched ahead.
+
+pub(crate) mod body;
+pub(crate) mod budget;
+pub(crate) mod checksum;
+pub(crate) mod digest;
+pub(crate) mod encrypt;
+pub(crate) mod read;
+pub(crate) mod receive;
+pub(crate) mod references;
+pub(crate) mod rewrite;
+
+use crate::data::rows::Rows;
+use crate::limits::DomainConfig;
+use budget::Memory;
+use hayloft_common::md5::Together;
+use hayloft_proto::transport::flow_control::window::Transfer;
+use hayloft_proto::transport::flow_control::{Direction, Flow};
+use std::sync::Arc;
+
+/// The blocks of all versions, with their references. One for a gateway.
+pub(crate) struct Blocks {
+    pub(crate) rows: Arc<Rows>,
+    pub(crate) memory: Arc<Memory>,
+    flow: Arc<Flow>,
+    /// Digests bodies together.
+    md5: Arc<Together>,
+    pub(crate) config: DomainConfig,
+}
+
+impl Blocks {
+    pub(crate) fn new(rows: Arc<Rows>, memory: Arc<Memory>, config: DomainConfig) -> Self {
+        Self { flow: rows.store.flow(), rows, memory, md5: Arc::default(), config }
+    }
+
+    /// A new upload's or download's use of the link.
+    fn use_link(&self, direction: Direction, min_blocks: usize) -> Transfer {
+        Transfer::new(self.flow.window(direction), min_blocks)
+    }
+}

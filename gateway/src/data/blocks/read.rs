@@ -1,0 +1,461 @@
+//! Downloads: streams the verified blocks of a range in order, with prefetching.
+//!
+//! Each block is requested from the nearest node. If it is missing or corrupt there, another node is tried; a slow request is
+//! hedged. When less than half of a block is needed, only that slice is transferred (`common::slice`). Separate tasks
+//! prefetch a window of blocks, which follows the link and the client's speed (`proto::flow`).
+//!
+//! Memory is always claimed for the block that the client is waiting for, and for further blocks only while plenty is free. A raw
+//! block is never copied, a compressed one once; a block costs about five allocations. A block list in manifest rows is read in
+//! chunks, one round trip per GiB.
+//!
+//! An encrypted block is decrypted in place. If it was compressed first, it has no slices. A prefetch starts before the
+//! request's customer key is known, so it fetches the ciphertext, which is decrypted when it is needed.
+
+use super::Blocks;
+use super::budget::{Claim, hold};
+use super::encrypt::{inline_bytes, undecryptable, unmasked};
+use crate::data::error::DomainError;
+use crate::limits::MIN_GET_WINDOW;
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, StreamExt as _};
+use hayloft_common::crypt::CustomerKey;
+use hayloft_common::env::TaskHandle;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::VersionId;
+use hayloft_common::limits::MANIFEST_CHUNK;
+use hayloft_common::schema::{BlockEntry, ManifestRow, ObjectData};
+use hayloft_common::slice;
+use hayloft_proto::transport::flow_control::Direction;
+use hayloft_proto::transport::flow_control::window::{ReadAhead, Transfer};
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Tries of a block while too few nodes answer.
+const FETCH_TRIES: u32 = 4;
+
+/// A piece of a block on its way. Dropping it stops the fetch.
+pub(crate) struct Fetch {
+    pub(crate) piece: Piece,
+    result: oneshot::Receiver<Result<(Bytes, Claim), DomainError>>,
+    task: TaskHandle,
+}
+
+impl Drop for Fetch {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Fetch {
+    /// `claim`: for [`Piece::memory`].
+    pub(crate) fn start(blocks: &Arc<Blocks>, piece: Piece, claim: Claim) -> Self {
+        let (done, result) = oneshot::channel();
+        let (fetcher, wanted) = (blocks.clone(), piece.clone());
+        let task = blocks.rows.env.spawn("block fetch", async move {
+            let fetched = fetcher.fetch(wanted, claim).await;
+            // The client may have gone: then nobody waits.
+            let _ = done.send(fetched);
+        });
+        Self { piece, result, task }
+    }
+
+    /// The plain bytes of the piece. `customer_key` is needed if the fetch was started with a masked key.
+    pub(super) async fn wait(mut self, customer_key: Option<&CustomerKey>) -> Result<Bytes, DomainError> {
+        let Ok(fetched) = (&mut self.result).await else {
+            return Err(DomainError::Internal("a block fetch was cancelled".into()));
+        };
+        let (mut bytes, claim) = fetched?;
+        if self.piece.is_masked() {
+            let customer_key = customer_key.ok_or(DomainError::CustomerKeyMissing)?;
+            bytes = self.piece.unmasked(Some(customer_key)).decrypt(bytes)?;
+        }
+        Ok(hold(bytes, claim))
+    }
+}
+
+impl Blocks {
+    /// The plain bytes of a piece, or its stored bytes if its key is masked, with the memory that they take.
+    async fn fetch(&self, piece: Piece, mut claim: Claim) -> Result<(Bytes, Claim), DomainError> {
+        let stored = piece.stored();
+        let wanted = if piece.is_masked() { &stored } else { &piece };
+        if stored.is_small() {
+            match self.rows.store.get_slice(stored.entry, stored.from..stored.to).await {
+                Ok(slice) => return Ok((wanted.decrypt(slice)?, claim)),
+                // Older nodes don't know of slices.
+                Err(error) => {
+                    tracing::debug!(block = %piece.entry.hash, %error, "fetching a whole block instead of a slice");
+                }
+            }
+            claim = self.memory.downloads.claim(piece.block_memory()).await?;
+        }
+        let block = self.fetch_block(wanted.entry).await?;
+        Ok((block.slice(wanted.from..wanted.to), claim))
+    }
+
+    /// A block's plain bytes. Tries again when nodes are out of reach for a moment.
+    async fn fetch_block(&self, entry: BlockEntry) -> Result<Bytes, DomainError> {
+        let (len, mut tries) = (entry.len as usize, 0);
+        loop {
+            let fetched = match entry.key {
+                None => self.rows.store.get_block(entry.hash, len).await,
+                Some(key) => self.rows.store.get_decrypted(entry.hash, key, len).await,
+            };
+            match fetched.map_err(DomainError::from) {
+                Ok(plain) if plain.len() == len => return Ok(plain),
+                Ok(_) => {
+                    let detail =
+                        format!("block {} does not have the length recorded in its object", entry.hash);
+                    return Err(DomainError::Damaged { detail });
+                }
+                Err(error) if error.is_retryable() && tries + 1 < FETCH_TRIES => {
+                    tries += 1;
+                    tokio::time::sleep(Duration::from_millis(50 << tries)).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+/// Which piece of which block comes next.
+struct Plan {
+    version: VersionId,
+    /// Blocks known and not yet planned; the first begins at `at`.
+    blocks: VecDeque<BlockEntry>,
+    at: u64,
+    /// The next manifest row to read, and how many there are.
+    chunk: u32,
+    chunks: u32,
+    digests: Vec<Hash>,
+    range: Range<u64>,
+}
+
+/// A part of a block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Piece {
+    pub(crate) entry: BlockEntry,
+    pub(crate) from: usize,
+    pub(crate) to: usize,
+}
+
+impl Piece {
+    pub(super) fn whole(entry: BlockEntry) -> Self {
+        Self { entry, from: 0, to: entry.len as usize }
+    }
+
+    pub(crate) fn unmasked(&self, customer_key: Option<&CustomerKey>) -> Self {
+        Self { entry: unmasked(self.entry, customer_key), from: self.from, to: self.to }
+    }
+
+    fn is_masked(&self) -> bool {
+        self.entry.key.is_some_and(|key| key.is_masked())
+    }
+
+    /// The stored bytes that hold this piece, as a piece of a block without a key.
+    fn stored(&self) -> Self {
+        let Some(key) = self.entry.key else { return self.clone() };
+        let entry = BlockEntry { hash: self.entry.hash, len: key.stored_len() as u32, key: None };
+        let range = key.stored_range(&(self.from..self.to)).unwrap_or(0..key.stored_len());
+        Self { entry, from: range.start, to: range.end }
+    }
+
+    /// The bytes of this piece, from those of [`Piece::stored`].
+    fn decrypt(&self, stored: Bytes) -> Result<Bytes, DomainError> {
+        let Some(key) = self.entry.key else { return Ok(stored) };
+        let range = self.from..self.to;
+        let plain = if key.stored_range(&range).is_some() {
+            key.decrypt_range(&stored, &range)
+        } else {
+            key.decrypt(stored, self.entry.len as usize).map(|plain| plain.slice(range))
+        };
+        plain.map_err(|error| undecryptable(&self.entry, error))
+    }
+
+    pub(crate) fn is_whole(&self) -> bool {
+        self.from == 0 && self.to == self.entry.len as usize
+    }
+
+    /// Whether a [`Piece::stored`] is worth a slice instead of the whole block.
+    fn is_small(&self) -> bool {
+        let (len, range) = (self.entry.len as usize, self.from..self.to);
+        2 * range.len() <= len && slice::exists(len, &range)
+    }
+
+    /// Bytes that fetching it takes.
+    pub(crate) fn memory(&self) -> usize {
+        let stored = self.stored();
+        if stored.is_small() { slice::max_size(&(stored.from..stored.to)) } else { self.block_memory() }
+    }
+
+    fn block_memory(&self) -> usize {
+        self.entry.stored_len().max(self.entry.len as usize)
+    }
+}
+
+impl Plan {
+    fn new(version: VersionId, data: &ObjectData, range: Range<u64>) -> Self {
+        // An empty range has no piece, not an empty one.
+        let range = if range.is_empty() { 0..0 } else { range };
+        let digests = if let ObjectData::Manifest { digests, .. } = data { &digests[..] } else { &[] };
+        let plan = |blocks: &[BlockEntry], at, chunk, chunks| Self {
+            version,
+            blocks: blocks.iter().copied().collect(),
+            at,
+            chunk,
+            chunks,
+            digests: digests.to_vec(),
+            range: range.clone(),
+        };
+        match data {
+            ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => plan(&[], 0, 0, 0),
+            ObjectData::Blocks(blocks) => plan(blocks, 0, 0, 0),
+            ObjectData::Manifest { chunk_offsets, first, .. } => {
+                let chunks = chunk_offsets.len() as u32;
+                let covered: u64 = first.iter().map(|b| u64::from(b.len)).sum();
+                // The copy of the first blocks serves while the range begins in it; else the right row is read.
+                if range.start < covered {
+                    plan(first, 0, 0, chunks)
+                } else {
+                    let chunk = chunk_offsets.partition_point(|o| *o <= range.start).saturating_sub(1);
+                    plan(&[], chunk_offsets.get(chunk).copied().unwrap_or(0), chunk as u32, chunks)
+                }
+            }
+        }
+    }
+
+    /// The next piece among the blocks known.
+    fn pop(&mut self) -> Option<Piece> {
+        while self.at < self.range.end {
+            let entry = self.blocks.pop_front()?;
+            let (start, len) = (self.at, u64::from(entry.len));
+            self.at += len;
+            if self.at > self.range.start {
+                let from = self.range.start.saturating_sub(start).min(len) as usize;
+                let to = (self.range.end - start).min(len) as usize;
+                return Some(Piece { entry, from, to });
+            }
+        }
+        None
+    }
+
+    async fn next(&mut self, blocks: &Arc<Blocks>) -> Result<Option<Piece>, DomainError> {
+        loop {
+            if let Some(piece) = self.pop() {
+                return Ok(Some(piece));
+            }
+            if self.at >= self.range.end {
+                return Ok(None);
+            }
+            if self.chunk >= self.chunks {
+                return Err(DomainError::Damaged {
+                    detail: format!("the block list of version {} is truncated", self.version),
+                });
+            }
+            let mut blocks =
+                VecDeque::from(blocks.read_object_manifest(self.version, self.chunk, &self.digests).await?);
+            if self.chunk == 0 {
+                // `first` repeats the beginning of row 0: go on behind what of it was used.
+                let mut skip = self.at;
+                while let Some(block) = blocks.front().filter(|b| u64::from(b.len) <= skip) {
+                    skip -= u64::from(block.len);
+                    blocks.pop_front();
+                }
+            }
+            self.blocks = blocks;
+            self.chunk += 1;
+        }
+    }
+}
+
+/// All pieces of a range, for operations that refer to blocks.
+pub(crate) async fn pieces(
+    blocks: &Arc<Blocks>,
+    version: VersionId,
+    data: &ObjectData,
+    range: Range<u64>,
+) -> Result<Vec<Piece>, DomainError> {
+    let mut plan = Plan::new(version, data, range);
+    let mut out = Vec::new();
+    while let Some(piece) = plan.next(blocks).await? {
+        out.push(piece);
+    }
+    Ok(out)
+}
+
+/// The first piece of a range, if the row itself says which.
+pub(crate) fn first_piece(data: &ObjectData, range: Range<u64>) -> Option<Piece> {
+    Plan::new(VersionId::default(), data, range).pop()
+}
+
+struct Download {
+    blocks: Arc<Blocks>,
+    plan: Plan,
+    /// Pieces on their way, in order.
+    ahead: VecDeque<Fetch>,
+    transfer: Transfer,
+    read_ahead: ReadAhead,
+    /// When the client was last given a piece, and its length.
+    given: Option<(Duration, usize)>,
+    /// A piece for which there was no room in the window or in memory.
+    held: Option<Piece>,
+    prefetched: Option<Fetch>,
+    customer_key: Option<CustomerKey>,
+}
+
+impl Download {
+    /// What to fetch next. `None`: nothing, or a manifest row must be read and the blocks that are ahead are given out first. A large
+    /// window is not drained for that, because the link would be idle for two round trips.
+    async fn next_piece(&mut self) -> Result<Option<Piece>, DomainError> {
+        if let Some(piece) = self.held.take().or_else(|| self.plan.pop()) {
+            return Ok(Some(piece));
+        }
+        if self.ahead.is_empty() || self.ahead.len() > MIN_GET_WINDOW {
+            self.plan.next(&self.blocks).await
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// Whether the client's speed, the memory and the link all allow one more piece of `bytes`.
+    fn has_room(&self, bytes: usize) -> bool {
+        let held = self.ahead.len();
+        self.blocks.memory.downloads.can_spare(bytes)
+            && (held + 1).saturating_sub(MIN_GET_WINDOW) * bytes <= self.read_ahead.bytes()
+            && self.transfer.admits(held, bytes)
+    }
+
+    /// Starts fetches until enough are under way.
+    async fn fill(&mut self) -> Result<(), DomainError> {
+        while let Some(planned) = self.next_piece().await? {
+            let customer_key = self.customer_key.as_ref();
+            let piece = planned.unmasked(customer_key);
+            if let Some(fetch) = self.prefetched.take().filter(|f| f.piece.unmasked(customer_key) == piece) {
+                self.ahead.push_back(fetch);
+                continue;
+            }
+            let bytes = piece.memory();
+            let claim = if self.ahead.is_empty() {
+                self.blocks.memory.downloads.claim(bytes).await?
+            } else if self.has_room(bytes)
+                && let Some(claim) = self.blocks.memory.downloads.try_claim(bytes)
+            {
+                claim
+            } else {
+                self.held = Some(planned);
+                return Ok(());
+            };
+            self.transfer
+                .note_round_trip(self.blocks.rows.store.round_trip(&piece.entry.hash, Direction::Download));
+            self.ahead.push_back(Fetch::start(&self.blocks, piece, claim));
+        }
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, DomainError> {
+        if let Some((at, bytes)) = self.given.take() {
+            self.read_ahead.consumed(&self.transfer, bytes, self.blocks.rows.env.now().saturating_sub(at));
+        }
+        self.fill().await?;
+        let Some(fetch) = self.ahead.pop_front() else { return Ok(None) };
+        let plain = fetch.wait(self.customer_key.as_ref()).await?;
+        self.given = Some((self.blocks.rows.env.now(), plain.len()));
+        Ok(Some(plain))
+    }
+}
+
+/// The bytes of `range`. `customer_key` must have been verified. After an error the stream ends.
+pub(crate) fn read(
+    blocks: Arc<Blocks>,
+    version: VersionId,
+    data: &ObjectData,
+    range: Range<u64>,
+    customer_key: Option<CustomerKey>,
+    prefetched: Option<Fetch>,
+) -> BoxStream<'static, Result<Bytes, DomainError>> {
+    if range.is_empty() {
+        return stream::empty().boxed();
+    }
+    if let Some(bytes) = inline_bytes(data, customer_key.as_ref()).transpose() {
+        let piece = bytes.and_then(|bytes| {
+            let range = range.start as usize..(range.end as usize).min(bytes.len());
+            bytes.get(range).map(Bytes::copy_from_slice).ok_or_else(|| DomainError::Damaged {
+                detail: format!("version {version} is shorter than its recorded size"),
+            })
+        });
+        return stream::once(async move { piece }).boxed();
+    }
+    let transfer = blocks.use_link(Direction::Download, MIN_GET_WINDOW);
+    let download = Download {
+        blocks,
+        plan: Plan::new(version, data, range),
+        ahead: VecDeque::new(),
+        transfer,
+        read_ahead: ReadAhead::default(),
+        given: None,
+        held: None,
+        prefetched,
+        customer_key,
+    };
+    stream::unfold(Some(download), |download| async move {
+        let mut download = download?;
+        match download.next().await {
+            Ok(Some(bytes)) => Some((Ok(bytes), Some(download))),
+            Ok(None) => None,
+            Err(error) => Some((Err(error), None)),
+        }
+    })
+    .boxed()
+}
+
+/// The row's form of a block list, for a version whose manifest rows (if needed) are written.
+pub(crate) fn data_of(blocks: Vec<BlockEntry>) -> ObjectData {
+    /// Blocks repeated in the row: enough to start download while the first manifest row comes.
+    const FIRST: usize = 16;
+    if blocks.len() <= hayloft_common::limits::MAX_ROW_BLOCKS {
+        return ObjectData::Blocks(blocks);
+    }
+    let mut offset = 0u64;
+    let chunk_offsets = blocks
+        .chunks(MANIFEST_CHUNK)
+        .map(|chunk| {
+            let start = offset;
+            offset += chunk.iter().map(|b| u64::from(b.len)).sum::<u64>();
+            start
+        })
+        .collect();
+    let digests = blocks.chunks(MANIFEST_CHUNK).filter_map(ManifestRow::digest).collect();
+    ObjectData::Manifest { chunk_offsets, first: blocks[..FIRST].to_vec(), digests }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn entry(i: u8, len: u32) -> BlockEntry {
+        BlockEntry { hash: Hash([i; 32]), len, key: None }
+    }
+
+    proptest! {
+        #[test]
+        fn a_plan_covers_its_range_exactly(
+            lens in prop::collection::vec(1u32..20, 1..12), a in 0u64..120, b in 0u64..120,
+        ) {
+            let total: u64 = lens.iter().map(|l| u64::from(*l)).sum();
+            let (start, end) = (a.min(b).min(total), a.max(b).min(total));
+            let blocks: Vec<_> = (0u8..).zip(&lens).map(|(i, l)| entry(i, *l)).collect();
+            let data = ObjectData::Blocks(blocks.clone());
+            let mut plan = Plan::new(VersionId::default(), &data, start..end);
+            let mut found = Vec::new();
+            while let Some(piece) = plan.pop() {
+                prop_assert!(piece.from < piece.to);
+                found.extend((piece.from..piece.to).map(|at| (piece.entry.hash, at)));
+            }
+            let all: Vec<_> = blocks.iter().flat_map(|b| (0..b.len as usize).map(|at| (b.hash, at))).collect();
+            prop_assert_eq!(found, all[start as usize..end as usize].to_vec());
+        }
+    }
+}

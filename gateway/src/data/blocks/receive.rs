@@ -1,0 +1,493 @@
+//! Uploads: splits a body into blocks, then hashes, compresses, sends and digests them. A small body is stored inline in its
+//! row.
+//!
+//! Each byte is copied once, from HTTP's chunks into the block's buffer, which already is the raw envelope; and once more each if
+//! the block is compressed or encrypted. That and hashing run in the blocking pool, digests in a separate task. Memory for the buffer
+//! and its stored form is claimed before a block is started. Bodies known to be small have their own budget, so they never
+//! queue behind large ones. A block costs two or three allocations, plus those of the RPC.
+//!
+//! Each block takes one round trip, and a window of them (`proto::flow`) is in flight while the body arrives, so the upload
+//! ends one round trip after the last byte. A manifest (more than `MAX_ROW_BLOCKS` blocks) is written while the last blocks are
+//! in flight.
+//!
+//! Nothing is visible until the version is committed. Block references are renewed every [`HEARTBEAT`], so that a slow upload
+//! is not mistaken for an abandoned one; if they cannot be renewed, the upload is aborted. An error cancels the sends in
+//! flight, and garbage collection later removes what was stored.
+
+use super::Blocks;
+use super::body::{Body, BodyChecks, BodyError, BodyFault, Expected};
+use super::budget::{Budget, Claim, hold};
+use super::checksum::{Checksum, ChecksumAlgorithm};
+use super::digest::{DigestTask, Digesting, Digests};
+use super::references::{Referred, Referrer};
+use crate::data::error::DomainError;
+use crate::data::rows::moment::Moment;
+use crate::limits::{IN_LINE_BYTES, MIN_PROGRESS_BYTES, MIN_PUT_WINDOW, UPLOAD_STALL_TIMEOUT};
+use bytes::{Buf as _, Bytes};
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use hayloft_common::block;
+use hayloft_common::crypt::{CustomerKey, MAX_PLAIN_BLOCK, encrypted_len};
+use hayloft_common::hash::Hash;
+use hayloft_common::id::VersionId;
+use hayloft_common::limits::{MAX_PUT_SIZE, MAX_ROW_BLOCKS};
+use hayloft_common::map::HashMap;
+use hayloft_common::schema::{BlockEntry, BlockOwner, ObjectData, StorageClass};
+use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
+use hayloft_proto::transport::flow_control::Direction::Upload;
+use hayloft_proto::transport::flow_control::window::Transfer;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Where the bytes of a body went.
+pub(crate) enum Content {
+    /// In the row, in the form that is stored there.
+    Inline(ObjectData),
+    Blocks(Referred),
+    /// In one block that is not sent yet: see [`Target::holds_back_block`].
+    SingleBlock(EncodedBlock),
+}
+
+/// A block as it is stored.
+#[derive(Clone)]
+pub(crate) struct EncodedBlock {
+    pub(crate) entry: BlockEntry,
+    pub(crate) envelope: Bytes,
+}
+
+/// A body that came in whole and passed its checks.
+pub(crate) struct Received {
+    pub(crate) size: u64,
+    pub(crate) digests: Digests,
+    pub(crate) content: Content,
+}
+
+/// The version that the blocks belong to.
+pub(crate) struct Target {
+    pub(crate) version: VersionId,
+    pub(crate) owner: BlockOwner,
+    pub(crate) class: StorageClass,
+    /// Bodies up to this many bytes are stored inline.
+    pub(crate) inline_max: usize,
+    /// The caller stores a single-block body together with its row.
+    pub(crate) holds_back_block: bool,
+    /// Extra checksum to compute.
+    pub(crate) algorithm: Option<ChecksumAlgorithm>,
+}
+
+impl Target {
+    pub(crate) fn referrer(&self) -> Referrer<'_> {
+        Referrer { version: self.version, owner: &self.owner, class: self.class }
+    }
+}
+
+/// A block being filled: the kind byte of a raw envelope, then plain bytes.
+struct Filling<'a> {
+    envelope: Vec<u8>,
+    capacity: usize,
+    memory: &'a Budget,
+    claim: Claim,
+}
+
+impl Filling<'_> {
+    /// Moves from `piece` what fits.
+    fn take(&mut self, piece: &mut Bytes) {
+        let n = (self.capacity - self.envelope.len()).min(piece.len());
+        if self.envelope.len() + n > self.envelope.capacity() {
+            // To the full size at once: growing by doubling would end up beyond it.
+            self.envelope.reserve_exact(self.capacity - self.envelope.len());
+        }
+        self.envelope.extend_from_slice(&piece[..n]);
+        piece.advance(n);
+    }
+
+    fn is_full(&self) -> bool {
+        self.envelope.len() == self.capacity
+    }
+}
+
+/// How long the client has been waited for since it last sent [`MIN_PROGRESS_BYTES`].
+#[derive(Default)]
+struct StallGuard {
+    waited: Duration,
+    moved: usize,
+}
+
+impl StallGuard {
+    /// Reads the next chunk. Aborts a stalled upload when other requests are waiting for the memory that it `holds`.
+    async fn next(&mut self, body: &mut Body, holds: Option<&Budget>) -> Result<Option<Bytes>, DomainError> {
+        let piece = loop {
+            let wanted = async {
+                match holds {
+                    Some(memory) => memory.wanted().await,
+                    None => std::future::pending().await,
+                }
+            };
+            let began = Instant::now();
+            // Biased: what is there counts, however long it took.
+            let piece = tokio::select! { biased;
+                piece = body.next() => Some(piece),
+                () = wanted => {
+                    let left = UPLOAD_STALL_TIMEOUT.saturating_sub(self.waited + began.elapsed());
+                    tokio::time::timeout(left, body.next()).await.ok()
+                }
+            };
+            self.waited += began.elapsed();
+            match piece {
+                Some(piece) => break piece.transpose()?,
+                None if holds.is_some_and(Budget::is_wanted) => {
+                    let what = "the upload stalled while other requests were waiting for its buffer";
+                    return Err(DomainError::Overloaded { what });
+                }
+                None => {}
+            }
+        };
+        self.moved += piece.as_ref().map_or(0, Bytes::len);
+        if self.moved >= MIN_PROGRESS_BYTES {
+            *self = Self::default();
+        }
+        Ok(piece)
+    }
+}
+
+/// Blocks on their way, and those that are there.
+#[derive(Default)]
+struct Sends<'a> {
+    calls: FuturesUnordered<BoxFuture<'a, Result<Option<Hash>, DomainError>>>,
+    /// Every block sent: since when it is on its way, `None` when it is stored.
+    sent: HashMap<Hash, Option<Moment>>,
+}
+
+impl Sends<'_> {
+    /// Awaits the end of a send. `None`: none is under way.
+    async fn next(&mut self) -> Option<Result<(), DomainError>> {
+        let sent = self.calls.next().await?;
+        Some(sent.map(|block| {
+            if let Some(block) = block {
+                self.sent.insert(block, None);
+            }
+        }))
+    }
+
+    /// The earliest time at which the reference of a block that is still on its way may have been written.
+    fn oldest(&self) -> Option<Moment> {
+        self.sent.values().flatten().copied().reduce(Moment::min)
+    }
+}
+
+/// Awaits `work` while sends go on; a failed send ends it.
+async fn while_sending<T>(sends: &mut Sends<'_>, work: impl Future<Output = T>) -> Result<T, DomainError> {
+    let mut work = pin!(work);
+    loop {
+        // Biased: sends are few and each ends once, so they can't keep `work` from its turn.
+        tokio::select! { biased;
+            Some(sent) = sends.next() => sent?,
+            out = &mut work => return Ok(out),
+        }
+    }
+}
+
+struct Receiver<'a> {
+    blocks: &'a Arc<Blocks>,
+    target: &'a Target,
+    customer_key: Option<&'a CustomerKey>,
+    sends: Sends<'a>,
+    window: Transfer,
+    digests: Option<DigestTask>,
+    entries: Vec<BlockEntry>,
+    /// No reference of a block that is stored was written or renewed before this.
+    since: Moment,
+    /// When to renew them next (of `Env::now`).
+    renew_at: Duration,
+    stall_guard: StallGuard,
+}
+
+/// Takes in a body. `checks.checksum` is compared with the digest of [`Target::algorithm`].
+pub(crate) async fn receive(
+    blocks: &Arc<Blocks>,
+    target: &Target,
+    checks: &BodyChecks,
+    mut body: Body,
+) -> Result<Received, DomainError> {
+    if let Some(size) = checks.length.filter(|l| *l > MAX_PUT_SIZE) {
+        return Err(DomainError::EntityTooLarge { size, max: MAX_PUT_SIZE });
+    }
+    let mut receiver = Receiver {
+        blocks,
+        target,
+        customer_key: checks.customer_key.as_ref(),
+        sends: Sends::default(),
+        window: blocks.use_link(Upload, MIN_PUT_WINDOW),
+        digests: None,
+        entries: Vec::new(),
+        since: Moment::now(&blocks.rows.env),
+        renew_at: blocks.rows.env.now() + HEARTBEAT,
+        stall_guard: StallGuard::default(),
+    };
+    let mut size = 0u64;
+    let mut filling: Option<Filling<'_>> = None;
+    while let Some(mut piece) =
+        receiver.next_piece(&mut body, filling.as_ref().map(|block| block.memory)).await?
+    {
+        size += piece.len() as u64;
+        check_length(size, checks.length)?;
+        while !piece.is_empty() {
+            if filling.as_ref().is_some_and(Filling::is_full) {
+                Box::pin(receiver.send(filling.take(), false)).await?;
+            }
+            let mut block = match filling.take() {
+                Some(block) => block,
+                None => receiver.begin(checks.length.map(|l| l - (size - piece.len() as u64))).await?,
+            };
+            block.take(&mut piece);
+            filling = Some(block);
+        }
+    }
+    if let Some(want) = checks.length.filter(|want| *want != size) {
+        return Err(DomainError::IncompleteBody { got: size, want });
+    }
+    let (digests, content) = receiver.finish(size, filling).await?;
+    check_digests(checks, &digests)?;
+    Ok(Received { size, digests, content })
+}
+
+fn check_length(size: u64, announced: Option<u64>) -> Result<(), DomainError> {
+    if announced.is_some_and(|l| size > l) {
+        let reason = format!("the body is longer than the declared {} bytes", announced.unwrap_or_default());
+        return Err(BodyError { fault: BodyFault::TooLarge, reason }.into());
+    }
+    if size > MAX_PUT_SIZE {
+        return Err(DomainError::EntityTooLarge { size, max: MAX_PUT_SIZE });
+    }
+    Ok(())
+}
+
+fn check_digests(checks: &BodyChecks, digests: &Digests) -> Result<(), DomainError> {
+    if checks.md5.is_some_and(|md5| md5 != digests.md5) {
+        return Err(DomainError::BadDigest);
+    }
+    let Some(request) = &checks.checksum else { return Ok(()) };
+    let expected = match &request.expected {
+        Expected::Unknown => return Ok(()),
+        Expected::Value(value) => value,
+        Expected::Trailer(trailer) => trailer.get().ok_or(DomainError::MissingTrailer)?,
+    };
+    match &digests.checksum {
+        Some(Checksum { algorithm, value, .. }) if *algorithm == request.algorithm => {
+            if value == expected {
+                Ok(())
+            } else {
+                let (expected, found) = (hex::encode(expected), hex::encode(value));
+                Err(DomainError::BadChecksum { algorithm: *algorithm, expected, found })
+            }
+        }
+        other => Err(DomainError::ChecksumMismatch { wanted: other.as_ref().map(|c| c.algorithm) }),
+    }
+}
+
+impl<'a> Receiver<'a> {
+    /// The next piece of the body, while sends go on and references are renewed. `holds`: of which memory the client
+    /// has some.
+    async fn next_piece(
+        &mut self,
+        body: &mut Body,
+        holds: Option<&Budget>,
+    ) -> Result<Option<Bytes>, DomainError> {
+        loop {
+            let left = self.renew_at.saturating_sub(self.blocks.rows.env.now());
+            // At its end the time-out still polls the body first: a body that never waits must not put off a renewal.
+            if !left.is_zero() {
+                let next = tokio::time::timeout(left, self.stall_guard.next(body, holds));
+                if let Ok(piece) = while_sending(&mut self.sends, next).await? {
+                    return piece;
+                }
+            }
+            Box::pin(self.renew()).await?;
+        }
+    }
+
+    /// Tells the storage nodes that this upload lives.
+    async fn renew(&mut self) -> Result<(), DomainError> {
+        let stored: Vec<BlockEntry> = {
+            let sent = &self.sends.sent;
+            self.entries.iter().filter(|entry| sent.get(&entry.hash) == Some(&None)).copied().collect()
+        };
+        // What is on its way may have been written since it was sent, but is not renewed.
+        let oldest = self.sends.oldest();
+        let blocks = self.blocks.clone();
+        let renewal = blocks.renew(self.target.referrer(), &stored, self.since);
+        let renewed = while_sending(&mut self.sends, renewal).await??;
+        self.renew_at = blocks.rows.env.now() + if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
+        if let Some(since) = renewed {
+            self.since = oldest.map_or(since, |oldest| oldest.min(since));
+        }
+        Ok(())
+    }
+
+    /// Claims memory for the next block. `left`: bytes still to come, if known.
+    async fn begin(&mut self, left: Option<u64>) -> Result<Filling<'a>, DomainError> {
+        let config = &self.blocks.config;
+        let encrypts = self.blocks.encrypts(self.customer_key);
+        let most = if encrypts { config.block_size.min(MAX_PLAIN_BLOCK) } else { config.block_size };
+        let plain = left.map_or(most, |left| left.clamp(1, most as u64) as usize);
+        let memory = match left {
+            Some(left) if left <= config.inline_max as u64 => &self.blocks.memory.small,
+            _ => &self.blocks.memory.uploads,
+        };
+        let claim =
+            memory.claim(plain + if encrypts { encrypted_len(plain) + block::OVERHEAD } else { plain });
+        let claim = while_sending(&mut self.sends, claim).await??;
+        let capacity = plain + block::OVERHEAD;
+        // Without a known length most bodies are small: let it grow.
+        let mut envelope =
+            Vec::with_capacity(if left.is_some() { capacity } else { capacity.min(IN_LINE_BYTES) });
+        envelope.push(block::RAW);
+        Ok(Filling { envelope, capacity, memory, claim })
+    }
+
+    /// Hashes, seals and sends a block.
+    async fn send(&mut self, filling: Option<Filling<'_>>, is_last: bool) -> Result<(), DomainError> {
+        let Some(filling) = filling else { return Ok(()) };
+        let EncodedBlock { entry, envelope } = self.encode(filling, is_last).await?;
+        self.entries.push(entry);
+        if !self.sends.sent.contains_key(&entry.hash) {
+            self.put(entry.hash, envelope).await?;
+        }
+        Ok(())
+    }
+
+    /// Compresses, encrypts and hashes a block.
+    async fn encode(&mut self, filling: Filling<'_>, is_last: bool) -> Result<EncodedBlock, DomainError> {
+        let Filling { envelope, mut claim, .. } = filling;
+        let len = envelope.len() - block::OVERHEAD;
+        let raw = match claim.split(envelope.len().min(self.blocks.config.block_size)) {
+            Some(part) => hold(envelope, part),
+            None => Bytes::from(envelope),
+        };
+        let plain = raw.slice(block::OVERHEAD..);
+        let digests = self
+            .digests
+            .get_or_insert_with(|| DigestTask::start(self.blocks, Digesting::new(self.target.algorithm)));
+        while_sending(&mut self.sends, digests.push(plain.clone(), is_last)).await??;
+        let level = self.blocks.config.compression;
+        // The cluster may have become encrypted since the block was begun. The commit replaces blocks that are stored plain.
+        let encrypts = self.blocks.encrypts(self.customer_key) && len <= MAX_PLAIN_BLOCK;
+        let secret = encrypts.then(|| self.blocks.new_secret(self.entries.len(), self.customer_key));
+        let encode = move || {
+            if let Some(secret) = secret {
+                let EncodedBlock { entry, envelope } = secret.encrypt(&plain, level);
+                return (entry, Some(envelope));
+            }
+            let entry = BlockEntry { hash: Hash::of(&plain), len: len as u32, key: None };
+            (entry, level.and_then(|level| block::compressed(&plain, level)))
+        };
+        let (entry, packed) = if len <= IN_LINE_BYTES {
+            encode()
+        } else {
+            while_sending(&mut self.sends, self.blocks.rows.env.run_blocking(encode)).await??
+        };
+        let envelope = match packed {
+            Some(packed) => {
+                let part = claim.split(packed.len());
+                hold(packed, part.unwrap_or(claim))
+            }
+            None => raw,
+        };
+        Ok(EncodedBlock { entry, envelope })
+    }
+
+    /// Whether the window has room for a block of `bytes`, whose memory is claimed already. It has while nothing is in flight.
+    fn has_room(&self, bytes: usize) -> bool {
+        let held = self.sends.calls.len();
+        (held < MIN_PUT_WINDOW || self.blocks.memory.uploads.can_spare(0)) && self.window.admits(held, bytes)
+    }
+
+    async fn put(&mut self, hash: Hash, envelope: Bytes) -> Result<(), DomainError> {
+        let bytes = envelope.len();
+        while !self.has_room(bytes) {
+            if let Some(sent) = self.sends.next().await {
+                sent?;
+            }
+        }
+        self.sends.sent.insert(hash, Some(Moment::now(&self.blocks.rows.env)));
+        let (blocks, referrer) = (self.blocks, self.target.referrer());
+        self.window.note_round_trip(blocks.rows.store.round_trip(&hash, Upload));
+        self.sends.calls.push(Box::pin(async move {
+            blocks.put_block(referrer, hash, envelope).await?;
+            Ok(Some(hash))
+        }));
+        Ok(())
+    }
+
+    /// Ends the body: returns it inline if it is small, and otherwise sends the rest and waits until all blocks are durable.
+    async fn finish(self, size: u64, last: Option<Filling<'_>>) -> Result<(Digests, Content), DomainError> {
+        if self.entries.is_empty() && size <= self.target.inline_max as u64 {
+            let mut envelope = last.map_or_else(|| vec![block::RAW], |filling| filling.envelope);
+            envelope.drain(..block::OVERHEAD);
+            let mut digesting = Digesting::new(self.target.algorithm);
+            digesting.update(&envelope);
+            return Ok((
+                digesting.finish(),
+                Content::Inline(self.blocks.inline(envelope, self.customer_key)),
+            ));
+        }
+        // Boxed, to keep the future of a small upload small.
+        Box::pin(self.finish_blocks(last)).await
+    }
+
+    async fn finish_blocks(mut self, last: Option<Filling<'_>>) -> Result<(Digests, Content), DomainError> {
+        if self.target.holds_back_block
+            && self.entries.is_empty()
+            && let Some(filling) = last
+        {
+            let encoded = self.encode(filling, true).await?;
+            return Ok((self.finish_digests().await?, Content::SingleBlock(encoded)));
+        }
+        self.send(last, true).await?;
+        if self.entries.len() > MAX_ROW_BLOCKS {
+            let (blocks, version, entries) = (self.blocks.clone(), self.target.version, self.entries.clone());
+            self.sends.calls.push(Box::pin(async move {
+                blocks.write_manifest(version, &entries).await?;
+                Ok(None)
+            }));
+        }
+        while let Some(sent) = self.sends.next().await {
+            sent?;
+        }
+        let digests = self.finish_digests().await?;
+        Ok((digests, Content::Blocks(Referred { blocks: self.entries, since: self.since })))
+    }
+
+    async fn finish_digests(&mut self) -> Result<Digests, DomainError> {
+        match self.digests.take() {
+            Some(task) => task.finish().await,
+            None => Ok(Digesting::new(self.target.algorithm).finish()),
+        }
+    }
+}
+
+impl Blocks {
+    /// Stores a block and its reference on a write quorum.
+    pub(super) async fn put_block(
+        &self,
+        referrer: Referrer<'_>,
+        block: Hash,
+        envelope: Bytes,
+    ) -> Result<(), DomainError> {
+        Ok(self.rows.store.put_block(block, self.reference(referrer, block), envelope).await?)
+    }
+
+    /// Stores the only block of a body.
+    pub(crate) async fn store_encoded(
+        &self,
+        referrer: Referrer<'_>,
+        EncodedBlock { entry, envelope }: EncodedBlock,
+    ) -> Result<Referred, DomainError> {
+        let since = Moment::now(&self.rows.env);
+        self.put_block(referrer, entry.hash, envelope).await?;
+        Ok(Referred { blocks: vec![entry], since })
+    }
+}

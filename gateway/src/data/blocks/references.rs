@@ -1,0 +1,306 @@
+//! References to blocks, their renewal, and the manifest rows of long block lists.
+//!
+//! A new reference to a stored block usually moves no data. If the nodes that answer hold too little of the block for the reference's
+//! class, the gateway reads the block and puts it again. That can apply to every block of a large object: when it is copied while a zone
+//! is down, or from the coded class to the standard one.
+
+use super::Blocks;
+use super::budget::hold;
+use crate::data::error::DomainError;
+use crate::data::rows::all;
+use crate::data::rows::moment::Moment;
+use crate::data::store::{Refer, StoreError, row_bytes};
+use crate::limits::{PUT_AGAIN_BLOCKS_IN_FLIGHT, REFER_BATCH};
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use hayloft_common::block;
+use hayloft_common::env::Env;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::VersionId;
+use hayloft_common::limits::{MANIFEST_CHUNK, MAX_ROW_BLOCKS};
+use hayloft_common::map::HashSet;
+use hayloft_common::schema::{
+    BlockEntry, BlockOwner, BlockRefRow, ManifestRow, StorageClass, place_of, place_of_block,
+};
+use hayloft_common::times::{COMMIT_MAX_AGE, HEARTBEAT, HEARTBEAT_RETRY, RENEWAL_MAX_AGE};
+use hayloft_proto::message::table::{RowBytes, WriteMode};
+use std::collections::BTreeMap;
+
+/// The version or part whose references are written.
+#[derive(Clone, Copy)]
+pub(crate) struct Referrer<'a> {
+    pub(crate) version: VersionId,
+    pub(crate) owner: &'a BlockOwner,
+    pub(crate) class: StorageClass,
+}
+
+/// Blocks in order, durable, with references of one version; with manifest rows if more than `MAX_ROW_BLOCKS`.
+pub(crate) struct Referred {
+    pub(crate) blocks: Vec<BlockEntry>,
+    /// No reference was written or renewed before this.
+    pub(crate) since: Moment,
+}
+
+impl Referred {
+    /// Whether the version may be committed as it is: no node can have begun to give up its references.
+    pub(crate) fn is_fresh(&self, env: &Env) -> bool {
+        self.blocks.is_empty() || self.since.age(env) <= COMMIT_MAX_AGE
+    }
+}
+
+/// References of an upload could not be kept fresh.
+pub(crate) fn not_fresh() -> DomainError {
+    let detail = "the upload's block references could not be renewed in time; restart the upload";
+    DomainError::unavailable(detail)
+}
+
+fn renewal_failed(error: &DomainError) -> DomainError {
+    tracing::warn!(%error, "cannot renew the block references of an upload; aborting the upload");
+    not_fresh()
+}
+
+impl Blocks {
+    /// A live reference to a block, made now.
+    pub(crate) fn reference(
+        &self,
+        Referrer { version, owner, class }: Referrer<'_>,
+        block: Hash,
+    ) -> RowBytes {
+        let created_ms = self.rows.env.wall_millis();
+        row_bytes(&BlockRefRow { block, version, created_ms, owner: owner.clone(), deleted: false, class })
+    }
+
+    /// Adds references to stored blocks, and returns the blocks that must go through [`Blocks::put_again`] before the version is
+    /// committed. 1 R for any number of blocks.
+    pub(crate) async fn add_references(
+        &self,
+        referrer: Referrer<'_>,
+        blocks: &[BlockEntry],
+    ) -> Result<Vec<BlockEntry>, DomainError> {
+        Ok(self.write_references(referrer, blocks, Refer::New(referrer.class)).await?)
+    }
+
+    /// Raises the class of existing references. Nodes then need less of each block, so nothing has to be put again.
+    pub(crate) async fn raise_class(
+        &self,
+        referrer: Referrer<'_>,
+        blocks: &[BlockEntry],
+    ) -> Result<(), DomainError> {
+        self.write_references(referrer, blocks, Refer::Renewal).await?;
+        Ok(())
+    }
+
+    /// Returns the blocks of which nodes hold too little, each once. `Conflict` if the version's references were deleted.
+    async fn write_references(
+        &self,
+        referrer: Referrer<'_>,
+        blocks: &[BlockEntry],
+        refer: Refer,
+    ) -> Result<Vec<BlockEntry>, StoreError> {
+        let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
+        let mut seen = HashSet::default();
+        for entry in blocks.iter().filter(|entry| seen.insert(entry.hash)) {
+            let place = place_of_block(&entry.hash);
+            let partition = self.rows.store.partition_of(&place);
+            let (_, rows) = partitions.entry(partition).or_insert_with(|| (place, Vec::new()));
+            rows.push(self.reference(referrer, entry.hash));
+        }
+        let mut calls = Vec::new();
+        for (place, rows) in partitions.into_values() {
+            for batch in rows.chunks(REFER_BATCH) {
+                calls.push(self.rows.store.refer_blocks(place, batch.to_vec(), refer));
+            }
+        }
+        let mut lacking: HashSet<Hash> = all(calls).await?.into_iter().flatten().collect();
+        Ok(blocks.iter().filter(|entry| lacking.remove(&entry.hash)).copied().collect())
+    }
+
+    /// Reads the `lacking` blocks and stores them whole on a write quorum. All references of `referred` are renewed meanwhile.
+    /// `Damaged` if a block is lost.
+    pub(crate) async fn put_again(
+        &self,
+        referrer: Referrer<'_>,
+        referred: &mut Referred,
+        lacking: Vec<BlockEntry>,
+    ) -> Result<(), DomainError> {
+        if lacking.is_empty() {
+            return Ok(());
+        }
+        // Boxed, to keep the futures of all writes small.
+        Box::pin(self.while_renewing(referrer, referred, self.transfer_all(referrer, lacking))).await
+    }
+
+    async fn transfer_all(&self, referrer: Referrer<'_>, blocks: Vec<BlockEntry>) -> Result<(), DomainError> {
+        let mut transfers = stream::iter(blocks)
+            .map(|entry| self.transfer(referrer, entry))
+            .buffer_unordered(PUT_AGAIN_BLOCKS_IN_FLIGHT);
+        while transfers.try_next().await?.is_some() {}
+        Ok(())
+    }
+
+    async fn transfer(&self, referrer: Referrer<'_>, entry: BlockEntry) -> Result<(), DomainError> {
+        // One claim covers the block and its envelope, so that no transfer waits for memory while it holds some.
+        let claim = self.memory.downloads.claim(2 * entry.stored_len() + block::OVERHEAD).await?;
+        let stored = self.rows.store.get_block(entry.hash, entry.stored_len()).await?;
+        let level = self.config.compression.filter(|_| entry.key.is_none());
+        let envelope = self.rows.env.run_blocking(move || block::seal(&stored, level)).await?;
+        let reference = self.reference(referrer, entry.hash);
+        Ok(self.rows.store.put_block(entry.hash, reference, hold(envelope, claim)).await?)
+    }
+
+    /// Renews the references of an uncommitted version, which are fresh since `since`. Returns the time since which they are fresh
+    /// now, or `None` if the renewal should be retried soon. Fails if they are too old to go on with.
+    pub(super) async fn renew(
+        &self,
+        referrer: Referrer<'_>,
+        blocks: &[BlockEntry],
+        since: Moment,
+    ) -> Result<Option<Moment>, DomainError> {
+        let began = Moment::now(&self.rows.env);
+        let renewed = match self.write_references(referrer, blocks, Refer::Renewal).await {
+            Ok(lacking) => self.transfer_all(referrer, lacking).await,
+            Err(error @ StoreError::Unavailable(_)) => Err(error.into()),
+            Err(error) => return Err(renewal_failed(&error.into())),
+        };
+        let age = since.age(&self.rows.env);
+        match renewed {
+            // A renewal that comes so late may meet nodes that have begun to delete the references.
+            Ok(()) if age > COMMIT_MAX_AGE => Err(not_fresh()),
+            Ok(()) => Ok(Some(began)),
+            Err(error) if age > RENEWAL_MAX_AGE || !error.is_retryable() => Err(renewal_failed(&error)),
+            Err(error) => {
+                tracing::warn!(%error, "cannot renew the block references of an upload; will retry");
+                Ok(None)
+            }
+        }
+    }
+
+    /// Awaits `work` while the references of an uncommitted version are renewed.
+    pub(crate) async fn while_renewing<T>(
+        &self,
+        referrer: Referrer<'_>,
+        referred: &mut Referred,
+        work: impl Future<Output = Result<T, DomainError>>,
+    ) -> Result<T, DomainError> {
+        let heartbeat = async {
+            let mut pause = HEARTBEAT.saturating_sub(referred.since.age(&self.rows.env));
+            loop {
+                tokio::time::sleep(pause).await;
+                let renewed = match self.renew(referrer, &referred.blocks, referred.since).await {
+                    Ok(renewed) => renewed,
+                    Err(error) => return error,
+                };
+                pause = if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
+                referred.since = renewed.unwrap_or(referred.since);
+            }
+        };
+        tokio::select! { biased;
+            done = work => done,
+            error = heartbeat => Err(error),
+        }
+    }
+
+    /// Writes the manifest rows of a block list too long for its row. 1 R.
+    pub(crate) async fn write_manifest(
+        &self,
+        version: VersionId,
+        blocks: &[BlockEntry],
+    ) -> Result<(), DomainError> {
+        let rows: Vec<_> = (0u32..)
+            .zip(blocks.chunks(MANIFEST_CHUNK))
+            .map(|(chunk, blocks)| ManifestRow {
+                version,
+                chunk,
+                blocks: blocks.to_vec(),
+                deleted: false,
+                sealed: None,
+            })
+            .map(|row| row_bytes(&row))
+            .collect();
+        // A frame holds some ten chunks with ease: each has 36 KiB, or 80 KiB with keys.
+        let batches: Vec<Vec<RowBytes>> = rows.chunks(8).map(<[_]>::to_vec).collect();
+        let place = place_of(&version.0);
+        let write = |batch| self.rows.store.write_rows(place, WriteMode::Put, batch);
+        all(batches.into_iter().map(write).collect()).await?;
+        Ok(())
+    }
+
+    /// One manifest row's blocks. 1 R.
+    async fn read_manifest(&self, version: VersionId, chunk: u32) -> Result<Vec<BlockEntry>, DomainError> {
+        let row: Option<ManifestRow> =
+            self.rows.read(version.0.to_vec(), chunk.to_be_bytes().to_vec()).await?;
+        match row {
+            Some(row) if !row.deleted => Ok(row.blocks),
+            _ => Err(DomainError::Damaged {
+                detail: format!("block list {chunk} of version {version} is missing"),
+            }),
+        }
+    }
+
+    /// One manifest row of an object, verified against the `digests` in the object's row. 1 R.
+    pub(crate) async fn read_object_manifest(
+        &self,
+        version: VersionId,
+        chunk: u32,
+        digests: &[Hash],
+    ) -> Result<Vec<BlockEntry>, DomainError> {
+        let blocks = self.read_manifest(version, chunk).await?;
+        if ManifestRow::digest(&blocks).as_ref() != digests.get(chunk as usize) {
+            let detail = format!("block list {chunk} of version {version} belongs to another object");
+            return Err(DomainError::Damaged { detail });
+        }
+        Ok(blocks)
+    }
+
+    /// All blocks in the `chunks` manifest rows of a part. Its id is random, so no other block list can have it.
+    pub(crate) async fn read_part_manifests(
+        &self,
+        version: VersionId,
+        chunks: u32,
+    ) -> Result<Vec<BlockEntry>, DomainError> {
+        let lists = all((0..chunks).map(|chunk| self.read_manifest(version, chunk)).collect()).await?;
+        Ok(lists.concat())
+    }
+
+    /// Gives a version stored blocks: references, and manifest rows if there are many. 1 R, unless blocks must be put again.
+    pub(crate) async fn adopt(
+        &self,
+        referrer: Referrer<'_>,
+        blocks: Vec<BlockEntry>,
+    ) -> Result<Referred, DomainError> {
+        let since = Moment::now(&self.rows.env);
+        let manifest = self.write_manifest_if_long(referrer.version, &blocks);
+        let (lacking, ()) = tokio::try_join!(self.add_references(referrer, &blocks), manifest)?;
+        let mut referred = Referred { blocks, since };
+        self.put_again(referrer, &mut referred, lacking).await?;
+        Ok(referred)
+    }
+
+    /// As [`Blocks::adopt`], for a version that takes the blocks over from live references of the same class. It is exactly as safe as
+    /// those were, so no block is read or moved, and a lost one is no obstacle.
+    pub(crate) async fn inherit(
+        &self,
+        referrer: Referrer<'_>,
+        blocks: &[BlockEntry],
+    ) -> Result<(), DomainError> {
+        let references = async { Ok(self.write_references(referrer, blocks, Refer::Renewal).await?) };
+        tokio::try_join!(references, self.write_manifest_if_long(referrer.version, blocks)).map(drop)
+    }
+
+    async fn write_manifest_if_long(
+        &self,
+        version: VersionId,
+        blocks: &[BlockEntry],
+    ) -> Result<(), DomainError> {
+        if blocks.len() > MAX_ROW_BLOCKS { self.write_manifest(version, blocks).await } else { Ok(()) }
+    }
+
+    /// As [`Blocks::adopt`], for a version about to be committed instead of another one.
+    pub(crate) async fn adopt_again(
+        &self,
+        referrer: Referrer<'_>,
+        referred: &mut Referred,
+    ) -> Result<(), DomainError> {
+        *referred = self.adopt(referrer, referred.blocks.clone()).await?;
+        if referred.is_fresh(&self.rows.env) { Ok(()) } else { Err(not_fresh()) }
+    }
+}

@@ -1,0 +1,213 @@
+//! Gives a new version the bytes of stored blocks: for copies, and for encrypting blocks that were stored in plaintext.
+//!
+//! A block that the version can use as it is only gets a reference. Parts of blocks, and plain blocks that must be encrypted, are read
+//! and stored again, within the window of uploads. That can take hours, so the version's references are renewed meanwhile.
+
+use super::Blocks;
+use super::budget::hold;
+use super::encrypt::masked;
+use super::read::{Fetch, Piece};
+use super::receive::EncodedBlock;
+use super::references::{Referred, Referrer};
+use crate::data::error::DomainError;
+use crate::data::rows::moment::Moment;
+use crate::limits::{IN_LINE_BYTES, MIN_PUT_WINDOW};
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::FuturesOrdered;
+use hayloft_common::block;
+use hayloft_common::crypt::{CustomerKey, MAX_PLAIN_BLOCK, encrypted_len};
+use hayloft_common::hash::Hash;
+use hayloft_common::id::VersionId;
+use hayloft_common::limits::MAX_ROW_BLOCKS;
+use hayloft_common::schema::BlockEntry;
+use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
+use hayloft_proto::transport::flow_control::Direction::Upload;
+use hayloft_proto::transport::flow_control::window::Transfer;
+use std::sync::Arc;
+
+/// The version that receives blocks.
+#[derive(Clone, Copy)]
+pub(crate) struct Destination<'a> {
+    pub(crate) referrer: Referrer<'a>,
+    pub(crate) customer_key: Option<&'a CustomerKey>,
+}
+
+/// The destination's block list, with a gap for each piece that must be stored again, and those pieces in order.
+fn plan(pieces: &[Piece], encrypt: bool) -> (Vec<Option<BlockEntry>>, Vec<Piece>) {
+    let (mut list, mut gaps) = (Vec::with_capacity(pieces.len()), Vec::new());
+    for piece in pieces {
+        if piece.is_whole() && piece.entry.key.is_some() == encrypt {
+            list.push(Some(piece.entry));
+            continue;
+        }
+        for from in (piece.from..piece.to).step_by(MAX_PLAIN_BLOCK) {
+            list.push(None);
+            gaps.push(Piece { entry: piece.entry, from, to: piece.to.min(from + MAX_PLAIN_BLOCK) });
+        }
+    }
+    (list, gaps)
+}
+
+impl Blocks {
+    /// As [`Blocks::adopt`], but stores plain blocks again, encrypted, where [`Blocks::must_encrypt`] says so. The destination gets no
+    /// reference to those plain blocks, and must have none from before: nothing would ever delete it.
+    pub(crate) async fn adopt_encrypted(
+        self: &Arc<Self>,
+        to: Destination<'_>,
+        mut blocks: Vec<BlockEntry>,
+    ) -> Result<Referred, DomainError> {
+        if self.must_encrypt(&blocks, to.customer_key) {
+            let pieces: Vec<Piece> = blocks.into_iter().map(Piece::whole).collect();
+            return Box::pin(self.adopt_pieces(to, &pieces)).await;
+        }
+        for block in &mut blocks {
+            *block = masked(*block, to.customer_key);
+        }
+        self.adopt(to.referrer, blocks).await
+    }
+
+    /// Replaces the blocks of the uncommitted version `old` by encrypted ones that belong to `new`. Garbage collection later removes
+    /// the references of `old`, which must never be committed.
+    pub(crate) async fn encrypt_uncommitted(
+        self: &Arc<Self>,
+        old: Referrer<'_>,
+        new: VersionId,
+        referred: &mut Referred,
+    ) -> Result<(), DomainError> {
+        let to = Destination { referrer: Referrer { version: new, ..old }, customer_key: None };
+        let work = self.adopt_encrypted(to, referred.blocks.clone());
+        // The old references may be all that keeps the plain blocks until they have been read.
+        *referred = self.while_renewing(old, referred, work).await?;
+        Ok(())
+    }
+
+    /// Gives the destination the bytes of `pieces`, with manifest rows if it needs them. Pieces that are stored again must be unmasked.
+    pub(crate) async fn adopt_pieces(
+        self: &Arc<Self>,
+        to: Destination<'_>,
+        pieces: &[Piece],
+    ) -> Result<Referred, DomainError> {
+        let encrypt = self.encrypts(to.customer_key) || pieces.iter().any(|piece| piece.entry.key.is_some());
+        let (list, gaps) = plan(pieces, encrypt);
+        let shared: Vec<BlockEntry> = list.iter().flatten().copied().collect();
+        let began = Moment::now(&self.rows.env);
+        let refer = self.add_references(to.referrer, &shared);
+        let (lacking, stored) =
+            tokio::try_join!(refer, self.store_again(to, encrypt, &gaps, &shared, began))?;
+        let mut new = stored.blocks.into_iter();
+        let blocks: Vec<BlockEntry> = list
+            .into_iter()
+            .filter_map(|shared| shared.or_else(|| new.next()))
+            .map(|entry| masked(entry, to.customer_key))
+            .collect();
+        if blocks.len() > MAX_ROW_BLOCKS {
+            self.write_manifest(to.referrer.version, &blocks).await?;
+        }
+        let mut referred = Referred { blocks, since: stored.since };
+        self.put_again(to.referrer, &mut referred, lacking).await?;
+        Ok(referred)
+    }
+
+    /// Gives the destination bytes of an inline object, as one block or none.
+    pub(crate) async fn adopt_bytes(
+        &self,
+        to: Destination<'_>,
+        plain: Bytes,
+    ) -> Result<Referred, DomainError> {
+        if plain.is_empty() {
+            return Ok(Referred { blocks: Vec::new(), since: Moment::now(&self.rows.env) });
+        }
+        let sealed = self.encode_block(to, self.encrypts(to.customer_key), 0, plain).await?;
+        self.store_encoded(to.referrer, sealed).await
+    }
+
+    /// Stores each piece as a new block. Renews the references to these and to `shared`, none of which is older than `since`.
+    async fn store_again(
+        self: &Arc<Self>,
+        to: Destination<'_>,
+        encrypt: bool,
+        pieces: &[Piece],
+        shared: &[BlockEntry],
+        mut since: Moment,
+    ) -> Result<Referred, DomainError> {
+        let env = &self.rows.env;
+        let mut blocks: Vec<BlockEntry> = Vec::with_capacity(pieces.len());
+        let mut renew_at = env.now() + HEARTBEAT;
+        let mut window = self.use_link(Upload, MIN_PUT_WINDOW);
+        let mut calls = FuturesOrdered::new();
+        while blocks.len() < pieces.len() {
+            // The window drains before a renewal, which must cover every block that was begun, and may need their memory.
+            if calls.is_empty() && env.now() >= renew_at {
+                let referred = [shared, blocks.as_slice()].concat();
+                let renewed = self.renew(to.referrer, &referred, since).await?;
+                renew_at = env.now() + if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
+                since = renewed.unwrap_or(since);
+            }
+            while let Some(piece) = pieces.get(blocks.len() + calls.len())
+                && (calls.is_empty() || env.now() < renew_at)
+                && self.can_rewrite(&window, calls.len(), piece)
+            {
+                let position = blocks.len() + calls.len();
+                // The new block has no hash yet. The old one's nodes stand for its nodes.
+                window.note_round_trip(self.rows.store.round_trip(&piece.entry.hash, Upload));
+                calls.push_back(async move {
+                    let claim = self.memory.downloads.claim(piece.memory()).await?;
+                    let plain = Fetch::start(self, piece.clone(), claim).wait(None).await?;
+                    let EncodedBlock { entry, envelope } =
+                        self.encode_block(to, encrypt, position, plain).await?;
+                    self.put_block(to.referrer, entry.hash, envelope).await?;
+                    Ok::<_, DomainError>(entry)
+                });
+            }
+            blocks.extend(calls.next().await.transpose()?);
+        }
+        Ok(Referred { blocks, since })
+    }
+
+    /// Whether `piece` may start beside `held` others. These may not have claimed their memory yet, so it must be spare too.
+    fn can_rewrite(&self, window: &Transfer, held: usize, piece: &Piece) -> bool {
+        let bytes = piece.memory();
+        let all = (held + 1) * bytes;
+        let has_memory = self.memory.uploads.can_spare(all) && self.memory.downloads.can_spare(all);
+        (held < MIN_PUT_WINDOW || has_memory) && window.admits(held, bytes)
+    }
+
+    async fn encode_block(
+        &self,
+        to: Destination<'_>,
+        encrypt: bool,
+        position: usize,
+        plain: Bytes,
+    ) -> Result<EncodedBlock, DomainError> {
+        let (len, level) = (plain.len(), self.config.compression);
+        let claim = self.memory.uploads.claim(encrypted_len(len) + block::OVERHEAD).await?;
+        let secret = encrypt.then(|| self.new_secret(position, to.customer_key));
+        let seal = move || match secret {
+            Some(secret) => secret.encrypt(&plain, level),
+            None => EncodedBlock {
+                entry: BlockEntry { hash: Hash::of(&plain), len: len as u32, key: None },
+                envelope: block::seal(&plain, level),
+            },
+        };
+        let EncodedBlock { entry, envelope } =
+            if len <= IN_LINE_BYTES { seal() } else { self.rows.env.run_blocking(seal).await? };
+        Ok(EncodedBlock { entry, envelope: hold(envelope, claim) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::limits::MAX_BLOCK_SIZE;
+
+    #[test]
+    fn the_largest_plain_block_becomes_two_encrypted_ones() {
+        let entry = BlockEntry { hash: Hash::default(), len: MAX_BLOCK_SIZE as u32, key: None };
+        assert_eq!(plan(&[Piece::whole(entry)], false), (vec![Some(entry)], Vec::new()));
+        let (list, gaps) = plan(&[Piece::whole(entry)], true);
+        let ranges: Vec<_> = gaps.iter().map(|piece| (piece.from, piece.to)).collect();
+        assert_eq!(list, [None, None]);
+        assert_eq!(ranges, [(0, MAX_PLAIN_BLOCK), (MAX_PLAIN_BLOCK, MAX_BLOCK_SIZE)]);
+    }
+}

@@ -1,0 +1,378 @@
+//! Buckets: name resolution, S3's create, delete and list, and the admin operations.
+//!
+//! A name is resolved through the key's local aliases, then the global alias row, then the bucket's row. All are cached, and
+//! read again (two round trips) before a request is refused. See `keys` for how long a cached row is used.
+//!
+//! A name is assigned and released by a conditional write of its alias row ([`crate::data::rows::compare_and_set`]). If two requests
+//! create the same name concurrently, one wins and the other's bucket is deleted. Deleting a bucket first checks its contents,
+//! so it starts in `objects::bucket`.
+
+use super::shards::{check_count, default_count, spreading_id};
+use super::types::{Bucket, BucketCounters, BucketEntry, BucketInfo, BucketKey, CallerAccess, NewBucket};
+use super::usage::count_objects;
+use super::{Control, Source};
+use crate::data::error::DomainError;
+use crate::data::rows::all;
+use crate::data::store::row_bytes;
+use hayloft_common::crdt::{Lww, LwwMap};
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::{
+    BucketRow, KeyId, KeyRow, Permissions, Quotas, TableId, control_partition_key, place_of,
+};
+use hayloft_common::stamp::Stamp;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Longest wait for the count of a bucket's items, which all nodes have a part in, when the bucket is shown.
+const ITEMS_WAIT: Duration = Duration::from_secs(3);
+
+pub(crate) fn no_such_bucket(name: impl ToString) -> DomainError {
+    DomainError::NoSuchBucket { name: name.to_string() }
+}
+
+impl Control {
+    /// Resolves a bucket name for a caller, with the caller's permissions. `fresh` bypasses the cache.
+    pub async fn bucket_access(
+        &self,
+        key: Option<&KeyId>,
+        name: &str,
+        fresh: bool,
+    ) -> Result<CallerAccess, DomainError> {
+        let row = match key {
+            None => None,
+            Some(id) if fresh => Some(self.key_fresh(id).await?),
+            Some(id) => Some(self.key(id).await?),
+        };
+        let local = row.as_ref().and_then(|row| row.local_aliases.get(name)).and_then(|alias| alias.value);
+        let id = match local {
+            Some(id) => id,
+            None => self.alias_target(name, fresh).await?.ok_or_else(|| self.missing_bucket(name))?,
+        };
+        let bucket = self.bucket_of(id, name, fresh).await?;
+        let given =
+            row.as_ref().and_then(|row| row.buckets.get(&id)).map(|given| given.value).unwrap_or_default();
+        Ok(CallerAccess { bucket, given, rules: self.settings(id).await?.rules()? })
+    }
+
+    /// Resolves a global name. A name that is not cached is read from a quorum.
+    pub async fn resolve(&self, name: &str) -> Result<Arc<Bucket>, DomainError> {
+        if let Some(id) = self.alias_target(name, false).await?
+            && let Ok(bucket) = self.bucket_of(id, name, false).await
+        {
+            return Ok(bucket);
+        }
+        let id = self.alias_target(name, true).await?.ok_or_else(|| self.missing_bucket(name))?;
+        self.bucket_of(id, name, true).await
+    }
+
+    /// The error for a name without a bucket. Stale records cannot tell that there is none.
+    fn missing_bucket(&self, name: &str) -> DomainError {
+        match self.source {
+            Source::Quorum => no_such_bucket(name),
+            Source::ReachableReplicas => {
+                DomainError::unavailable(format!("no quorum, and no reachable replica knows bucket {name}"))
+            }
+        }
+    }
+
+    async fn bucket_of(&self, id: BucketId, name: &str, fresh: bool) -> Result<Arc<Bucket>, DomainError> {
+        let cached = if fresh { None } else { self.buckets.get(self.rows.env.now(), &id) };
+        let row = match cached {
+            Some(row) => BucketRow::clone(&row),
+            None => self.bucket_row(id).await.map_err(|error| match error {
+                DomainError::NoSuchBucket { .. } => self.missing_bucket(name),
+                error => error,
+            })?,
+        };
+        let row = match self.source {
+            Source::Quorum => row,
+            Source::ReachableReplicas => Box::pin(self.for_offline_reads(row)).await?,
+        };
+        Ok(Arc::new(Bucket { name: name.to_owned(), row }))
+    }
+
+    /// A live bucket's row, read by quorum.
+    #[tracing::instrument(level = "debug", name = "bucket get", skip_all)]
+    pub async fn bucket_row(&self, id: BucketId) -> Result<BucketRow, DomainError> {
+        let asked = self.rows.env.now();
+        let read = self.rows.read::<BucketRow>(control_partition_key(TableId::Bucket), id.0.to_vec());
+        let (row, _) = tokio::try_join!(read, self.read_settings(id))?;
+        match row {
+            Some(row) if !row.deleted => {
+                self.buckets.put(asked, id, Arc::new(row.clone()));
+                Ok(row)
+            }
+            _ => {
+                self.buckets.remove(&id);
+                Err(no_such_bucket(id))
+            }
+        }
+    }
+
+    /// Buckets that `key` has any right on, with the names it sees, in order of names.
+    pub async fn list_buckets_of(&self, key: &KeyRow) -> Result<Vec<BucketEntry>, DomainError> {
+        let mut local: BTreeMap<BucketId, Vec<String>> = BTreeMap::new();
+        for (name, alias) in &key.local_aliases {
+            if let Some(id) = alias.value {
+                local.entry(id).or_default().push(name.clone());
+            }
+        }
+        let mine: Vec<(BucketId, Permissions)> =
+            key.buckets.iter().filter(|(_, p)| p.value.any()).map(|(id, p)| (*id, p.value)).collect();
+        let read = |(id, permissions)| async move {
+            match self.bucket_row(id).await {
+                Ok(row) => Ok(Some((row, permissions))),
+                Err(DomainError::NoSuchBucket { .. }) => Ok(None),
+                Err(error) => Err(error),
+            }
+        };
+        let rows = all(mine.into_iter().map(read).collect()).await?;
+        let mut out = Vec::new();
+        for (row, permissions) in rows.into_iter().flatten() {
+            let names = row.names().into_iter().chain(local.remove(&row.id).unwrap_or_default());
+            out.extend(names.map(|name| BucketEntry {
+                id: row.id,
+                name,
+                created_ms: row.created_ms,
+                permissions,
+            }));
+        }
+        out.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(out)
+    }
+
+    /// S3's CreateBucket: the key must be allowed to, and gets all rights.
+    pub async fn create_bucket_as(&self, key: &KeyId, name: &str) -> Result<Arc<Bucket>, DomainError> {
+        let mut row = self.key(key).await?;
+        if !row.create_bucket.value {
+            row = self.key_fresh(key).await?;
+        }
+        if let Some(id) = self.alias_target(name, true).await? {
+            // The right on it may be newer than what is cached of the key.
+            return Err(taken(&*self.key_fresh(key).await?, id, name));
+        }
+        if !row.create_bucket.value {
+            return Err(DomainError::MayNotCreateBucket);
+        }
+        let new = NewBucket {
+            global_alias: Some(name.to_owned()),
+            allow: Some((key.clone(), Permissions::ALL)),
+            ..NewBucket::default()
+        };
+        match self.create_bucket(new).await {
+            Ok(row) => Ok(Arc::new(Bucket { name: name.to_owned(), row })),
+            // Somebody was faster: maybe with the same key, which has its rights before the name is given.
+            Err(error @ DomainError::BucketAlreadyExists { .. }) => {
+                match self.alias_target(name, true).await? {
+                    Some(id) => Err(taken(&*self.key_fresh(key).await?, id, name)),
+                    None => Err(error),
+                }
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Makes a bucket with the names and rights given. The global name comes last: a failure before leaves a bucket that
+    /// nothing leads to but its id. One that does not get its name is deleted again.
+    pub async fn create_bucket(&self, new: NewBucket) -> Result<BucketRow, DomainError> {
+        if let Some(shards) = new.index_shards {
+            check_count(shards)?;
+        }
+        if let Some(name) = &new.global_alias {
+            self.check_free(name).await?;
+        }
+        let (id, index_shards) = self.place_index(new.index_shards);
+        let row = BucketRow {
+            id,
+            created_ms: self.rows.env.wall_millis(),
+            index_shards,
+            deleted: false,
+            aliases: LwwMap::new(),
+            monotonic_reads: Lww::default(),
+            quotas: Lww::default(),
+            tag: None,
+        };
+        self.rows.write_merge(&row).await?;
+        if let Some((key, permissions)) = &new.allow {
+            self.allow(row.id, key, *permissions).await?;
+        }
+        if let Some((key, name)) = &new.local_alias {
+            self.add_local_alias(row.id, key, name).await?;
+        }
+        if let Some(name) = &new.global_alias
+            && let Err(error) = self.add_global_alias(row.id, name).await
+        {
+            if matches!(error, DomainError::BucketAlreadyExists { .. }) {
+                self.discard_bucket(&row, &new).await;
+            }
+            return Err(error);
+        }
+        self.bucket_row(row.id).await
+    }
+
+    /// The id and the number of index shards of a new bucket.
+    fn place_index(&self, requested: Option<u16>) -> (BucketId, u16) {
+        let random = BucketId(self.rows.env.random_bytes());
+        let uses_layout = requested.is_some() || self.shards_follow_layout;
+        let Some(active) = self.rows.store.layout().filter(|_| uses_layout) else {
+            return (random, requested.unwrap_or(self.index_shards));
+        };
+        let layout = active.newest();
+        match requested.unwrap_or_else(|| default_count(layout)) {
+            1 => (random, 1),
+            shards => (spreading_id(layout, shards, random), shards),
+        }
+    }
+
+    /// Takes back a bucket that did not get its name. What can't be taken back leads nowhere.
+    async fn discard_bucket(&self, row: &BucketRow, new: &NewBucket) {
+        let discard = async {
+            if let Some((key, name)) = &new.local_alias {
+                self.remove_local_alias(row.id, key, name).await?;
+            }
+            if let Some((key, permissions)) = &new.allow {
+                self.deny(row.id, key, *permissions).await?;
+            }
+            self.rows.write_merge(&BucketRow { deleted: true, ..row.clone() }).await
+        };
+        if let Err(error) = discard.await {
+            tracing::warn!(bucket = %row.id, %error, "cannot clean up after a failed bucket creation; an empty bucket without a name remains");
+        }
+        self.buckets.remove(&row.id);
+    }
+
+    /// Turns monotonic reads of a bucket on or off; other gateways follow as their cached record ages. 2 R.
+    pub async fn set_monotonic_reads(&self, id: BucketId, on: bool) -> Result<BucketRow, DomainError> {
+        self.change_bucket(id, |row| {
+            row.monotonic_reads = Lww::new(self.rows.clock.above(row.monotonic_reads.stamp), on);
+        })
+        .await
+    }
+
+    /// Sets what the bucket may hold; other gateways follow as their cached record ages. 2 R.
+    pub async fn set_quotas(&self, id: BucketId, quotas: Quotas) -> Result<BucketRow, DomainError> {
+        self.change_bucket(id, |row| {
+            row.quotas = Lww::new(self.rows.clock.above(row.quotas.stamp), quotas);
+        })
+        .await
+    }
+
+    async fn change_bucket(
+        &self,
+        id: BucketId,
+        change: impl FnOnce(&mut BucketRow) + Send,
+    ) -> Result<BucketRow, DomainError> {
+        let mut row = self.bucket_row(id).await?;
+        change(&mut row);
+        self.rows.write_merge(&row).await?;
+        self.buckets.put(self.rows.env.now(), id, Arc::new(row.clone()));
+        Ok(row)
+    }
+
+    /// Frees the names of a bucket and marks it as deleted. Nothing may be in it.
+    pub(crate) async fn remove_bucket(&self, row: &BucketRow) -> Result<(), DomainError> {
+        for name in row.names() {
+            self.release_name(row.id, &name).await?;
+        }
+        // The only plain write of a bucket's row. Nodes tell it from a copy, and need it as evidence before they delete late objects.
+        let tombstone = row_bytes(&BucketRow { deleted: true, ..row.clone() });
+        let place = place_of(&control_partition_key(TableId::Bucket));
+        self.rows.write_put(place, Stamp::ZERO, |_| vec![tombstone.clone()]).await?;
+        self.buckets.remove(&row.id);
+        self.discard_settings(row.id).await;
+        Ok(())
+    }
+
+    /// All buckets that are not deleted.
+    pub async fn list_buckets(&self) -> Result<Vec<BucketRow>, DomainError> {
+        self.control_rows::<BucketRow>().await
+    }
+
+    /// A bucket with its keys and counters.
+    pub async fn bucket_info(&self, id: BucketId) -> Result<BucketInfo, DomainError> {
+        let row = self.bucket_row(id).await?;
+        let items = async {
+            let items = tokio::time::timeout(ITEMS_WAIT, self.rows.store.k2v().totals(id)).await;
+            Ok(items.ok().and_then(Result::ok))
+        };
+        let (keys, counters, items) = tokio::try_join!(self.list_keys(), self.counters(&row), items)?;
+        let keys = keys.into_iter().filter_map(|key| bucket_key(&key, id)).collect();
+        Ok(BucketInfo { row, keys, counters, items })
+    }
+
+    /// The key that has had its owner right on a bucket for longest, if any has one. Reads all keys.
+    pub async fn first_owner(&self, bucket: BucketId) -> Result<Option<KeyRow>, DomainError> {
+        let since = |key: &KeyRow| {
+            key.buckets.get(&bucket).filter(|rights| rights.value.owner).map(|rights| rights.stamp)
+        };
+        let owners = self.list_keys().await?.into_iter().filter_map(|key| Some((since(&key)?, key)));
+        Ok(owners.min_by_key(|(since, _)| *since).map(|(_, key)| key))
+    }
+
+    /// A bucket's counters.
+    pub async fn counters(&self, row: &BucketRow) -> Result<BucketCounters, DomainError> {
+        count_objects(&*self.rows.store, row).await
+    }
+
+    /// Gives a key rights on a bucket; only flags that are true act. 3 R.
+    pub async fn allow(&self, bucket: BucketId, key: &KeyId, give: Permissions) -> Result<(), DomainError> {
+        self.change_rights(bucket, key, |have| Permissions {
+            read: have.read || give.read,
+            write: have.write || give.write,
+            owner: have.owner || give.owner,
+        })
+        .await
+    }
+
+    /// Takes rights from a key; only flags that are true act.
+    pub async fn deny(&self, bucket: BucketId, key: &KeyId, take: Permissions) -> Result<(), DomainError> {
+        self.change_rights(bucket, key, |have| Permissions {
+            read: have.read && !take.read,
+            write: have.write && !take.write,
+            owner: have.owner && !take.owner,
+        })
+        .await
+    }
+
+    async fn change_rights(
+        &self,
+        bucket: BucketId,
+        key: &KeyId,
+        change: impl FnOnce(Permissions) -> Permissions + Send,
+    ) -> Result<(), DomainError> {
+        self.bucket_row(bucket).await?;
+        self.change_key(key, |row| {
+            let have = row.buckets.get(&bucket).cloned().unwrap_or_default();
+            row.buckets.insert(bucket, Lww::new(self.rows.clock.above(have.stamp), change(have.value)));
+        })
+        .await?;
+        Ok(())
+    }
+}
+
+/// The error for `key` when it requests a name that bucket `id` already has.
+fn taken(key: &KeyRow, id: BucketId, name: &str) -> DomainError {
+    let name = name.to_owned();
+    if key.buckets.get(&id).is_some_and(|p| p.value.owner) {
+        DomainError::BucketAlreadyOwnedByYou { name }
+    } else {
+        DomainError::BucketAlreadyExists { name }
+    }
+}
+
+fn bucket_key(key: &KeyRow, id: BucketId) -> Option<BucketKey> {
+    let permissions = key.buckets.get(&id).map(|p| p.value).unwrap_or_default();
+    let local_aliases: Vec<String> = key
+        .local_aliases
+        .iter()
+        .filter(|(_, alias)| alias.value == Some(id))
+        .map(|(name, _)| name.clone())
+        .collect();
+    (permissions.any() || !local_aliases.is_empty()).then(|| BucketKey {
+        id: key.id.clone(),
+        name: key.name.value.clone(),
+        permissions,
+        local_aliases,
+    })
+}

@@ -1,0 +1,107 @@
+//! A bucket's cached settings, with the values derived from them.
+
+use crate::data::access::Rules;
+use crate::data::control::types::VersioningMode;
+use crate::data::error::DomainError;
+use hayloft_common::schema::SettingsRow;
+use hayloft_common::schema::setting::number::NO_NULL;
+use hayloft_common::schema::setting::{ObjectLock, Origin, Setting, Snapshots, Versioning, VersioningStatus};
+use std::sync::{Arc, OnceLock};
+
+/// The row, and what was found in it.
+#[derive(Debug)]
+pub struct Settings {
+    pub row: SettingsRow,
+    /// The access rules, parsed on first use.
+    rules: OnceLock<Result<Arc<Rules>, String>>,
+    /// Every write asks for it.
+    versioning: OnceLock<VersioningMode>,
+    /// Most requests ask for it during a migration.
+    origin: OnceLock<Result<Option<Origin>, DomainError>>,
+}
+
+impl From<SettingsRow> for Settings {
+    fn from(row: SettingsRow) -> Self {
+        Self { row, rules: OnceLock::new(), versioning: OnceLock::new(), origin: OnceLock::new() }
+    }
+}
+
+impl Settings {
+    pub fn rules(&self) -> Result<Arc<Rules>, DomainError> {
+        let rules = self.rules.get_or_init(|| Rules::of(&self.row).map(Arc::new));
+        rules.clone().map_err(|detail| DomainError::Damaged { detail })
+    }
+
+    /// The bucket's origin, unless it has been removed. The setting of a removed origin remains until its cleanup is done.
+    pub fn active_origin(&self) -> Result<Option<&Origin>, DomainError> {
+        let origin = self.origin.get_or_init(|| Ok(self.get::<Origin>()?.filter(|origin| !origin.is_left)));
+        origin.as_ref().map(Option::as_ref).map_err(Clone::clone)
+    }
+
+    pub fn versioning_mode(&self) -> Result<VersioningMode, DomainError> {
+        match self.versioning.get() {
+            Some(versioning) => Ok(*versioning),
+            None => self.read_versioning_mode().map(|versioning| *self.versioning.get_or_init(|| versioning)),
+        }
+    }
+
+    fn read_versioning_mode(&self) -> Result<VersioningMode, DomainError> {
+        if self.row.document(ObjectLock::NUMBER).is_some() {
+            // Whatever another gateway has set at the same moment.
+            return Ok(VersioningMode::Enabled);
+        }
+        Ok(match self.get::<Versioning>()?.map(|versioning| versioning.status) {
+            // What is deleted here must not come back from there: delete markers stay, tombstones don't.
+            None if self.row.document(Origin::NUMBER).is_some() => VersioningMode::Suspended,
+            None => VersioningMode::Unversioned,
+            Some(VersioningStatus::Enabled) => VersioningMode::Enabled,
+            Some(VersioningStatus::Suspended) => VersioningMode::Suspended,
+        })
+    }
+
+    /// Tells this time that versioning is enabled from all others; `None` if it is not.
+    pub(crate) fn versioning_period(&self) -> Option<Vec<u8>> {
+        let since = self.row.documents.get(&Versioning::NUMBER)?.stamp;
+        let period = || format!("[{},{}]", since.micros, since.writer).into_bytes();
+        matches!(self.versioning_mode(), Ok(VersioningMode::Enabled)).then(period)
+    }
+
+    /// Whether versions are kept, and every object has a row of its own already: none is a version `null` that would need one.
+    pub(crate) fn has_no_null(&self) -> bool {
+        self.row.document(NO_NULL).is_some_and(|noted| self.versioning_period().as_deref() == Some(noted))
+    }
+
+    /// Refuses to become `next`, where an object lock or snapshots would lose what they rest on.
+    pub(super) fn check_next(&self, next: &Self) -> Result<(), DomainError> {
+        let refuse = |reason| Err(DomainError::BucketState { reason });
+        let is_locked = |settings: &Self| settings.row.document(ObjectLock::NUMBER).is_some();
+        if is_locked(self) && !is_locked(next) {
+            return refuse("Object Lock cannot be disabled once it is enabled on a bucket.");
+        }
+        let versioning = next.get::<Versioning>()?.map(|versioning| versioning.status);
+        if versioning == Some(VersioningStatus::Enabled) {
+            return Ok(());
+        }
+        if is_locked(self) {
+            // S3's exact words: Terraform's AWS provider looks for them when it destroys a bucket.
+            return refuse(
+                "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed.",
+            );
+        }
+        if is_locked(next) {
+            return refuse("Object Lock requires versioning. Enable versioning on the bucket first.");
+        }
+        let snapshots = next.get::<Snapshots>()?.unwrap_or_default();
+        if !snapshots.snapshots.is_empty() || snapshots.schedule.is_some() {
+            return refuse("Snapshots require versioning: the bucket's versioning must be enabled.");
+        }
+        Ok(())
+    }
+
+    /// One of them, if it is set.
+    pub fn get<S: Setting>(&self) -> Result<Option<S>, DomainError> {
+        let Some(json) = self.row.document(S::NUMBER) else { return Ok(None) };
+        let damaged = |e| DomainError::Damaged { detail: format!("the bucket's setting `{}`: {e}", S::NAME) };
+        serde_json::from_slice(json).map(Some).map_err(damaged)
+    }
+}

@@ -1,0 +1,115 @@
+//! The control plane: access keys, bucket names, buckets, settings and quotas, with a cache in front of them.
+
+mod buckets;
+pub(crate) mod cache;
+pub(crate) mod encryption;
+mod feed;
+mod keys;
+pub(crate) mod known;
+pub(crate) mod lease;
+mod names;
+pub(crate) mod offline_reads;
+mod quota;
+mod refresh;
+mod settings;
+mod shards;
+mod snapshots;
+pub(crate) mod storage_class;
+pub(crate) mod subscribers;
+mod targets;
+pub(crate) mod tokens;
+pub(crate) mod types;
+pub(crate) mod usage;
+
+use crate::data::error::DomainError;
+use crate::data::rows::Rows;
+use crate::data::rows::read::Reading;
+use crate::limits::{CONTROL_REFRESH, DomainConfig, KEY_LOOKUPS};
+use cache::Aged;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::setting::Targets;
+use hayloft_common::schema::{AdminTokenRow, BucketRow, KeyId, KeyRow, Row, control_partition_key};
+use std::sync::Arc;
+use tokio::sync::{Notify, Semaphore};
+use usage::Usages;
+
+/// Where a [`Control`] gets its records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    Quorum,
+    /// The records may be stale. Only buckets with offline reads can be resolved.
+    ReachableReplicas,
+}
+
+/// Keys, names, buckets and their settings. One for a gateway.
+pub struct Control {
+    rows: Arc<Rows>,
+    source: Source,
+    keys: Aged<KeyId, Arc<KeyRow>>,
+    /// Of the admin interface. Not kept fresh: each is read again after a while.
+    tokens: Aged<String, Arc<AdminTokenRow>>,
+    names: Aged<String, BucketId>,
+    buckets: Aged<BucketId, Arc<BucketRow>>,
+    settings: Aged<BucketId, Arc<known::Settings>>,
+    usages: Usages,
+    /// For keys that are not in the cache.
+    lookups: Semaphore,
+    /// Of new buckets.
+    index_shards: u16,
+    shards_follow_layout: bool,
+    disks_are_encrypted: bool,
+    /// See [`Control::wait_for_work`].
+    work_came: Notify,
+    subscribers_changed: Notify,
+    last_targets: parking_lot::Mutex<Targets>,
+    /// Held while this gateway changes a target.
+    target_changes: tokio::sync::Mutex<()>,
+}
+
+impl Control {
+    /// Starts the task that keeps used records fresh. Records of single replicas expire early instead, so that nothing is read
+    /// from them after an outage.
+    pub(crate) fn new(rows: Arc<Rows>, source: Source, config: &DomainConfig) -> Arc<Self> {
+        let max_age = match source {
+            Source::Quorum => config.control_max_age,
+            Source::ReachableReplicas => config.control_max_age.min(CONTROL_REFRESH),
+        };
+        let cache = || (config.control_entries, max_age);
+        let control = Arc::new(Self {
+            rows,
+            source,
+            keys: Aged::new(cache()),
+            tokens: Aged::new((config.control_entries, CONTROL_REFRESH)),
+            names: Aged::new(cache()),
+            buckets: Aged::new(cache()),
+            settings: Aged::new(cache()),
+            usages: Usages::new(config.control_entries),
+            lookups: Semaphore::new(KEY_LOOKUPS),
+            index_shards: config.index_shards,
+            shards_follow_layout: config.shards_follow_layout,
+            disks_are_encrypted: config.disks_are_encrypted,
+            work_came: Notify::new(),
+            subscribers_changed: Notify::new(),
+            last_targets: parking_lot::Mutex::default(),
+            target_changes: tokio::sync::Mutex::default(),
+        });
+        if source == Source::Quorum {
+            control.keep_fresh();
+        }
+        control
+    }
+
+    /// All live rows of a control table.
+    async fn control_rows<R: Row>(&self) -> Result<Vec<R>, DomainError> {
+        let pk = control_partition_key(R::TABLE);
+        let (mut from, mut out) = (Vec::new(), Vec::new());
+        loop {
+            let (rows, next) = self.rows.read_range::<R>(Reading::Plain, &pk, from, None, 1000).await?;
+            out.extend(rows.into_iter().filter(R::is_live));
+            match next {
+                Some(next) => from = next,
+                None => return Ok(out),
+            }
+        }
+    }
+}

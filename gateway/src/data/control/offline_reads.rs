@@ -1,0 +1,57 @@
+//! The bucket setting that allows reads without a quorum, and the limits of a [`Control`] that serves them.
+
+use super::Control;
+use super::known::Settings;
+use crate::data::error::DomainError;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::BucketRow;
+use hayloft_common::schema::setting::number::OFFLINE_READS;
+
+/// Whether the bucket of some name has offline reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OfflineReads {
+    On,
+    Off,
+    /// No bucket has this global name. It may be a key's local alias.
+    UnknownName,
+}
+
+impl Settings {
+    pub fn has_offline_reads(&self) -> bool {
+        self.row.document(OFFLINE_READS).is_some()
+    }
+}
+
+impl Control {
+    /// Turns offline reads of a bucket on or off. 3 R.
+    pub async fn set_offline_reads(&self, bucket: BucketId, on: bool) -> Result<(), DomainError> {
+        self.bucket_row(bucket).await?;
+        self.set_setting(bucket, OFFLINE_READS, on.then(|| b"{}".to_vec())).await
+    }
+
+    /// Whether the cache says that the bucket of this global name has no offline reads. It calls no node.
+    pub fn is_known_without_offline_reads(&self, name: &str) -> bool {
+        let now = self.rows.env.now();
+        let settings = self.names.peek_valid(now, name).and_then(|id| self.settings.peek_valid(now, &id));
+        settings.is_some_and(|settings| !settings.has_offline_reads())
+    }
+
+    /// The setting of the bucket of this global name, from the cache if possible.
+    pub async fn offline_reads(&self, name: &str) -> Result<OfflineReads, DomainError> {
+        let Some(id) = self.alias_target(name, false).await? else { return Ok(OfflineReads::UnknownName) };
+        Ok(if self.settings(id).await?.has_offline_reads() { OfflineReads::On } else { OfflineReads::Off })
+    }
+
+    /// The row by which a bucket is read without a quorum. Fails unless the bucket has offline reads.
+    pub(super) async fn for_offline_reads(&self, mut row: BucketRow) -> Result<BucketRow, DomainError> {
+        if !self.settings(row.id).await?.has_offline_reads() {
+            return Err(DomainError::unavailable(format!(
+                "no quorum, and bucket {} has no offline reads",
+                row.id
+            )));
+        }
+        // A monotonic read would have to write back what it returns.
+        row.monotonic_reads.value = false;
+        Ok(row)
+    }
+}

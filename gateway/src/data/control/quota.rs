@@ -1,0 +1,111 @@
+//! Quotas: limits on a bucket's bytes and number of objects.
+//!
+//! Objects and K2V items count alike. Parts of unfinished uploads are counted separately, against the same byte limit. They
+//! remain for a few seconds after their upload completes, but do not block a write that fits, because their object is counted
+//! by then.
+//!
+//! Far from the limit, a write needs no extra round trip: the gateway remembers the nodes' last count and adds what it has
+//! admitted since. One count covers an eighth (`usage::SHARE`) of the remaining quota, and is refreshed in the background well
+//! before that is used up, or when it gets old. Beyond that share a write waits for a new count, so counts become more frequent
+//! near the limit.
+//!
+//! A write is refused only on a count, quotas and current object that were all read after the request arrived. A write that
+//! does not grow the bucket is never refused. Writes in progress reserve their size; a write that only they block waits briefly
+//! for them to end. A single gateway therefore exceeds a quota only by as much as the nodes' counts lag. Several gateways can
+//! exceed it by what the others admit between two counts: each at most an eighth of the remaining quota that it last saw.
+
+use super::Control;
+use super::types::Bucket;
+use super::usage::{Admitted, Amount, Limits, QuotaCheck, Usage};
+use crate::data::error::DomainError;
+use crate::limits::QUOTA_WAIT_TIMEOUT;
+use futures::future::BoxFuture;
+use hayloft_common::schema::{BucketRow, Quotas};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Pause between two counts while others are writing; it doubles.
+const PAUSE: Duration = Duration::from_millis(20);
+
+const NAMES: [&str; 3] = ["objects", "bytes", "bytes of unfinished uploads"];
+
+fn most(quotas: &Quotas) -> Limits {
+    let signed = |most: Option<u64>| most.map(|most| i64::try_from(most).unwrap_or(i64::MAX));
+    let bytes = signed(quotas.max_bytes);
+    [signed(quotas.max_objects), bytes, bytes]
+}
+
+impl Control {
+    /// Admits a write or refuses it with `QuotaExceeded`. `more` is its size if it replaces nothing, and `growth` computes its
+    /// net size. Keep the result until the write has ended. Needs no round trip without quotas, or far from the limit.
+    pub(crate) async fn admit<'a>(
+        &self,
+        bucket: &Bucket,
+        more: Amount,
+        growth: impl FnOnce() -> BoxFuture<'a, Result<Amount, DomainError>> + Send,
+    ) -> Result<Option<Admitted>, DomainError> {
+        let limits = most(&bucket.row.quotas.value);
+        if (0..more.len()).all(|n| more[n] <= 0 || limits[n].is_none()) {
+            return Ok(None);
+        }
+        let (usage, came) = (self.usages.of(bucket.id()), self.rows.env.now());
+        if let Some((admitted, is_due)) = usage.admit_by_share(came, &limits, more) {
+            if is_due {
+                self.count_in_background(&usage, &bucket.row);
+            }
+            return Ok(Some(admitted));
+        }
+        self.count_now(&usage, &bucket.row, came).await?;
+        if let QuotaCheck::Fits(admitted) = usage.judge(&limits, more) {
+            return Ok(Some(admitted));
+        }
+        // Quotas may have been raised, and the write may replace something.
+        let (row, more) = tokio::try_join!(self.bucket_row(bucket.id()), growth())?;
+        let (limits, mut pause) = (most(&row.quotas.value), PAUSE);
+        loop {
+            let (may_change, n, used) = match usage.judge(&limits, more) {
+                QuotaCheck::Fits(admitted) => return Ok(Some(admitted)),
+                QuotaCheck::Undecided(n, used) => {
+                    (self.rows.env.now().saturating_sub(came) < QUOTA_WAIT_TIMEOUT, n, used)
+                }
+                // A node that lags still counts what was removed a moment ago.
+                QuotaCheck::Exceeded(n, used) => (pause < 4 * PAUSE, n, used),
+            };
+            if may_change {
+                tokio::time::sleep(pause).await;
+                pause = (2 * pause).min(QUOTA_WAIT_TIMEOUT);
+                self.count_now(&usage, &row, self.rows.env.now()).await?;
+                continue;
+            }
+            return Err(DomainError::QuotaExceeded {
+                bucket: bucket.name.clone(),
+                what: NAMES[n],
+                used: used.unsigned_abs(),
+                most: limits[n].unwrap_or_default().unsigned_abs(),
+                more: more[n].unsigned_abs(),
+            });
+        }
+    }
+
+    async fn count_now(
+        &self,
+        usage: &Arc<Usage>,
+        row: &BucketRow,
+        came: Duration,
+    ) -> Result<(), DomainError> {
+        let turn = usage.counting.clone().lock_owned().await;
+        usage.count(turn, (&self.rows.env, &*self.rows.store), row, came).await
+    }
+
+    /// Starts a count in the background, unless one is running.
+    fn count_in_background(&self, usage: &Arc<Usage>, row: &BucketRow) {
+        let Ok(turn) = usage.counting.clone().try_lock_owned() else { return };
+        let (env, store, usage, row) =
+            (self.rows.env.clone(), self.rows.store.clone(), usage.clone(), row.clone());
+        self.rows.env.spawn("count for quotas", async move {
+            if let Err(error) = usage.count(turn, (&env, &*store), &row, env.now()).await {
+                tracing::debug!(%error, bucket = %row.id, "cannot read the bucket's usage for its quota; will retry");
+            }
+        });
+    }
+}

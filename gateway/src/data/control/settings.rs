@@ -1,0 +1,174 @@
+//! Reads, writes and deletes bucket settings of every kind (`common::schema::setting`).
+//!
+//! Settings are read and cached together with the bucket's row. A request for a setting itself reads it from a quorum. A value
+//! that some member of the cluster is too old for is refused here, whichever API it came through. So is one that names
+//! a target which the bucket may not use, or the coded class while erasure coding is off.
+
+use super::Control;
+use super::known::Settings;
+use super::subscribers::SubscriberKind;
+use super::types::{Bucket, VersioningMode};
+use crate::data::error::DomainError;
+use hayloft_common::capability::{Capability, Requirement, UpgradeRequired};
+use hayloft_common::crdt::Lww;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::setting::number::TARGETS;
+use hayloft_common::schema::setting::{
+    self, BucketEncryption, DefaultClass, Lifecycle, Notification, Origin, Setting,
+};
+use hayloft_common::schema::{SettingsRow, TableId, control_partition_key};
+use serde::Serialize;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// S3 removes a bucket's notifications by writing an empty configuration.
+fn is_empty_notification(number: u16, json: &[u8]) -> bool {
+    number == Notification::NUMBER && serde_json::from_slice::<Notification>(json).is_ok_and(|n| n.is_empty())
+}
+
+impl Control {
+    /// The settings in force, from the cache if possible.
+    pub async fn settings(&self, bucket: BucketId) -> Result<Arc<Settings>, DomainError> {
+        match self.settings.get(self.rows.env.now(), &bucket) {
+            Some(settings) => Ok(settings),
+            None => self.read_settings(bucket).await,
+        }
+    }
+
+    /// What the bucket keeps of what is replaced, from the cache if possible.
+    pub async fn versioning_mode(&self, bucket: BucketId) -> Result<VersioningMode, DomainError> {
+        self.settings(bucket).await?.versioning_mode()
+    }
+
+    /// The same settings, read by quorum. 1 R.
+    pub async fn read_settings(&self, bucket: BucketId) -> Result<Arc<Settings>, DomainError> {
+        let asked = self.rows.env.now();
+        let row = self.rows.read(control_partition_key(TableId::Settings), bucket.0.to_vec()).await?;
+        let row = row.unwrap_or_else(|| SettingsRow { bucket, ..SettingsRow::default() });
+        let settings = match self.settings.peek(&bucket) {
+            // With what was found in them.
+            Some(known) if known.row == row => known,
+            _ => Arc::new(Settings::from(row)),
+        };
+        self.settings.put(asked, bucket, settings.clone());
+        Ok(settings)
+    }
+
+    /// One setting, if it is set. 1 R.
+    pub async fn setting<S: Setting>(&self, bucket: &Bucket) -> Result<Option<S>, DomainError> {
+        self.read_settings(bucket.id()).await?.get()
+    }
+
+    /// The settings of all buckets that have some.
+    pub async fn all_settings(&self) -> Result<Vec<SettingsRow>, DomainError> {
+        self.control_rows::<SettingsRow>().await
+    }
+
+    /// Fails, naming the members to upgrade, unless a capability may be used now.
+    pub fn require(&self, capability: Capability) -> Result<(), DomainError> {
+        Ok(self.rows.store.require(capability)?)
+    }
+
+    /// Fails if [`Control::set_setting`] would refuse this value because of old members. 1 R.
+    pub async fn require_for<S: Setting>(&self, bucket: BucketId, value: &S) -> Result<(), DomainError> {
+        self.require(Capability::BucketSettings)?;
+        let stored = self.read_settings(bucket).await?;
+        self.require_to_replace(&stored.row, S::NUMBER, value.requirement())
+    }
+
+    /// A setting that already needs the capability may still be changed: old gateways are no worse off, and an origin must be
+    /// removable while one of them is connected.
+    fn require_to_replace(
+        &self,
+        stored: &SettingsRow,
+        number: u16,
+        needed: Option<Requirement>,
+    ) -> Result<(), DomainError> {
+        let Some(requirement) = needed else { return Ok(()) };
+        let in_use = stored.document(number).and_then(|json| setting::requirement(number, json));
+        let is_in_use = in_use.is_some_and(|in_use| in_use.capability == requirement.capability);
+        // Clients write all lifecycle rules at once, so a waiting transition must not block changes to the other rules.
+        let keeps_transitions = is_in_use && number == Lifecycle::NUMBER;
+        if requirement.capability == Capability::Shares && !keeps_transitions {
+            self.require_coding()?;
+        }
+        let Err(refusal) = self.rows.store.require(requirement.capability) else { return Ok(()) };
+        if is_in_use {
+            return Ok(());
+        }
+        Err(UpgradeRequired { requirement, ..refusal }.into())
+    }
+
+    /// Writes a setting in its stored form, or deletes it; other gateways follow as what they have cached ages. 2 R.
+    pub async fn set_setting(
+        &self,
+        bucket: BucketId,
+        number: u16,
+        document: Option<Vec<u8>>,
+    ) -> Result<(), DomainError> {
+        self.require(Capability::BucketSettings)?;
+        let document = document.filter(|json| !is_empty_notification(number, json));
+        let known = self.read_settings(bucket).await?;
+        let needed = document.as_deref().and_then(|json| setting::requirement(number, json));
+        self.require_to_replace(&known.row, number, needed)?;
+        let mut settings = known.row.clone();
+        let document = document.map(Into::into);
+        let have = settings.documents.entry(number).or_default();
+        if have.value == document {
+            return Ok(());
+        }
+        *have = Lww::new(self.rows.clock.above(have.stamp), document);
+        let mut next = Settings::from(settings);
+        known.check_next(&next)?;
+        if number == BucketEncryption::NUMBER
+            && let Some(setting) = next.get::<BucketEncryption>()?
+        {
+            self.check_default_encryption(&setting)
+                .map_err(|error| DomainError::InvalidArgument { reason: error.to_string() })?;
+        }
+        let subscribers = SubscriberKind::of_setting(number);
+        if let Some(kind) = subscribers {
+            self.subscribe(kind, &known, &mut next).await?;
+        }
+        self.rows.write_merge(&next.row).await?;
+        self.settings.put(self.rows.env.now(), bucket, Arc::new(next));
+        if subscribers.is_some() || number == TARGETS {
+            self.announce_subscriber_change();
+        }
+        if [Lifecycle::NUMBER, Origin::NUMBER, DefaultClass::NUMBER].contains(&number) {
+            self.work_came.notify_waiters();
+        }
+        Ok(())
+    }
+
+    /// Writes a value as JSON, without the validation that a user's setting gets. 2 R.
+    pub(crate) async fn set_record(
+        &self,
+        bucket: BucketId,
+        number: u16,
+        record: &(impl Serialize + Sync),
+    ) -> Result<(), DomainError> {
+        let json = serde_json::to_vec(record).map_err(|e| DomainError::Internal(e.to_string()))?;
+        self.set_setting(bucket, number, Some(json)).await
+    }
+
+    /// Waits at most `most` for this gateway to write a setting that starts background work.
+    pub async fn wait_for_work(&self, most: Duration) {
+        let _ = tokio::time::timeout(most, self.work_came.notified()).await;
+    }
+
+    /// Deletes the settings of a bucket that is deleted. What is left of them leads nowhere.
+    pub(super) async fn discard_settings(&self, bucket: BucketId) {
+        let discard = async {
+            let mut settings = self.read_settings(bucket).await?.row.clone();
+            let set = settings.documents.values_mut().filter(|document| document.value.is_some());
+            let changed =
+                set.map(|document| *document = Lww::new(self.rows.clock.above(document.stamp), None));
+            if changed.count() > 0 { self.rows.write_merge(&settings).await } else { Ok(()) }
+        };
+        if let Err(error) = discard.await {
+            tracing::warn!(%bucket, %error, "cannot delete the settings of a deleted bucket; they remain stored");
+        }
+        self.settings.remove(&bucket);
+    }
+}

@@ -1,0 +1,112 @@
+//! Snapshots of buckets: names for moments (`common::schema::setting::snapshots`).
+
+use super::Control;
+use crate::data::error::DomainError;
+use hayloft_common::date::write_iso;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::setting::{Schedule, Setting as _, Snapshot, Snapshots, encode};
+use std::time::Duration;
+
+/// The moment of a snapshot lies so far ahead of the request for it: what any gateway has acknowledged before then belongs to it, though
+/// their clocks differ a little. The answer comes when it is over.
+const AHEAD_MS: u64 = 200;
+/// Rest after a change, before it is looked whether another gateway has written over it.
+const SETTLE: Duration = Duration::from_millis(50);
+const MAX_TRIES: usize = 10;
+
+impl Control {
+    /// Takes a snapshot, of a moment that is past if `at_ms` says so. 4 R and a fifth of a second, for a bucket of any size.
+    pub async fn take_snapshot(
+        &self,
+        bucket: BucketId,
+        name: Option<String>,
+        at_ms: Option<u64>,
+    ) -> Result<Snapshot, DomainError> {
+        let at_ms = at_ms.unwrap_or_else(|| self.rows.env.wall_millis() + AHEAD_MS);
+        let name = match name {
+            Some(name) => name,
+            None => self.free_name(bucket, at_ms).await?,
+        };
+        let snapshot = Snapshot { name, at: write_iso(at_ms) };
+        let take = |kept: &mut Snapshots| match kept.named(&snapshot.name) {
+            Some(have) if *have == snapshot => Ok(false),
+            Some(_) => {
+                let reason = format!("snapshot `{}` already exists", snapshot.name);
+                Err(DomainError::InvalidArgument { reason })
+            }
+            None => {
+                kept.snapshots.push(snapshot.clone());
+                Ok(true)
+            }
+        };
+        self.change_snapshots(bucket, take).await?;
+        // Until the moment's millisecond is over: what is written in it belongs to the snapshot.
+        let left = at_ms.saturating_add(1).saturating_sub(self.rows.env.wall_millis()).min(AHEAD_MS + 1);
+        tokio::time::sleep(Duration::from_millis(left)).await;
+        Ok(snapshot)
+    }
+
+    /// A name that tells the moment: to the second, if there is no other of that.
+    async fn free_name(&self, bucket: BucketId, at_ms: u64) -> Result<String, DomainError> {
+        let name = Snapshot::of("", at_ms).name;
+        let kept = self.read_settings(bucket).await?.get::<Snapshots>()?;
+        let is_free = kept.is_none_or(|kept| kept.named(&name).is_none());
+        Ok(if is_free { name } else { format!("{name}.{:03}", at_ms % 1000) })
+    }
+
+    pub async fn drop_snapshot(&self, bucket: BucketId, name: &str) -> Result<(), DomainError> {
+        if self.read_settings(bucket).await?.get::<Snapshots>()?.is_none_or(|kept| kept.named(name).is_none())
+        {
+            let reason = format!("snapshot `{name}` does not exist");
+            return Err(DomainError::InvalidArgument { reason });
+        }
+        let drop = |kept: &mut Snapshots| {
+            let before = kept.snapshots.len();
+            kept.snapshots.retain(|snapshot| snapshot.name != name);
+            Ok(kept.snapshots.len() < before)
+        };
+        self.change_snapshots(bucket, drop).await
+    }
+
+    pub async fn schedule_snapshots(
+        &self,
+        bucket: BucketId,
+        schedule: Option<Schedule>,
+    ) -> Result<(), DomainError> {
+        let set = |kept: &mut Snapshots| Ok(std::mem::replace(&mut kept.schedule, schedule) != schedule);
+        self.change_snapshots(bucket, set).await
+    }
+
+    /// Takes and drops what schedules say of all buckets.
+    pub async fn keep_schedules(&self) -> Result<(), DomainError> {
+        for settings in self.all_settings().await? {
+            if settings.document(Snapshots::NUMBER).is_some() {
+                let keep = |kept: &mut Snapshots| {
+                    Ok(self.rows.env.confirmed_wall_millis().is_some_and(|now_ms| kept.keep_schedule(now_ms)))
+                };
+                self.change_snapshots(settings.bucket, keep).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Changes the snapshots of a bucket until `change` finds nothing left to do: of two gateways that write at once the later one would
+    /// undo what the other did.
+    async fn change_snapshots(
+        &self,
+        bucket: BucketId,
+        change: impl Fn(&mut Snapshots) -> Result<bool, DomainError> + Send + Sync,
+    ) -> Result<(), DomainError> {
+        for _ in 0..MAX_TRIES {
+            let mut kept = self.read_settings(bucket).await?.get::<Snapshots>()?.unwrap_or_default();
+            if !change(&mut kept)? {
+                return Ok(());
+            }
+            let document =
+                encode(&kept).map_err(|e| DomainError::InvalidArgument { reason: e.to_string() })?;
+            self.set_setting(bucket, Snapshots::NUMBER, Some(document)).await?;
+            tokio::time::sleep(SETTLE).await;
+        }
+        Err(DomainError::Contention)
+    }
+}

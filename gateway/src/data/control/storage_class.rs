@@ -1,0 +1,123 @@
+//! Which storage class a new object gets, a bucket's default class, and the record of converting its existing objects.
+
+use super::Control;
+use super::known::Settings;
+use super::lease::{Lease, LeaseRecord};
+use crate::data::error::DomainError;
+use crate::limits::CONTROL_TOLD;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::StorageClass;
+use hayloft_common::schema::setting::number::CLASS_CONVERSION;
+use hayloft_common::schema::setting::{DefaultClass, Setting as _};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The progress of converting a bucket's existing versions to the coded class, and the lease of the gateway that does it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClassConversion {
+    /// [`DefaultClass::convert_until_ms`]. It identifies the request that this record belongs to.
+    pub until_ms: u64,
+    /// A random number that identifies the worker, or `None` before the conversion starts.
+    pub(crate) holder: Option<u64>,
+    pub(crate) renewed_ms: u64,
+    /// Completed scans of the bucket.
+    pub(crate) scans: u32,
+    /// The key and the version id after which this scan continues.
+    pub(crate) after: Option<(String, String)>,
+    /// Whether this scan has met a version that it could not convert.
+    pub(crate) has_skipped: bool,
+    pub converted: u64,
+    pub converted_bytes: u64,
+    /// Versions whose conversion failed in this scan.
+    pub failed: u64,
+    pub is_done: bool,
+}
+
+impl LeaseRecord for ClassConversion {
+    const TTL: Duration = Duration::from_mins(1);
+    const RENEW_INTERVAL: Duration = Duration::from_secs(5);
+
+    fn renewed_ms(&self) -> u64 {
+        self.renewed_ms
+    }
+
+    fn set_renewed_ms(&mut self, now_ms: u64) {
+        self.renewed_ms = now_ms;
+    }
+}
+
+impl Settings {
+    /// The class that the bucket is set to. It applies only while erasure coding is on.
+    pub fn default_class(&self) -> Result<StorageClass, DomainError> {
+        Ok(self.get::<DefaultClass>()?.map(|setting| setting.class).unwrap_or_default())
+    }
+
+    /// The conversion that was last requested, unless it was cancelled.
+    pub fn class_conversion(&self) -> Result<Option<ClassConversion>, DomainError> {
+        let Some(until_ms) = self.get::<DefaultClass>()?.and_then(|setting| setting.convert_until_ms) else {
+            return Ok(None);
+        };
+        let stored = Lease::<ClassConversion>::read(&self.row, CLASS_CONVERSION).map(|lease| lease.record);
+        let stored = stored.filter(|record| record.until_ms == until_ms);
+        Ok(Some(stored.unwrap_or_else(|| ClassConversion { until_ms, ..ClassConversion::default() })))
+    }
+}
+
+impl Control {
+    /// Whether erasure coding is on in the newest layout.
+    pub fn has_coding(&self) -> bool {
+        self.rows.store.has_coding()
+    }
+
+    pub(crate) fn require_coding(&self) -> Result<(), DomainError> {
+        if self.has_coding() { Ok(()) } else { Err(DomainError::CodingDisabled) }
+    }
+
+    /// The class of a new object whose request names `requested`.
+    pub(crate) async fn class_of_new(
+        &self,
+        bucket: BucketId,
+        requested: Option<StorageClass>,
+    ) -> Result<StorageClass, DomainError> {
+        let settings = self.settings(bucket).await?;
+        self.class_under(&settings, requested)
+    }
+
+    /// As [`Control::class_of_new`]. While coding is off, every new object is of the standard class, so that uploads keep working.
+    pub(crate) fn class_under(
+        &self,
+        settings: &Settings,
+        requested: Option<StorageClass>,
+    ) -> Result<StorageClass, DomainError> {
+        let class = requested.map_or_else(|| settings.default_class(), Ok)?;
+        Ok(if self.has_coding() { class } else { StorageClass::Standard })
+    }
+
+    /// Sets a bucket's default class. `convert_existing` also starts a conversion of all its versions, or restarts it. Setting
+    /// the standard class cancels a conversion. All gateways apply the class after [`CONTROL_TOLD`].
+    pub async fn set_default_class(
+        &self,
+        bucket: BucketId,
+        class: StorageClass,
+        convert_existing: bool,
+    ) -> Result<(), DomainError> {
+        self.bucket_row(bucket).await?;
+        match (class, convert_existing) {
+            (StorageClass::Standard, false) => self.set_setting(bucket, DefaultClass::NUMBER, None).await,
+            (StorageClass::Standard, true) => Err(DomainError::InvalidArgument {
+                reason: "existing objects cannot be converted to the standard class in place. Set the class for new objects only, \
+                         then copy each object onto itself: `aws s3 cp s3://BUCKET/ s3://BUCKET/ --recursive --storage-class STANDARD`"
+                    .into(),
+            }),
+            (StorageClass::Coded, _) => {
+                let convert_until_ms = if convert_existing {
+                    // Until then, other gateways may still write standard objects.
+                    Some(self.rows.env.wall_millis() + CONTROL_TOLD.as_millis() as u64)
+                } else {
+                    self.read_settings(bucket).await?.get::<DefaultClass>()?.and_then(|old| old.convert_until_ms)
+                };
+                self.set_record(bucket, DefaultClass::NUMBER, &DefaultClass { class, convert_until_ms }).await
+            }
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Reads and changes the operator's targets (`common::schema::setting::Targets`).
+
+use super::Control;
+use crate::data::error::DomainError;
+use hayloft_common::capability::Capability;
+use hayloft_common::schema::SettingsRow;
+use hayloft_common::schema::setting::number::TARGETS;
+use hayloft_common::schema::setting::{Target, Targets};
+use std::time::Duration;
+
+/// How long after a write a concurrent write of another gateway may still replace it.
+const SETTLE: Duration = Duration::from_millis(250);
+const MAX_TRIES: usize = 10;
+
+fn decode(row: &SettingsRow) -> Result<Targets, DomainError> {
+    let Some(json) = row.document(TARGETS) else { return Ok(Targets::default()) };
+    // The parser's message is left out, because it can quote a secret.
+    let damaged = |_| DomainError::Damaged { detail: "the list of targets cannot be parsed".into() };
+    serde_json::from_slice(json).map_err(damaged)
+}
+
+impl Control {
+    /// All targets, read by quorum. 1 R.
+    pub async fn targets(&self) -> Result<Targets, DomainError> {
+        let targets = decode(&self.read_settings(Targets::BUCKET).await?.row)?;
+        self.last_targets.lock().clone_from(&targets);
+        Ok(targets)
+    }
+
+    /// The result of the last successful [`Control::targets`], so that alerts can be sent while there is no quorum.
+    pub fn last_known_targets(&self) -> Targets {
+        self.last_targets.lock().clone()
+    }
+
+    /// Adds, replaces or removes a target. Buckets that name a removed target keep their backlog, and nothing is delivered.
+    ///
+    /// All targets share one last-writer-wins record. The change is therefore read back, and repeated if another gateway's
+    /// concurrent change of a different target has replaced it.
+    pub async fn set_target(&self, name: &str, target: Option<Target>) -> Result<(), DomainError> {
+        if target.is_some() {
+            self.require(Capability::ChangeFeed)?;
+        }
+        let _turn = self.target_changes.lock().await;
+        for _ in 0..MAX_TRIES {
+            let mut targets = self.targets().await?;
+            if targets.0.get(name) == target.as_ref() {
+                return Ok(());
+            }
+            match &target {
+                Some(target) => targets.0.insert(name.to_owned(), target.clone()),
+                None => targets.0.remove(name),
+            };
+            let json =
+                targets.encode().map_err(|e| DomainError::InvalidArgument { reason: e.to_string() })?;
+            self.set_setting(Targets::BUCKET, TARGETS, (!targets.0.is_empty()).then_some(json)).await?;
+            tokio::time::sleep(SETTLE).await;
+        }
+        Err(DomainError::Contention)
+    }
+}

@@ -1,0 +1,143 @@
+//! Tokens of the admin interface: kept as access keys are, but with a hash of their secret.
+//!
+//! The same table records console sign-outs, as rows that are deleted from the start. Release 0.2 stores and replicates such rows,
+//! and never takes one for a token.
+
+use super::Control;
+use crate::data::error::DomainError;
+use hayloft_common::capability::Capability;
+use hayloft_common::crdt::Lww;
+use hayloft_common::hash::Hash;
+use hayloft_common::schema::{AdminTokenRow, Row as _, TableId, control_partition_key};
+use hayloft_common::stamp::Stamp;
+use std::sync::Arc;
+
+/// Rows for the sign-outs of one user, which bounds what signing in and out in a loop can store. A sign-out also ends the user's older
+/// sessions that share its row.
+const SIGN_OUT_SLOTS: u64 = 4096;
+
+/// The id of the row that records the sign-out of a session.
+fn sign_out_id(user: &str, nonce: u64) -> String {
+    let hash = Hash::of(format!("sign-out {} {user}", nonce % SIGN_OUT_SLOTS).as_bytes());
+    hex::encode(&hash.as_bytes()[..12])
+}
+
+/// Changes to a token; `None` leaves a field as it is.
+#[derive(Clone, Debug, Default)]
+pub struct TokenChange {
+    pub name: Option<String>,
+    /// `Some(None)`: never expires.
+    pub expires_ms: Option<Option<u64>>,
+    pub scope: Option<Vec<String>>,
+}
+
+impl Control {
+    pub async fn list_admin_tokens(&self) -> Result<Vec<AdminTokenRow>, DomainError> {
+        self.control_rows::<AdminTokenRow>().await
+    }
+
+    /// A token by its id, if it was not deleted; it may have expired.
+    pub async fn admin_token(&self, id: &str) -> Result<Option<Arc<AdminTokenRow>>, DomainError> {
+        let asked = self.rows.env.now();
+        if let Some(row) = self.tokens.get(asked, &id.to_owned()) {
+            return Ok(Some(row));
+        }
+        let row: Option<AdminTokenRow> =
+            self.rows.read(control_partition_key(TableId::AdminToken), id.as_bytes().to_vec()).await?;
+        let row = row.filter(|row| !row.deleted).map(Arc::new);
+        if let Some(row) = &row {
+            self.tokens.put(asked, id.to_owned(), row.clone());
+        }
+        Ok(row)
+    }
+
+    /// The token that this text is, if it is one and may be used now.
+    pub async fn find_admin_token(&self, text: &str) -> Result<Option<Arc<AdminTokenRow>>, DomainError> {
+        let Some((id, secret)) = text.split_once('.').filter(|(id, _)| id.len() == 24) else {
+            return Ok(None);
+        };
+        let row = self.admin_token(id).await?;
+        let now_ms = self.rows.env.wall_millis();
+        // Hashes of what is long and random may be compared in any way.
+        Ok(row.filter(|row| row.secret == Hash::of(secret.as_bytes()) && !row.is_expired(now_ms)))
+    }
+
+    /// Makes a token; answers it with its text, which nobody can find out later.
+    pub async fn create_admin_token(&self, new: TokenChange) -> Result<(AdminTokenRow, String), DomainError> {
+        self.require(Capability::AdminTokens)?;
+        let (id, secret) =
+            (hex::encode(self.rows.env.random_bytes::<12>()), self.rows.env.random_bytes::<32>());
+        let (text, stamp) = (hex::encode(secret), self.rows.clock.next());
+        let row = AdminTokenRow {
+            secret: Hash::of(text.as_bytes()),
+            created_ms: self.rows.env.wall_millis(),
+            deleted: false,
+            name: Lww::new(stamp, new.name.unwrap_or_default()),
+            expires_ms: Lww::new(stamp, new.expires_ms.flatten()),
+            scope: Lww::new(stamp, new.scope.unwrap_or_default()),
+            id: id.clone(),
+            tag: None,
+        };
+        self.write_admin_token(&row).await?;
+        Ok((row, format!("{id}.{text}")))
+    }
+
+    async fn write_admin_token(&self, row: &AdminTokenRow) -> Result<(), DomainError> {
+        row.validate().map_err(|e| DomainError::InvalidArgument { reason: e.to_string() })?;
+        self.rows.write_merge(row).await?;
+        self.tokens.remove(&row.id);
+        Ok(())
+    }
+
+    pub async fn update_admin_token(
+        &self,
+        row: &AdminTokenRow,
+        change: TokenChange,
+    ) -> Result<AdminTokenRow, DomainError> {
+        let (mut row, clock) = (row.clone(), &self.rows.clock);
+        if let Some(name) = change.name {
+            row.name = Lww::new(clock.above(row.name.stamp), name);
+        }
+        if let Some(expires) = change.expires_ms {
+            row.expires_ms = Lww::new(clock.above(row.expires_ms.stamp), expires);
+        }
+        if let Some(scope) = change.scope {
+            row.scope = Lww::new(clock.above(row.scope.stamp), scope);
+        }
+        self.write_admin_token(&row).await?;
+        Ok(row)
+    }
+
+    pub async fn delete_admin_token(&self, row: &AdminTokenRow) -> Result<(), DomainError> {
+        self.write_admin_token(&AdminTokenRow { deleted: true, ..row.clone() }).await
+    }
+
+    /// Ends, on all gateways, the console session of `user` that has this nonce and lasts until `until_secs`.
+    pub async fn sign_out(&self, user: &str, nonce: u64, until_secs: u64) -> Result<(), DomainError> {
+        self.require(Capability::AdminTokens)?;
+        // Stamped with the session's end, so that merging keeps the latest end whatever the order of the writes.
+        let stamp = Stamp { micros: until_secs.saturating_mul(1_000_000), writer: 0 };
+        let row = AdminTokenRow {
+            id: sign_out_id(user, nonce),
+            secret: Hash::of(&[]),
+            created_ms: 0,
+            deleted: true,
+            name: Lww::new(stamp, String::new()),
+            expires_ms: Lww::new(stamp, Some(until_secs.saturating_mul(1000))),
+            scope: Lww::new(stamp, Vec::new()),
+            tag: None,
+        };
+        self.write_admin_token(&row).await
+    }
+
+    /// Whether [`Control::sign_out`] has ended that session. 1 R, not cached, so that a sign-out takes effect at once.
+    pub async fn is_signed_out(&self, user: &str, nonce: u64, until_secs: u64) -> Result<bool, DomainError> {
+        if self.require(Capability::AdminTokens).is_err() {
+            return Ok(false);
+        }
+        let id = sign_out_id(user, nonce).into_bytes();
+        let row: Option<AdminTokenRow> =
+            self.rows.read(control_partition_key(TableId::AdminToken), id).await?;
+        Ok(row.is_some_and(|row| row.expires_ms.value >= Some(until_secs.saturating_mul(1000))))
+    }
+}

@@ -1,0 +1,148 @@
+//! Requests and results about keys and buckets. No HTTP, no XML: an API translates to and from these.
+
+use crate::data::access::Rules;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::{BucketRow, KeyId, Permissions, index_shard};
+use hayloft_proto::quorum::k2v::K2vCounts;
+use std::sync::Arc;
+
+/// What a request needs on a bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Right {
+    Read,
+    Write,
+    Owner,
+}
+
+impl Right {
+    /// Whether `given` is enough: an owner may do everything.
+    pub fn is_in(self, given: Permissions) -> bool {
+        match self {
+            Self::Read => given.read,
+            Self::Write => given.write,
+            Self::Owner => given.owner,
+        }
+    }
+}
+
+/// A bucket as a request found it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Bucket {
+    /// The name it was found by.
+    pub name: String,
+    pub row: BucketRow,
+}
+
+impl Bucket {
+    /// A bucket for the cluster's own items. It has no row and no name, so clients cannot reach it.
+    pub(crate) fn system(id: BucketId) -> Self {
+        let row = BucketRow {
+            id,
+            created_ms: 0,
+            index_shards: 1,
+            deleted: false,
+            aliases: [].into(),
+            monotonic_reads: hayloft_common::crdt::Lww::default(),
+            quotas: hayloft_common::crdt::Lww::default(),
+            tag: None,
+        };
+        Self { name: String::new(), row }
+    }
+
+    pub fn id(&self) -> BucketId {
+        self.row.id
+    }
+
+    /// The index shard that holds `key`.
+    pub fn shard_of(&self, key: &str) -> u16 {
+        index_shard(key, self.row.index_shards)
+    }
+}
+
+/// A bucket, with everything that decides one caller's access to it.
+#[derive(Clone, Debug)]
+pub struct CallerAccess {
+    pub bucket: Arc<Bucket>,
+    /// The permissions of the caller's key on the bucket.
+    pub given: Permissions,
+    pub rules: Arc<Rules>,
+}
+
+/// A bucket in a list for a key's owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BucketEntry {
+    pub id: BucketId,
+    pub name: String,
+    pub created_ms: u64,
+    /// Rights of the key it was listed for.
+    pub permissions: Permissions,
+}
+
+/// What is known of a bucket, for the admin interface.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BucketInfo {
+    pub row: BucketRow,
+    pub keys: Vec<BucketKey>,
+    pub counters: BucketCounters,
+    /// Its K2V items; `None` if too few nodes answer soon (they lie on all of them).
+    pub items: Option<K2vCounts>,
+}
+
+/// A key's part in a bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BucketKey {
+    pub id: KeyId,
+    pub name: String,
+    pub permissions: Permissions,
+    pub local_aliases: Vec<String>,
+}
+
+/// Sums over a bucket's index shards; each the highest that a read quorum's nodes count. Not exact under load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub struct BucketCounters {
+    pub objects: u64,
+    pub bytes: u64,
+    pub uploads: u64,
+    pub parts: u64,
+    pub part_bytes: u64,
+}
+
+/// A new bucket, from the admin interface or an access key.
+#[derive(Clone, Debug, Default)]
+pub struct NewBucket {
+    pub global_alias: Option<String>,
+    pub local_alias: Option<(KeyId, String)>,
+    /// Rights to give at once.
+    pub allow: Option<(KeyId, Permissions)>,
+    /// `None` takes the default for the cluster.
+    pub index_shards: Option<u16>,
+}
+
+/// A new access key.
+#[derive(Clone, Debug, Default)]
+pub struct NewKey {
+    pub name: String,
+    pub expires_ms: Option<u64>,
+    pub create_bucket: bool,
+}
+
+/// Changes to an access key; `None` leaves a field as it is.
+#[derive(Clone, Debug, Default)]
+pub struct KeyChange {
+    pub name: Option<String>,
+    /// `Some(None)`: never expires.
+    pub expires_ms: Option<Option<u64>>,
+    pub create_bucket: Option<bool>,
+}
+
+/// What happens to an object when it is replaced or deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VersioningMode {
+    /// It is discarded.
+    Unversioned,
+    /// It becomes a noncurrent version.
+    Enabled,
+    /// Writes replace the `null` version, deletes leave a delete marker, and other versions stay. An unversioned bucket is also in
+    /// this mode while it has an origin.
+    Suspended,
+}

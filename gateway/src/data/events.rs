@@ -1,0 +1,141 @@
+//! The event log: cluster events and administrative changes. Gateways store them for 30 days as K2V items of a hidden bucket.
+//!
+//! Recording an event never blocks. An event that several gateways observe is written under one key, so it is stored once.
+
+use crate::data::control::types::Bucket;
+use crate::data::items::Items;
+use crate::data::items::error::ItemResult;
+use crate::data::items::types::{K2vDelete, K2vSearch};
+use bytes::Bytes;
+use hayloft_common::date::write_iso;
+use hayloft_common::env::Env;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::BucketId;
+use hayloft_common::k2v::Context;
+use hayloft_proto::admin::{Event, EventKind, EventList};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// The bucket. Ids of others are random.
+const HOME: BucketId = BucketId(*b"hayloft's events");
+const PARTITION: &str = "events";
+const KEPT: Duration = Duration::from_hours(30 * 24);
+/// Between two looks for events that are too old.
+const FORGETTING: Duration = Duration::from_hours(12);
+/// Events that wait to be written; the oldest are given up beyond it. (The log has them all.)
+const MOST_WAITING: usize = 1000;
+/// Several gateways see the same within such a time.
+const SAME_MS: u64 = 60_000;
+
+/// Of one gateway.
+pub struct Events {
+    env: Env,
+    waiting: Mutex<VecDeque<(String, Event)>>,
+    /// Held while some are written.
+    writing: tokio::sync::Mutex<Option<Duration>>,
+}
+
+impl Events {
+    pub(crate) fn new(env: Env) -> Self {
+        Self { env, waiting: Mutex::default(), writing: tokio::sync::Mutex::default() }
+    }
+
+    /// Notes that somebody changed something.
+    pub fn changed(&self, who: &str, what: String) {
+        let now_ms = self.env.wall_millis();
+        let mark = format!("{:08x}", self.env.random_u64() as u32);
+        self.note(
+            now_ms,
+            &mark,
+            Event { at: write_iso(now_ms), kind: EventKind::Change, who: Some(who.to_owned()), what },
+        );
+    }
+
+    /// Notes what other gateways may see as well.
+    pub fn seen(&self, kind: EventKind, what: String) {
+        let now_ms = self.env.wall_millis();
+        let mark = Hash::of(format!("{kind:?} {what}").as_bytes()).to_string();
+        self.note(
+            now_ms / SAME_MS * SAME_MS,
+            &mark[..8],
+            Event { at: write_iso(now_ms), kind, who: None, what },
+        );
+    }
+
+    fn note(&self, place_ms: u64, mark: &str, event: Event) {
+        tracing::info!(kind = ?event.kind, who = event.who, "event: {}", event.what);
+        let mut waiting = self.waiting.lock();
+        if waiting.len() >= MOST_WAITING {
+            waiting.pop_front();
+        }
+        waiting.push_back((format!("{} {mark}", write_iso(place_ms)), event));
+    }
+
+    /// Writes down what waits, and forgets what is too old.
+    pub async fn write(&self, items: &Items) -> ItemResult<()> {
+        let mut forgotten = self.writing.lock().await;
+        let home = Bucket::system(HOME);
+        loop {
+            let Some((key, event)) = self.waiting.lock().front().cloned() else { break };
+            let json = Bytes::from(serde_json::to_vec(&event).unwrap_or_default());
+            items.insert(&home, PARTITION, &key, Context::new(), Some(json)).await?;
+            self.waiting.lock().pop_front_if(|(first, _)| *first == key);
+        }
+        let now = self.env.now();
+        if forgotten.is_none_or(|at| now.saturating_sub(at) >= FORGETTING) {
+            let end = self.env.wall_millis().saturating_sub(KEPT.as_millis() as u64);
+            let old = K2vDelete {
+                partition_key: PARTITION.into(),
+                end: Some(write_iso(end)),
+                ..K2vDelete::default()
+            };
+            items.delete_batch(&home, &[old]).await?;
+            *forgotten = Some(now);
+        }
+        Ok(())
+    }
+
+    /// The newest, or those from the position where an earlier list ended; in descending order of time.
+    ///
+    /// An event's position is its time and its mark. That is also its key, except for observations, which are all stored at the
+    /// start of their minute. So those of the minute in which the page ends are read separately.
+    pub async fn list(&self, items: &Items, before: Option<&str>, limit: usize) -> ItemResult<EventList> {
+        let limit = limit.max(1);
+        let all = K2vSearch { partition_key: PARTITION.into(), reverse: true, ..K2vSearch::default() };
+        let mut found = BTreeMap::new();
+        let page = K2vSearch { start: before.map(str::to_owned), limit: Some(limit), ..all.clone() };
+        let unread = read_into(&mut found, items, page).await?;
+        if let Some(minute) = unread.as_deref().and_then(|key| key.get(.."2030-01-01T00:00:".len())) {
+            read_into(&mut found, items, K2vSearch { prefix: Some(format!("{minute}00.000Z")), ..all })
+                .await?;
+        }
+        let mut page = found.into_iter().rev().filter(|(position, _)| {
+            before.is_none_or(|before| position.as_str() <= before)
+                && unread.as_ref().is_none_or(|unread| position > unread)
+        });
+        let events = page.by_ref().take(limit).map(|(_, event)| event).collect();
+        let next = page.next().map(|(position, _)| position);
+        Ok(EventList { events, next: next.or(unread) })
+    }
+}
+
+/// Adds the events of one search by their positions. Returns the first key that was not read.
+async fn read_into(
+    found: &mut BTreeMap<String, Event>,
+    items: &Items,
+    search: K2vSearch,
+) -> ItemResult<Option<String>> {
+    let pages = items.read_batch(&Bucket::system(HOME), &[search]).await?;
+    let Some(page) = pages.get().first() else { return Ok(None) };
+    for (key, item) in &page.items {
+        // Several gateways may have written one event: the earliest counts. Forms of later releases are skipped.
+        let written =
+            item.values().into_iter().flatten().filter_map(|json| serde_json::from_slice(json).ok());
+        if let Some(event) = written.min_by(|a: &Event, b| a.at.cmp(&b.at)) {
+            let mark = key.rsplit(' ').next().unwrap_or_default();
+            found.insert(format!("{} {mark}", event.at), event);
+        }
+    }
+    Ok(page.next.clone())
+}

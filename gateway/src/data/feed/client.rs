@@ -1,0 +1,167 @@
+//! A gateway's access to the feeds: their marks, cursors and leases, and the state that its writers share.
+
+use super::dates::Dates;
+use crate::data::error::DomainError;
+use crate::data::store::feed::Pages;
+use crate::data::store::{Store, row_bytes};
+use hayloft_common::capability::Capability;
+use hayloft_common::codec;
+use hayloft_common::env::Env;
+use hayloft_common::planted::PlantedBugs;
+use hayloft_common::schema::feed::{Cursor, FeedEntry, FeedRow, Marks};
+use hayloft_common::schema::setting::Retention;
+use hayloft_common::schema::{ObjectRow, TableId, place_of};
+use hayloft_proto::message::feed::{LeaseAction, LeaseState, ReadEvents, Shard, UseLease};
+use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// How often the holder of a lease renews it.
+pub const LEASE_RENEWAL: Duration = Duration::from_secs(3);
+/// How long a reader waits before it seals a date that it has seen. A write that travels for longer needs a second round trip.
+const SEAL_DELAY: Duration = Duration::from_secs(1);
+
+/// The feeds of all buckets. A gateway has one instance.
+pub struct Feed {
+    pub(super) env: Env,
+    pub(super) store: Arc<dyn Store>,
+    pub(super) planted: PlantedBugs,
+    /// The shards whose feed was open at this gateway's last write.
+    pub(super) dates: Mutex<BTreeMap<Shard, Dates>>,
+    /// What each feed looked like when this gateway last trimmed it.
+    pub(super) trimmed: Mutex<BTreeMap<Shard, TrimInputs>>,
+    pub(super) seal_delay: Mutex<Duration>,
+    /// Identifies this process as the holder of leases.
+    holder: OnceLock<u64>,
+}
+
+/// What trimming depends on. While it stays the same, no events are scanned, so idle disks sleep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct TrimInputs {
+    pub(super) newest: u64,
+    /// The date up to which all subscribers have read.
+    pub(super) read: u64,
+    pub(super) retention: Retention,
+}
+
+/// The merged marks of all replies, and the newest date in any.
+pub(super) fn highest(pages: &Pages) -> (Marks, u64) {
+    pages.pages.iter().fold((Marks::default(), 0), |(marks, newest), (_, page)| {
+        (marks.merged(page.marks), newest.max(page.newest))
+    })
+}
+
+/// The request that reads an object's row.
+pub(crate) fn read_object(shard: Shard, key: &str) -> ReadRow {
+    ReadRow {
+        table: TableId::Object,
+        partition_key: shard.partition_key(),
+        sort_key: ObjectRow::current_key(key),
+    }
+}
+
+pub(super) fn feed_row(shard: Shard, entry: FeedEntry) -> RowBytes {
+    row_bytes(&FeedRow { bucket: shard.bucket, shard: shard.index, entry })
+}
+
+pub(super) fn decode(bytes: &[u8]) -> Result<FeedRow, DomainError> {
+    codec::decode(bytes).map_err(|error| DomainError::Damaged { detail: error.to_string() })
+}
+
+impl Feed {
+    pub(crate) fn new(env: Env, store: Arc<dyn Store>, planted: PlantedBugs) -> Self {
+        let (dates, trimmed, seal_delay) = (Mutex::default(), Mutex::default(), Mutex::new(SEAL_DELAY));
+        Self { env, store, planted, dates, trimmed, seal_delay, holder: OnceLock::new() }
+    }
+
+    /// For tests: a shorter delay makes late events common.
+    pub fn set_seal_delay(&self, delay: Duration) {
+        *self.seal_delay.lock() = delay;
+    }
+
+    /// Opens the feed if it is closed. Every write that begins after this returns has an event after the cursor. Two round trips.
+    pub async fn open(&self, shard: Shard) -> Result<Cursor, DomainError> {
+        self.open_above(shard, Marks::default()).await
+    }
+
+    /// As [`Feed::open`], for a caller that has seen marks which may be on a minority only.
+    pub(super) async fn open_above(&self, shard: Shard, seen: Marks) -> Result<Cursor, DomainError> {
+        let present = self.raise(shard, seen).await;
+        if !present.as_ref().is_ok_and(|(marks, _)| marks.is_open()) {
+            self.store.require(Capability::ChangeFeed)?;
+        }
+        let (marks, newest) = present?;
+        // Written even if the feed was found open, because that may have been so on a minority only.
+        let raised = Marks { generation: marks.generation | 1, sealed: marks.sealed.max(newest), ..marks };
+        self.raise(shard, raised).await?;
+        Ok(Cursor { generation: raised.generation, date: raised.sealed })
+    }
+
+    /// A subscriber's stored cursor. One round trip.
+    pub async fn cursor(&self, shard: Shard, subscriber: &str) -> Result<Option<Cursor>, DomainError> {
+        let rows = self.read_rows(shard, FeedRow::cursor_key(subscriber)).await?;
+        let cursors = rows.into_iter().flatten().filter_map(|row| match row.entry {
+            FeedEntry::Cursor { cursor, .. } => Some(cursor),
+            _ => None,
+        });
+        Ok(cursors.max())
+    }
+
+    /// Raises a subscriber's stored cursor. One round trip.
+    pub async fn advance(&self, shard: Shard, subscriber: &str, cursor: Cursor) -> Result<(), DomainError> {
+        let row = feed_row(shard, FeedEntry::Cursor { subscriber: subscriber.to_owned(), cursor });
+        self.store.write_rows(place_of(&shard.partition_key()), WriteMode::Merge, vec![row]).await?;
+        Ok(())
+    }
+
+    /// Takes or renews a lease for [`LEASE_TTL`](hayloft_proto::message::feed::LEASE_TTL), unless another gateway has it. A storage node sees `status`, so it must hold no secret.
+    /// An empty one leaves the previous status.
+    pub async fn take_lease(&self, shard: Shard, name: &str, status: Vec<u8>) -> Result<bool, DomainError> {
+        Ok(self.use_lease(shard, name, LeaseAction::Take { status: status.into() }).await?.is_yours)
+    }
+
+    pub async fn release_lease(&self, shard: Shard, name: &str) {
+        if let Err(error) = self.use_lease(shard, name, LeaseAction::Release).await {
+            tracing::debug!(%error, name, "cannot release a lease; it will expire");
+        }
+    }
+
+    /// The last status that any holder of the lease has given.
+    pub async fn lease_status(&self, shard: Shard, name: &str) -> Result<Option<Vec<u8>>, DomainError> {
+        Ok(self
+            .use_lease(shard, name, LeaseAction::Inspect)
+            .await?
+            .status
+            .map(serde_bytes::ByteBuf::into_vec))
+    }
+
+    async fn use_lease(
+        &self,
+        shard: Shard,
+        name: &str,
+        action: LeaseAction,
+    ) -> Result<LeaseState, DomainError> {
+        let holder = *self.holder.get_or_init(|| self.env.random_u64());
+        Ok(self.store.feeds().use_lease(UseLease { shard, name: name.to_owned(), holder, action }).await?)
+    }
+
+    /// Raises the marks on a write quorum. Returns the highest marks and the newest date there.
+    pub(super) async fn raise(&self, shard: Shard, raise: Marks) -> Result<(Marks, u64), DomainError> {
+        let read = ReadEvents { shard, raise, after: raise.sealed, limit: 1 };
+        Ok(highest(&self.store.feeds().read_events(read).await?))
+    }
+
+    /// The marks of each node of a read quorum. Nodes that are too old for feeds count as having none.
+    pub(super) async fn read_marks(&self, shard: Shard) -> Result<Vec<Marks>, DomainError> {
+        let rows = self.read_rows(shard, FeedRow::MARKS_KEY.to_vec()).await?;
+        Ok(rows.iter().map(|row| row.as_ref().and_then(FeedRow::marks).unwrap_or_default()).collect())
+    }
+
+    async fn read_rows(&self, shard: Shard, sort_key: Vec<u8>) -> Result<Vec<Option<FeedRow>>, DomainError> {
+        let read = ReadRow { table: TableId::Feed, partition_key: shard.partition_key(), sort_key };
+        let replies = self.store.read_row(read).await?.all;
+        replies.iter().map(|row| row.as_deref().map(decode).transpose()).collect()
+    }
+}

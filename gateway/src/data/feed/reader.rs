@@ -1,0 +1,253 @@
+//! Reads a shard's events in order of their dates (`common/docs/change-feed.md`, "Reading").
+//!
+//! A reader never looks at a wall clock. It notes when it first saw each date, and seals that date a little later.
+
+use super::client::{Feed, highest, read_object};
+use super::page::{self, Merged};
+use crate::data::error::DomainError;
+use crate::data::store::feed::{Wake, Watch};
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::schema::feed::{Cursor, Event, Marks};
+use hayloft_common::schema::{TableId, place_of};
+use hayloft_common::stamp::Stamp;
+use hayloft_common::times::REPAIR_MAX_AGE;
+use hayloft_proto::message::feed::{ReadEvents, Shard, Watched};
+use hayloft_proto::message::table::{RowBytes, WriteMode};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+const PAGE_EVENTS: u32 = 1000;
+/// The page size while an undecided event blocks the reader, which then asks for the same events again and again.
+const BLOCKED_PAGE_EVENTS: u32 = 16;
+/// The least time between two reads, unless there is a backlog. Each read that raises the seal costs a sync.
+const PACE: Duration = Duration::from_millis(250);
+/// How long the writer of an undecided event has to withdraw it.
+const RESOLVE_DELAY: Duration = Duration::from_secs(20);
+/// The bounds of what [`Backoff`] adds to the seal delay, and for how long.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(8);
+const BACKOFF_LIFETIME: Duration = Duration::from_mins(1);
+const REMEMBERED_CHANGES: usize = 256;
+/// An idle reader reads after this many quiet waits, to notice a feed that was closed.
+const QUIET_WAITS: usize = 2;
+
+/// Events between these dates may be missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gap {
+    pub from: u64,
+    pub to: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Batch {
+    /// It precedes the events.
+    pub gap: Option<Gap>,
+    /// In order of their dates. Empty if only the cursor has moved.
+    pub events: Vec<Event>,
+    /// Where to resume once this batch is processed.
+    pub cursor: Cursor,
+}
+
+/// When the newest date rose, by the monotonic clock, and to what. Oldest first.
+#[derive(Debug, Default)]
+struct Sightings(VecDeque<(Duration, u64)>);
+
+impl Sightings {
+    fn note(&mut self, now: Duration, date: u64) {
+        if date > self.newest() {
+            self.0.push_back((now, date));
+        }
+        while self.0.get(1).is_some_and(|(at, _)| *at + RESOLVE_DELAY <= now) {
+            self.0.pop_front();
+        }
+    }
+
+    fn newest(&self) -> u64 {
+        self.0.back().map_or(0, |(_, date)| *date)
+    }
+
+    /// The newest date that was known `age` ago.
+    fn as_of(&self, now: Duration, age: Duration) -> u64 {
+        self.0.iter().rfind(|(at, _)| *at + age <= now).map_or(0, |(_, date)| *date)
+    }
+}
+
+/// Lengthens the seal delay for a writer whose events reach one node much later than another. The reader would otherwise see each of them on
+/// the first node, and seal it on the second before it arrives there. Such a writer announces the same change again and again.
+#[derive(Debug, Default)]
+struct Backoff {
+    recent: VecDeque<(Stamp, Hash)>,
+    extra: Duration,
+    until: Duration,
+}
+
+impl Backoff {
+    fn note(&mut self, now: Duration, stamp: Stamp, key: &str) {
+        let change = (stamp, Hash::of(key.as_bytes()));
+        let repeats = self.recent.iter().filter(|seen| **seen == change).count();
+        // One repetition is normal: it follows any late event.
+        if repeats > 1 {
+            let doubled = 2 * self.extra(now);
+            (self.extra, self.until) = (doubled.clamp(MIN_BACKOFF, MAX_BACKOFF), now + BACKOFF_LIFETIME);
+        }
+        if self.recent.len() == REMEMBERED_CHANGES {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(change);
+    }
+
+    fn extra(&self, now: Duration) -> Duration {
+        if now < self.until { self.extra } else { Duration::ZERO }
+    }
+}
+
+pub struct Reader {
+    feed: Arc<Feed>,
+    shard: Shard,
+    cursor: Cursor,
+    /// The highest that any node has reported.
+    marks: Marks,
+    sightings: Sightings,
+    backoff: Backoff,
+    is_blocked: bool,
+    /// When the last read began. `None` if the next one need not wait.
+    read_at: Option<Duration>,
+    watch: Box<dyn Watch>,
+}
+
+impl Feed {
+    /// Reads the events after a cursor.
+    pub fn reader(self: &Arc<Self>, shard: Shard, after: Cursor) -> Reader {
+        Reader::new(self.clone(), shard, after)
+    }
+}
+
+impl Reader {
+    fn new(feed: Arc<Feed>, shard: Shard, cursor: Cursor) -> Self {
+        let (watch, sightings) = (feed.store.feeds().watch(shard, Watched::Events), Sightings::default());
+        Self {
+            feed,
+            shard,
+            cursor,
+            marks: Marks::default(),
+            sightings,
+            backoff: Backoff::default(),
+            is_blocked: false,
+            read_at: None,
+            watch,
+        }
+    }
+
+    /// Waits until the cursor can move. Cancel-safe. After an error, the caller backs off and calls it again.
+    pub async fn next(&mut self) -> Result<Batch, DomainError> {
+        loop {
+            self.wait().await;
+            if let Some(batch) = self.read().await? {
+                self.cursor = batch.cursor;
+                return Ok(batch);
+            }
+        }
+    }
+
+    async fn wait(&mut self) {
+        let Some(read_at) = self.read_at else { return };
+        for _ in 0..QUIET_WAITS {
+            if self.sightings.newest() > self.cursor.date {
+                break;
+            }
+            match self.watch.wait(Stamp { micros: self.cursor.date, writer: u64::MAX }).await {
+                Wake::Changed(newest) => self.sightings.note(self.feed.env.now(), newest.micros),
+                Wake::Quiet => {}
+                Wake::Unknown => break,
+            }
+        }
+        tokio::time::sleep((read_at + PACE).saturating_sub(self.feed.env.now())).await;
+    }
+
+    fn request(&self, now: Duration) -> ReadEvents {
+        let delay = *self.feed.seal_delay.lock() + self.backoff.extra(now);
+        let sealed = self.marks.sealed.max(self.sightings.as_of(now, delay));
+        // Raised only when necessary, because a slow writer can then no longer refuse its write.
+        let overdue = if self.is_blocked { self.sightings.as_of(now, RESOLVE_DELAY) } else { 0 };
+        let raise = Marks { sealed, resolved: self.marks.resolved.max(overdue), ..Marks::default() };
+        let limit = if self.is_blocked { BLOCKED_PAGE_EVENTS } else { PAGE_EVENTS };
+        ReadEvents { shard: self.shard, raise, after: self.cursor.date, limit }
+    }
+
+    /// Seals and reads one page. `None` if the cursor cannot move yet.
+    async fn read(&mut self) -> Result<Option<Batch>, DomainError> {
+        let began = self.feed.env.now();
+        let request = self.request(began);
+        let pages = self.feed.store.feeds().read_events(request.clone()).await?;
+        let (marks, newest) = highest(&pages);
+        self.marks = self.marks.merged(marks);
+        self.sightings.note(self.feed.env.now(), newest);
+        if let Some(batch) = self.gap().await? {
+            self.read_at = None;
+            return Ok(Some(batch));
+        }
+        let Merged { events, end, is_blocked, minority } = page::merge(&request, &pages)?;
+        for (key, node) in minority {
+            self.spread(&key, node).await?;
+        }
+        for event in &events {
+            self.backoff.note(began, event.stamp, &event.change.key);
+        }
+        self.is_blocked = is_blocked;
+        let has_backlog =
+            !is_blocked && end < self.marks.sealed && (end > request.after || end == request.raise.sealed);
+        self.read_at = (!has_backlog).then_some(began);
+        Ok((end > self.cursor.date).then_some(Batch {
+            gap: None,
+            events,
+            cursor: Cursor { date: end, ..self.cursor },
+        }))
+    }
+
+    /// The batch that reports lost events, if the marks show that there may be some.
+    async fn gap(&self) -> Result<Option<Batch>, DomainError> {
+        let (from, marks) = (self.cursor.date, self.marks);
+        // A cursor above the seal is not one of this feed, or the nodes were restored from an older snapshot.
+        let (cursor, to) =
+            if marks.generation != self.cursor.generation || !marks.is_open() || from > marks.sealed {
+                let cursor = self.feed.open_above(self.shard, marks).await?;
+                (cursor, cursor.date.max(from).max(self.feed.env.clock.wall_micros()))
+            } else if marks.trimmed > from {
+                (Cursor { date: marks.trimmed, ..self.cursor }, marks.trimmed)
+            } else {
+                return Ok(None);
+            };
+        Ok(Some(Batch { gap: Some(Gap { from, to }), events: Vec::new(), cursor }))
+    }
+
+    /// Copies an object's row from `node` to a write quorum, so that a subscriber who looks at the key sees the write behind the event.
+    async fn spread(&self, key: &str, node: NodeId) -> Result<(), DomainError> {
+        let (store, read) = (&self.feed.store, read_object(self.shard, key));
+        let (place, began) = (place_of(&read.partition_key), self.feed.env.now());
+        let row = store.feeds().read_row_at(node, &read).await;
+        if let Some(bytes) = row.filter(|_| self.feed.env.now().saturating_sub(began) < REPAIR_MAX_AGE) {
+            store
+                .write_rows(place, WriteMode::Merge, vec![RowBytes { table: TableId::Object, bytes }])
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sightings_tell_what_was_known_earlier_in_bounded_memory() {
+        let (mut sightings, seconds) = (Sightings::default(), Duration::from_secs);
+        for second in 1..=100 {
+            sightings.note(seconds(second), 10 * second);
+            sightings.note(seconds(second), 5);
+        }
+        let known = [0, 1, RESOLVE_DELAY.as_secs()].map(|age| sightings.as_of(seconds(100), seconds(age)));
+        assert_eq!((known, sightings.0.len()), ([1000, 990, 800], 21));
+    }
+}

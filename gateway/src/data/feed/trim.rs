@@ -1,0 +1,125 @@
+//! Measures a feed's backlog, deletes its old events, and closes it (`common/docs/change-feed.md`, "Trimming").
+
+use super::client::{Feed, TrimInputs};
+use crate::data::error::DomainError;
+use hayloft_common::planted::PlantedBug;
+use hayloft_common::schema::feed::{Cursor, Marks};
+use hayloft_common::schema::setting::Retention;
+use hayloft_proto::message::feed::{CountEvents, EventCount, Shard};
+use std::time::Duration;
+
+/// The events after a cursor.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Backlog {
+    pub events: u64,
+    pub oldest_ms: Option<u64>,
+    /// The reader will report a gap.
+    pub is_lost: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trimmed {
+    Open,
+    Closed,
+}
+
+impl Feed {
+    /// Counts up to `limit` events after a cursor.
+    pub async fn backlog(&self, shard: Shard, after: Cursor, limit: u64) -> Result<Backlog, DomainError> {
+        let EventCount { count, oldest, marks, .. } = self.count(shard, after.date, u64::MAX, limit).await?;
+        let is_lost = marks.trimmed > after.date || marks.generation != after.generation;
+        Ok(Backlog { events: count, oldest_ms: oldest.map(|date| date / 1000), is_lost })
+    }
+
+    /// Deletes the events that `retention` does not keep. Closes a feed without subscribers that no listener reads any more.
+    pub async fn trim(
+        &self,
+        shard: Shard,
+        subscribers: &[String],
+        retention: Retention,
+    ) -> Result<Trimmed, DomainError> {
+        let (marks, newest) = self.raise(shard, Marks::default()).await?;
+        if !marks.is_open() {
+            if !marks.is_zero() {
+                self.drop_until(shard, marks, newest).await?;
+            }
+            return Ok(Trimmed::Closed);
+        }
+        let mut read = marks.sealed;
+        for subscriber in subscribers {
+            read = read.min(self.cursor(shard, subscriber).await?.map_or(0, |cursor| cursor.date));
+        }
+        let inputs = TrimInputs { newest, read, retention };
+        if self.trimmed.lock().get(&shard) == Some(&inputs) {
+            return Ok(Trimmed::Open);
+        }
+        // The clock bounds it, so that one event from a wrong clock does not make all others look old.
+        let present = newest.min(self.env.clock.wall_micros());
+        let before =
+            |age: Duration| present.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
+        if subscribers.is_empty()
+            && self.count(shard, read, before(retention.keep_read), 0).await?.oldest.is_some()
+        {
+            self.drop_until(shard, Marks { generation: marks.generation + 1, ..marks }, newest).await?;
+            return Ok(Trimmed::Closed);
+        }
+        let horizon = read.min(before(retention.keep_read)).max(before(retention.keep_unread));
+        // The mark is the date of an event, so that no reader reports a gap in which there was none.
+        let too_old = self.count(shard, 0, horizon, 0).await?.next;
+        let too_many = self.count(shard, horizon, newest, retention.max_events).await?.next;
+        if let Some(date) = too_old.max(too_many).or((marks.trimmed > marks.dropped).then_some(marks.trimmed))
+        {
+            self.drop_until(shard, marks, date).await?;
+        }
+        self.trimmed.lock().insert(shard, inputs);
+        Ok(Trimmed::Open)
+    }
+
+    /// Closes the feed and deletes its events. One round trip if it has never been opened.
+    pub async fn close(&self, shard: Shard) -> Result<(), DomainError> {
+        if self.read_marks(shard).await?.iter().all(Marks::is_zero) {
+            return Ok(());
+        }
+        let (marks, newest) = self.raise(shard, Marks::default()).await?;
+        self.trimmed.lock().remove(&shard);
+        self.drop_until(shard, Marks { generation: marks.generation.next_multiple_of(2), ..marks }, newest)
+            .await
+    }
+
+    /// Writes `marks`, and lets the nodes drop the events up to `date`, but only once every reader is sure to report their loss.
+    async fn drop_until(&self, shard: Shard, marks: Marks, date: u64) -> Result<(), DomainError> {
+        let date = date.max(marks.trimmed);
+        let trimmed = if self.planted.has(PlantedBug::DropBeforeGone) { 0 } else { date };
+        let marks = Marks { sealed: marks.sealed.max(date), trimmed, ..marks };
+        self.raise(shard, marks).await?;
+        // With `trimmed` again, because this may reach a node that the first call missed.
+        self.raise(shard, Marks { dropped: date, ..marks }).await.map(drop)
+    }
+
+    /// Counts up to `limit` events from `until` downwards, by the node of a read quorum that has most.
+    async fn count(
+        &self,
+        shard: Shard,
+        after: u64,
+        until: u64,
+        limit: u64,
+    ) -> Result<EventCount, DomainError> {
+        let mut total = EventCount { next: Some(until), ..EventCount::default() };
+        while let Some(until) = total.next {
+            let ask = CountEvents { shard, after, until, limit: limit - total.count };
+            let replies = self.store.feeds().count_events(ask).await?;
+            let most =
+                replies.iter().max_by_key(|reply| (reply.count, reply.next)).copied().unwrap_or_default();
+            total = EventCount {
+                count: total.count.saturating_add(most.count).min(limit),
+                next: most.next,
+                oldest: replies.iter().filter_map(|reply| reply.oldest).min(),
+                marks: replies.iter().fold(total.marks, |marks, reply| marks.merged(reply.marks)),
+            };
+            if total.count == limit || most.count == 0 {
+                break;
+            }
+        }
+        Ok(total)
+    }
+}

@@ -1,0 +1,106 @@
+//! What writes of items add to a bucket, given what is there.
+
+use super::Items;
+use crate::data::control::types::Bucket;
+use crate::data::control::usage::{Admitted, Amount, minus, plus};
+use crate::data::error::DomainError;
+use crate::limits::{K2V_RANGES_AT_ONCE, K2V_SINGLES};
+use futures::FutureExt as _;
+use futures::stream::{self, StreamExt as _};
+use hayloft_common::k2v::{Item, WriterId};
+use hayloft_proto::quorum::k2v::Insert;
+use std::collections::BTreeMap;
+
+/// Stands for the node that will take the writes.
+const WRITER: WriterId = WriterId(0);
+
+/// What an item counts for.
+fn amount(item: &Item) -> Amount {
+    let (values, bytes) = item.size();
+    [i64::from(values > 0), bytes as i64, 0]
+}
+
+/// What `inserts` change of that.
+fn grown(mut item: Item, inserts: &[&Insert]) -> Amount {
+    let before = amount(&item);
+    for insert in inserts {
+        let time = item.latest(WRITER).max(insert.seen.get(WRITER)) + 1;
+        item.insert(WRITER, time, &insert.seen, insert.value.clone());
+    }
+    minus(amount(&item), before)
+}
+
+/// Writes of one item, by its partition key and sort key.
+type Written<'a> = ((&'a str, &'a str), Vec<&'a Insert>);
+
+impl Items {
+    /// See [`Control::admit`](crate::data::control::Control::admit).
+    pub(super) async fn admit(
+        &self,
+        bucket: &Bucket,
+        inserts: &[Insert],
+    ) -> Result<Option<Admitted>, DomainError> {
+        let values = inserts.iter().filter_map(|insert| insert.value.as_ref());
+        let more = values.fold([0; 3], |sum, value| plus(sum, [1, value.len() as i64, 0]));
+        self.control.admit(bucket, more, || self.growth(bucket, inserts).boxed()).await
+    }
+
+    /// Reads the items that are written to, [`K2V_SINGLES`] of a partition key at once.
+    async fn growth(&self, bucket: &Bucket, inserts: &[Insert]) -> Result<Amount, DomainError> {
+        let mut written: BTreeMap<(&str, &str), Vec<&Insert>> = BTreeMap::new();
+        for insert in inserts {
+            written.entry((&insert.partition_key, &insert.sort_key)).or_default().push(insert);
+        }
+        let written: Vec<Written<'_>> = written.into_iter().collect();
+        let groups = written.chunk_by(|a, b| a.0.0 == b.0.0).flat_map(|group| group.chunks(K2V_SINGLES));
+        let reads: Vec<_> = groups.map(|group| self.group_growth(bucket, group)).collect();
+        let mut reads = stream::iter(reads).buffer_unordered(K2V_RANGES_AT_ONCE);
+        let mut sum = [0; 3];
+        while let Some(grown) = reads.next().await {
+            sum = plus(sum, grown?);
+        }
+        Ok(sum)
+    }
+
+    /// The same for some items of one partition key.
+    async fn group_growth(&self, bucket: &Bucket, group: &[Written<'_>]) -> Result<Amount, DomainError> {
+        let partition_key = group.first().map_or("", |((partition_key, _), _)| partition_key);
+        let keys: Vec<String> = group.iter().map(|((_, sort_key), _)| (*sort_key).to_owned()).collect();
+        let (mut sum, mut done) = ([0; 3], 0);
+        while done < keys.len() {
+            let found = self.store().read(bucket.id(), partition_key, &keys[done..], false).await?;
+            if found.is_empty() {
+                return Err(DomainError::Internal("a batch read returned no items".into()));
+            }
+            for item in found {
+                sum = plus(sum, grown(item.unwrap_or_default(), &group[done].1));
+                done += 1;
+            }
+        }
+        Ok(sum)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use hayloft_common::k2v::Context;
+    use hayloft_proto::quorum::k2v::insert_of;
+
+    #[test]
+    fn what_is_superseded_counts_no_more() {
+        let write = |seen: &Context, value: &'static [u8]| {
+            insert_of("p", "s", seen.clone(), (!value.is_empty()).then(|| Bytes::from_static(value)))
+        };
+        let mut item = Item::new();
+        assert!(item.insert(WriterId(7), 5, &Context::new(), Some(Bytes::from_static(b"12345"))));
+        let (blind, seen) = (Context::new(), item.context());
+        assert_eq!(grown(Item::new(), &[&write(&blind, b"123")]), [1, 3, 0]);
+        assert_eq!(grown(item.clone(), &[&write(&blind, b"123")]), [0, 3, 0]);
+        assert_eq!(grown(item.clone(), &[&write(&blind, b"12345")]), [0, 0, 0]);
+        assert_eq!(grown(item.clone(), &[&write(&seen, b"123")]), [0, -2, 0]);
+        assert_eq!(grown(item.clone(), &[&write(&seen, b"")]), [-1, -5, 0]);
+        assert_eq!(grown(item, &[&write(&seen, b"123"), &write(&seen, b"4567")]), [0, 2, 0]);
+    }
+}

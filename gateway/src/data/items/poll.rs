@@ -1,0 +1,174 @@
+//! Waiting for changes: of one item, or of a range of a partition key.
+//!
+//! A poll waits outside the requests that are limited to so many at once; it claims a share of a memory of its own
+//! instead, so that there are never more than `max_polls`, whatever their markers weigh. What it answers is claimed like
+//! any other answer: of many pollers that wake up for one change the last wait for the first to be sent.
+
+use super::Items;
+use super::answer::{Claimed, cost, cost_of};
+use super::batch::check_bounds;
+use super::error::{ItemResult, check_key, check_keys};
+use super::shared::{Counted, WAIT, Wait, WatchedItem, WatchedRange};
+use super::types::{RangePoll, RangeSeen};
+use crate::data::blocks::budget::{Budget, Claim};
+use crate::data::control::types::Bucket;
+use crate::data::error::DomainError;
+use crate::data::store::items::TOO_MANY_POLLS;
+use crate::limits::K2V_POLL_MEMORY;
+use futures::FutureExt as _;
+use hayloft_common::k2v::{Context, Item, KeyRange, Marker};
+use hayloft_proto::quorum::k2v::{K2vError, RangeNews};
+use std::time::Duration;
+
+/// Counts a waiting S3 request among the gateway's polls until it is dropped.
+pub struct PollPermit {
+    _memory: Claim,
+    _anonymous_memory: Option<Claim>,
+    _counted: Counted,
+}
+
+impl Items {
+    /// Admits an S3 request that waits like `weight` polls. Anonymous callers get a quarter of the limit, so that visitors of
+    /// a public bucket cannot lock out applications.
+    pub fn admit_poll(&self, weight: usize, is_anonymous: bool) -> Result<PollPermit, DomainError> {
+        let claim = |budget: &Budget| {
+            budget.try_claim(weight * K2V_POLL_MEMORY).ok_or(DomainError::Overloaded { what: TOO_MANY_POLLS })
+        };
+        Ok(PollPermit {
+            _anonymous_memory: is_anonymous.then(|| claim(&self.polls.anonymous_memory)).transpose()?,
+            _memory: claim(&self.polls.memory)?,
+            _counted: self.polls.count(),
+        })
+    }
+
+    /// Polls that have looked, found nothing new, and wait.
+    pub fn waiting_polls(&self) -> usize {
+        self.polls.waiting()
+    }
+
+    fn begin_poll(&self, bytes: usize) -> ItemResult<Claim> {
+        Ok(self.polls.memory.try_claim(bytes).ok_or(DomainError::Overloaded { what: TOO_MANY_POLLS })?)
+    }
+
+    /// The item, once it holds a value that `seen` has not; `None` when `timeout` has passed.
+    #[tracing::instrument(level = "debug", skip_all)]
+    pub async fn poll_item(
+        &self,
+        bucket: &Bucket,
+        partition_key: &str,
+        sort_key: &str,
+        seen: Context,
+        timeout: Duration,
+    ) -> ItemResult<Option<Claimed<Item>>> {
+        check_keys(partition_key, sort_key)?;
+        let waiting = self.begin_poll(partition_key.len() + sort_key.len() + 32 * seen.len())?;
+        let monotonic = bucket.row.monotonic_reads.value;
+        let keys = [sort_key.to_owned()];
+        // Each poll looks for itself when it begins: it must see what was acknowledged before.
+        let found = self.store().read(bucket.id(), partition_key, &keys, monotonic).await;
+        let newer = found.map(|found| found.into_iter().flatten().find(|item| item.is_newer_than(&seen)));
+        let polled = match newer {
+            Ok(Some(item)) => Some(item),
+            // Nodes may be back in time; then it looks for itself.
+            Err(K2vError::Unavailable(_)) => {
+                let _counted = self.polls.count();
+                self.store().poll_item(bucket.id(), partition_key, sort_key, seen, timeout, monotonic).await?
+            }
+            Err(error) => return Err(error.into()),
+            Ok(None) => {
+                let watched = WatchedItem {
+                    bucket: bucket.id(),
+                    partition_key: partition_key.to_owned(),
+                    sort_key: sort_key.to_owned(),
+                    seen: seen.to_token(),
+                    monotonic,
+                };
+                let _counted = self.polls.count();
+                self.polls.items.wait(&watched, timeout, || self.item_wait(&watched, &seen)).await?
+            }
+        };
+        drop(waiting);
+        let Some(item) = polled else { return Ok(None) };
+        let cost = cost(sort_key, &item);
+        Ok(Some(self.answering(item, cost).await?))
+    }
+
+    /// What changed in a range since its marker, once something has; without a marker all of it, at once. `None` when
+    /// `timeout` has passed.
+    #[tracing::instrument(level = "debug", skip_all)]
+    pub async fn poll_range(
+        &self,
+        bucket: &Bucket,
+        poll: &RangePoll,
+        timeout: Duration,
+    ) -> ItemResult<Option<Claimed<RangeSeen>>> {
+        check_key("partition", &poll.partition_key)?;
+        check_bounds([&poll.prefix, &poll.start, &poll.end])?;
+        let (prefix, start, end) = (poll.prefix.as_deref(), poll.start.as_deref(), poll.end.as_deref());
+        let range = KeyRange::new(prefix, start, end, false)
+            .map_err(|error| DomainError::InvalidArgument { reason: error.to_string() })?;
+        let marker = poll.marker.as_deref().map(Marker::from_text).transpose()?;
+        // A short text may name much.
+        let text = poll.marker.as_ref().map_or(0, String::len);
+        let waiting = self.begin_poll(text + marker.as_ref().map_or(0, Marker::weight))?;
+        let polled = self.range_news(bucket, poll, range, marker, timeout).await?;
+        drop(waiting);
+        let Some(RangeNews { marker, items }) = polled else { return Ok(None) };
+        let seen = RangeSeen { marker: marker.to_text(), items };
+        let cost = seen.marker.len() + cost_of(&seen.items);
+        Ok(Some(self.answering(seen, cost).await?))
+    }
+
+    fn item_wait(&self, watched: &WatchedItem, seen: &Context) -> Wait<Item> {
+        let (store, watched, seen) = (self.rows.store.clone(), watched.clone(), seen.clone());
+        async move {
+            let WatchedItem { bucket, partition_key, sort_key, monotonic, .. } = watched;
+            let polled = store.k2v().poll_item(bucket, &partition_key, &sort_key, seen, WAIT, monotonic);
+            Ok(polled.await?)
+        }
+        .boxed()
+    }
+
+    async fn range_news(
+        &self,
+        bucket: &Bucket,
+        poll: &RangePoll,
+        range: KeyRange,
+        marker: Option<Marker>,
+        timeout: Duration,
+    ) -> ItemResult<Option<RangeNews>> {
+        let (id, monotonic) = (bucket.id(), bucket.row.monotonic_reads.value);
+        let look = |marker, timeout| {
+            self.store().poll_range(id, &poll.partition_key, range.clone(), marker, timeout, monotonic)
+        };
+        let (Some(marker), Some(text)) = (marker, &poll.marker) else {
+            return Ok(look(None, timeout).await?);
+        };
+        // As for an item.
+        match look(Some(marker.clone()), Duration::ZERO).await {
+            Ok(Some(news)) => Ok(Some(news)),
+            Err(K2vError::Unavailable(_)) => {
+                let _counted = self.polls.count();
+                Ok(look(Some(marker), timeout).await?)
+            }
+            Err(error) => Err(error.into()),
+            Ok(None) => {
+                let watched = WatchedRange::new(id, &poll.partition_key, &range, text, monotonic);
+                let begin = || self.range_wait(&watched, &range, &marker);
+                let _counted = self.polls.count();
+                self.polls.ranges.wait(&watched, timeout, begin).await
+            }
+        }
+    }
+
+    fn range_wait(&self, watched: &WatchedRange, range: &KeyRange, marker: &Marker) -> Wait<RangeNews> {
+        let (store, watched) = (self.rows.store.clone(), watched.clone());
+        let (range, marker) = (range.clone(), Some(marker.clone()));
+        async move {
+            let WatchedRange { bucket, partition_key, monotonic, .. } = watched;
+            let polled = store.k2v().poll_range(bucket, &partition_key, range, marker, WAIT, monotonic);
+            Ok(polled.await?)
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,246 @@
+//! Coalesces K2V polls. Polls for the same range with the same marker share one watch at the storage nodes, and one read per
+//! change.
+//!
+//! A poll does its own read before it joins, so that it sees every write acknowledged before it began. The shared result was
+//! either read after that, or contains only what the poll's own read did not find.
+
+use super::error::{ItemError, ItemResult};
+use crate::data::blocks::budget::Budget;
+use crate::data::store::items::TOO_MANY_POLLS;
+use crate::limits::K2V_POLL_MEMORY;
+use futures::future::{BoxFuture, FutureExt as _, Shared, WeakShared};
+use hayloft_common::id::BucketId;
+use hayloft_common::k2v::{Item, KeyRange};
+use hayloft_common::map::HashMap;
+use hayloft_proto::quorum::k2v::RangeNews;
+use parking_lot::Mutex;
+use std::hash::Hash;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long one wait goes on before it is begun anew, if anybody still waits.
+pub(crate) const WAIT: Duration = Duration::from_mins(10);
+
+/// An item that is waited for.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct WatchedItem {
+    pub(crate) bucket: BucketId,
+    pub(crate) partition_key: String,
+    pub(crate) sort_key: String,
+    /// As a token: equal contexts have equal ones.
+    pub(crate) seen: String,
+    pub(crate) monotonic: bool,
+}
+
+/// A range that is waited for.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct WatchedRange {
+    pub(crate) bucket: BucketId,
+    pub(crate) partition_key: String,
+    pub(crate) from: Vec<u8>,
+    pub(crate) to: Option<Vec<u8>>,
+    /// As text.
+    pub(crate) marker: String,
+    pub(crate) monotonic: bool,
+}
+
+impl WatchedRange {
+    pub(crate) fn new(
+        bucket: BucketId,
+        partition_key: &str,
+        range: &KeyRange,
+        marker: &str,
+        monotonic: bool,
+    ) -> Self {
+        Self {
+            bucket,
+            partition_key: partition_key.to_owned(),
+            from: range.from.clone(),
+            to: range.to.as_ref().map(|to| to.to_vec()),
+            marker: marker.to_owned(),
+            monotonic,
+        }
+    }
+}
+
+type ItemPolls = SharedPolls<WatchedItem, Item>;
+type RangePolls = SharedPolls<WatchedRange, RangeNews>;
+
+/// The polls that wait at a gateway.
+pub(super) struct Polls {
+    /// For what they wait with.
+    pub(super) memory: Budget,
+    /// The share of `memory` that anonymous S3 callers can hold.
+    pub(super) anonymous_memory: Budget,
+    pub(super) items: ItemPolls,
+    pub(super) ranges: RangePolls,
+    waiting: Arc<AtomicUsize>,
+}
+
+impl Polls {
+    pub(super) fn new(most: usize) -> Self {
+        let memory = Budget::new(most * K2V_POLL_MEMORY, TOO_MANY_POLLS);
+        Self {
+            memory,
+            anonymous_memory: Budget::new(most * K2V_POLL_MEMORY / 4, TOO_MANY_POLLS),
+            items: SharedPolls::default(),
+            ranges: SharedPolls::default(),
+            waiting: Arc::default(),
+        }
+    }
+
+    /// Counts a poll as waiting, together with others or by itself, until the result is dropped.
+    pub(super) fn count(&self) -> Counted {
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        Counted(self.waiting.clone())
+    }
+
+    pub(super) fn waiting(&self) -> usize {
+        self.waiting.load(Ordering::Relaxed)
+    }
+}
+
+pub(super) struct Counted(Arc<AtomicUsize>);
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A wait of [`WAIT`] for news: `None` if there was none.
+pub(crate) type Wait<T> = BoxFuture<'static, Result<Option<T>, ItemError>>;
+
+/// The waits under way.
+pub(crate) struct SharedPolls<K, T>(Mutex<HashMap<K, WeakShared<Wait<T>>>>);
+
+impl<K, T> Default for SharedPolls<K, T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+/// One of those that wait; takes the entry away when it was the last.
+struct Waiter<'a, K: Hash + Eq, T: Clone> {
+    polls: &'a SharedPolls<K, T>,
+    watched: &'a K,
+    wait: Option<Shared<Wait<T>>>,
+}
+
+impl<K: Hash + Eq, T: Clone> Drop for Waiter<'_, K, T> {
+    fn drop(&mut self) {
+        let mut waits = self.polls.0.lock();
+        drop(self.wait.take());
+        if waits.get(self.watched).is_some_and(|wait| wait.upgrade().is_none()) {
+            waits.remove(self.watched);
+        }
+    }
+}
+
+impl<K: Hash + Eq + Clone, T: Clone> SharedPolls<K, T> {
+    fn join<'a>(
+        &'a self,
+        watched: &'a K,
+        begin: impl Fn() -> Wait<T>,
+    ) -> (Waiter<'a, K, T>, Shared<Wait<T>>) {
+        let mut waits = self.0.lock();
+        // One that is over has news of before this poll began, perhaps.
+        let running = waits.get(watched).and_then(WeakShared::upgrade).filter(|wait| wait.peek().is_none());
+        let wait = running.unwrap_or_else(|| begin().shared());
+        if let Some(weak) = wait.downgrade() {
+            waits.insert(watched.clone(), weak);
+        }
+        (Waiter { polls: self, watched, wait: Some(wait.clone()) }, wait)
+    }
+
+    /// News of `watched`; `None` when `timeout` has passed. `begin` makes the wait, if none is under way.
+    pub(crate) async fn wait(
+        &self,
+        watched: &K,
+        timeout: Duration,
+        begin: impl Fn() -> Wait<T>,
+    ) -> ItemResult<Option<T>> {
+        let end = Instant::now() + timeout;
+        loop {
+            let (waiter, wait) = self.join(watched, &begin);
+            let news = tokio::time::timeout_at(end, wait).await;
+            drop(waiter);
+            match news {
+                Ok(Ok(None)) if Instant::now() < end => {}
+                Ok(news) => return news,
+                Err(_) => return Ok(None),
+            }
+        }
+    }
+
+    /// Waits under way.
+    #[cfg(test)]
+    fn len(&self) -> usize {
+        self.0.lock().len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::error::DomainError;
+    use futures::future::join_all;
+    use hayloft_common::watch;
+    use std::sync::Arc;
+
+    /// A wait for a number to be set, and how many were begun.
+    struct Source(watch::Sender<Option<u32>>, Arc<AtomicUsize>);
+
+    impl Source {
+        fn new() -> Self {
+            Self(watch::Sender::new(None), Arc::default())
+        }
+
+        fn begin(&self) -> Wait<u32> {
+            self.1.fetch_add(1, Ordering::Relaxed);
+            let mut changes = self.0.subscribe();
+            async move {
+                let waited = tokio::time::timeout(WAIT, changes.wait_for(Option::is_some)).await;
+                Ok(waited.ok().and_then(Result::ok).and_then(|number| *number))
+            }
+            .boxed()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_thousand_polls_are_one_wait_and_end_with_its_news_or_their_time() {
+        let (source, polls) = (Source::new(), SharedPolls::default());
+        let poll = |secs| polls.wait(&"item", Duration::from_secs(secs), || source.begin());
+        let write = async {
+            assert_eq!(poll(1).await.unwrap(), None);
+            assert_eq!(polls.len(), 1);
+            source.0.send_replace(Some(7));
+        };
+        let (woken, ()) = futures::join!(join_all((0..1000).map(|_| poll(300))), write);
+        assert!(woken.into_iter().all(|news| news.unwrap() == Some(7)));
+        assert_eq!((polls.len(), source.1.load(Ordering::Relaxed)), (0, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_waits_longer_than_the_common_wait_begins_another() {
+        let (source, polls) = (Source::new(), SharedPolls::default());
+        let (began, time) = (Instant::now(), 2 * WAIT + Duration::from_secs(1));
+        assert_eq!(polls.wait(&"item", time, || source.begin()).await.unwrap(), None);
+        assert_eq!((began.elapsed(), source.1.load(Ordering::Relaxed)), (time, 3));
+        assert_eq!(polls.len(), 0);
+    }
+
+    #[tokio::test]
+    async fn an_error_reaches_all_and_news_of_others_does_not() {
+        let polls: SharedPolls<&str, u32> = SharedPolls::default();
+        let fail = || async { Err(DomainError::Contention.into()) }.boxed();
+        let poll = || polls.wait(&"a", Duration::from_secs(9), fail);
+        let (one, two) = futures::join!(poll(), poll());
+        assert!(one.is_err() && two.is_err());
+        let other = polls.wait(&"b", Duration::from_secs(9), || async { Ok(Some(1)) }.boxed()).await;
+        assert_eq!(other.unwrap(), Some(1));
+        assert_eq!(polls.len(), 0);
+    }
+}

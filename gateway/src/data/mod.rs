@@ -1,0 +1,192 @@
+//! The data layer: what the APIs may do. [`Control`] has keys, buckets and their settings, [`Objects`] has objects and uploads, and
+//! [`Items`] has K2V items. During a migration, [`Overlay`] merges the objects with those of an origin.
+//!
+//! They build on typed quorum operations (`rows`), the blocks of versions (`blocks`), and the storage nodes behind a seam ([`store`]).
+//! Nothing here knows HTTP or XML. These rules hold throughout:
+//!
+//! - An operation that fails leaves what was visible before. One that succeeds is durable on a write quorum.
+//! - Every version id is used by one attempt only, because a deleted block reference cannot be restored.
+//! - Memory for block data is claimed before it is filled, and released when the last user of the bytes is done.
+
+pub mod access;
+pub(crate) mod blocks;
+pub(crate) mod control;
+pub(crate) mod error;
+pub(crate) mod events;
+pub mod feed;
+pub(crate) mod items;
+pub(crate) mod objects;
+pub(crate) mod overlay;
+pub(crate) mod rows;
+pub mod store;
+
+pub use blocks::body::{Body, BodyChecks, BodyError, BodyFault, ChecksumRequest, Expected};
+pub use blocks::checksum::{Checksum, ChecksumAlgorithm};
+pub(crate) use blocks::digest::{combines, digest};
+pub use control::Control;
+pub use control::encryption::NotEncrypted;
+pub(crate) use control::lease::{Lease, LeaseRecord};
+pub use control::offline_reads::OfflineReads;
+pub use control::storage_class::ClassConversion;
+pub use control::subscribers::SubscriberKind;
+pub use control::tokens::TokenChange;
+pub use control::types::*;
+pub use error::DomainError;
+pub use events::Events;
+pub use feed::{
+    Backlog, Batch, Cause, Change, ChangeKind, Cursor, Event, Feed, Gap, LEASE_RENEWAL, LEASE_TTL,
+    MAX_LEASE_STATUS, Reader, Retention, Shard, Trimmed, caused_by,
+};
+pub use items::Items;
+pub use items::answer::Claimed;
+pub use items::error::ItemError;
+pub use items::types::*;
+pub use objects::Objects;
+pub use objects::convert::Conversion;
+pub use objects::get::OpenObject;
+pub use objects::parts::USUAL_CHECKSUM;
+pub use objects::purge::PurgedVersion;
+pub use objects::transition::Transition;
+pub use objects::types::*;
+pub use objects::wait::ObjectWatch;
+pub use overlay::remote::{
+    Connector, Content, Download, ObjectPermission, RemoteAcl, RemoteBucket, RemoteHead, RemoteVersion,
+    Upload, VersionMarker,
+};
+pub use overlay::{Fetched, Origin, Overlay};
+pub use rows::precondition::{Compound, Condition, Etags, Precondition};
+
+use crate::data::blocks::Blocks;
+use crate::data::blocks::budget::{Claim, Memory};
+use crate::data::control::Source;
+use crate::data::rows::Rows;
+use crate::data::store::Store;
+use crate::limits::{DomainConfig, IN_LINE_BYTES};
+pub use hayloft_common::cas::IdempotencyToken;
+use hayloft_common::env::Env;
+use hayloft_common::stamp::HybridClock;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+const EVENTS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// One for a gateway, shared by all requests.
+pub struct Gateway {
+    pub control: Arc<Control>,
+    pub objects: Objects,
+    pub overlay: Overlay,
+    pub items: Arc<Items>,
+    pub events: Events,
+    pub feed: Arc<Feed>,
+    memory: Arc<Memory>,
+}
+
+/// Memory for one XML body, held until it is dropped. See [`Gateway::reserve_body_memory`].
+pub struct BodyMemory {
+    is_anonymous: bool,
+    bytes: usize,
+    claims: Vec<Claim>,
+}
+
+impl BodyMemory {
+    pub fn new(is_anonymous: bool) -> Self {
+        Self { is_anonymous, bytes: 0, claims: Vec::new() }
+    }
+}
+
+impl Gateway {
+    /// A gateway's operations over `store`. Starts the task that keeps used control records fresh; it ends with the
+    /// gateway.
+    pub fn new(env: Env, store: Arc<dyn Store>, config: DomainConfig) -> Arc<Self> {
+        let clock = HybridClock::new(env.clone());
+        Self::with_clock(env, clock, store, config)
+    }
+
+    /// As [`Gateway::new`], but `clock` orders the writes. `env` may tell the cluster's time, which may step back
+    /// when nodes come and go; what orders writes must follow one clock only.
+    pub fn with_clock(
+        env: Env,
+        clock: HybridClock,
+        store: Arc<dyn Store>,
+        config: DomainConfig,
+    ) -> Arc<Self> {
+        let memory = Arc::new(Memory::new(config.block_ram_buffer_max));
+        Self::build(env, clock, store, Source::Quorum, memory, config)
+    }
+
+    /// A gateway for offline reads, over a `store` that may return stale rows. It shares only its memory budget with this one.
+    pub(crate) fn for_offline_reads(
+        &self,
+        env: Env,
+        store: Arc<dyn Store>,
+        config: DomainConfig,
+    ) -> Arc<Self> {
+        let clock = HybridClock::new(env.clone());
+        Self::build(env, clock, store, Source::ReachableReplicas, self.memory.clone(), config)
+    }
+
+    fn build(
+        env: Env,
+        clock: HybridClock,
+        store: Arc<dyn Store>,
+        source: Source,
+        memory: Arc<Memory>,
+        config: DomainConfig,
+    ) -> Arc<Self> {
+        let events = Events::new(env.clone());
+        let rows = Arc::new(Rows::new(env.clone(), clock, store, config.planted));
+        let feed = rows.feed.clone();
+        let control = Control::new(rows.clone(), source, &config);
+        let items = Arc::new(Items::new(rows.clone(), control.clone(), memory.clone(), &config));
+        let blocks = Arc::new(Blocks::new(rows.clone(), memory.clone(), config));
+        let objects = Objects::new(rows, blocks, control.clone());
+        let overlay = Overlay::new(env, objects.clone(), control.clone(), items.clone());
+        Arc::new(Self { control, objects, overlay, items, events, feed, memory })
+    }
+
+    /// Writes events down as they come, for as long as the gateway is there.
+    pub async fn keep_events(gateway: Weak<Self>) {
+        while let Some(gateway) = gateway.upgrade() {
+            if let Err(error) = gateway.events.write(&gateway.items).await {
+                tracing::debug!(%error, "cannot store events; will retry");
+            }
+            drop(gateway);
+            tokio::time::sleep(EVENTS_INTERVAL).await;
+        }
+    }
+
+    /// Waits at most `most` for background work ([`Control::wait_for_work`]). `None` if the gateway was dropped.
+    pub async fn next_work(gateway: &Weak<Self>, most: Duration) -> Option<Arc<Self>> {
+        let control = gateway.upgrade()?.control.clone();
+        control.wait_for_work(most).await;
+        drop(control);
+        gateway.upgrade()
+    }
+
+    /// Claims memory for a body of which `received` bytes have arrived. Nothing is claimed for what is only announced,
+    /// so an idle connection holds none. Small bodies are bounded by the number of requests alone.
+    pub async fn reserve_body_memory(
+        &self,
+        body_memory: &mut BodyMemory,
+        received: usize,
+    ) -> Result<(), DomainError> {
+        if received <= body_memory.bytes.max(IN_LINE_BYTES) {
+            return Ok(());
+        }
+        let budget =
+            if body_memory.is_anonymous { &self.memory.anonymous_documents } else { &self.memory.documents };
+        let bytes = received.next_multiple_of(IN_LINE_BYTES);
+        // The text, and the tree that is parsed from it.
+        body_memory.claims.push(budget.claim(3 * (bytes - body_memory.bytes)).await?);
+        body_memory.bytes = bytes;
+        Ok(())
+    }
+
+    /// Bytes of block memory that are free: for uploads, for downloads.
+    pub fn free_memory(&self) -> (usize, usize) {
+        (self.memory.uploads.free() + self.memory.small.free(), self.memory.downloads.free())
+    }
+}
+
+#[cfg(test)]
+mod sendable;

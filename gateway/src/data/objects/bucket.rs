@@ -1,0 +1,93 @@
+//! Deleting a bucket. This is refused if a quorum listing shows an object or a version, or the K2V index shows an item.
+//!
+//! An object that is written concurrently may be lost with the bucket. Open multipart uploads do not prevent the
+//! deletion. They are aborted before the bucket is removed, so that a retry after a failure can still abort the rest.
+
+use super::Objects;
+use super::types::{ListRequest, ListUploads, ListVersions, Listed, UploadEntry, UploadRef, UploadStart};
+use crate::data::control::types::{Bucket, VersioningMode};
+use crate::data::error::DomainError;
+use crate::data::feed::Shard;
+use crate::data::rows::all;
+use crate::limits::FAN_OUT;
+use hayloft_common::k2v::KeyRange;
+use hayloft_common::limits::MAX_LIST_PAGE;
+use hayloft_proto::quorum::k2v::IndexQuery;
+use std::sync::Arc;
+
+impl Objects {
+    /// Deletes an empty bucket and all its aliases.
+    pub async fn delete_bucket(&self, bucket: &Bucket) -> Result<(), DomainError> {
+        let row = self.control.bucket_row(bucket.id()).await?;
+        let bucket = Bucket { name: bucket.name.clone(), row };
+        self.check_empty(&bucket).await?;
+        // The wait can take seconds, in which clients may write again.
+        if self.control.drain_feed(&bucket.row).await? {
+            self.check_empty(&bucket).await?;
+        }
+        let bucket = Arc::new(bucket);
+        self.abort_older(&bucket, u64::MAX).await?;
+        // Before the bucket is removed, because trimming no longer finds its feed afterwards.
+        all(Shard::all(&bucket.row).map(|shard| self.rows.feed.close(shard)).collect()).await?;
+        self.control.remove_bucket(&bucket.row).await?;
+        // Abort the uploads that were created in the meantime.
+        self.abort_older(&bucket, u64::MAX).await?;
+        Ok(())
+    }
+
+    async fn check_empty(&self, bucket: &Bucket) -> Result<(), DomainError> {
+        let is_empty = match self.control.versioning_mode(bucket.id()).await? {
+            VersioningMode::Unversioned => {
+                let page = self.list(bucket, ListRequest { max: 1, ..ListRequest::default() });
+                page.await?.entries.is_empty()
+            }
+            VersioningMode::Enabled | VersioningMode::Suspended => {
+                let page = self.list_versions(bucket, ListVersions { max: 1, ..ListVersions::default() });
+                page.await?.entries.is_empty()
+            }
+        };
+        if !is_empty || self.has_items(bucket).await? {
+            return Err(DomainError::BucketNotEmpty { name: bucket.name.clone() });
+        }
+        Ok(())
+    }
+
+    /// Aborts the bucket's uploads that were created before `before_ms`, which frees the blocks of their parts. Returns
+    /// their number.
+    pub async fn abort_older(&self, bucket: &Arc<Bucket>, before_ms: u64) -> Result<usize, DomainError> {
+        let mut aborted = 0;
+        let mut start = UploadStart::Beginning;
+        loop {
+            let list = ListUploads { start, max: MAX_LIST_PAGE, ..ListUploads::default() };
+            let page = self.list_uploads(bucket, list).await?;
+            let (mut uploads, mut last) = (Vec::new(), None);
+            for listed in page.entries {
+                if let Listed::Entry(UploadEntry { key, upload, created_ms, .. }) = listed {
+                    last = Some((key.clone(), upload));
+                    if created_ms < before_ms {
+                        uploads.push(UploadRef { bucket: bucket.clone(), key, upload });
+                    }
+                }
+            }
+            aborted += uploads.len();
+            for some in uploads.chunks(FAN_OUT) {
+                let abort = |upload: UploadRef| async move {
+                    match self.abort_upload(&upload).await {
+                        Err(DomainError::NoSuchUpload { .. }) => Ok(()),
+                        done => done,
+                    }
+                };
+                all(some.iter().cloned().map(abort).collect()).await?;
+            }
+            match last.filter(|_| page.next.is_some()) {
+                Some((key, upload)) => start = UploadStart::After(key, upload),
+                None => return Ok(aborted),
+            }
+        }
+    }
+
+    async fn has_items(&self, bucket: &Bucket) -> Result<bool, DomainError> {
+        let query = IndexQuery { range: KeyRange::all(), limit: 1 };
+        Ok(!self.rows.store.k2v().index(bucket.id(), &query).await?.entries.is_empty())
+    }
+}

@@ -1,0 +1,134 @@
+//! How checksums are stored in the rows of objects, uploads and parts.
+//!
+//! Release 0.2 cannot decode a row that names an algorithm it does not know, and it runs beside later releases during an upgrade.
+//! SHA-512, MD5 and the XXHash family are therefore stored in forms that it carries unchanged:
+//!
+//! - Objects and uploads keep them in their [`ObjectMetadata`].
+//! - Parts have no metadata. Their checksum is otherwise never composite, so that kind marks a value of the form `NAME DIGEST`.
+
+use crate::data::blocks::checksum::{Checksum, ChecksumAlgorithm};
+use hayloft_common::schema::{self, ChecksumKind, ChecksumMethod, ObjectDetail, ObjectMetadata, PartVersion};
+
+/// The algorithm of an upload's parts, and how the object's checksum is derived from theirs.
+type Method = (ChecksumAlgorithm, ChecksumKind);
+type StoredMethod = (schema::ChecksumAlgorithm, ChecksumKind);
+
+fn by_name((algorithm, kind): Method) -> ChecksumMethod<'static> {
+    ChecksumMethod { algorithm: algorithm.name(), kind }
+}
+
+/// `None` for an algorithm of a later release: the data is readable without its checksum.
+fn known(method: ChecksumMethod<'_>) -> Option<Method> {
+    Some((ChecksumAlgorithm::by_name(method.algorithm)?, method.kind))
+}
+
+fn from_schema(stored: &schema::Checksum) -> Checksum {
+    Checksum { algorithm: stored.algorithm.into(), kind: stored.kind, value: stored.value.clone() }
+}
+
+fn to_schema(checksum: &Checksum) -> Option<schema::Checksum> {
+    let algorithm = checksum.algorithm.in_schema()?;
+    Some(schema::Checksum { algorithm, kind: checksum.kind, value: checksum.value.clone() })
+}
+
+/// Returns the checksum field of an object's row. Replaces any checksum that `metadata` inherited from a copy source or an upload.
+pub(super) fn store_in_object(
+    checksum: Option<&Checksum>,
+    metadata: &mut ObjectMetadata,
+) -> Option<schema::Checksum> {
+    let stored = checksum.and_then(to_schema);
+    let named = checksum.filter(|_| stored.is_none());
+    metadata.set_object_checksum(named.map(|sum| (by_name((sum.algorithm, sum.kind)), &sum.value[..])));
+    stored
+}
+
+/// The checksum of an object. The field comes first: a 0.2 gateway that copies with another algorithm keeps the one in the metadata.
+pub(super) fn of_object(detail: &ObjectDetail) -> Option<Checksum> {
+    if let Some(stored) = &detail.checksum {
+        return Some(from_schema(stored));
+    }
+    let (method, value) = detail.metadata.object_checksum()?;
+    let (algorithm, kind) = known(method)?;
+    Some(Checksum { algorithm, kind, value })
+}
+
+/// Returns the checksum field of an upload's row.
+pub(super) fn store_in_upload(method: Option<Method>, metadata: &mut ObjectMetadata) -> Option<StoredMethod> {
+    let (algorithm, kind) = method?;
+    let stored = algorithm.in_schema();
+    if stored.is_none() {
+        metadata.set_upload_checksum(Some(by_name((algorithm, kind))));
+    }
+    stored.map(|algorithm| (algorithm, kind))
+}
+
+pub(super) fn of_upload(stored: Option<StoredMethod>, metadata: &ObjectMetadata) -> Option<Method> {
+    match stored {
+        Some((algorithm, kind)) => Some((algorithm.into(), kind)),
+        None => known(metadata.upload_checksum()?),
+    }
+}
+
+/// Returns the checksum field of a part's row.
+pub(super) fn store_in_part(checksum: &Checksum) -> schema::Checksum {
+    to_schema(checksum).unwrap_or_else(|| schema::Checksum {
+        // A 0.2 gateway sees an upload without an algorithm here, and of those it combines only CRC64NVME values.
+        algorithm: schema::ChecksumAlgorithm::Sha256,
+        kind: ChecksumKind::Composite,
+        value: [checksum.algorithm.name().as_bytes(), b" ", &checksum.value].concat(),
+    })
+}
+
+pub(super) fn of_part(part: &PartVersion) -> Option<Checksum> {
+    let stored = part.checksum.as_ref()?;
+    if stored.kind == ChecksumKind::FullObject {
+        return Some(from_schema(stored));
+    }
+    let mut fields = stored.value.splitn(2, |byte| *byte == b' ');
+    let algorithm = ChecksumAlgorithm::by_name(std::str::from_utf8(fields.next()?).ok()?)?;
+    Some(Checksum { algorithm, kind: ChecksumKind::FullObject, value: fields.next()?.to_vec() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::id::VersionId;
+    use hayloft_common::schema::ObjectData;
+
+    #[test]
+    fn every_algorithm_survives_storage() {
+        for algorithm in ChecksumAlgorithm::ALL {
+            // Spaces, because they also separate the fields.
+            let value = vec![b' '; algorithm.digest_len()];
+            let whole = Checksum { algorithm, kind: ChecksumKind::FullObject, value };
+            let part = PartVersion {
+                id: VersionId::default(),
+                modified_ms: 0,
+                size: 0,
+                md5: [0; 16],
+                checksum: Some(store_in_part(&whole)),
+                blocks: Vec::new(),
+                manifest_chunks: 0,
+                sealed: None,
+            };
+            assert_eq!(of_part(&part).as_ref(), Some(&whole));
+
+            let (mut metadata, method) =
+                (ObjectMetadata::default(), Some((algorithm, ChecksumKind::Composite)));
+            let stored = store_in_upload(method, &mut metadata);
+            assert_eq!(of_upload(stored, &metadata), method);
+
+            let checksum = store_in_object(Some(&whole), &mut metadata);
+            assert_eq!(metadata.raw_entries().len(), usize::from(checksum.is_none()));
+            assert!(metadata.raw_entries().iter().all(|(name, _)| http::HeaderName::try_from(name).is_err()));
+            let detail = ObjectDetail {
+                metadata,
+                checksum,
+                parts: Vec::new(),
+                data: ObjectData::Inline(Vec::new()),
+                sealed: None,
+            };
+            assert_eq!(of_object(&detail), Some(whole));
+        }
+    }
+}

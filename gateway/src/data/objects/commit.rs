@@ -1,0 +1,490 @@
+//! Committing a new version: writing the object's row, which makes the version visible. Its blocks and their references
+//! are stored first.
+//!
+//! A conditional PUT commits as follows:
+//!
+//! 1. `put_as` starts a `ConditionalWrite` while the body arrives. The prepare obtains promises for a ballot from a
+//!    quorum and reads the current row, on which the client's condition is checked.
+//! 2. `commit_if` runs the write with the plan `CommitVersion`. For each attempt, the plan makes sure that the version
+//!    id is usable, and builds the object's row and its companion rows with the ballot as their stamp.
+//! 3. The accept sends these rows. Each node stores them in one transaction, unless it has promised a higher ballot or
+//!    holds a row newer than the one that was checked. The PUT is committed once a quorum has stored them.
+//! 4. If the accept is refused, the driver prepares again and finds out whether the attempt took effect regardless,
+//!    because another writer built on it. If not, it checks the condition on the new row, and retries or fails.
+//! 5. `committed` determines which attempt took effect, and deletes any versions that the others created.
+//!
+//! In two cases a version gets a new id and new block references before it is sent. References that are no longer fresh
+//! may be garbage collected at any moment (`common/docs/garbage-collection.md`, "References of uncommitted versions"). And without
+//! versioning, a node that stored an earlier attempt and then saw a newer row has begun to delete that id's references.
+//!
+//! A version also gets a new id if its plain blocks must be replaced by encrypted ones, for example because the cluster was encrypted
+//! during the upload. Under the old id, the references to the plain blocks would never be deleted.
+
+use super::displace::{id_written, is_in_place, kept_row};
+use super::encryption::VerifiedKey;
+use super::import::{Import, ImportGuard};
+use super::row::{object_row, owner, shard_of};
+use super::types::{PutDone, VersionName};
+use super::{Objects, change, checksums};
+use crate::data::blocks::checksum::Checksum;
+use crate::data::blocks::read::data_of;
+use crate::data::blocks::receive::{Content, EncodedBlock};
+use crate::data::blocks::references::{Referred, Referrer};
+use crate::data::control::types::{Bucket, VersioningMode};
+use crate::data::error::DomainError;
+use crate::data::feed::{Change, ChangeKind, Outbox};
+use crate::data::rows::Rows;
+use crate::data::rows::compare_and_set::{PlainWrite, Refused, Repeats};
+use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
+use crate::data::rows::moment::Moment;
+use crate::data::store::{Put, RowsOfBlock, StoreError, row_bytes};
+use hayloft_common::id::VersionId;
+use hayloft_common::planted::PlantedBug;
+use hayloft_common::schema::{
+    BlockOwner, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, PartEntry, StorageClass,
+    VersionExtension, place_of,
+};
+use hayloft_common::stamp::Stamp;
+use hayloft_proto::message::block::PutBlock;
+use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
+use std::sync::Arc;
+
+/// A version about to be committed.
+pub(crate) struct NewVersion {
+    pub(crate) bucket: Arc<Bucket>,
+    pub(crate) key: String,
+    pub(crate) version: VersionId,
+    pub(crate) metadata: ObjectMetadata,
+    /// The class of the references in `content`.
+    pub(crate) class: StorageClass,
+    pub(crate) size: u64,
+    /// The commit conceals it if there is a `customer_key`.
+    pub(crate) etag: String,
+    pub(crate) checksum: Option<Checksum>,
+    pub(crate) parts: Vec<PartEntry>,
+    pub(crate) content: Content,
+    pub(crate) customer_key: Option<VerifiedKey>,
+    pub(crate) versioning: VersioningMode,
+    pub(crate) import: Option<Import>,
+    /// For the change feed, unless it is an import.
+    pub(crate) kind: ChangeKind,
+}
+
+/// How a version's row is written: a [route](super::commit_route::Route), with what it starts from.
+pub(crate) enum Write {
+    /// With a stamp above this one. It replaces whatever the row holds.
+    Plain(Stamp),
+    WithBlock,
+    SingleNode,
+    /// The version's id is made from the write's stamp.
+    AddVersion,
+    /// A conditional write that has been started already.
+    If(Box<ConditionalWrite>),
+}
+
+impl From<Option<ConditionalWrite>> for Write {
+    fn from(write: Option<ConditionalWrite>) -> Self {
+        write.map_or(Self::Plain(Stamp::ZERO), |write| Self::If(Box::new(write)))
+    }
+}
+
+/// A version in the form in which it is stored, with what its attempts need.
+struct Prepared<'a> {
+    bucket: &'a Bucket,
+    key: &'a str,
+    owner: BlockOwner,
+    version: ObjectVersion,
+    /// The version's stored blocks and the age of their references. `None` for inline data.
+    referred: Option<Referred>,
+    versioning: VersioningMode,
+    guard: Option<Arc<dyn ImportGuard>>,
+    customer_key: Option<VerifiedKey>,
+    kind: ChangeKind,
+}
+
+/// A function of two fields rather than a method, so that `Prepared::referred` can be changed meanwhile.
+fn referrer<'a>(version: &ObjectVersion, owner: &'a BlockOwner) -> Referrer<'a> {
+    Referrer { version: version.id, owner, class: version.class() }
+}
+
+impl Prepared<'_> {
+    fn change_to(&self, version: &ObjectVersion) -> Change {
+        change::written(self.kind, self.key, version, self.versioning)
+    }
+
+    fn changes(&self) -> Vec<Change> {
+        vec![self.change_to(&self.version)]
+    }
+
+    /// The rows of one attempt: the object's row first, then its companions.
+    fn rows(&self, stamp: Stamp, others: Vec<RowBytes>) -> Vec<RowBytes> {
+        let state = ObjectState::Live(Box::new(self.version.clone()));
+        let mut rows = vec![row_bytes(&object_row(self.bucket, self.key, stamp, state))];
+        rows.extend(others);
+        rows
+    }
+
+    /// Whether `stored` has the same content. With a customer key, each request conceals the ETag under a salt of its own.
+    fn has_content_of(&self, stored: &ObjectVersion) -> bool {
+        let theirs = self
+            .customer_key
+            .as_ref()
+            .zip(stored.detail.as_ref())
+            .and_then(|(ours, detail)| VerifiedKey::of(&detail.metadata, Some(&ours.key)).ok().flatten());
+        match (&self.customer_key, theirs) {
+            (Some(ours), Some(theirs)) => {
+                ours.reveal_etag(&self.version.etag) == theirs.reveal_etag(&stored.etag)
+            }
+            _ => self.version.etag == stored.etag,
+        }
+    }
+}
+
+impl Objects {
+    /// Commits a version. `others` builds, for a given stamp, companion rows that are written in the same transaction.
+    /// `fresh` generates a version id when the present one can no longer be used.
+    ///
+    /// Paths that a plain write does not take are boxed, because this future is moved several times and is as large as
+    /// the largest future that it awaits.
+    #[tracing::instrument(level = "debug", name = "object insert", skip_all)]
+    pub(crate) async fn commit(
+        &self,
+        mut new: NewVersion,
+        write: Write,
+        fresh: impl Fn() -> VersionId + Send + Sync,
+        others: impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync,
+    ) -> Result<PutDone, DomainError> {
+        let (bucket, key) = (new.bucket.clone(), std::mem::take(&mut new.key));
+        let (checksum, encryption) = (new.checksum.clone(), self.encryption_of_new(&new.metadata));
+        let (mut prepared, mut unsent) = self.prepare(&bucket, &key, new);
+        let done = move |version: ObjectVersion| {
+            let ObjectVersion { id, etag, modified_ms, size, .. } = version;
+            PutDone { version: VersionName::of(id), etag, checksum, modified_ms, size, encryption }
+        };
+        let mut floor = if let Write::Plain(floor) = write { floor } else { Stamp::ZERO };
+        if let Some(block) = unsent.take_if(|_| !matches!(write, Write::WithBlock)) {
+            if matches!(write, Write::SingleNode)
+                && self.commit_on_single_node(&prepared, &mut floor, &block, &others).await?
+            {
+                return Ok(done(prepared.version));
+            }
+            prepared.referred =
+                Some(self.blocks.store_encoded(referrer(&prepared.version, &prepared.owner), block).await?);
+        }
+        match write {
+            Write::If(write) => {
+                Box::pin(self.commit_if(&mut prepared, *write, Vec::new(), &fresh, &others)).await?;
+            }
+            Write::AddVersion => Box::pin(self.add_version(&mut prepared, &fresh, &others)).await?,
+            Write::Plain(_) | Write::WithBlock | Write::SingleNode => {
+                let mut repeats = Repeats::new(&self.rows);
+                while let Err(error) =
+                    self.commit_plain(&mut prepared, unsent.take(), floor, &fresh, &others).await
+                {
+                    repeats.allow_after(error)?;
+                    // Some node may have stored the previous attempt, seen it replaced, and begun to delete its
+                    // references.
+                    self.make_committable(&mut prepared, true, &fresh).await?;
+                }
+            }
+        }
+        Ok(done(prepared.version))
+    }
+
+    /// Builds the stored form of a version. Also returns its only block, if that has not been sent yet.
+    fn prepare<'a>(
+        &self,
+        bucket: &'a Bucket,
+        key: &'a str,
+        new: NewVersion,
+    ) -> (Prepared<'a>, Option<EncodedBlock>) {
+        let NewVersion { mut metadata, etag, parts, customer_key, versioning, .. } = new;
+        let (data, referred, unsent) = match new.content {
+            Content::Inline(data) => (data, None, None),
+            Content::Blocks(referred) => (data_of(referred.blocks.clone()), Some(referred), None),
+            Content::SingleBlock(encoded) => (data_of(vec![encoded.entry]), None, Some(encoded)),
+        };
+        let kind = if new.import.is_some() { ChangeKind::Import } else { new.kind };
+        let (etag, modified_ms, guard) = match new.import {
+            Some(Import { etag, modified_ms, guard }) => (etag, modified_ms, Some(guard)),
+            None => (etag, self.rows.env.wall_millis(), None),
+        };
+        let etag = match &customer_key {
+            Some(customer_key) => customer_key.conceal_etag(&etag),
+            None => etag,
+        };
+        let stored = checksums::store_in_object(new.checksum.as_ref(), &mut metadata);
+        let detail = ObjectDetail { metadata, checksum: stored, parts, data, sealed: None };
+        let version = ObjectVersion {
+            id: new.version,
+            modified_ms,
+            size: new.size,
+            etag,
+            checksum: detail.checksum.as_ref().map(|c| (c.algorithm, c.kind)),
+            detail: Some(Box::new(detail)),
+            extension: VersionExtension::of_class(new.class),
+        };
+        let owner = owner(bucket, key);
+        (Prepared { bucket, key, owner, version, referred, versioning, guard, customer_key, kind }, unsent)
+    }
+
+    /// Writes a version and its only block in one request, which is possible where one node stores everything. Returns
+    /// false if nothing was written; the caller then stores the block and the row separately, above `floor`.
+    async fn commit_on_single_node(
+        &self,
+        prepared: &Prepared<'_>,
+        floor: &mut Stamp,
+        EncodedBlock { entry, envelope }: &EncodedBlock,
+        others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
+    ) -> Result<bool, DomainError> {
+        let stamp = self.rows.clock.above(*floor);
+        let shard = shard_of(prepared.bucket, prepared.key);
+        let (place, mut outbox) = (place_of(&shard.partition_key()), self.rows.feed.outbox(shard));
+        let reference = self.blocks.reference(referrer(&prepared.version, &prepared.owner), entry.hash);
+        let (rows, events) = (prepared.rows(stamp, others(stamp)), outbox.attempt(stamp, prepared.changes()));
+        let write = WriteRows { mode: WriteMode::Put, rows, events };
+        match self.rows.store.put_whole(place, write, entry.hash, reference, envelope.clone()).await? {
+            Some(Put::Done(receipt)) => {
+                return outbox.commit(stamp, Some((stamp, receipt))).await.map(|()| true);
+            }
+            Some(Put::Outdated { newest, .. }) => *floor = newest.max(*floor),
+            None => {}
+        }
+        Ok(false)
+    }
+
+    /// Gives the version a new id and new block references if its id is spent (`is_spent`) or its references are not
+    /// fresh, and encrypts its blocks if they must not stay plain.
+    async fn make_committable(
+        &self,
+        prepared: &mut Prepared<'_>,
+        is_spent: bool,
+        fresh: &(impl Fn() -> VersionId + Send + Sync),
+    ) -> Result<(), DomainError> {
+        if is_spent || prepared.referred.as_ref().is_some_and(|r| !r.is_fresh(&self.rows.env)) {
+            prepared.version.id = fresh();
+            if let Some(referred) = &mut prepared.referred {
+                Box::pin(self.blocks.adopt_again(referrer(&prepared.version, &prepared.owner), referred))
+                    .await?;
+            }
+        }
+        if let Some(referred) = &mut prepared.referred
+            && self.blocks.must_encrypt(&referred.blocks, None)
+        {
+            let (old, new) = (referrer(&prepared.version, &prepared.owner), fresh());
+            Box::pin(self.blocks.encrypt_uncommitted(old, new, referred)).await?;
+            prepared.version.id = new;
+            if let Some(detail) = &mut prepared.version.detail {
+                detail.data = data_of(referred.blocks.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Commits with a plain write. If that is refused as outdated and no node stored it, it is retried with a higher
+    /// stamp. If some node may have stored it, it continues as a conditional write, so that it is not applied twice.
+    /// `unsent` is the version's only block, which travels with the first attempt.
+    async fn commit_plain(
+        &self,
+        prepared: &mut Prepared<'_>,
+        mut unsent: Option<EncodedBlock>,
+        floor: Stamp,
+        fresh: &(impl Fn() -> VersionId + Send + Sync),
+        others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
+    ) -> Result<(), DomainError> {
+        let mut outbox = self.rows.feed.outbox(shard_of(prepared.bucket, prepared.key));
+        let mut attempts = self.rows.plain_attempts(floor);
+        let mut is_spent = false;
+        loop {
+            self.make_committable(prepared, is_spent, fresh).await?;
+            let stamp = attempts.stamp();
+            let (rows, events) =
+                (prepared.rows(stamp, others(stamp)), outbox.attempt(stamp, prepared.changes()));
+            // A node that refuses rows which came with their block may still apply them after a crash.
+            is_spent = unsent.is_some();
+            let refused = match unsent.take() {
+                Some(encoded) => {
+                    let write = WriteRows { mode: WriteMode::Put, rows, events };
+                    Box::pin(self.send_with_block(prepared, &mut outbox, stamp, write, encoded)).await?
+                }
+                None => self.rows.send_plain(&mut outbox, stamp, rows, events).await?,
+            };
+            match refused {
+                None => return Ok(()),
+                Some(refused @ Refused { tried: Some(_), .. }) => {
+                    let resume = async {
+                        let Some(write) = self.rows.resume_plain_write(prepared.key, refused, outbox).await?
+                        else {
+                            return Ok(());
+                        };
+                        // The conditional write replaces the id itself if it knows of an earlier attempt.
+                        self.make_committable(prepared, is_spent && !write.was_tried(), fresh).await?;
+                        self.commit_if(prepared, write, Vec::new(), fresh, others).await
+                    };
+                    return Box::pin(resume).await;
+                }
+                Some(Refused { newest, tried: None }) => attempts.retry_above(newest).await?,
+            }
+        }
+    }
+
+    /// As `Rows::send_plain`, and stores the version's only block meanwhile.
+    async fn send_with_block(
+        &self,
+        prepared: &mut Prepared<'_>,
+        outbox: &mut Outbox,
+        stamp: Stamp,
+        write: WriteRows,
+        EncodedBlock { entry, envelope }: EncodedBlock,
+    ) -> Result<Option<Refused>, DomainError> {
+        let env = self.rows.env.clone();
+        let referred = Referred { blocks: vec![entry], since: Moment::now(&env) };
+        prepared.referred = Some(Referred { blocks: vec![entry], ..referred });
+        let is_fresh = Arc::new(move || referred.is_fresh(&env));
+        let reference = self.blocks.reference(referrer(&prepared.version, &prepared.owner), entry.hash);
+        let place = place_of(&outbox.shard().partition_key());
+        let rows = RowsOfBlock { place, stamp, write, is_fresh: is_fresh.clone() };
+        let outcome =
+            self.rows.store.put_with_block(rows, PutBlock::new(entry.hash, reference), envelope).await;
+        if matches!(outcome, Err(StoreError::Unavailable(_))) && !is_fresh() {
+            // The write is repeated under a new id, like any whose outcome is unknown.
+            return Err(DomainError::Overtaken);
+        }
+        Rows::end_plain(outbox, stamp, outcome).await
+    }
+
+    /// With versioning enabled, makes sure that the version's id sorts above all earlier versions of the key, replacing
+    /// the id if necessary. Returns the row that this write needs for the `null` version, if any.
+    async fn take_place(
+        &self,
+        prepared: &mut Prepared<'_>,
+        write: &ConditionalWrite,
+    ) -> Result<Option<ObjectRow>, DomainError> {
+        if prepared.versioning == VersioningMode::Enabled && !is_in_place(prepared.version.id, write) {
+            prepared.version.id = VersionId::kept(write.stamp());
+            if let Some(referred) = &mut prepared.referred {
+                self.blocks.adopt_again(referrer(&prepared.version, &prepared.owner), referred).await?;
+            }
+        }
+        self.displaced(prepared.bucket, prepared.key, prepared.versioning, write.row()).await
+    }
+
+    /// Finishes a write that took effect, possibly through an earlier attempt: adopts the version id of that attempt,
+    /// and deletes the versions that the other attempts created.
+    async fn committed(
+        &self,
+        prepared: &mut Prepared<'_>,
+        write: &ConditionalWrite,
+        attempts: &[(Stamp, VersionId)],
+    ) -> Result<(), DomainError> {
+        // If no attempt was sent, an earlier request with the same idempotency token wrote the row. A request that
+        // reuses the token with a different body is not a retry of it, and must not report success.
+        let earlier = write.row().filter(|row| attempts.is_empty() && write.written() == Some(row.stamp));
+        if let Some(stored) = earlier.and_then(ObjectRow::live) {
+            if !prepared.has_content_of(stored) {
+                return Err(DomainError::Conflict);
+            }
+            prepared.version.etag.clone_from(&stored.etag);
+        }
+        prepared.version.id = id_written(write, attempts).unwrap_or(prepared.version.id);
+        self.delete_other_attempts(prepared.bucket, prepared.key, attempts, prepared.version.id).await
+    }
+
+    /// Commits by the route [`Write::AddVersion`]. If nodes refuse the plain write, it becomes the first attempt of a
+    /// conditional one.
+    async fn add_version(
+        &self,
+        prepared: &mut Prepared<'_>,
+        fresh: &(impl Fn() -> VersionId + Send + Sync),
+        others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
+    ) -> Result<(), DomainError> {
+        let (bucket, key) = (prepared.bucket, prepared.key);
+        let rows = |stamp| {
+            prepared.version.id = VersionId::kept(stamp);
+            PlainWrite { rows: prepared.rows(stamp, others(stamp)), changes: prepared.changes() }
+        };
+        let (stamp, write) = self.rows.write_optimistically(shard_of(bucket, key), key, rows).await?;
+        let Some(write) = write else { return Ok(()) };
+        self.commit_if(prepared, write, vec![(stamp, VersionId::kept(stamp))], fresh, others).await
+    }
+
+    /// Commits through a conditional write, which checks the client's condition, if any, before each attempt. `attempts`
+    /// has the stamp and version id of each attempt that was sent already.
+    async fn commit_if(
+        &self,
+        prepared: &mut Prepared<'_>,
+        mut write: ConditionalWrite,
+        attempts: Vec<(Stamp, VersionId)>,
+        fresh: &(impl Fn() -> VersionId + Send + Sync),
+        others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
+    ) -> Result<(), DomainError> {
+        let mut plan = CommitVersion { objects: self, prepared, attempts, fresh, others };
+        match write.run(&mut plan).await? {
+            Outcome::Committed(_) => self.committed(plan.prepared, &write, &plan.attempts).await,
+            Outcome::Aborted(error) => Err(error),
+        }
+    }
+}
+
+/// Makes a new version the current object, and preserves the `null` version that it replaces if versioning requires
+/// that.
+struct CommitVersion<'a, 'p, F, O> {
+    objects: &'a Objects,
+    prepared: &'a mut Prepared<'p>,
+    /// The stamp and version id of each attempt that some node may hold.
+    attempts: Vec<(Stamp, VersionId)>,
+    fresh: &'a F,
+    others: &'a O,
+}
+
+impl<F, O> Plan for CommitVersion<'_, '_, F, O>
+where
+    F: Fn() -> VersionId + Send + Sync,
+    O: Fn(Stamp) -> Vec<RowBytes> + Send + Sync,
+{
+    type Abort = DomainError;
+
+    async fn before_attempt(&mut self, write: &ConditionalWrite) -> Result<(), DomainError> {
+        // Without versioning, a node that saw an attempt replaced has begun to delete its block references, so the id is spent. A
+        // versioned id has a row of its own and stays valid; replacing it could delete an attempt that took effect after all.
+        let is_spent = write.was_tried() && !self.prepared.version.id.is_versioned();
+        self.objects.make_committable(self.prepared, is_spent, self.fresh).await
+    }
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<DomainError>, DomainError> {
+        if let Some(guard) = &self.prepared.guard {
+            match guard.allows().await {
+                Ok(true) => {}
+                Ok(false) => {
+                    return Ok(Step::Abort(DomainError::PreconditionFailed { condition: "If-None-Match" }));
+                }
+                Err(error) => return Ok(Step::Abort(error)),
+            }
+        }
+        let displaced = self.objects.take_place(self.prepared, write).await?;
+        let (stamp, Prepared { bucket, key, version, .. }) = (write.stamp(), &*self.prepared);
+        let mut companions = (self.others)(stamp);
+        companions.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
+        // If no node can hold an earlier attempt, there is nothing of it to clean up.
+        if !write.was_tried() {
+            self.attempts.clear();
+        }
+        self.attempts.push((stamp, version.id));
+        // A node that stores this attempt also creates the version's own row, which must not outlive an abort.
+        if version.id.is_versioned() && !self.objects.blocks.config.planted.has(PlantedBug::LeakAttempts) {
+            let slots = self.attempts.iter().filter_map(|(_, id)| id.slot());
+            write.delete_on_abort(
+                slots.map(|slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
+            );
+        }
+        let (rows, changes) = (self.prepared.rows(stamp, companions), self.prepared.changes());
+        Ok(Step::Commit { rows, etag: Some(version.etag.clone()), changes })
+    }
+
+    fn repeated(&self, write: &ConditionalWrite, stamp: Stamp) -> Option<Change> {
+        match write.row().filter(|row| row.stamp == stamp).and_then(ObjectRow::live) {
+            Some(stored) => self.prepared.has_content_of(stored).then(|| self.prepared.change_to(stored)),
+            None => Some(self.prepared.change_to(&self.prepared.version)),
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Chooses how a PUT commits its version. Pure. [`super::commit`] carries the route out.
+
+use crate::data::control::types::VersioningMode;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    /// A conditional write, whose prepare phase overlaps with the transfer of the body.
+    Conditional,
+    /// A plain write that adds a version, and so skips the prepare phase.
+    AddVersion,
+    /// A plain write, after all blocks are stored.
+    Plain,
+    /// A plain write that overlaps with the put of the only block (`common/docs/single-block.md`).
+    WithBlock,
+    /// The row and the only block in one request, because one node stores everything.
+    SingleNode,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Payload {
+    /// Its announced length fits into the row.
+    Inline,
+    /// One block that has not been sent, and can be stored as it is.
+    SingleBlock,
+    Other,
+}
+
+/// What the route depends on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PutFacts {
+    pub(super) has_condition: bool,
+    pub(super) versioning: VersioningMode,
+    /// Whether versioning is enabled, and no current object is a `null` version that the write would have to preserve.
+    pub(super) has_no_null: bool,
+    pub(super) payload: Payload,
+    pub(super) is_one_node: bool,
+}
+
+pub(super) fn choose(put: PutFacts) -> Route {
+    match put.payload {
+        _ if put.has_condition => Route::Conditional,
+        // Larger objects gain nothing from this, because their prepare phase overlaps with the transfer of their blocks.
+        Payload::Inline if put.has_no_null => Route::AddVersion,
+        _ if put.versioning != VersioningMode::Unversioned => Route::Conditional,
+        Payload::SingleBlock if put.is_one_node => Route::SingleNode,
+        Payload::SingleBlock => Route::WithBlock,
+        Payload::Inline | Payload::Other => Route::Plain,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Payload::{Inline, Other, SingleBlock};
+    use Route::{AddVersion, Conditional, Plain, SingleNode, WithBlock};
+
+    const UNVERSIONED: PutFacts = PutFacts {
+        has_condition: false,
+        versioning: VersioningMode::Unversioned,
+        has_no_null: false,
+        payload: Other,
+        is_one_node: false,
+    };
+
+    #[test]
+    fn only_writes_that_depend_on_the_current_object_are_conditional() {
+        let routes = |put| [Inline, SingleBlock, Other].map(|payload| choose(PutFacts { payload, ..put }));
+        let versioned = PutFacts { versioning: VersioningMode::Enabled, ..UNVERSIONED };
+        let without_null = PutFacts { has_no_null: true, ..versioned };
+        assert_eq!(routes(UNVERSIONED), [Plain, WithBlock, Plain]);
+        assert_eq!(routes(PutFacts { is_one_node: true, ..UNVERSIONED }), [Plain, SingleNode, Plain]);
+        assert_eq!(routes(versioned), [Conditional; 3]);
+        assert_eq!(routes(without_null), [AddVersion, Conditional, Conditional]);
+        for put in [UNVERSIONED, without_null] {
+            assert_eq!(routes(PutFacts { has_condition: true, is_one_node: true, ..put }), [Conditional; 3]);
+        }
+    }
+}

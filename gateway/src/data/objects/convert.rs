@@ -1,0 +1,164 @@
+//! Replaces the plain blocks of an existing version by encrypted ones (`common/docs/encryption.md`, "Converting blocks").
+//!
+//! The version keeps its id and everything else that a client can see. The new blocks are referenced under a random `blocks_id`, so
+//! garbage collection treats the swap like an overwrite: it releases the blocks of whichever id the version's row does not have.
+
+use super::Objects;
+use super::version::commit_rewritten;
+use crate::data::blocks::read::data_of;
+use crate::data::blocks::references::{Referred, Referrer};
+use crate::data::error::DomainError;
+use crate::data::feed::Shard;
+use crate::data::rows::all;
+use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
+use crate::data::rows::moment::Moment;
+use crate::data::store::row_bytes;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::{BucketId, VersionId};
+use hayloft_common::schema::{
+    BlockEntry, BlockOwner, ObjectRow, ObjectState, ObjectVersion, PartRow, PartVersion, Row as _, Slot,
+    StorageClass, UploadRow, index_partition_key, place_of,
+};
+use hayloft_common::sealing::place_of_row;
+use hayloft_proto::message::table::RowBytes;
+use std::collections::BTreeMap;
+
+/// The result of [`Objects::encrypt_blocks`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conversion {
+    Encrypted,
+    /// The version has no plain blocks, or no longer exists.
+    NotNeeded,
+}
+
+fn has_plain_blocks(version: &ObjectVersion) -> bool {
+    version.detail.as_ref().is_some_and(|detail| detail.data.has_plain_blocks())
+}
+
+/// Gives a version its encrypted blocks, if it still has the plain ones that were read.
+struct SwapBlocks<'a> {
+    objects: &'a Objects,
+    shard: Shard,
+    key: &'a str,
+    source: &'a ObjectVersion,
+    owner: BlockOwner,
+    blocks_id: VersionId,
+    /// The class of the new references.
+    class: StorageClass,
+    referred: Referred,
+    /// Whether an attempt with this `blocks_id` was sent.
+    is_spent: bool,
+}
+
+impl SwapBlocks<'_> {
+    /// Only the blocks change, so a concurrent change of tags or of a lock is kept.
+    fn swapped(&self, mut row: ObjectRow) -> Option<ObjectRow> {
+        let ObjectState::Live(version) = &mut row.state else { return None };
+        if (version.id, version.blocks_id()) != (self.source.id, self.source.blocks_id()) {
+            return None;
+        }
+        version.extension.blocks_id = Some(self.blocks_id);
+        version.extension.class = version.class().max(self.class);
+        version.detail.as_mut()?.data = data_of(self.referred.blocks.clone());
+        Some(row)
+    }
+}
+
+impl Plan for SwapBlocks<'_> {
+    type Abort = ();
+
+    /// A node that stored an attempt and then saw it replaced deletes that attempt's references, so each attempt needs its own.
+    async fn before_attempt(&mut self, _: &ConditionalWrite) -> Result<(), DomainError> {
+        if self.is_spent || !self.referred.is_fresh(&self.objects.rows.env) {
+            (self.blocks_id, self.is_spent) = (self.objects.new_version(), false);
+            let referrer = Referrer { version: self.blocks_id, owner: &self.owner, class: self.class };
+            self.objects.blocks.adopt_again(referrer, &mut self.referred).await?;
+        }
+        Ok(())
+    }
+
+    /// An abort restores nothing: an attempt that lingers on some node equals the row that it was built on, except for its blocks.
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<()>, DomainError> {
+        let current = write.row().cloned();
+        let stored =
+            self.objects.row_of_version(self.shard, self.key, self.source.id, current.as_ref()).await?;
+        let Some(row) = stored.and_then(|row| self.swapped(row)) else { return Ok(Step::Abort(())) };
+        // A transition since the version was read has raised only the references of the plain blocks.
+        if let Some(class) = row.live().map(ObjectVersion::class).filter(|class| *class > self.class) {
+            let referrer = Referrer { version: self.blocks_id, owner: &self.owner, class };
+            self.objects.blocks.raise_class(referrer, &self.referred.blocks).await?;
+            self.class = class;
+        }
+        self.is_spent = true;
+        Ok(commit_rewritten(write, row))
+    }
+}
+
+impl Objects {
+    /// Encrypts the blocks of the version in a key's `slot`, if they are plain. It can be interrupted and repeated at any point.
+    pub async fn encrypt_blocks(
+        &self,
+        bucket: BucketId,
+        shard: u16,
+        key: &str,
+        slot: Slot,
+    ) -> Result<Conversion, DomainError> {
+        let (asked, partition_key) = (Moment::now(&self.rows.env), index_partition_key(&bucket, shard));
+        let row =
+            self.rows.read::<ObjectRow>(partition_key.clone(), ObjectRow::sort_key_of(key, slot)).await?;
+        let Some(row) = row else { return Ok(Conversion::NotNeeded) };
+        let Some(source) = row.live().filter(|version| has_plain_blocks(version)) else {
+            // The node that reported the row is behind, and may not have been among those that were read.
+            self.rows.write_back(asked, place_of(&partition_key), vec![row_bytes(&row)]).await?;
+            return Ok(Conversion::NotNeeded);
+        };
+        let owner = BlockOwner::Converted { bucket, shard, key: key.to_owned(), version: source.id };
+        let (blocks_id, class) = (self.new_version(), source.class());
+        let referred =
+            self.encrypt_version(source, Referrer { version: blocks_id, owner: &owner, class }).await?;
+        let shard = Shard { bucket, index: shard };
+        let mut plan = SwapBlocks {
+            objects: self,
+            shard,
+            key,
+            source,
+            owner,
+            blocks_id,
+            class,
+            referred,
+            is_spent: false,
+        };
+        let mut write = self.rows.begin_write(shard, key).await?;
+        Ok(match write.run(&mut plan).await? {
+            Outcome::Committed(_) => Conversion::Encrypted,
+            Outcome::Aborted(()) => Conversion::NotNeeded,
+        })
+    }
+
+    /// Whether a part was uploaded before the cluster was encrypted.
+    pub(crate) async fn is_plain_part(&self, part: &PartVersion) -> Result<bool, DomainError> {
+        let listed: Vec<BlockEntry> = self.blocks.read_part_manifests(part.id, part.manifest_chunks).await?;
+        Ok(part.blocks.iter().chain(&listed).any(|block| block.key.is_none()))
+    }
+
+    /// Whether a part's upload has been neither completed nor aborted.
+    pub(crate) async fn is_upload_open(&self, part: &PartRow) -> Result<bool, DomainError> {
+        let sort_key = UploadRow::sort_key_of(&part.key, &part.upload);
+        let upload: Option<UploadRow> = self.rows.read(part.partition_key(), sort_key).await?;
+        Ok(upload.is_some_and(|upload| upload.is_live()))
+    }
+
+    /// Merges rows of any tables that were read at `asked` into their replicas, which seals them under the newest key.
+    pub(crate) async fn reseal(&self, asked: Moment, rows: Vec<RowBytes>) -> Result<(), DomainError> {
+        let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
+        for row in rows {
+            let place = place_of_row(row.table, &row.bytes);
+            let place = place.map_err(|error| DomainError::Damaged { detail: error.to_string() })?;
+            let partition = self.rows.store.partition_of(&place);
+            partitions.entry(partition).or_insert_with(|| (place, Vec::new())).1.push(row);
+        }
+        let writes = partitions.into_values().map(|(place, rows)| self.rows.write_back(asked, place, rows));
+        let writes: Vec<_> = writes.collect();
+        all(writes).await.map(drop)
+    }
+}

@@ -1,0 +1,246 @@
+//! Deleting objects by replacing their row with a tombstone.
+//!
+//! A delete takes one round trip, or two with a condition. A batch takes one per index shard, all concurrently. In a
+//! versioned bucket a delete marker is written with the tombstone, which takes two round trips if the current object
+//! may be a `null` version.
+
+use super::delete_batch::Entry;
+use super::displace::{id_written, is_in_place, kept_row};
+use super::row::{check_key, object_row, shard_of};
+use super::types::{DeleteOutcome, Deleted, Deletion, VersionKind, VersionName};
+use super::{Objects, change};
+use crate::data::control::types::{Bucket, VersioningMode};
+use crate::data::error::DomainError;
+use crate::data::feed::{Change, Shard};
+use crate::data::rows::compare_and_set::PlainWrite;
+use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
+use crate::data::rows::precondition::Condition;
+use crate::data::store::row_bytes;
+use crate::limits::FAN_OUT;
+use futures::future::join_all;
+use futures::stream::{self, StreamExt as _};
+use hayloft_common::id::VersionId;
+use hayloft_common::schema::{
+    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, VersionExtension,
+};
+use hayloft_common::stamp::Stamp;
+use hayloft_proto::message::table::RowBytes;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A delete marker is stored as a version without data. Its empty `ETag` identifies it.
+pub(super) fn delete_marker(id: VersionId, modified_ms: u64) -> ObjectVersion {
+    let data = ObjectData::Inline(Vec::new());
+    let detail = ObjectDetail {
+        metadata: ObjectMetadata::default(),
+        checksum: None,
+        parts: Vec::new(),
+        data,
+        sealed: None,
+    };
+    let (etag, detail) = (String::new(), Some(Box::new(detail)));
+    ObjectVersion {
+        id,
+        modified_ms,
+        size: 0,
+        etag,
+        checksum: None,
+        detail,
+        extension: VersionExtension::default(),
+    }
+}
+
+fn tombstone(bucket: &Bucket, key: &str, stamp: Stamp) -> RowBytes {
+    row_bytes(&object_row(bucket, key, stamp, ObjectState::Tombstone))
+}
+
+/// Replaces the current object by a tombstone, and adds a delete marker above all versions.
+struct AddMarker<'a> {
+    objects: &'a Objects,
+    bucket: &'a Bucket,
+    key: &'a str,
+    versioning: VersioningMode,
+    /// Aborts unless this version is still the current object.
+    only: Option<VersionId>,
+    /// The stamp and marker id of each attempt that some node may hold.
+    attempts: Vec<(Stamp, VersionId)>,
+}
+
+impl AddMarker<'_> {
+    fn marker(&self, id: VersionId, stamp: Stamp) -> RowBytes {
+        let state = ObjectState::Live(Box::new(delete_marker(id, self.objects.rows.env.wall_millis())));
+        row_bytes(&kept_row(self.bucket, self.key, id.slot().unwrap_or(Slot::KEPT_NULL), stamp, state))
+    }
+}
+
+impl Plan for AddMarker<'_> {
+    type Abort = ();
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<()>, DomainError> {
+        let Self { objects, bucket, key, versioning, only, .. } = *self;
+        let (stamp, current) = (write.stamp(), write.row());
+        if only.is_some() && only != current.and_then(ObjectRow::live).map(|version| version.id) {
+            return Ok(Step::Abort(()));
+        }
+        let displaced = objects.displaced(bucket, key, versioning, current).await?;
+        // A retry keeps the marker's id for as long as that id sorts above everything else.
+        let id = match (versioning, self.attempts.last()) {
+            (VersioningMode::Enabled, Some((_, id))) if is_in_place(*id, write) => *id,
+            (VersioningMode::Enabled, _) => VersionId::kept(stamp),
+            _ => VersionId::kept_null(stamp),
+        };
+        if !write.was_tried() {
+            self.attempts.clear();
+        }
+        self.attempts.push((stamp, id));
+        let created =
+            self.attempts.iter().filter_map(|(_, id)| id.slot()).filter(|slot| *slot != Slot::KEPT_NULL);
+        write.restore_on_abort(
+            created.map(|slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
+        );
+        let mut rows = vec![tombstone(bucket, key, stamp)];
+        if versioning == VersioningMode::Enabled {
+            rows.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
+        }
+        rows.push(self.marker(id, stamp));
+        Ok(Step::Commit { rows, etag: None, changes: vec![change::marked(key, VersionName::of(id))] })
+    }
+
+    fn repeated(&self, _: &ConditionalWrite, stamp: Stamp) -> Option<Change> {
+        let is_enabled = self.versioning == VersioningMode::Enabled;
+        let id = if is_enabled { VersionId::kept(stamp) } else { VersionId::kept_null(stamp) };
+        Some(change::marked(self.key, VersionName::of(id)))
+    }
+}
+
+impl Objects {
+    /// Deletes the current object. Succeeds if there is none.
+    pub async fn delete(&self, bucket: &Bucket, key: &str) -> Result<(), DomainError> {
+        self.delete_if(bucket, key, None::<Condition>).await
+    }
+
+    /// As [`Objects::delete`], if `condition` holds for the current object.
+    pub async fn delete_if(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        condition: Option<impl Into<Condition> + Send>,
+    ) -> Result<(), DomainError> {
+        let condition = condition.map(Into::into);
+        self.remove(bucket, Deletion { key: key.to_owned(), condition, ..Deletion::default() })
+            .await
+            .map(drop)
+    }
+
+    /// Deletes the current object or, if `deletion` names a version, deletes that version permanently.
+    pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> Result<Deleted, DomainError> {
+        check_key(&deletion.key)?;
+        let versioning = self.control.versioning_mode(bucket.id()).await?;
+        if let (VersioningMode::Enabled | VersioningMode::Suspended, Some(name)) =
+            (versioning, deletion.version)
+        {
+            return self.remove_version(bucket, name, &deletion, VersionKind::Any).await;
+        }
+        let Deletion { key, version, condition, .. } = deletion;
+        match (versioning, version) {
+            (VersioningMode::Unversioned, Some(VersionName::Kept(_))) => Ok(Deleted::default()),
+            (VersioningMode::Unversioned, _) => {
+                match self.begin_if(bucket, &key, condition, versioning).await? {
+                    Some(write) => {
+                        write
+                            .run_with_row(change::deleted(&key, None), |stamp| tombstone(bucket, &key, stamp))
+                            .await?;
+                    }
+                    None => self.delete_keys(bucket, bucket.shard_of(&key), &[&key]).await?,
+                }
+                Ok(Deleted::default())
+            }
+            _ => self.mark_deleted(bucket, &key, condition, versioning, None).await,
+        }
+    }
+
+    /// Adds a delete marker as the latest version. With `only`, does nothing unless that version is still the current
+    /// object.
+    pub(super) async fn mark_deleted(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        condition: Option<Condition>,
+        versioning: VersioningMode,
+        only: Option<VersionId>,
+    ) -> Result<Deleted, DomainError> {
+        let shard = shard_of(bucket, key);
+        let mut plan = AddMarker { objects: self, bucket, key, versioning, only, attempts: Vec::new() };
+        let mut write = if let Some(condition) = condition {
+            self.rows.begin_write_if(shard, key, condition).await?
+        } else if only.is_none() && self.control.settings(bucket.id()).await?.has_no_null() {
+            let rows = |stamp| PlainWrite {
+                rows: vec![tombstone(bucket, key, stamp), plan.marker(VersionId::kept(stamp), stamp)],
+                changes: vec![change::marked(key, VersionName::of(VersionId::kept(stamp)))],
+            };
+            let (stamp, write) = self.rows.write_optimistically(shard, key, rows).await?;
+            let id = VersionId::kept(stamp);
+            let Some(write) = write else { return Ok(Deleted { marker: Some(VersionName::of(id)) }) };
+            plan.attempts.push((stamp, id));
+            write
+        } else {
+            self.rows.begin_write(shard, key).await?
+        };
+        let Outcome::Committed(_) = write.run(&mut plan).await? else { return Ok(Deleted::default()) };
+        let marker = id_written(&write, &plan.attempts);
+        if let Some(id) = marker {
+            self.delete_other_attempts(bucket, key, &plan.attempts, id).await?;
+        }
+        Ok(Deleted { marker: marker.map(VersionName::of) })
+    }
+
+    /// Writes tombstones for keys of one shard in one transaction.
+    async fn delete_keys(&self, bucket: &Bucket, index: u16, keys: &[&str]) -> Result<(), DomainError> {
+        let changes: Vec<Change> = keys.iter().map(|key| change::deleted(key, None)).collect();
+        let shard = Shard { bucket: bucket.id(), index };
+        self.rows.delete(shard, &changes, |key, stamp| tombstone(bucket, key, stamp)).await
+    }
+
+    /// Deletes the current object of each key. Returns the outcomes in the same order.
+    pub async fn delete_many(&self, bucket: &Bucket, keys: Vec<String>) -> Vec<DeleteOutcome> {
+        let whole = |key| Deletion { key, ..Deletion::default() };
+        self.remove_many(bucket, keys.into_iter().map(whole).collect()).await
+    }
+
+    /// As [`Objects::remove`], for a batch. Deletions that do not depend on the current state share one write per
+    /// shard.
+    pub async fn remove_many(&self, bucket: &Bucket, deletions: Vec<Deletion>) -> Vec<DeleteOutcome> {
+        let versioning = self.control.versioning_mode(bucket.id()).await;
+        let is_plain = |deletion: &Deletion| {
+            matches!(versioning, Ok(VersioningMode::Unversioned))
+                && deletion.condition.is_none()
+                && !matches!(deletion.version, Some(VersionName::Kept(_)))
+        };
+        let mut shards: BTreeMap<u16, BTreeSet<&str>> = BTreeMap::new();
+        let mut by_key: BTreeMap<&str, Vec<Entry<'_>>> = BTreeMap::new();
+        for (n, deletion) in deletions.iter().enumerate() {
+            if !is_plain(deletion) {
+                by_key.entry(&deletion.key).or_default().push((n, deletion));
+            } else if check_key(&deletion.key).is_ok() {
+                shards.entry(bucket.shard_of(&deletion.key)).or_default().insert(&deletion.key);
+            }
+        }
+        let calls = shards.into_iter().map(|(shard, keys)| async move {
+            let keys: Vec<&str> = keys.into_iter().collect();
+            (shard, self.delete_keys(bucket, shard, &keys).await)
+        });
+        let careful: Vec<_> =
+            by_key.into_iter().map(|(key, entries)| self.remove_of_key(bucket, key, entries)).collect();
+        let careful = stream::iter(careful).buffer_unordered(FAN_OUT).concat();
+        let (plain, careful) = tokio::join!(join_all(calls), careful);
+        let mut careful: BTreeMap<_, _> = careful.into_iter().collect();
+        let plain: BTreeMap<u16, Result<(), DomainError>> = plain.into_iter().collect();
+        let outcome = |(n, Deletion { key, version, .. }): (usize, Deletion)| {
+            let result = careful.remove(&n).unwrap_or_else(|| {
+                check_key(&key)?;
+                plain.get(&bucket.shard_of(&key)).cloned().unwrap_or(Ok(())).map(|()| Deleted::default())
+            });
+            DeleteOutcome { key, version, result }
+        };
+        deletions.into_iter().enumerate().map(outcome).collect()
+    }
+}

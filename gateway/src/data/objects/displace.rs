@@ -1,0 +1,183 @@
+//! The extra work of a write in a versioned bucket: ordering its version above the others, deleting the versions of its
+//! failed attempts, and preserving the `null` version, which has no row of its own until it is first replaced.
+
+use super::Objects;
+use super::row::{object_row, owner, shard_of};
+use super::types::{ListRequest, ObjectHead};
+use crate::data::blocks::read::data_of;
+use crate::data::blocks::references::Referrer;
+use crate::data::control::types::{Bucket, VersioningMode};
+use crate::data::error::DomainError;
+use crate::data::rows::conditional::{Always, ConditionalWrite, Step};
+use hayloft_common::id::VersionId;
+use hayloft_common::planted::PlantedBug;
+use hayloft_common::schema::setting::number::NO_NULL;
+use hayloft_common::schema::{
+    Lock, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot, VersionExtension,
+};
+use hayloft_common::stamp::Stamp;
+use std::iter;
+
+/// Builds the row of a version or delete marker in `slot`.
+pub(super) fn kept_row(
+    bucket: &Bucket,
+    key: &str,
+    slot: Slot,
+    stamp: Stamp,
+    state: ObjectState,
+) -> ObjectRow {
+    ObjectRow { bucket: bucket.id(), shard: bucket.shard_of(key), key: key.to_owned(), slot, stamp, state }
+}
+
+/// The object's row as it is, with the attempt's stamp. Writing it orders a change of noncurrent versions among the key's other changes.
+pub(super) fn unchanged_row(bucket: &Bucket, key: &str, write: &ConditionalWrite) -> ObjectRow {
+    object_row(
+        bucket,
+        key,
+        write.stamp(),
+        write.row().map_or(ObjectState::Tombstone, |row| row.state.clone()),
+    )
+}
+
+/// The version's own row, if it has Object Lock settings. It is sent with the write that deletes the version, so that a
+/// node that missed the lock can still enforce it.
+pub(super) fn if_locked(row: &ObjectRow) -> Option<ObjectRow> {
+    let detail = row.live().and_then(|version| version.detail.as_ref());
+    let is_locked = detail.is_some_and(|detail| detail.metadata.lock() != Lock::default());
+    is_locked.then(|| row.kept().unwrap_or_else(|| row.clone()))
+}
+
+/// Whether `id` sorts above every earlier version of the key and not above this attempt's ballot, and so below all
+/// later ones.
+pub(super) fn is_in_place(id: VersionId, write: &ConditionalWrite) -> bool {
+    // An id holds only part of a stamp, so the stamps are truncated in the same way for the comparison.
+    let fitted = |stamp| VersionId::kept(stamp);
+    id.is_versioned() && fitted(write.row_stamp()) < id && id <= fitted(write.stamp())
+}
+
+/// The version id under which a write took effect. `attempts` has the stamp and id of each of its attempts.
+pub(super) fn id_written(write: &ConditionalWrite, attempts: &[(Stamp, VersionId)]) -> Option<VersionId> {
+    let Some(stamp) = write.written() else {
+        // No accept is known to have succeeded, but the version of one attempt was found as the current object.
+        let object = write.row()?.live()?.id;
+        return attempts.iter().any(|(_, id)| *id == object).then_some(object);
+    };
+    let of_attempt = attempts.iter().find(|(of, _)| *of == stamp).map(|(_, id)| *id);
+    // An earlier request with the same idempotency token may have written the row, possibly through another gateway.
+    let before = write.row().filter(|row| row.stamp == stamp).and_then(ObjectRow::live);
+    of_attempt.or(before.map(|version| version.id))
+}
+
+impl Objects {
+    /// Records that a bucket has no `null` versions if it is empty, which lets later writes skip the check for one.
+    /// Must be called only after all gateways know that versioning is enabled.
+    pub async fn versioning_began(&self, bucket: &Bucket) -> Result<(), DomainError> {
+        let Some(period) = self.control.settings(bucket.id()).await?.versioning_period() else {
+            return Ok(());
+        };
+        let page = self.list(bucket, ListRequest { max: 1, ..ListRequest::default() }).await?;
+        if page.entries.is_empty() && page.next.is_none() {
+            self.control.set_setting(bucket.id(), NO_NULL, Some(period)).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the versions that a write's attempts created, except `id`, the one that took effect. Must be called only
+    /// when that outcome is certain, because an attempt that seemed to have failed can still take effect.
+    pub(super) async fn delete_other_attempts(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        attempts: &[(Stamp, VersionId)],
+        id: VersionId,
+    ) -> Result<(), DomainError> {
+        let mut slots: Vec<Slot> =
+            attempts.iter().filter(|(_, of)| *of != id).filter_map(|(_, id)| id.slot()).collect();
+        slots.retain(|slot| *slot != Slot::KEPT_NULL);
+        slots.dedup();
+        if slots.is_empty() || self.blocks.config.planted.has(PlantedBug::LeakAttempts) {
+            return Ok(());
+        }
+        let ended = |stamp| {
+            let ended = |slot: &Slot| kept_row(bucket, key, *slot, stamp, ObjectState::Tombstone);
+            slots.iter().map(ended).collect()
+        };
+        match self.write_beside(bucket, key, ended).await {
+            // A version that was created with a lock cannot be deleted. The duplicate stays, and the write has still
+            // succeeded.
+            Err(DomainError::Locked { .. }) => Ok(()),
+            ended => ended,
+        }
+    }
+
+    /// Writes rows of noncurrent versions, and leaves the current object as it is.
+    async fn write_beside(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        make: impl Fn(Stamp) -> Vec<ObjectRow> + Send + Sync,
+    ) -> Result<(), DomainError> {
+        let mut write = self.rows.begin_write(shard_of(bucket, key), key).await?;
+        let mut plan = Always(|write: &ConditionalWrite| {
+            let rows: Vec<_> =
+                iter::once(unchanged_row(bucket, key, write)).chain(make(write.stamp())).collect();
+            Step::commit(&rows)
+        });
+        write.run(&mut plan).await.map(drop)
+    }
+
+    /// The row for the `null` version that must accompany a write which replaces `current`, if any. The caller sets its
+    /// stamp.
+    pub(super) async fn displaced(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        versioning: VersioningMode,
+        current: Option<&ObjectRow>,
+    ) -> Result<Option<ObjectRow>, DomainError> {
+        let row = |state| Some(kept_row(bucket, key, Slot::KEPT_NULL, Stamp::ZERO, state));
+        match versioning {
+            VersioningMode::Unversioned => Ok(None),
+            // While versioning is suspended, the new object or delete marker replaces any noncurrent `null` version.
+            VersioningMode::Suspended => Ok(row(ObjectState::Tombstone)),
+            VersioningMode::Enabled => {
+                let is_null =
+                    |row: &&ObjectRow| row.live().is_some_and(|version| version.id.slot().is_none());
+                let Some(null) = current.filter(is_null) else { return Ok(None) };
+                let Some(version) = null.live() else { return Ok(None) };
+                let id = VersionId::kept_null(null.stamp);
+                let version = self.keep_null(bucket, key, version, id).await?;
+                Ok(row(ObjectState::Live(Box::new(version))))
+            }
+        }
+    }
+
+    /// Copies the `null` version under the new `id`, with its own block references. The existing references are deleted
+    /// when the object's row is replaced.
+    async fn keep_null(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        version: &ObjectVersion,
+        id: VersionId,
+    ) -> Result<ObjectVersion, DomainError> {
+        let source = ObjectHead::new(version.clone(), Stamp::ZERO);
+        let old = source.detail()?;
+        let data = match &old.data {
+            ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => old.data.clone(),
+            data => {
+                let blocks = self.all_blocks(&source, data).await?;
+                let referrer = Referrer { version: id, owner: &owner(bucket, key), class: version.class() };
+                self.blocks.inherit(referrer, &blocks).await?;
+                data_of(blocks)
+            }
+        };
+        let detail = Some(Box::new(ObjectDetail { data, ..old.clone() }));
+        Ok(ObjectVersion {
+            id,
+            detail,
+            extension: VersionExtension::of_class(version.class()),
+            ..version.clone()
+        })
+    }
+}

@@ -1,0 +1,66 @@
+//! Quota checks: how much a write of an object or a part adds to its bucket's usage.
+//!
+//! Amounts are arrays of the number of objects, their bytes, and the bytes of uploaded parts.
+
+use super::Objects;
+use super::types::UploadRef;
+use crate::data::control::types::{Bucket, VersioningMode};
+use crate::data::control::usage::{Admitted, minus};
+use crate::data::error::DomainError;
+use crate::data::rows::read::Reading;
+use futures::FutureExt as _;
+use hayloft_common::schema::PartRow;
+
+impl Objects {
+    /// Reserves quota for an object. See [`crate::data::control::Control::admit`].
+    pub(super) async fn admit_object(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        size: u64,
+    ) -> Result<Option<Admitted>, DomainError> {
+        let more = [1, size as i64, 0];
+        let growth = || {
+            async move {
+                // With versioning enabled, the replaced object is preserved and still counts.
+                let replaced = match self.control.versioning_mode(bucket.id()).await? {
+                    VersioningMode::Enabled => None,
+                    VersioningMode::Unversioned | VersioningMode::Suspended => {
+                        self.size_of(bucket, key).await?
+                    }
+                };
+                Ok(minus(more, replaced.map_or([0; 3], |size| [1, size, 0])))
+            }
+            .boxed()
+        };
+        self.control.admit(bucket, more, growth).await
+    }
+
+    /// Reserves quota for a part.
+    pub(super) async fn admit_part(
+        &self,
+        upload: &UploadRef,
+        number: u16,
+        size: u64,
+    ) -> Result<Option<Admitted>, DomainError> {
+        // The part also counts as bytes of the future object, so that an upload that could not be completed is refused
+        // early.
+        let more = [0, size as i64, size as i64];
+        let growth = || {
+            async move {
+                let sort_key = PartRow::sort_key_of(&upload.key, &upload.upload, number);
+                let part = self.rows.read::<PartRow>(upload.partition_key(), sort_key);
+                let (object, part) = tokio::try_join!(self.size_of(&upload.bucket, &upload.key), part)?;
+                let part = part.as_ref().and_then(PartRow::live).map_or(0, |part| part.size as i64);
+                Ok(minus(more, [0, object.unwrap_or(0), part]))
+            }
+            .boxed()
+        };
+        self.control.admit(&upload.bucket, more, growth).await
+    }
+
+    async fn size_of(&self, bucket: &Bucket, key: &str) -> Result<Option<i64>, DomainError> {
+        let row = self.row(Reading::Plain, bucket, key).await?;
+        Ok(row.and_then(|row| row.live().map(|version| version.size as i64)))
+    }
+}

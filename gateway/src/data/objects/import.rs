@@ -1,0 +1,202 @@
+//! Storing versions that come from another store, with the ETag and date that they had there.
+
+use super::Objects;
+use super::delete::delete_marker;
+use super::displace::{kept_row, unchanged_row};
+use super::row::{check_key, owner, shard_of};
+use super::types::{CompleteUpload, PutObject};
+use crate::data::blocks::body::{Body, BodyChecks};
+use crate::data::blocks::read::data_of;
+use crate::data::blocks::receive::{Content, Target, receive};
+use crate::data::blocks::references::{Referred, not_fresh};
+use crate::data::control::types::Bucket;
+use crate::data::error::DomainError;
+use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
+use crate::data::rows::precondition::Precondition;
+use async_trait::async_trait;
+use hayloft_common::id::VersionId;
+use hayloft_common::schema::{
+    ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot, VersionExtension,
+};
+use hayloft_common::stamp::Stamp;
+use std::sync::Arc;
+
+/// Rows read to find another import of the same version. Abandoned attempts may lie beside it.
+const NEIGHBOURS: usize = 16;
+
+/// Decides whether a key may still receive an imported version.
+///
+/// It is asked inside the conditional write of the key, after the download. A deletion that it does not see must therefore commit
+/// later, and applies to the imported version too.
+#[async_trait]
+pub(crate) trait ImportGuard: Send + Sync {
+    async fn allows(&self) -> Result<bool, DomainError>;
+}
+
+/// What makes a write the import of a current object.
+#[derive(Clone)]
+pub(crate) struct Import {
+    pub(crate) etag: String,
+    pub(crate) modified_ms: u64,
+    pub(crate) guard: Arc<dyn ImportGuard>,
+}
+
+/// A noncurrent version or a delete marker to import.
+pub(crate) struct Noncurrent<'a> {
+    /// Its position among the versions of the key, in microseconds. At most one version is imported at each position.
+    pub(crate) position: u64,
+    pub(crate) modified_ms: u64,
+    pub(crate) guard: &'a dyn ImportGuard,
+}
+
+/// Adds a version below the current object.
+struct AddNoncurrent<'a, 'g> {
+    objects: &'a Objects,
+    bucket: &'a Bucket,
+    key: &'a str,
+    version: ObjectVersion,
+    referred: Option<Referred>,
+    at: Noncurrent<'g>,
+}
+
+impl Plan for AddNoncurrent<'_, '_> {
+    type Abort = DomainError;
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<DomainError>, DomainError> {
+        let Self { objects, bucket, key, .. } = *self;
+        let (slot, stamp) = (self.version.id.slot().unwrap_or(Slot::KEPT_NULL), write.stamp());
+        write.restore_on_abort(vec![kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)]);
+        Ok(match objects.may_import(bucket, key, self.version.id, &self.at).await {
+            Err(error) => Step::Abort(error),
+            Ok(false) => Step::Abort(DomainError::PreconditionFailed { condition: "If-None-Match" }),
+            Ok(true) if self.referred.as_ref().is_some_and(|r| !r.is_fresh(&objects.rows.env)) => {
+                Step::Abort(not_fresh())
+            }
+            Ok(true) => {
+                let imported =
+                    kept_row(bucket, key, slot, stamp, ObjectState::Live(Box::new(self.version.clone())));
+                Step::commit(&[unchanged_row(bucket, key, write), imported])
+            }
+        })
+    }
+}
+
+impl Objects {
+    /// Stores a current object. `PreconditionFailed`: the key has an object, or the guard refused.
+    pub(crate) async fn import(&self, put: PutObject, import: Import, body: Body) -> Result<(), DomainError> {
+        self.put_as(put, Some(import), Some(Precondition::Absent.into()), false, body).await.map(drop)
+    }
+
+    /// As [`Objects::import`], for an object that was received in parts.
+    pub(crate) async fn import_parts(
+        &self,
+        complete: &CompleteUpload,
+        import: Import,
+    ) -> Result<(), DomainError> {
+        self.try_complete(complete, Some(Precondition::Absent.into()), Some(import)).await.map(drop)
+    }
+
+    /// Stores a delete marker below the key's current object. `PreconditionFailed`: its position is taken, or the guard refused.
+    pub(crate) async fn import_marker(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        at: Noncurrent<'_>,
+    ) -> Result<(), DomainError> {
+        check_key(key)?;
+        let marker = delete_marker(self.id_at(at.position), at.modified_ms);
+        self.write_noncurrent(bucket, key, marker, None, at).await
+    }
+
+    /// As [`Objects::import_marker`], for a version with content.
+    pub(crate) async fn import_noncurrent(
+        &self,
+        put: PutObject,
+        etag: String,
+        at: Noncurrent<'_>,
+        body: Body,
+    ) -> Result<(), DomainError> {
+        let PutObject { bucket, key, metadata, checks, class } = put;
+        check_key(&key)?;
+        let class = self.control.class_of_new(bucket.id(), class).await?;
+        let (mut id, size) = (self.id_at(at.position), checks.length.unwrap_or_default());
+        let _admitted = self.admit_object(&bucket, &key, size).await?;
+        let target = Target {
+            version: id,
+            owner: owner(&bucket, &key),
+            class,
+            inline_max: self.blocks.config.inline_max.min(self.blocks.config.block_size),
+            holds_back_block: false,
+            algorithm: None,
+        };
+        let (mut data, mut referred) = self.receive_noncurrent(&target, &checks, body).await?;
+        if let Some(referred) = &mut referred
+            && self.blocks.must_encrypt(&referred.blocks, None)
+        {
+            id = self.id_at(at.position);
+            Box::pin(self.blocks.encrypt_uncommitted(target.referrer(), id, referred)).await?;
+            data = data_of(referred.blocks.clone());
+        }
+        let detail =
+            Some(Box::new(ObjectDetail { metadata, checksum: None, parts: Vec::new(), data, sealed: None }));
+        let version = ObjectVersion {
+            id,
+            modified_ms: at.modified_ms,
+            size,
+            etag,
+            checksum: None,
+            detail,
+            extension: VersionExtension::of_class(class),
+        };
+        self.write_noncurrent(&bucket, &key, version, referred, at).await
+    }
+
+    /// Each attempt needs its own id, because the block references of a failed one are deleted for good.
+    fn id_at(&self, position: u64) -> VersionId {
+        VersionId::kept(Stamp { micros: position, writer: self.rows.env.random_u64() })
+    }
+
+    async fn receive_noncurrent(
+        &self,
+        target: &Target,
+        checks: &BodyChecks,
+        body: Body,
+    ) -> Result<(ObjectData, Option<Referred>), DomainError> {
+        match receive(&self.blocks, target, checks, body).await?.content {
+            Content::Inline(data) => Ok((data, None)),
+            Content::Blocks(referred) => Ok((data_of(referred.blocks.clone()), Some(referred))),
+            Content::SingleBlock(_) => Err(DomainError::Internal("a received block was not stored".into())),
+        }
+    }
+
+    /// Writes the version's row under a conditional write of the key, which orders it against other imports and against deletions.
+    async fn write_noncurrent(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        version: ObjectVersion,
+        referred: Option<Referred>,
+        at: Noncurrent<'_>,
+    ) -> Result<(), DomainError> {
+        let mut plan = AddNoncurrent { objects: self, bucket, key, version, referred, at };
+        match self.rows.begin_write(shard_of(bucket, key), key).await?.run(&mut plan).await? {
+            Outcome::Committed(_) => Ok(()),
+            Outcome::Aborted(error) => Err(error),
+        }
+    }
+
+    /// Whether the guard agrees, and no other import has taken the position.
+    async fn may_import(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        id: VersionId,
+        at: &Noncurrent<'_>,
+    ) -> Result<bool, DomainError> {
+        let stamp = Stamp { micros: at.position, writer: u64::MAX };
+        let from = ObjectRow::sort_key_of(key, Slot::Named { stamp, version: VersionId::default() });
+        let (rows, _) = self.kept_page(bucket, key, Some(from), NEIGHBOURS).await?;
+        let mut others = rows.iter().filter_map(ObjectRow::live).filter(|version| version.id != id);
+        Ok(!others.any(|version| version.id.born_micros() == Some(at.position)) && at.guard.allows().await?)
+    }
+}

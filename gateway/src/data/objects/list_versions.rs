@@ -1,0 +1,225 @@
+//! ListObjectVersions: the versions and delete markers of each key, newest first.
+//!
+//! The rows of a key are adjacent: the object's row, then the versions from newest to oldest, then the noncurrent
+//! `null` version, which the listing moves to its place by date. If a page ends within a key, the next one resumes
+//! after the last version listed, even if that version no longer exists. Clients commonly delete each page before they
+//! request the next.
+
+use super::Objects;
+use super::list::Query;
+use super::shard_reads::{Round, ShardReads, TombstoneReads};
+use super::types::{ListVersions, Listed, Listing, VersionEntry, VersionName, VersionStart};
+use super::version::born;
+use crate::data::control::types::Bucket;
+use crate::data::error::DomainError;
+use crate::data::rows::all_shards;
+use crate::data::rows::read::Reading;
+use hayloft_common::id::VersionId;
+use hayloft_common::limits::MAX_LIST_PAGE;
+use hayloft_common::schema::{ObjectRow, ObjectVersion, Slot, index_partition_key, sort_key};
+use std::collections::VecDeque;
+
+/// The number of rows per range read, which the shards divide among them.
+const PAGE: usize = 1000;
+/// The most rows of one key that are collected before sorting. It is one page, so that listing a key with very many
+/// versions takes one round trip. Beyond that, the `null` version is listed last regardless of its date; it is usually
+/// the oldest.
+const MOST_TOGETHER: usize = PAGE;
+
+/// The read position and buffered rows of one index shard.
+struct Shard {
+    partition_key: Vec<u8>,
+    from: Vec<u8>,
+    rows: VecDeque<ObjectRow>,
+    is_read: bool,
+    reads: TombstoneReads,
+}
+
+impl Shard {
+    /// Whether the buffer holds all rows of its first key, or at least `MOST_TOGETHER` of them.
+    fn has_group(&self) -> bool {
+        let Some(first) = self.rows.front() else { return self.is_read };
+        self.is_read
+            || self.rows.back().is_some_and(|last| last.key != first.key)
+            || self.rows.len() >= MOST_TOGETHER
+    }
+
+    fn take_group(&mut self) -> Vec<ObjectRow> {
+        let Some(key) = self.rows.front().map(|row| row.key.clone()) else { return Vec::new() };
+        let end = self.rows.iter().position(|row| row.key != key).unwrap_or(self.rows.len());
+        self.rows.drain(..end).collect()
+    }
+
+    /// Skips all keys that begin with `prefix`.
+    fn skip(&mut self, prefix: &str) {
+        self.rows.retain(|row| !row.key.starts_with(prefix));
+        if self.rows.is_empty() && !self.is_read {
+            match sort_key::after_prefix(&sort_key::prefix(prefix.as_bytes())) {
+                Some(behind) => self.from = behind.max(std::mem::take(&mut self.from)),
+                None => self.is_read = true,
+            }
+        }
+    }
+}
+
+/// Sorts the versions of one key, newest first. `is_whole` means that `rows` start at the key's first row; only then
+/// can one of them be marked as the latest.
+fn in_order(rows: Vec<ObjectRow>, is_whole: bool) -> Vec<VersionEntry> {
+    let entry = |row: &ObjectRow, version: &ObjectVersion| VersionEntry {
+        key: row.key.clone(),
+        name: VersionName::of(version.id),
+        is_latest: false,
+        stamp: row.stamp,
+        version: version.clone(),
+    };
+    let object = rows.iter().find(|row| row.is_current());
+    let current = object.and_then(ObjectRow::live).map(|version| version.id);
+    // A row newer than the current object belongs to an attempt that has not taken effect.
+    let newest = object.map(|row| current.and_then(VersionId::born_micros).unwrap_or(row.stamp.micros));
+    let has_been =
+        |version: &ObjectVersion| newest.is_none_or(|newest| version.id.born_micros() <= Some(newest));
+    let mut entries: Vec<VersionEntry> = rows
+        .iter()
+        .filter(|row| !row.is_kept_apart())
+        .filter_map(|row| Some(entry(row, row.live().filter(|version| has_been(version))?)))
+        .collect();
+    // The `null` version can briefly appear both in the object's row and in its own. The object's row takes precedence.
+    if current.is_some_and(|id| id.slot().is_none()) {
+        entries.retain(|entry| entry.name != VersionName::Null || Some(entry.version.id) == current);
+    }
+    entries.sort_by_key(|entry| (Some(entry.version.id) != current, std::cmp::Reverse(born(&entry.version))));
+    if let Some(first) = entries.first_mut().filter(|_| is_whole) {
+        first.is_latest = Some(first.version.id) == current || current.is_none() && first.version.is_marker();
+    }
+    entries
+}
+
+impl Objects {
+    /// Lists one page of versions and delete markers, ordered by key and then newest first.
+    pub async fn list_versions(
+        &self,
+        bucket: &Bucket,
+        list: ListVersions,
+    ) -> Result<Listing<VersionEntry>, DomainError> {
+        let query = Query::new(list.prefix, list.delimiter);
+        let max = list.max.min(MAX_LIST_PAGE);
+        let mut out = Listing { entries: Vec::new(), next: None };
+        let (from, mut resumed) = match list.start {
+            VersionStart::Beginning => (Some(Vec::new()), None),
+            VersionStart::AfterKey(key) => (query.behind(&key), None),
+            VersionStart::AfterPrefix(prefix) => {
+                (sort_key::after_prefix(&sort_key::prefix(prefix.as_bytes())), None)
+            }
+            VersionStart::After(key, _) if query.group_of(&key).is_some() => (query.behind(&key), None),
+            VersionStart::After(key, name) => {
+                let from = match name {
+                    VersionName::Null => sort_key::whole(key.as_bytes()),
+                    VersionName::Kept(id) => {
+                        let mut behind = ObjectRow::sort_key_of(&key, id.slot().unwrap_or(Slot::Null));
+                        behind.push(0);
+                        behind
+                    }
+                };
+                (Some(from), Some((key, name)))
+            }
+        };
+        let Some(from) = from.filter(|_| max > 0) else { return Ok(out) };
+        let from = from.max(sort_key::prefix(query.prefix().as_bytes()));
+        let shard = |shard| Shard {
+            partition_key: index_partition_key(&bucket.id(), shard),
+            from: from.clone(),
+            rows: VecDeque::new(),
+            is_read: false,
+            reads: TombstoneReads::new(),
+        };
+        let mut shards: Vec<Shard> = (0..bucket.row.index_shards.max(1)).map(shard).collect();
+        let (mut last, mut reads) = (String::new(), ShardReads::new(shards.len(), PAGE));
+        loop {
+            if !shards.iter().all(Shard::has_group) {
+                self.fill_versions(bucket, &query, &mut shards, reads.next_round(PAGE)).await?;
+            }
+            let first = shards.iter_mut().filter(|shard| !shard.rows.is_empty());
+            let Some(first) = first.min_by(|a, b| a.rows[0].key.cmp(&b.rows[0].key)) else { return Ok(out) };
+            let group = first.take_group();
+            let key = group[0].key.clone();
+            let behind = resumed.take_if(|(at, _)| *at == key).map(|(_, name)| name);
+            let entries = in_order(group, key != last && !matches!(behind, Some(VersionName::Kept(_))));
+            last.clone_from(&key);
+            if let Some(prefix) = query.group_of(&key) {
+                if entries.is_empty() {
+                    continue;
+                }
+                for shard in &mut shards {
+                    shard.skip(&prefix);
+                }
+                // Larger reads would mostly fetch more rows to skip.
+                reads.restart();
+                if out.entries.len() == max {
+                    out.next = Some(String::new());
+                    return Ok(out);
+                }
+                out.entries.push(Listed::Prefix(prefix));
+                continue;
+            }
+            for entry in not_seen(entries, behind) {
+                if out.entries.len() == max {
+                    out.next = Some(String::new());
+                    return Ok(out);
+                }
+                out.entries.push(Listed::Entry(entry));
+            }
+        }
+    }
+
+    /// Reads until every shard has buffered the rows of its first key. Shards that are running low are read along.
+    async fn fill_versions(
+        &self,
+        bucket: &Bucket,
+        query: &Query,
+        shards: &mut [Shard],
+        round: Round,
+    ) -> Result<(), DomainError> {
+        let to = sort_key::after_prefix(&sort_key::prefix(query.prefix().as_bytes()));
+        let lacking: Vec<&mut Shard> = shards
+            .iter_mut()
+            .filter(|shard| !shard.has_group() || (!shard.is_read && shard.rows.len() < round.refill_below))
+            .collect();
+        let (reading, to, readers) = (Reading::of(&bucket.row), to.as_deref(), lacking.len());
+        let reads = lacking.into_iter().map(|shard| async move {
+            let mut round = round;
+            loop {
+                let size = shard.reads.size(round, &shard.from, readers);
+                let page = self.rows.read_page(reading, &shard.partition_key, &shard.from, to, size).await?;
+                shard.reads.record(&shard.from, &page, 0)?;
+                let is_full = page.rows.len() >= size.limit;
+                shard.rows.extend(page.rows.into_values().map(|seen| seen.row));
+                shard.is_read = page.next.is_none();
+                shard.from = page.next.unwrap_or_default();
+                if shard.has_group() {
+                    return Ok::<_, DomainError>(());
+                }
+                if is_full {
+                    // One key has filled the read, so an equal share is no guide.
+                    round.limit = PAGE;
+                }
+            }
+        });
+        all_shards(reads.collect()).await.map(|_: Vec<()>| ())
+    }
+}
+
+/// Drops the versions of a key up to and including `behind`, where the previous page ended.
+fn not_seen(entries: Vec<VersionEntry>, behind: Option<VersionName>) -> Vec<VersionEntry> {
+    match behind {
+        None => entries,
+        // Only older versions were read, except for `null`, which is stored last and may have been listed already.
+        Some(VersionName::Kept(id)) => {
+            let time = id.born().unwrap_or_default();
+            entries.into_iter().filter(|entry| born(&entry.version) < time).collect()
+        }
+        Some(VersionName::Null) => match entries.iter().position(|entry| entry.name == VersionName::Null) {
+            Some(at) => entries.into_iter().skip(at + 1).collect(),
+            None => entries,
+        },
+    }
+}

@@ -1,0 +1,117 @@
+//! Deleting versions whose blocks are permanently lost, at an operator's request (`hayloft block purge`).
+
+use super::Objects;
+use super::types::{Deletion, VersionName};
+use crate::data::control::types::Bucket;
+use crate::data::error::DomainError;
+use crate::data::rows::read::Reading;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::{BucketId, VersionId};
+use hayloft_common::schema::{BlockOwner, BlockRefRow, ObjectRow, PartRow, Row as _, UploadRow, UploadState};
+
+/// The result of purging a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PurgedVersion {
+    /// The version belonged to an object, and was deleted.
+    Object,
+    /// The version was a part of an open upload, which was aborted.
+    Upload,
+    /// No object or upload used the version any more.
+    Gone,
+}
+
+impl Objects {
+    /// All live references to a block.
+    pub async fn references_to(&self, block: Hash) -> Result<Vec<BlockRefRow>, DomainError> {
+        let read =
+            self.rows.read_range::<BlockRefRow>(Reading::Plain, &block.0, Vec::new(), None, usize::MAX);
+        Ok(read.await?.0.into_iter().filter(BlockRefRow::is_live).collect())
+    }
+
+    /// Records that the block of a version which cannot be deleted is lost. The reference stays live, so nodes keep what they have of
+    /// the block.
+    pub async fn acknowledge_loss(&self, reference: BlockRefRow) -> Result<(), DomainError> {
+        self.rows.write_merge(&BlockRefRow { created_ms: BlockRefRow::LOSS_ACKNOWLEDGED, ..reference }).await
+    }
+
+    /// Whether an object's version still has the blocks whose references carry `blocks_id`. It loses them when it is encrypted.
+    pub(crate) async fn has_blocks(
+        &self,
+        blocks_id: VersionId,
+        owner: &BlockOwner,
+    ) -> Result<bool, DomainError> {
+        let row: Option<ObjectRow> = self.rows.read(owner.partition_key(), owner.row(blocks_id).1).await?;
+        Ok(row.as_ref().and_then(ObjectRow::live).is_some_and(|live| live.blocks_id() == blocks_id))
+    }
+
+    /// Deletes the object or aborts the upload whose references carry `version`, provided that they still do. An object that
+    /// is overwritten concurrently survives. Fails with `Locked` if a lock or snapshot protects the version.
+    pub async fn purge_version(
+        &self,
+        version: VersionId,
+        owner: &BlockOwner,
+    ) -> Result<PurgedVersion, DomainError> {
+        match owner {
+            BlockOwner::Object { bucket, shard, key } | BlockOwner::Converted { bucket, shard, key, .. } => {
+                if !self.has_blocks(version, owner).await? {
+                    return Ok(PurgedVersion::Gone);
+                }
+                let version = owner.version(version);
+                if version.slot().is_some() {
+                    return self.purge_kept(*bucket, key, version).await;
+                }
+                self.check_snapshots_of_current(*bucket, owner, version).await?;
+                let done = self.delete_if_still(*bucket, *shard, key, version).await?;
+                Ok(if done { PurgedVersion::Object } else { PurgedVersion::Gone })
+            }
+            BlockOwner::Part { key, upload, .. } => {
+                let (partition_key, (_, sort_key)) = (owner.partition_key(), owner.row(version));
+                let part: Option<PartRow> = self.rows.read(partition_key.clone(), sort_key).await?;
+                let has = part.is_some_and(|row| row.live().is_some_and(|live| live.id == version));
+                let upload = UploadRow::sort_key_of(key, upload);
+                let row: Option<UploadRow> = self.rows.read(partition_key, upload).await?;
+                let Some(row) = row.filter(|row| has && row.is_live()) else {
+                    return Ok(PurgedVersion::Gone);
+                };
+                self.rows.write_merge(&UploadRow { state: UploadState::Closed, ..row }).await?;
+                Ok(PurgedVersion::Upload)
+            }
+        }
+    }
+
+    /// A snapshot can also hold an object from before versioning, which has no row as a version.
+    async fn check_snapshots_of_current(
+        &self,
+        bucket: BucketId,
+        owner: &BlockOwner,
+        version: VersionId,
+    ) -> Result<(), DomainError> {
+        let row: Option<ObjectRow> = self.rows.read(owner.partition_key(), owner.row(version).1).await?;
+        let Some(row) = row else { return Ok(()) };
+        let bucket = match self.control.bucket_row(bucket).await {
+            Err(DomainError::NoSuchBucket { .. }) => return Ok(()),
+            found => Bucket { name: bucket.to_string(), row: found? },
+        };
+        self.check_snapshots(&bucket, &row, Some(&row)).await
+    }
+
+    async fn purge_kept(
+        &self,
+        bucket: BucketId,
+        key: &str,
+        version: VersionId,
+    ) -> Result<PurgedVersion, DomainError> {
+        let bucket = Bucket { name: bucket.to_string(), row: self.control.bucket_row(bucket).await? };
+        let name = VersionName::of(version);
+        match self.head_version(&bucket, key, Some(name), None).await {
+            Ok(head) if head.version.id == version => {}
+            Ok(_) | Err(DomainError::NoSuchVersion { .. } | DomainError::DeleteMarker { .. }) => {
+                return Ok(PurgedVersion::Gone);
+            }
+            Err(error) => return Err(error),
+        }
+        let (key, version) = (key.to_owned(), Some(name));
+        self.remove(&bucket, Deletion { key, version, ..Deletion::default() }).await?;
+        Ok(PurgedVersion::Object)
+    }
+}

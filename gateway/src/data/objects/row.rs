@@ -1,0 +1,34 @@
+//! Helpers that validate a key, address and build its object's row, and name it as the owner of blocks.
+
+use crate::data::control::types::Bucket;
+use crate::data::error::DomainError;
+use crate::data::feed::{self, Shard};
+use hayloft_common::limits::MAX_OBJECT_KEY;
+use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectState};
+use hayloft_common::stamp::Stamp;
+use hayloft_proto::message::table::ReadRow;
+
+/// Rejects a key that is empty or longer than S3 allows.
+pub(super) fn check_key(key: &str) -> Result<(), DomainError> {
+    if (1..=MAX_OBJECT_KEY).contains(&key.len()) {
+        Ok(())
+    } else {
+        Err(DomainError::KeyLength { len: key.len() })
+    }
+}
+
+pub(super) fn owner(bucket: &Bucket, key: &str) -> BlockOwner {
+    BlockOwner::Object { bucket: bucket.id(), shard: bucket.shard_of(key), key: key.to_owned() }
+}
+
+pub(super) fn shard_of(bucket: &Bucket, key: &str) -> Shard {
+    Shard { bucket: bucket.id(), index: bucket.shard_of(key) }
+}
+
+pub(super) fn read_object(bucket: &Bucket, key: &str) -> ReadRow {
+    feed::read_object(shard_of(bucket, key), key)
+}
+
+pub(super) fn object_row(bucket: &Bucket, key: &str, stamp: Stamp, state: ObjectState) -> ObjectRow {
+    ObjectRow::current(bucket.id(), bucket.shard_of(key), key.to_owned(), stamp, state)
+}

@@ -1,0 +1,111 @@
+//! Moves an existing version to the coded class, without reading its data.
+//!
+//! The version's block references are raised first, and then its row is changed by a conditional write. It keeps its id, its date and its
+//! lock, and no event is emitted. Storage nodes trim their copies later. An interruption between the two steps leaves a standard row with
+//! coded references, which reads do not notice; repeating the transition completes it.
+
+use super::Objects;
+use super::row::{check_key, shard_of};
+use super::types::ObjectHead;
+use super::version::commit_rewritten;
+use crate::data::blocks::references::Referrer;
+use crate::data::control::types::Bucket;
+use crate::data::error::DomainError;
+use crate::data::feed::Shard;
+use crate::data::rows::conditional::{Committed, ConditionalWrite, Outcome, Plan, Step};
+use crate::data::rows::read::Reading;
+use crate::limits::MAX_WRITE_ATTEMPTS;
+use hayloft_common::id::VersionId;
+use hayloft_common::schema::{BlockOwner, ObjectData, ObjectRow, ObjectState, ObjectVersion, StorageClass};
+
+/// The result of [`Objects::transition`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transition {
+    Coded,
+    AlreadyCoded,
+    /// The key has no such version, or it is a delete marker. The `null` version gets another id when it becomes noncurrent.
+    Gone,
+}
+
+/// Marks a version as coded, if it still has the blocks whose references were raised.
+struct MarkCoded<'a> {
+    objects: &'a Objects,
+    shard: Shard,
+    key: &'a str,
+    source: &'a ObjectVersion,
+}
+
+impl Plan for MarkCoded<'_> {
+    type Abort = ();
+
+    /// An abort restores nothing: an attempt that lingers on some node equals the row that it was built on, except for its class.
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<()>, DomainError> {
+        let current = write.row().cloned();
+        let stored =
+            self.objects.row_of_version(self.shard, self.key, self.source.id, current.as_ref()).await?;
+        let Some(mut row) = stored else { return Ok(Step::Abort(())) };
+        match &mut row.state {
+            ObjectState::Live(version) if version.blocks_id() == self.source.blocks_id() => {
+                version.extension.class = StorageClass::Coded;
+                Ok(commit_rewritten(write, row))
+            }
+            _ => Ok(Step::Abort(())),
+        }
+    }
+}
+
+impl Objects {
+    /// Makes the version `id` of a key coded, whether it is current or not. Four to six round trips.
+    pub async fn transition(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        id: VersionId,
+    ) -> Result<Transition, DomainError> {
+        check_key(key)?;
+        self.control.require_coding()?;
+        let shard = shard_of(bucket, key);
+        let mut if_coded = Transition::AlreadyCoded;
+        let mut failed: Option<(VersionId, DomainError)> = None;
+        for _ in 0..MAX_WRITE_ATTEMPTS {
+            let current = self.row(Reading::Monotonic, bucket, key).await?;
+            let Some(row) = self.row_of_version(shard, key, id, current.as_ref()).await? else {
+                return Ok(Transition::Gone);
+            };
+            let Some(source) = row.live().filter(|version| !version.is_marker()) else {
+                return Ok(Transition::Gone);
+            };
+            if source.class() == StorageClass::Coded {
+                return Ok(if_coded);
+            }
+            if let Some((_, error)) = failed.take().filter(|(blocks_id, _)| *blocks_id == source.blocks_id())
+            {
+                return Err(error);
+            }
+            if let Err(error) = self.raise_references(&row, source).await {
+                // The references are deleted if the version has just been deleted or encrypted. The next read shows whether it was.
+                failed = Some((source.blocks_id(), error));
+                continue;
+            }
+            let mut plan = MarkCoded { objects: self, shard, key, source };
+            match self.rows.begin_write(shard, key).await?.run(&mut plan).await? {
+                Outcome::Committed(Committed::Last) => return Ok(Transition::Coded),
+                // Other writers have built on the attempt, perhaps without seeing the version's row that came with it.
+                Outcome::Committed(Committed::Earlier) => if_coded = Transition::Coded,
+                Outcome::Aborted(()) => {}
+            }
+        }
+        Err(DomainError::Contention)
+    }
+
+    async fn raise_references(&self, row: &ObjectRow, version: &ObjectVersion) -> Result<(), DomainError> {
+        let head = ObjectHead::new(version.clone(), row.stamp);
+        let blocks = match &head.detail()?.data {
+            ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => return Ok(()),
+            data => self.all_blocks(&head, data).await?,
+        };
+        let owner = BlockOwner::of_version(row, version);
+        let referrer = Referrer { version: version.blocks_id(), owner: &owner, class: StorageClass::Coded };
+        self.blocks.raise_class(referrer, &blocks).await
+    }
+}

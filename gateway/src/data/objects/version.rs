@@ -1,0 +1,334 @@
+//! Reading a specific version of an object, and changing its metadata.
+//!
+//! Every change to an existing version is a conditional write of the object's row, even if the content of that row
+//! stays the same. All changes of a key are therefore totally ordered, and none is decided on a version that another
+//! has just deleted.
+
+use super::get::OpenObject;
+use super::row::{check_key, object_row, shard_of};
+use super::types::{ObjectHead, VersionName};
+use super::{Objects, change};
+use crate::data::control::types::{Bucket, VersioningMode};
+use crate::data::error::DomainError;
+use crate::data::feed::{ChangeKind, Shard};
+use crate::data::rows::conditional::{Committed, ConditionalWrite, Outcome, Plan, Step};
+use crate::data::rows::read::Reading;
+use crate::limits::MAX_WRITE_ATTEMPTS;
+use hayloft_common::id::VersionId;
+use hayloft_common::schema::{
+    ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, index_partition_key, sort_key,
+};
+use hayloft_common::stamp::Stamp;
+
+/// The number of version rows per read in a search for the newest live one.
+const PAGE: usize = 20;
+
+pub(super) fn slot_of(name: VersionName) -> Slot {
+    match name {
+        VersionName::Null => Slot::KEPT_NULL,
+        VersionName::Kept(id) => id.slot().unwrap_or(Slot::KEPT_NULL),
+    }
+}
+
+pub(super) fn is_named(version: &ObjectVersion, name: VersionName) -> bool {
+    VersionName::of(version.id) == name
+}
+
+/// A version's position in its key's history. It comes from the id, or from the modification time if the id is
+/// unversioned.
+pub(crate) fn born(version: &ObjectVersion) -> Stamp {
+    let by_date = Stamp { micros: version.modified_ms.saturating_mul(1000), writer: 0 };
+    version.id.born().unwrap_or(by_date)
+}
+
+/// Fails if the row holds a delete marker.
+fn check_object(row: &ObjectRow, name: VersionName) -> Result<(), DomainError> {
+    let Some(marker) = row.live().filter(|version| version.is_marker()) else { return Ok(()) };
+    let (key, version) = (row.key.clone(), name.to_string());
+    Err(DomainError::DeleteMarker { key, version, modified_ms: marker.modified_ms })
+}
+
+/// Commits a row from [`Objects::row_of_version`] whose storage has changed. It emits no event, because the content has not.
+pub(super) fn commit_rewritten<A>(write: &ConditionalWrite, row: ObjectRow) -> Step<A> {
+    let row = ObjectRow { stamp: write.stamp(), ..row };
+    if row.is_current() {
+        return Step::commit(&[row]);
+    }
+    let state = write.row().map_or(ObjectState::Tombstone, |current| current.state.clone());
+    Step::commit(&[ObjectRow::current(row.bucket, row.shard, row.key.clone(), row.stamp, state), row])
+}
+
+/// Changes the metadata of one version.
+struct UpdateMetadata<'a, F> {
+    objects: &'a Objects,
+    bucket: &'a Bucket,
+    key: &'a str,
+    name: Option<VersionName>,
+    change: F,
+    versioning: VersioningMode,
+    /// The version that the last attempt changes.
+    id: Option<VersionId>,
+}
+
+impl<F: Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync> Plan for UpdateMetadata<'_, F> {
+    type Abort = DomainError;
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<DomainError>, DomainError> {
+        let Self { objects, bucket, key, name, .. } = *self;
+        let stored = match name {
+            Some(name) => objects.stored_under(bucket, key, name, write.row()).await,
+            None => Ok(None),
+        };
+        if let (Err(error), true) = (&stored, write.was_tried()) {
+            // An abort would restore the row that an earlier attempt read, whose blocks may have been released since.
+            return Err(DomainError::outcome_unknown(error));
+        }
+        let rows = stored.and_then(|stored| {
+            write.restore_on_abort(stored.iter().filter(|row| !row.is_current()).cloned().collect());
+            changed(bucket, key, name, (write, stored), &self.change)
+        });
+        Ok(rows.map_or_else(Step::Abort, |rows| {
+            let version = rows.last().and_then(ObjectRow::live);
+            self.id = version.map(|version| version.id);
+            let change =
+                version.map(|version| change::written(ChangeKind::Metadata, key, version, self.versioning));
+            Step::commit_changes(&rows, change.into_iter().collect())
+        }))
+    }
+}
+
+impl Objects {
+    async fn read_kept(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        slot: Slot,
+    ) -> Result<Option<ObjectRow>, DomainError> {
+        self.read_kept_as(Reading::of(&bucket.row), bucket, key, slot).await
+    }
+
+    async fn read_kept_as(
+        &self,
+        reading: Reading,
+        bucket: &Bucket,
+        key: &str,
+        slot: Slot,
+    ) -> Result<Option<ObjectRow>, DomainError> {
+        let partition_key = index_partition_key(&bucket.id(), bucket.shard_of(key));
+        let sort_key = ObjectRow::sort_key_of(key, slot);
+        self.rows.read_as(reading, partition_key, sort_key).await
+    }
+
+    /// Reads the row of a version or delete marker. One or two round trips.
+    async fn version_row(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        name: VersionName,
+    ) -> Result<ObjectRow, DomainError> {
+        check_key(key)?;
+        let current = match name {
+            VersionName::Null => self.row(Reading::of(&bucket.row), bucket, key).await?,
+            VersionName::Kept(_) => None,
+        };
+        self.version_under(bucket, key, name, current.as_ref()).await
+    }
+
+    /// The version's own row, which may be a tombstone. If the version is the current object, the row is derived from
+    /// `current`; for a `null` version without a row of its own, it is `current` itself. Otherwise the read is
+    /// monotonic, so a version found deleted is also deleted for all later readers. No round trip in the first case,
+    /// otherwise one, rarely two.
+    pub(super) async fn stored_under(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        name: VersionName,
+        current: Option<&ObjectRow>,
+    ) -> Result<Option<ObjectRow>, DomainError> {
+        let is_it = |row: &&ObjectRow| row.live().is_some_and(|version| is_named(version, name));
+        match current.filter(is_it) {
+            Some(row) => Ok(Some(row.kept().unwrap_or_else(|| row.clone()))),
+            None => self.read_kept_as(Reading::Monotonic, bucket, key, slot_of(name)).await,
+        }
+    }
+
+    /// The row that holds the version `id` now, if any: `current`, which is the object's row, or else the version's own.
+    pub(super) async fn row_of_version(
+        &self,
+        shard: Shard,
+        key: &str,
+        id: VersionId,
+        current: Option<&ObjectRow>,
+    ) -> Result<Option<ObjectRow>, DomainError> {
+        let holds_it = |row: &ObjectRow| row.live().is_some_and(|version| version.id == id);
+        if let Some(row) = current.filter(|row| holds_it(row)) {
+            return Ok(Some(row.clone()));
+        }
+        let Some(slot) = id.slot() else { return Ok(None) };
+        let sort_key = ObjectRow::sort_key_of(key, slot);
+        let row: Option<ObjectRow> =
+            self.rows.read_as(Reading::Monotonic, shard.partition_key(), sort_key).await?;
+        Ok(row.filter(holds_it))
+    }
+
+    /// As `version_row`, given the object's row. One round trip, or none if that row holds the version.
+    pub(super) async fn version_under(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        name: VersionName,
+        current: Option<&ObjectRow>,
+    ) -> Result<ObjectRow, DomainError> {
+        let is_it = |row: &ObjectRow| row.live().is_some_and(|version| is_named(version, name));
+        if let Some(row) = current.filter(|row| is_it(row)) {
+            return Ok(row.clone());
+        }
+        let row = self.read_kept(bucket, key, slot_of(name)).await?.filter(is_it);
+        row.ok_or_else(|| DomainError::NoSuchVersion { key: key.to_owned(), version: name.to_string() })
+    }
+
+    /// As [`Objects::head`], for a version.
+    pub async fn head_version(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        name: Option<VersionName>,
+        part: Option<u16>,
+    ) -> Result<ObjectHead, DomainError> {
+        let Some(name) = name else { return self.head(bucket, key, part).await };
+        let row = self.version_row(bucket, key, name).await?;
+        check_object(&row, name)?;
+        self.head_of(Some(row), key, part)
+    }
+
+    /// As [`Objects::open`], for a version.
+    pub async fn open_version(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        name: VersionName,
+        part: Option<u16>,
+    ) -> Result<OpenObject, DomainError> {
+        let head = self.head_version(bucket, key, Some(name), part).await?;
+        Ok(OpenObject::of(head, self.blocks.clone()))
+    }
+
+    /// Reads a page of a key's version rows, without their details: newest first, and `null` last. `from` is the
+    /// position that the previous page returned.
+    pub(super) async fn kept_page(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        from: Option<Vec<u8>>,
+        limit: usize,
+    ) -> Result<(Vec<ObjectRow>, Option<Vec<u8>>), DomainError> {
+        let partition_key = index_partition_key(&bucket.id(), bucket.shard_of(key));
+        let from = from.unwrap_or_else(|| {
+            let mut behind = ObjectRow::current_key(key);
+            behind.push(0);
+            behind
+        });
+        let to = sort_key::after_prefix(&sort_key::whole(key.as_bytes()));
+        self.rows.read_range(Reading::Plain, &partition_key, from, to, limit).await
+    }
+
+    /// The key's newest version or delete marker for which `counts` is true, with its detail.
+    pub(crate) async fn newest_kept(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        counts: impl Fn(&ObjectRow) -> bool + Send + Sync,
+    ) -> Result<Option<ObjectRow>, DomainError> {
+        let is_left = |row: &&ObjectRow| row.live().is_some() && counts(row);
+        let mut from = None;
+        let newest = loop {
+            let (rows, next) = self.kept_page(bucket, key, from, PAGE).await?;
+            let found = rows.iter().filter(is_left).find(|row| row.slot != Slot::KEPT_NULL);
+            match (found, next) {
+                (Some(found), _) => break Some(found.clone()),
+                (None, None) => break None,
+                (None, next) => from = next,
+            }
+        };
+        let null = self.read_kept(bucket, key, Slot::KEPT_NULL).await?.filter(|row| is_left(&row));
+        let age = |row: &ObjectRow| row.live().map_or(Stamp::ZERO, born);
+        match (newest, null) {
+            (Some(newest), Some(null)) if age(&null) > age(&newest) => Ok(Some(null)),
+            (Some(newest), _) => self.read_kept(bucket, key, newest.slot).await,
+            (None, null) => Ok(null),
+        }
+    }
+
+    /// The key's newest version, if it is a delete marker.
+    pub async fn latest_marker(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+    ) -> Result<Option<ObjectVersion>, DomainError> {
+        let newest = self.newest_kept(bucket, key, |_| true).await?;
+        Ok(newest.as_ref().and_then(ObjectRow::live).filter(|version| version.is_marker()).cloned())
+    }
+
+    /// Changes the metadata of a version, or of the current object if `name` is `None`, unless `change` fails.
+    /// The version keeps its id, which is returned, and its modification time. Two or three round trips.
+    pub async fn update_metadata(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        name: Option<VersionName>,
+        change: impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync,
+    ) -> Result<VersionId, DomainError> {
+        check_key(key)?;
+        let versioning = self.control.versioning_mode(bucket.id()).await?;
+        let mut plan = UpdateMetadata { objects: self, bucket, key, name, change, versioning, id: None };
+        let mut write = self.rows.begin_write(shard_of(bucket, key), key).await?;
+        for round in 0..MAX_WRITE_ATTEMPTS {
+            match write.run(&mut plan).await? {
+                Outcome::Committed(Committed::Last) => {
+                    return plan.id.ok_or_else(|| DomainError::NoSuchKey { key: key.to_owned() });
+                }
+                // Other writers have built on an earlier attempt, perhaps without seeing the version's row that came
+                // with it. The change is therefore applied again to the state that they left.
+                Outcome::Committed(Committed::Earlier) => {
+                    write = self.rows.begin_write(shard_of(bucket, key), key).await?;
+                }
+                Outcome::Aborted(error) => return plan.id.filter(|_| round > 0).ok_or(error),
+            }
+        }
+        Err(write.contention())
+    }
+}
+
+/// Builds the rows of a metadata change: the object's row and, if the version is noncurrent, the version's row. `stored`
+/// comes from [`Objects::stored_under`].
+fn changed(
+    bucket: &Bucket,
+    key: &str,
+    name: Option<VersionName>,
+    (write, stored): (&ConditionalWrite, Option<ObjectRow>),
+    change: &(impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync),
+) -> Result<Vec<ObjectRow>, DomainError> {
+    let stamp = write.stamp();
+    let altered = |row: ObjectRow| {
+        let mut row = ObjectRow { stamp, ..row };
+        if let ObjectState::Live(version) = &mut row.state
+            && let Some(detail) = &mut version.detail
+        {
+            change(&mut detail.metadata)?;
+        }
+        Ok::<_, DomainError>(row)
+    };
+    let is_meant =
+        |row: &ObjectRow| row.live().is_some_and(|version| name.is_none_or(|name| is_named(version, name)));
+    match (write.row(), name) {
+        (Some(row), _) if is_meant(row) => Ok(vec![altered(row.clone())?]),
+        (_, None) => Err(DomainError::NoSuchKey { key: key.to_owned() }),
+        (current, Some(name)) => {
+            let missing = || DomainError::NoSuchVersion { key: key.to_owned(), version: name.to_string() };
+            let row = stored.filter(is_meant).ok_or_else(missing)?;
+            check_object(&row, name)?;
+            let state = current.map_or(ObjectState::Tombstone, |row| row.state.clone());
+            Ok(vec![object_row(bucket, key, stamp, state), altered(row)?])
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! What an imported version is stored with besides its content: metadata, tags, ACL and lock, and a mark of where it came from.
+
+use super::remote::{RemoteHead, unexpected};
+use super::{Origin, Overlay};
+use crate::data::control::types::Bucket;
+use crate::data::error::DomainError;
+use hayloft_common::schema::setting::{AccessList, ObjectLock, TagSet};
+use hayloft_common::schema::{ImportMark, Lock, ObjectMetadata};
+
+impl Origin {
+    /// The mark for a version that has this metadata in the origin.
+    pub(crate) fn mark(&self, metadata: &ObjectMetadata) -> ImportMark {
+        ImportMark { origin: self.id.clone(), digest: metadata.digest() }
+    }
+
+    /// A local version's mark, if it was imported from this origin.
+    pub(crate) fn mark_in(&self, metadata: &ObjectMetadata) -> Option<ImportMark> {
+        metadata.import_mark().filter(|mark| mark.origin == self.id)
+    }
+}
+
+impl Overlay {
+    /// The metadata to store an imported version with.
+    ///
+    /// Fails if tags or a lock would be lost, since both can protect the object. An ACL that cannot be read, or that the bucket refuses,
+    /// leaves the object private; a verification reports that.
+    pub(super) async fn metadata_for_import(
+        &self,
+        bucket: &Bucket,
+        origin: &Origin,
+        key: &str,
+        version: Option<&str>,
+        about: &RemoteHead,
+    ) -> Result<ObjectMetadata, DomainError> {
+        let tags = async {
+            if about.has_tags { origin.remote.tags(key, version).await } else { Ok(TagSet::default()) }
+        };
+        let (tags, acl) = tokio::try_join!(tags, origin.remote.acl(key, version))?;
+        let settings = self.control.settings(bucket.id()).await?;
+        let mut metadata = about.head.metadata().clone();
+        metadata.set_tags(&tags);
+        let acl = acl.unwrap_or_default().list;
+        if acl != AccessList::PRIVATE && settings.rules()?.takes_acl(&acl).is_ok() {
+            metadata.set_acl(&acl);
+        }
+        let mark = origin.mark(&metadata);
+        let lock = lock_here(metadata.lock(), settings.get::<ObjectLock>()?, self.env.wall_millis())
+            .map_err(|why| {
+                unexpected(format!(
+                    "{key} is locked there ({why}), but this bucket has no Object Lock. Enable Object Lock on it"
+                ))
+            })?;
+        metadata.set_lock(lock);
+        metadata.set_import_mark(&mark);
+        Ok(metadata)
+    }
+}
+
+/// The lock of an imported version. Without a retention in force it gets the bucket's default, as any new version does. The error says
+/// why it is locked, if the bucket could not enforce that.
+fn lock_here(there: Lock, setting: Option<ObjectLock>, now_ms: u64) -> Result<Lock, String> {
+    let Some(setting) = setting else {
+        return there.protection(now_ms, false).map_or(Ok(Lock::default()), Err);
+    };
+    let in_force = there.retention.filter(|retention| retention.until_ms > now_ms);
+    Ok(Lock { retention: in_force.or(setting.retention(now_ms)).or(there.retention), ..there })
+}

@@ -1,0 +1,179 @@
+//! Copying an origin's current object into the bucket.
+
+use super::remote::{Content, Download, RemoteHead, unexpected};
+use super::{Fetched, Origin, Overlay};
+use crate::data::blocks::body::{Body, BodyChecks, BodyError, BodyFault};
+use crate::data::control::types::Bucket;
+use crate::data::error::DomainError;
+use crate::data::objects::import::{Import, ImportGuard};
+use crate::data::objects::types::{CompleteUpload, CreateUpload, NamedPart, PutObject, UploadRef};
+use async_trait::async_trait;
+use futures::StreamExt as _;
+use hayloft_common::limits::MAX_PUT_SIZE;
+use hayloft_common::schema::ObjectVersion;
+use std::sync::Arc;
+
+/// Size of the ranges in which an object above the limit of one PUT is fetched.
+const PART_SIZE: u64 = 1 << 30;
+/// Fetches of one request that concurrent writes may interfere with, before the client is told to retry.
+const COPY_UP_ATTEMPTS: usize = 3;
+
+/// Refuses an import once a deletion of the key is recorded.
+struct NotDeleted {
+    overlay: Overlay,
+    bucket: Arc<Bucket>,
+    key: String,
+}
+
+#[async_trait]
+impl ImportGuard for NotDeleted {
+    async fn allows(&self) -> Result<bool, DomainError> {
+        Ok(!self.overlay.has_deletion(&self.bucket, &self.key).await?)
+    }
+}
+
+pub(super) fn body_of(content: Content) -> Body {
+    let cut_short =
+        |error: DomainError| BodyError { fault: BodyFault::Incomplete, reason: error.to_string() };
+    content.map(move |piece| piece.map_err(cut_short)).boxed()
+}
+
+/// The outcome of an import of `size` bytes. A bad body is the origin's fault, and must not be blamed on the client that asked.
+pub(super) fn outcome(stored: Result<(), DomainError>, size: u64) -> Result<Fetched, DomainError> {
+    match stored {
+        Ok(()) => Ok(Fetched::Stored(size)),
+        Err(DomainError::PreconditionFailed { .. }) => Ok(Fetched::Shadowed),
+        Err(DomainError::Conflict) => Ok(Fetched::Conflict),
+        Err(error @ (DomainError::Body(_) | DomainError::BadDigest | DomainError::IncompleteBody { .. })) => {
+            Err(unexpected(format!("the download was incomplete or corrupt: {error}")))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+impl Overlay {
+    /// Fetches an object that is only in the origin, for operations that need it here: copies, conditions, tags and ACLs.
+    pub async fn copy_up(&self, bucket: &Bucket, key: &str) -> Result<(), DomainError> {
+        let Some(origin) = self.origin(bucket).await? else { return Ok(()) };
+        if self.objects.exists(bucket, key).await? {
+            return Ok(());
+        }
+        let bucket = Arc::new(bucket.clone());
+        for _ in 0..COPY_UP_ATTEMPTS {
+            // Boxed, so that the future of every request does not grow by this one.
+            if Box::pin(self.fetch(&bucket, &origin, key)).await? != Fetched::Conflict {
+                return Ok(());
+            }
+        }
+        Err(DomainError::Contention)
+    }
+
+    /// Fetches an object unless its key is shadowed, after any fetch of it that is under way in this gateway.
+    pub async fn fetch(
+        &self,
+        bucket: &Arc<Bucket>,
+        origin: &Origin,
+        key: &str,
+    ) -> Result<Fetched, DomainError> {
+        let _claim = self.in_flight.claim(bucket.id(), key).await;
+        self.fetch_claimed(bucket, origin, key).await
+    }
+
+    pub(super) async fn fetch_claimed(
+        &self,
+        bucket: &Arc<Bucket>,
+        origin: &Origin,
+        key: &str,
+    ) -> Result<Fetched, DomainError> {
+        if self.is_shadowed(bucket, key).await? {
+            return Ok(Fetched::Shadowed);
+        }
+        let Some(Download { about, body, .. }) = origin.remote.open(key, None, None).await? else {
+            return Ok(Fetched::NotFound);
+        };
+        let size = about.head.version.size;
+        let stored = if size > MAX_PUT_SIZE {
+            drop(body);
+            self.store_in_parts(bucket, origin, key, &about).await
+        } else {
+            self.store(bucket, origin, key, &about, body).await
+        };
+        outcome(stored, size)
+    }
+
+    fn import_of(&self, bucket: &Arc<Bucket>, key: &str, version: &ObjectVersion) -> Import {
+        let guard = NotDeleted { overlay: self.clone(), bucket: bucket.clone(), key: key.to_owned() };
+        Import { etag: version.etag.clone(), modified_ms: version.modified_ms, guard: Arc::new(guard) }
+    }
+
+    /// Stores a whole download, unless the key is shadowed by the time it ends.
+    pub(super) async fn store(
+        &self,
+        bucket: &Arc<Bucket>,
+        origin: &Origin,
+        key: &str,
+        about: &RemoteHead,
+        content: Content,
+    ) -> Result<(), DomainError> {
+        let metadata = self.metadata_for_import(bucket, origin, key, None, about).await?;
+        let version = &about.head.version;
+        let checks = BodyChecks { length: Some(version.size), md5: about.md5, ..BodyChecks::default() };
+        let put = PutObject { bucket: bucket.clone(), key: key.to_owned(), metadata, checks, class: None };
+        self.objects.import(put, self.import_of(bucket, key, version), body_of(content)).await
+    }
+
+    /// Fetches an object that is too large for one PUT, range by range.
+    async fn store_in_parts(
+        &self,
+        bucket: &Arc<Bucket>,
+        origin: &Origin,
+        key: &str,
+        about: &RemoteHead,
+    ) -> Result<(), DomainError> {
+        let metadata = self.metadata_for_import(bucket, origin, key, None, about).await?;
+        let create = CreateUpload {
+            bucket: bucket.clone(),
+            key: key.to_owned(),
+            metadata,
+            checksum: None,
+            class: None,
+        };
+        let upload = self.objects.create_upload(create).await?;
+        let target = UploadRef { bucket: bucket.clone(), key: key.to_owned(), upload };
+        let version = &about.head.version;
+        let fetch = async {
+            let mut parts = Vec::new();
+            for (number, first) in (1_u32..).zip((0..version.size).step_by(PART_SIZE as usize)) {
+                let range = first..(first + PART_SIZE).min(version.size);
+                let checks = BodyChecks { length: Some(range.end - range.start), ..BodyChecks::default() };
+                let content = open_range(origin, key, &version.etag, range).await?;
+                let done = self.objects.put_part(target.clone(), number, checks, body_of(content)).await?;
+                parts.push(NamedPart { number, etag: done.etag, checksum: None });
+            }
+            let size = Some(version.size);
+            let complete = CompleteUpload { target: target.clone(), parts, checksum: None, size };
+            self.objects.import_parts(&complete, self.import_of(bucket, key, version)).await
+        };
+        let done = fetch.await;
+        if done.is_err()
+            && let Err(error) = self.objects.abort_upload(&target).await
+        {
+            tracing::warn!(key, %error, "cannot abort the multipart upload of a failed fetch; its parts use space until it is aborted");
+        }
+        done
+    }
+}
+
+/// Exactly this range of exactly this object.
+pub(super) async fn open_range(
+    origin: &Origin,
+    key: &str,
+    etag: &str,
+    range: std::ops::Range<u64>,
+) -> Result<Content, DomainError> {
+    let download = origin.remote.open(key, None, Some(range.clone())).await?;
+    let download = download.filter(|found| found.range == range && found.about.head.version.etag == etag);
+    let changed =
+        || unexpected(format!("{key} changed during its download, or the store returned the wrong range"));
+    download.map(|download| download.body).ok_or_else(changed)
+}

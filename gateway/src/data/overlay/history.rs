@@ -1,0 +1,262 @@
+//! Importing all versions of a key into a bucket with versioning, below whatever was written here.
+//!
+//! Versions are imported newest first, and each one's position follows from its date and from the versions above it. Two gateways that
+//! import the same key therefore choose the same positions, and the second finds them taken.
+
+use super::fetch::{body_of, outcome};
+use super::local::versions_of;
+use super::remote::{Download, RemoteBucket, RemoteVersion, Tokens, VersionMarker, unexpected};
+use super::{Fetched, Origin, Overlay};
+use crate::data::blocks::body::BodyChecks;
+use crate::data::control::types::Bucket;
+use crate::data::error::DomainError;
+use crate::data::objects::born;
+use crate::data::objects::import::{ImportGuard, Noncurrent};
+use crate::data::objects::types::{PutObject, VersionEntry};
+use async_trait::async_trait;
+use hayloft_common::id::BucketId;
+use hayloft_common::limits::{MAX_LIST_PAGE, MAX_PUT_SIZE};
+use hayloft_common::schema::ObjectVersion;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The versions and delete markers of one key in another store, newest first.
+pub(crate) type History = Vec<RemoteVersion>;
+
+/// Where a listing of histories continues.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct HistoryCursor {
+    marker: VersionMarker,
+    /// This key's versions may continue on the next page, but were all returned already.
+    done: Option<String>,
+}
+
+/// A page of whole histories by key, and where the listing continues.
+pub(crate) async fn histories(
+    remote: &dyn RemoteBucket,
+    cursor: Option<HistoryCursor>,
+) -> Result<(BTreeMap<String, History>, Option<HistoryCursor>), DomainError> {
+    let (marker, mut done) = cursor.map_or((None, None), |cursor| (Some(cursor.marker), cursor.done));
+    let (mut page, next) = remote.versions("", marker.as_ref(), MAX_LIST_PAGE).await?;
+    page.retain(|version| Some(&version.key) != done.as_ref());
+    let cut = page.last().filter(|_| next.is_some()).map(|version| version.key.clone());
+    let mut found: BTreeMap<String, History> = BTreeMap::new();
+    for version in page {
+        found.entry(version.key.clone()).or_default().push(version);
+    }
+    if let Some(key) = cut {
+        let whole = listed_history(remote, &key).await?;
+        if whole.is_empty() {
+            return Err(unexpected(format!("it lists versions of {key}, but none when asked for that key")));
+        }
+        found.insert(key.clone(), whole);
+        done = Some(key);
+    }
+    Ok((found, next.map(|marker| HistoryCursor { marker, done })))
+}
+
+async fn listed_history(remote: &dyn RemoteBucket, key: &str) -> Result<History, DomainError> {
+    let (mut history, mut start, mut markers) = (History::new(), None, Tokens::new());
+    loop {
+        let (page, next) = remote.versions(key, start.as_ref(), MAX_LIST_PAGE).await?;
+        let is_past = page.last().is_some_and(|last| last.key != key);
+        history.extend(page.into_iter().filter(|version| version.key == key));
+        match next {
+            Some(marker) if history.is_empty() || !is_past => start = Some(markers.follow(marker)?),
+            _ => return Ok(history),
+        }
+    }
+}
+
+/// The history of one key, whether or not the store keeps versions.
+pub(crate) async fn history_of(remote: &dyn RemoteBucket, key: &str) -> Result<History, DomainError> {
+    if remote.keeps_versions().await? {
+        return listed_history(remote, key).await;
+    }
+    Ok(remote.head(key, None).await?.map(|about| sole_version(key, about.head.version)).unwrap_or_default())
+}
+
+/// The history of an object in a store without versioning.
+pub(crate) fn sole_version(key: &str, version: ObjectVersion) -> History {
+    vec![RemoteVersion { key: key.to_owned(), id: None, is_latest: true, version }]
+}
+
+/// For each version there, the local one that is its copy. Dates may be cut or rounded to the second.
+fn copies<'a>(history: &[RemoteVersion], local: &'a [VersionEntry]) -> Vec<Option<&'a VersionEntry>> {
+    let mut unmatched: Vec<&VersionEntry> = local.iter().rev().collect();
+    let copy_of = |theirs: &RemoteVersion| {
+        let ObjectVersion { etag, size, modified_ms, .. } = &theirs.version;
+        let is_copy = |ours: &&VersionEntry| {
+            (&ours.version.etag, ours.version.size) == (etag, *size)
+                && (ours.version.modified_ms / 1000).abs_diff(modified_ms / 1000) <= 1
+        };
+        unmatched.iter().rposition(is_copy).map(|index| unmatched.remove(index))
+    };
+    history.iter().map(copy_of).collect()
+}
+
+/// Whether the bucket can store a version. Only a current object can be received in parts.
+pub(crate) fn fits_as_noncurrent(version: &ObjectVersion) -> bool {
+    version.size <= MAX_PUT_SIZE
+}
+
+/// Whether every version there has a copy among `local`.
+pub(crate) fn is_complete(history: &[RemoteVersion], local: &[VersionEntry]) -> bool {
+    copies(history, local).iter().all(Option::is_some)
+}
+
+/// The versions that have no copy, each with the position that it is to get. `ceiling` is above all of them, whatever their dates.
+fn plan<'a>(
+    history: &'a [RemoteVersion],
+    local: &[VersionEntry],
+    ceiling: u64,
+) -> Vec<(&'a RemoteVersion, u64)> {
+    let copies = copies(history, local);
+    let position_of = |entry: &VersionEntry| born(&entry.version).micros;
+    let copied: BTreeSet<_> = copies.iter().flatten().map(|copy| copy.version.id).collect();
+    let written_here = local.iter().filter(|entry| !copied.contains(&entry.version.id));
+    let mut above = written_here.map(position_of).fold(ceiling, u64::min);
+    let mut missing = Vec::new();
+    for (theirs, copy) in history.iter().zip(copies) {
+        if let Some(copy) = copy {
+            above = above.min(position_of(copy));
+        } else {
+            above = theirs.version.modified_ms.saturating_mul(1000).min(above.saturating_sub(1));
+            missing.push((theirs, above));
+        }
+    }
+    missing
+}
+
+/// Refuses an import once the key has a whiteout.
+struct NoWhiteout<'a> {
+    overlay: &'a Overlay,
+    bucket: BucketId,
+    key: &'a str,
+}
+
+#[async_trait]
+impl ImportGuard for NoWhiteout<'_> {
+    async fn allows(&self) -> Result<bool, DomainError> {
+        Ok(!self.overlay.whiteouts.contains(self.bucket, self.key).await?)
+    }
+}
+
+impl Overlay {
+    /// Imports the versions of a key that have no copy here, and reports each one's size to `stored`. Stops at the first that fails,
+    /// with `Conflict` or `NotFound`; `Shadowed` means that nothing is left to do.
+    pub(crate) async fn import_history(
+        &self,
+        bucket: &Arc<Bucket>,
+        origin: &Origin,
+        key: &str,
+        mut history: History,
+        stored: &(dyn Fn(u64) + Sync),
+    ) -> Result<Fetched, DomainError> {
+        let guard = NoWhiteout { overlay: self, bucket: bucket.id(), key };
+        if !guard.allows().await? {
+            return Ok(Fetched::Shadowed);
+        }
+        let has_object = history.first().is_some_and(|first| first.is_latest && !first.version.is_marker());
+        if has_object {
+            // First, because an older delete marker would shadow the key.
+            match self.fetch(bucket, origin, key).await? {
+                Fetched::Stored(size) => stored(size),
+                Fetched::Shadowed => {}
+                failed => return Ok(failed),
+            }
+        }
+        let local = versions_of(&self.objects, bucket, BTreeSet::from([key.to_owned()])).await?;
+        let local = local.get(key).map_or(&[][..], Vec::as_slice);
+        if has_object && !is_complete(&history[..1], local) {
+            // Some stores list another date or ETag than they send with the object, and a current object is stored with the latter.
+            let Some(about) = origin.remote.head(key, history[0].id.as_deref()).await? else {
+                return Ok(Fetched::NotFound);
+            };
+            history[0].version = about.head.version;
+        }
+        for (theirs, position) in plan(&history, local, origin.since) {
+            let at = Noncurrent { position, modified_ms: theirs.version.modified_ms, guard: &guard };
+            if fits_as_noncurrent(&theirs.version) {
+                match self.import_version(bucket, origin, theirs, at).await? {
+                    Fetched::Stored(size) => stored(size),
+                    // Another gateway is importing this key too, so the plan is out of date.
+                    Fetched::Shadowed if guard.allows().await? => return Ok(Fetched::Conflict),
+                    ended => return Ok(ended),
+                }
+            }
+        }
+        Ok(Fetched::Shadowed)
+    }
+
+    async fn import_version(
+        &self,
+        bucket: &Arc<Bucket>,
+        origin: &Origin,
+        theirs: &RemoteVersion,
+        at: Noncurrent<'_>,
+    ) -> Result<Fetched, DomainError> {
+        let RemoteVersion { key, id, version, .. } = theirs;
+        if version.is_marker() {
+            return outcome(self.objects.import_marker(bucket, key, at).await, 0);
+        }
+        let Some(Download { about, body, .. }) = origin.remote.open(key, id.as_deref(), None).await? else {
+            return Ok(Fetched::NotFound);
+        };
+        if id.is_none() && about.head.version.etag != version.etag {
+            // It was overwritten there since the listing.
+            return Ok(Fetched::Conflict);
+        }
+        let metadata = self.metadata_for_import(bucket, origin, key, id.as_deref(), &about).await?;
+        let checks = BodyChecks { length: Some(version.size), md5: about.md5, ..BodyChecks::default() };
+        let put = PutObject { bucket: bucket.clone(), key: key.clone(), metadata, checks, class: None };
+        let stored = self.objects.import_noncurrent(put, version.etag.clone(), at, body_of(body)).await;
+        outcome(stored, version.size)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::objects::types::VersionName;
+    use hayloft_common::id::VersionId;
+    use hayloft_common::schema::VersionExtension;
+    use hayloft_common::stamp::Stamp;
+
+    fn version(etag: &str, modified_ms: u64, position: u64) -> ObjectVersion {
+        let id = VersionId::kept(Stamp { micros: position, writer: 0 });
+        ObjectVersion {
+            id,
+            modified_ms,
+            size: 0,
+            etag: etag.to_owned(),
+            checksum: None,
+            detail: None,
+            extension: VersionExtension::default(),
+        }
+    }
+
+    fn entry(version: ObjectVersion) -> VersionEntry {
+        let name = VersionName::of(version.id);
+        VersionEntry { key: "k".into(), name, is_latest: false, stamp: Stamp::ZERO, version }
+    }
+
+    #[test]
+    fn an_interrupted_import_continues_at_the_same_positions() {
+        let dates = [("future", 9000), ("twin", 7000), ("twin", 7000), ("old", 3000)];
+        let history: History =
+            dates.iter().flat_map(|(etag, ms)| sole_version("k", version(etag, *ms, 0))).collect();
+        let mut local = vec![entry(version("written here", 7500, 7_500_000))];
+        let expected = [7_499_999, 7_000_000, 6_999_999, 3_000_000];
+        for done in 0..=expected.len() {
+            let planned = plan(&history, &local, 8_000_000);
+            assert!(planned.iter().map(|(_, position)| position).eq(&expected[done..]), "{planned:?}");
+            assert_eq!(is_complete(&history, &local), planned.is_empty());
+            let next = planned
+                .first()
+                .map(|(theirs, at)| version(&theirs.version.etag, theirs.version.modified_ms, *at));
+            local.extend(next.map(entry));
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! Listings of a bucket that has an origin: the local objects merged with those of the origin that were not deleted here.
+
+use super::Overlay;
+use super::remote::RemoteBucket;
+use crate::data::control::types::Bucket;
+use crate::data::error::DomainError;
+use crate::data::objects::types::{
+    ListRequest, ListStart, ListVersions, Listed, Listing, ObjectEntry, VersionStart,
+};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use hayloft_common::limits::MAX_LIST_PAGE;
+use std::collections::BTreeSet;
+
+/// Begins the continuation tokens of merged listings, which hold a name instead of a local position.
+const NAME: char = '.';
+
+/// Decodes the token of a merged listing. It stays valid after the origin is removed.
+fn start_of(start: ListStart) -> ListStart {
+    let name = match &start {
+        ListStart::Token(token) => token.strip_prefix(NAME).and_then(|text| BASE64.decode(text).ok()),
+        _ => None,
+    };
+    name.and_then(|name| String::from_utf8(name).ok()).map_or(start, ListStart::After)
+}
+
+/// Both sides in order, up to `end`, each entry with whether it is local. A local entry hides the origin's of the same name.
+fn merge(
+    here: Vec<Listed<ObjectEntry>>,
+    there: Vec<Listed<ObjectEntry>>,
+    end: Option<&str>,
+) -> Vec<(Listed<ObjectEntry>, bool)> {
+    let (mut here, mut there) = (here.into_iter().peekable(), there.into_iter().peekable());
+    let mut out = Vec::new();
+    loop {
+        let (entry, is_here) = match (here.peek(), there.peek()) {
+            (Some(a), Some(b)) if a.name() == b.name() => {
+                there.next();
+                (here.next(), true)
+            }
+            (Some(a), Some(b)) if a.name() > b.name() => (there.next(), false),
+            (Some(_), _) => (here.next(), true),
+            (None, Some(_)) => (there.next(), false),
+            (None, None) => return out,
+        };
+        let Some(entry) = entry.filter(|entry| end.is_none_or(|end| entry.name() <= end)) else {
+            return out;
+        };
+        out.push((entry, is_here));
+    }
+}
+
+impl Overlay {
+    /// Objects in order of their keys' bytes.
+    pub async fn list(
+        &self,
+        bucket: &Bucket,
+        list: ListRequest,
+    ) -> Result<Listing<ObjectEntry>, DomainError> {
+        let list = ListRequest { start: start_of(list.start), ..list };
+        match self.origin(bucket).await? {
+            Some(origin) => Box::pin(self.list_merged(bucket, &*origin.remote, list)).await,
+            None => self.objects.list(bucket, list).await,
+        }
+    }
+
+    async fn list_merged(
+        &self,
+        bucket: &Bucket,
+        origin: &dyn RemoteBucket,
+        list: ListRequest,
+    ) -> Result<Listing<ObjectEntry>, DomainError> {
+        let max = list.max.min(MAX_LIST_PAGE);
+        let mut out = Listing { entries: Vec::new(), next: None };
+        if max == 0 {
+            return Ok(out);
+        }
+        let mut after = match &list.start {
+            ListStart::After(name) => name.clone(),
+            ListStart::Beginning => String::new(),
+            // The listing began before the origin was set, and ends as it began.
+            ListStart::Token(_) => return self.objects.list(bucket, list).await,
+        };
+        loop {
+            let start = if after.is_empty() { ListStart::Beginning } else { ListStart::After(after.clone()) };
+            let ours =
+                ListRequest { start, max, prefix: list.prefix.clone(), delimiter: list.delimiter.clone() };
+            let behind = behind(&after, &list.prefix, list.delimiter.as_deref());
+            let (here, (there, more_there)) = tokio::try_join!(
+                self.objects.list(bucket, ours),
+                origin.list(&list.prefix, list.delimiter.as_deref(), &behind, max)
+            )?;
+            let more_here = here.next.is_some();
+            let last = |entries: &[Listed<ObjectEntry>], more: bool| {
+                entries.last().filter(|_| more).map(|entry| entry.name().to_owned())
+            };
+            let ends = [last(&here.entries, more_here), last(&there, more_there)];
+            let end = ends.into_iter().flatten().min();
+            let merged = merge(here.entries, there, end.as_deref());
+            let last_remote = merged.iter().rfind(|(_, is_here)| !is_here).map(|(entry, _)| entry.name());
+            let deleted = self.deleted_names(bucket, &list, &after, last_remote).await?;
+            after = merged.last().map_or(after, |(entry, _)| entry.name().to_owned());
+            let mut is_cut = false;
+            for (entry, is_here) in merged {
+                if !is_here && !self.is_visible(bucket, &entry, &deleted).await? {
+                    continue;
+                }
+                if out.entries.len() == max {
+                    is_cut = true;
+                    break;
+                }
+                out.entries.push(entry);
+            }
+            if is_cut || (end.is_some() && out.entries.len() == max) {
+                let last = out.entries.last().map(Listed::name).unwrap_or_default();
+                out.next = Some(format!("{NAME}{}", BASE64.encode(last)));
+                return Ok(out);
+            }
+            if end.is_none() {
+                return Ok(out);
+            }
+        }
+    }
+
+    /// The keys up to `last` that were deleted here, and the common prefixes that may hold such keys.
+    async fn deleted_names(
+        &self,
+        bucket: &Bucket,
+        list: &ListRequest,
+        after: &str,
+        last: Option<&str>,
+    ) -> Result<BTreeSet<String>, DomainError> {
+        let mut deleted = BTreeSet::new();
+        let Some(last) = last else { return Ok(deleted) };
+        let mut start =
+            if after.is_empty() { VersionStart::Beginning } else { VersionStart::AfterKey(after.to_owned()) };
+        loop {
+            let versions = ListVersions {
+                prefix: list.prefix.clone(),
+                delimiter: list.delimiter.clone(),
+                start,
+                max: MAX_LIST_PAGE,
+            };
+            let page = self.objects.list_versions(bucket, versions).await?;
+            let next = match page.entries.last() {
+                Some(Listed::Entry(entry)) if entry.key.as_str() <= last => {
+                    VersionStart::After(entry.key.clone(), entry.name)
+                }
+                Some(Listed::Prefix(prefix)) if prefix.as_str() <= last => {
+                    VersionStart::AfterPrefix(prefix.clone())
+                }
+                _ => VersionStart::Beginning,
+            };
+            deleted.extend(page.entries.into_iter().filter_map(|listed| match listed {
+                Listed::Entry(entry) => (entry.is_latest && entry.version.is_marker()).then_some(entry.key),
+                Listed::Prefix(prefix) => Some(prefix),
+            }));
+            if page.next.is_none() || next == VersionStart::Beginning {
+                break;
+            }
+            start = next;
+        }
+        // After the markers, because a marker is removed only once the whiteout is written.
+        let in_page = |key: &str| key <= last || key.starts_with(last);
+        for mut name in self.whiteouts.list(bucket.id(), &list.prefix, after, in_page).await? {
+            let rest = name.get(list.prefix.len()..).unwrap_or_default();
+            let group =
+                list.delimiter.as_deref().and_then(|delimiter| Some(rest.find(delimiter)? + delimiter.len()));
+            if let Some(len) = group {
+                name.truncate(list.prefix.len() + len);
+            }
+            deleted.insert(name);
+        }
+        Ok(deleted)
+    }
+
+    /// Whether an entry that only the origin has belongs in the listing.
+    async fn is_visible(
+        &self,
+        bucket: &Bucket,
+        entry: &Listed<ObjectEntry>,
+        deleted: &BTreeSet<String>,
+    ) -> Result<bool, DomainError> {
+        match entry {
+            Listed::Entry(entry) => Ok(!deleted.contains(&entry.key)),
+            Listed::Prefix(prefix) if !deleted.contains(prefix) => Ok(true),
+            // Keys under the prefix were deleted here, perhaps all of them.
+            Listed::Prefix(prefix) => {
+                let below = ListRequest { prefix: prefix.clone(), max: 1, ..ListRequest::default() };
+                Ok(!Box::pin(self.list(bucket, below)).await?.entries.is_empty())
+            }
+        }
+    }
+}
+
+/// The `start-after` for the origin. After a common prefix it lies beyond all keys under that prefix.
+fn behind(after: &str, prefix: &str, delimiter: Option<&str>) -> String {
+    let is_group = delimiter.is_some_and(|delimiter| after.starts_with(prefix) && after.ends_with(delimiter));
+    if is_group { format!("{after}\u{10ffff}") } else { after.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::id::VersionId;
+    use hayloft_common::schema::ObjectVersion;
+    use hayloft_common::schema::VersionExtension;
+
+    fn entries(names: &[&str], size: u64) -> Vec<Listed<ObjectEntry>> {
+        let entry = |name: &&str| {
+            if name.ends_with('/') {
+                return Listed::Prefix((*name).to_owned());
+            }
+            let (id, etag) = (VersionId::default(), "e".to_owned());
+            let version = ObjectVersion {
+                id,
+                modified_ms: 0,
+                size,
+                etag,
+                checksum: None,
+                detail: None,
+                extension: VersionExtension::default(),
+            };
+            Listed::Entry(ObjectEntry { key: (*name).to_owned(), version })
+        };
+        names.iter().map(entry).collect()
+    }
+
+    #[test]
+    fn two_sides_are_one_list_as_far_as_both_are_known() {
+        let merged = merge(entries(&["a", "c/", "d"], 1), entries(&["a", "b", "c/", "e", "f"], 2), Some("e"));
+        let names: Vec<(&str, bool)> = merged.iter().map(|(entry, here)| (entry.name(), *here)).collect();
+        assert_eq!(names, [("a", true), ("b", false), ("c/", true), ("d", true), ("e", false)]);
+    }
+
+    #[test]
+    fn a_token_is_a_name_wherever_the_object_lies() {
+        let token = format!("{NAME}{}", BASE64.encode("ä/b"));
+        assert_eq!(start_of(ListStart::Token(token)), ListStart::After("ä/b".into()));
+        let ours = ListStart::Token("abc".into());
+        assert_eq!(start_of(ours.clone()), ours);
+        assert_eq!(behind("a/", "", Some("/")), "a/\u{10ffff}");
+        assert_eq!(behind("a/", "", None), "a/");
+    }
+}

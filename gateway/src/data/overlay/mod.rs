@@ -1,0 +1,180 @@
+//! A bucket as clients see it during a migration: the objects stored here, laid over those of its origin.
+//!
+//! The terms are those of overlay file systems. A key is *shadowed* once it has an object, a delete marker or a whiteout here; from
+//! then on the origin is not asked for it. Reads of other keys go to the origin (`read`, `list`). An operation that depends on the
+//! current object *copies it up* first (`fetch`, `write`). Deleting a version leaves no delete marker, so it writes a *whiteout*
+//! (`whiteouts`), after the key's earlier versions have been imported (`history`).
+//!
+//! APIs call [`Overlay`] for everything that an origin affects, and [`Objects`] for the rest. A bucket without an origin pays one lookup
+//! in the settings cache, and none for a read that finds its object.
+
+pub(crate) mod attributes;
+mod fetch;
+pub(crate) mod history;
+mod in_flight;
+mod list;
+pub(crate) mod local;
+mod read;
+pub(crate) mod remote;
+pub(crate) mod whiteouts;
+mod write;
+
+use crate::data::control::Control;
+use crate::data::control::known::Settings;
+use crate::data::control::types::Bucket;
+use crate::data::error::DomainError;
+use crate::data::items::Items;
+use crate::data::objects::Objects;
+use crate::limits::BACKGROUND_FETCHES;
+use hayloft_common::env::Env;
+use hayloft_common::hash::Hash;
+use hayloft_common::schema::setting::{self, Setting as _};
+use in_flight::InFlight;
+use remote::{Connector, RemoteBucket, unexpected};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::Semaphore;
+use whiteouts::Whiteouts;
+
+/// How far ahead the origin's clock may be before its dates are disregarded.
+const CLOCK_TOLERANCE_MS: u64 = 5 * 60 * 1000;
+
+/// The outcome of fetching a version from the origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fetched {
+    /// It was stored, with this many bytes.
+    Stored(u64),
+    /// It is here already, or was deleted here.
+    Shadowed,
+    /// A concurrent write interfered, and may itself have failed.
+    Conflict,
+    /// The origin says that it does not exist.
+    NotFound,
+}
+
+/// A bucket's origin, connected.
+#[derive(Clone)]
+pub struct Origin {
+    pub remote: Arc<dyn RemoteBucket>,
+    pub is_filled: bool,
+    /// Tells versions imported from this origin from those of an earlier one.
+    id: String,
+    /// When the setting was written, in microseconds. It is the same on all gateways.
+    since: u64,
+}
+
+fn id_of(store: &setting::Origin) -> String {
+    let name = format!("{}/{}", store.endpoint.trim().trim_end_matches('/').to_lowercase(), store.bucket);
+    hex::encode(&Hash::of(name.as_bytes()).as_bytes()[..4])
+}
+
+impl Origin {
+    /// Whether a store has this origin's address and bucket.
+    pub(crate) fn is_at(&self, store: &setting::Origin) -> bool {
+        self.id == id_of(store)
+    }
+}
+
+/// One for a gateway; clones are the same.
+#[derive(Clone)]
+pub struct Overlay {
+    pub(crate) env: Env,
+    objects: Objects,
+    control: Arc<Control>,
+    pub(crate) whiteouts: Whiteouts,
+    connector: Arc<OnceLock<Arc<dyn Connector>>>,
+    /// Limits the fetches that ranged reads start.
+    background: Arc<Semaphore>,
+    in_flight: Arc<InFlight>,
+}
+
+impl Overlay {
+    pub(crate) fn new(env: Env, objects: Objects, control: Arc<Control>, items: Arc<Items>) -> Self {
+        Self {
+            env,
+            objects,
+            control,
+            whiteouts: Whiteouts::new(items),
+            connector: Arc::default(),
+            background: Arc::new(Semaphore::new(BACKGROUND_FETCHES)),
+            in_flight: Arc::default(),
+        }
+    }
+
+    /// Sets how other stores are reached. Only the first call counts.
+    pub fn set_connector(&self, connector: Arc<dyn Connector>) {
+        self.connector.get_or_init(|| connector);
+    }
+
+    fn connector(&self) -> Result<&Arc<dyn Connector>, DomainError> {
+        self.connector.get().ok_or_else(|| unexpected("this gateway is still starting"))
+    }
+
+    /// Opens a bucket of another store.
+    pub fn connect(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+        self.connector()?.connect(to)
+    }
+
+    /// See [`Connector::connect_replica`].
+    pub fn connect_replica(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+        self.connector()?.connect_replica(to)
+    }
+
+    /// The bucket's origin, from the settings cache.
+    pub async fn origin(&self, bucket: &Bucket) -> Result<Option<Origin>, DomainError> {
+        self.origin_in(&*self.control.settings(bucket.id()).await?)
+    }
+
+    pub(crate) fn origin_in(&self, settings: &Settings) -> Result<Option<Origin>, DomainError> {
+        let Some(setting) = settings.active_origin()? else {
+            return Ok(None);
+        };
+        let document = settings.row.documents.get(&setting::Origin::NUMBER);
+        Ok(Some(Origin {
+            remote: self.connect(setting)?,
+            is_filled: setting.is_filled,
+            id: id_of(setting),
+            since: document.map_or(0, |document| document.stamp.micros),
+        }))
+    }
+
+    /// Whether a deletion of the key is recorded here. Tombstones do not count: they are collected after minutes.
+    async fn has_deletion(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {
+        // In this order, because a marker is removed only after the whiteout is written.
+        Ok(self.objects.latest_marker(bucket, key).await?.is_some()
+            || self.whiteouts.contains(bucket.id(), key).await?)
+    }
+
+    /// When the key was last deleted here, in milliseconds, as far as that is recorded.
+    pub(crate) async fn deletion_date(&self, bucket: &Bucket, key: &str) -> Result<Option<u64>, DomainError> {
+        let marker = self.objects.latest_marker(bucket, key).await?;
+        Ok(marker.map(|marker| marker.modified_ms).max(self.whiteouts.date(bucket.id(), key).await?))
+    }
+
+    /// Whether the origin's date for a version is after a date of ours. A date far in the future says only that its clock is wrong.
+    pub(crate) fn is_later_there(&self, their_ms: u64, our_ms: u64) -> bool {
+        our_ms < their_ms && their_ms <= self.env.wall_millis() + CLOCK_TOLERANCE_MS
+    }
+
+    async fn is_shadowed(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {
+        // The object is looked for last as well: a write may have replaced a marker in between.
+        Ok(self.objects.exists(bucket, key).await?
+            || self.has_deletion(bucket, key).await?
+            || self.objects.exists(bucket, key).await?)
+    }
+
+    /// Whether reading a key would ask the bucket's origin.
+    pub async fn is_only_in_origin(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {
+        Ok(self.origin(bucket).await?.is_some() && !self.is_shadowed(bucket, key).await?)
+    }
+
+    /// Whether an export may delete a key from another store: no object is stored here under it. While the bucket has an origin, the
+    /// object may just not have arrived, so a recorded deletion is required too. Nothing is taken from a cache.
+    pub async fn is_deleted(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {
+        let settings = self.control.read_settings(bucket.id()).await?;
+        if settings.active_origin()?.is_some() && !self.has_deletion(bucket, key).await? {
+            return Ok(false);
+        }
+        // Read last, because a new object hides any marker.
+        Ok(!self.objects.exists(bucket, key).await?)
+    }
+}

@@ -1,0 +1,167 @@
+//! A bucket in another S3 store: the seam behind which [`crate::remote::s3_client`] speaks HTTP.
+
+use crate::data::error::DomainError;
+use crate::data::objects::types::{ListStart, Listed, Listing, ObjectEntry, ObjectHead};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use hayloft_common::schema::setting::AccessList;
+use hayloft_common::schema::setting::TagSet;
+use hayloft_common::schema::{ObjectVersion, setting};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The bytes of an object.
+pub type Content = BoxStream<'static, Result<Bytes, DomainError>>;
+
+/// What the response headers say of an object.
+#[derive(Clone)]
+pub struct RemoteHead {
+    pub head: ObjectHead,
+    /// Whether the object has tags, which take another request.
+    pub has_tags: bool,
+    /// The MD5 of the whole object, if its ETag is one.
+    pub md5: Option<[u8; 16]>,
+}
+
+/// An object that is being downloaded.
+pub struct Download {
+    pub about: RemoteHead,
+    /// Which of its bytes the body holds.
+    pub range: Range<u64>,
+    pub body: Content,
+}
+
+/// An object's ACL.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RemoteAcl {
+    /// The grants to everybody and to all keys.
+    pub list: AccessList,
+    /// Grants to accounts of that store, which have no counterpart here.
+    pub untranslated: Vec<String>,
+}
+
+/// A version or a delete marker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RemoteVersion {
+    pub key: String,
+    /// Its version id there. `None` in a bucket without versioning.
+    pub id: Option<String>,
+    pub is_latest: bool,
+    /// Without its detail.
+    pub version: ObjectVersion,
+}
+
+/// Where a listing of versions continues, as the store gave it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct VersionMarker {
+    pub key: String,
+    pub version: Option<String>,
+}
+
+/// An object to upload.
+#[derive(Clone, Copy)]
+pub struct Upload<'a> {
+    pub head: &'a ObjectHead,
+    /// Opens a range of the content. It is called for checksums, and again for each attempt.
+    pub content: &'a (dyn Fn(Range<u64>) -> Content + Sync),
+}
+
+/// What a key may be denied for single objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ObjectPermission {
+    Content,
+    Tags,
+    Acl,
+    Retention,
+    LegalHold,
+}
+
+/// "Not found" and "empty" are returned only if the store says so: any unexpected response is an error.
+#[async_trait]
+pub trait RemoteBucket: Send + Sync {
+    /// Downloads an object or a version, whole or in part.
+    async fn open(
+        &self,
+        key: &str,
+        version: Option<&str>,
+        range: Option<Range<u64>>,
+    ) -> Result<Option<Download>, DomainError>;
+    async fn head(&self, key: &str, version: Option<&str>) -> Result<Option<RemoteHead>, DomainError>;
+    async fn tags(&self, key: &str, version: Option<&str>) -> Result<TagSet, DomainError>;
+    /// The ACL; private if the store has no ACLs. `None`: the key may not read it.
+    async fn acl(&self, key: &str, version: Option<&str>) -> Result<Option<RemoteAcl>, DomainError>;
+    /// Whether the store denies this for an object.
+    async fn denies(&self, permission: ObjectPermission, key: &str) -> Result<bool, DomainError>;
+    /// The bucket's id, if the store is a Hayloft cluster.
+    async fn hayloft_bucket_id(&self) -> Result<Option<String>, DomainError>;
+    /// Whether the bucket has Object Lock. `None`: the key may not ask.
+    async fn has_object_lock(&self) -> Result<Option<bool>, DomainError>;
+    /// Whether versioning is enabled or suspended.
+    async fn keeps_versions(&self) -> Result<bool, DomainError>;
+    /// A page of versions, the latest of each key first, and where the listing continues. The page may be empty.
+    async fn versions(
+        &self,
+        prefix: &str,
+        start: Option<&VersionMarker>,
+        max: usize,
+    ) -> Result<(Vec<RemoteVersion>, Option<VersionMarker>), DomainError>;
+    /// A page of objects in the store's own order. It may be empty: only a missing `next` ends the listing.
+    async fn page(
+        &self,
+        prefix: &str,
+        start: &ListStart,
+        max: usize,
+    ) -> Result<Listing<ObjectEntry>, DomainError>;
+    /// The entries after `after` in byte order, and whether there are more, for client listings. Completeness depends on noticing
+    /// that a store uses another order, so anything that copies, verifies or deletes uses [`RemoteBucket::page`].
+    async fn list(
+        &self,
+        prefix: &str,
+        delimiter: Option<&str>,
+        after: &str,
+        max: usize,
+    ) -> Result<(Vec<Listed<ObjectEntry>>, bool), DomainError>;
+    /// Uploads an object with its metadata, tags and checksums. If the store refuses this object, as opposed to failing as a whole,
+    /// the error is [`DomainError::InvalidArgument`]. The same holds for the other writes.
+    async fn put(&self, key: &str, object: Upload<'_>) -> Result<(), DomainError>;
+    /// Whether the object there was uploaded by [`RemoteBucket::put`] from a version with this ETag, although its own ETag differs.
+    async fn is_copy_of(&self, key: &str, etag: &str) -> Result<bool, DomainError>;
+    /// Replaces the tags of the current object.
+    async fn set_tags(&self, key: &str, tags: &TagSet) -> Result<(), DomainError>;
+    async fn delete(&self, key: &str) -> Result<(), DomainError>;
+}
+
+/// Opens buckets of other stores.
+pub trait Connector: Send + Sync {
+    fn connect(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError>;
+
+    /// As [`Connector::connect`], but writes are marked as replicas, which a Hayloft cluster does not replicate further.
+    fn connect_replica(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+        self.connect(to)
+    }
+}
+
+/// The error for a response that the other store should not have given.
+pub(crate) fn unexpected(reason: impl ToString) -> DomainError {
+    DomainError::Origin { reason: reason.to_string() }
+}
+
+pub(crate) fn repeated_token() -> DomainError {
+    unexpected("its listing repeats a continuation token and would never end")
+}
+
+/// The continuation tokens of one listing, so that a store that repeats one cannot keep it running forever.
+pub(crate) struct Tokens<T>(BTreeSet<T>);
+
+impl<T: Ord + Clone> Tokens<T> {
+    pub(crate) fn new() -> Self {
+        Self(BTreeSet::new())
+    }
+
+    pub(crate) fn follow(&mut self, token: T) -> Result<T, DomainError> {
+        if self.0.insert(token.clone()) { Ok(token) } else { Err(repeated_token()) }
+    }
+}

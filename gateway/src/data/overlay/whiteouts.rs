@@ -1,0 +1,167 @@
+//! The keys of which a version was deleted permanently while the bucket had an origin. Nothing is read or imported from the origin
+//! under such a key again.
+//!
+//! Whiteouts are K2V items of a system bucket, one partition for each bucket, whose value is a date. They last until the origin is removed.
+//! A second partition records which versions were deleted, so that a verification can tell those from versions that were lost.
+
+use crate::data::control::types::Bucket;
+use crate::data::error::DomainError;
+use crate::data::items::Items;
+use crate::data::items::error::ItemError;
+use crate::data::items::types::{K2vDelete, K2vSearch};
+use bytes::Bytes;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::BucketId;
+use hayloft_common::k2v::Context;
+use hayloft_common::limits::{MAX_K2V_KEY, MAX_LIST_PAGE, MAX_OBJECT_KEY};
+use hayloft_common::schema::ObjectVersion;
+use std::sync::Arc;
+
+const HOME: BucketId = BucketId(*b"hayloft.whiteout");
+const _: () = assert!(MAX_OBJECT_KEY <= MAX_K2V_KEY);
+
+#[derive(Clone)]
+pub(crate) struct Whiteouts {
+    items: Arc<Items>,
+    home: Arc<Bucket>,
+}
+
+fn domain(error: ItemError) -> DomainError {
+    match error {
+        ItemError::Domain(error) => error,
+        ItemError::KeyLength { len, .. } => DomainError::KeyLength { len },
+        other => DomainError::Internal(format!(
+            "cannot access the record of keys deleted during the migration: {other}"
+        )),
+    }
+}
+
+fn versions_partition(bucket: BucketId) -> String {
+    format!("{bucket}/versions")
+}
+
+/// What a version is recorded by, since it has another id in the origin: its ETag, or the date of a delete marker.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fingerprint {
+    Etag(String),
+    Marker(u64),
+}
+
+impl Fingerprint {
+    pub(crate) fn of(version: &ObjectVersion) -> Self {
+        if version.is_marker() { Self::Marker(version.modified_ms) } else { Self::Etag(version.etag.clone()) }
+    }
+
+    fn sort_key(&self, key: &str) -> String {
+        let text = match self {
+            Self::Etag(etag) => format!("etag {etag}\n{key}"),
+            Self::Marker(modified_ms) => format!("marker {modified_ms}\n{key}"),
+        };
+        Hash::of(text.as_bytes()).to_string()
+    }
+}
+
+impl Whiteouts {
+    pub(super) fn new(items: Arc<Items>) -> Self {
+        Self { items, home: Arc::new(Bucket::system(HOME)) }
+    }
+
+    pub(crate) async fn contains(&self, bucket: BucketId, key: &str) -> Result<bool, DomainError> {
+        Ok(self.date(bucket, key).await?.is_some())
+    }
+
+    /// The date of a key's whiteout, in milliseconds.
+    pub(crate) async fn date(&self, bucket: BucketId, key: &str) -> Result<Option<u64>, DomainError> {
+        self.read(&bucket.to_string(), key).await
+    }
+
+    /// Whether this version of the key was deleted here.
+    pub(crate) async fn has_version(
+        &self,
+        bucket: BucketId,
+        key: &str,
+        version: &Fingerprint,
+    ) -> Result<bool, DomainError> {
+        Ok(self.read(&versions_partition(bucket), &version.sort_key(key)).await?.is_some())
+    }
+
+    pub(super) async fn add_version(
+        &self,
+        bucket: BucketId,
+        key: &str,
+        version: &Fingerprint,
+        date_ms: u64,
+    ) -> Result<(), DomainError> {
+        self.write(versions_partition(bucket), &version.sort_key(key), date_ms).await
+    }
+
+    async fn read(&self, partition: &str, key: &str) -> Result<Option<u64>, DomainError> {
+        let date = |value: &Bytes| value.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+        match self.items.read(&self.home, partition, key).await {
+            Ok(item) => Ok(item.get().values().into_iter().flatten().map(date).max()),
+            Err(ItemError::NoSuchItem) => Ok(None),
+            Err(error) => Err(domain(error)),
+        }
+    }
+
+    /// Writes a whiteout to a quorum, even if one is visible: that one may be from a failed write, and on one node only.
+    pub(super) async fn add(&self, bucket: BucketId, key: &str, date_ms: u64) -> Result<(), DomainError> {
+        self.write(bucket.to_string(), key, date_ms).await
+    }
+
+    async fn write(&self, partition: String, key: &str, date_ms: u64) -> Result<(), DomainError> {
+        let replaced = match self.items.read(&self.home, &partition, key).await {
+            Ok(item) => item.get().context(),
+            Err(ItemError::NoSuchItem) => Context::new(),
+            Err(error) => return Err(domain(error)),
+        };
+        self.items
+            .insert(
+                &self.home,
+                &partition,
+                key,
+                replaced,
+                Some(Bytes::copy_from_slice(&date_ms.to_be_bytes())),
+            )
+            .await
+            .map_err(domain)
+    }
+
+    /// The whiteouts under `prefix` from `first` on, in order, for as long as `wanted` holds.
+    pub(super) async fn list(
+        &self,
+        bucket: BucketId,
+        prefix: &str,
+        first: &str,
+        wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<String>, DomainError> {
+        let mut search = K2vSearch {
+            partition_key: bucket.to_string(),
+            prefix: Some(prefix.to_owned()),
+            start: Some(first[..first.floor_char_boundary(MAX_K2V_KEY)].to_owned()),
+            limit: Some(MAX_LIST_PAGE),
+            ..K2vSearch::default()
+        };
+        let mut keys = Vec::new();
+        while search.start.is_some() {
+            let pages = self.items.read_batch(&self.home, &[search.clone()]).await.map_err(domain)?;
+            let Some(page) = pages.get().first() else { break };
+            for (key, _) in &page.items {
+                if !wanted(key) {
+                    return Ok(keys);
+                }
+                keys.push(key.clone());
+            }
+            search.start.clone_from(&page.next);
+        }
+        Ok(keys)
+    }
+
+    pub(crate) async fn clear(&self, bucket: BucketId) -> Result<(), DomainError> {
+        for partition_key in [bucket.to_string(), versions_partition(bucket)] {
+            let all = K2vDelete { partition_key, ..K2vDelete::default() };
+            self.items.delete_batch(&self.home, &[all]).await.map_err(domain)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,246 @@
+//! Writes that depend on the current object, which may be in the origin, and deletions that must outlast it.
+//!
+//! Each method prepares the key and then calls the one of the same name in [`crate::data::objects::Objects`].
+
+use super::history::history_of;
+use super::remote::unexpected;
+use super::whiteouts::Fingerprint;
+use super::{Fetched, Origin, Overlay};
+use crate::data::blocks::body::Body;
+use crate::data::control::types::{Bucket, VersioningMode};
+use crate::data::error::DomainError;
+use crate::data::objects::purge::PurgedVersion;
+use crate::data::objects::types::{
+    CompleteUpload, CopyObject, DeleteOutcome, Deleted, Deletion, ListRequest, ObjectHead, PutDone,
+    PutObject, Restore, Restored, VersionKind, VersionName,
+};
+use crate::data::rows::precondition::Condition;
+use crate::limits::FAN_OUT;
+use futures::stream::{self, StreamExt as _};
+use hayloft_common::id::VersionId;
+use hayloft_common::schema::{BlockOwner, ObjectMetadata};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+impl Overlay {
+    pub async fn put_if(
+        &self,
+        put: PutObject,
+        condition: Option<Condition>,
+        judge_first: bool,
+        body: Body,
+    ) -> Result<PutDone, DomainError> {
+        if condition.is_some() {
+            self.copy_up(&put.bucket, &put.key).await?;
+        }
+        self.objects.put_if(put, condition, judge_first, body).await
+    }
+
+    pub async fn copy_if(
+        &self,
+        source: &ObjectHead,
+        copy: CopyObject,
+        condition: Option<Condition>,
+    ) -> Result<PutDone, DomainError> {
+        if condition.is_some() {
+            self.copy_up(&copy.bucket, &copy.key).await?;
+        }
+        self.objects.copy_if(source, copy, condition).await
+    }
+
+    pub async fn complete_upload_if(
+        &self,
+        complete: CompleteUpload,
+        condition: Option<Condition>,
+    ) -> Result<PutDone, DomainError> {
+        if condition.is_some() {
+            self.copy_up(&complete.target.bucket, &complete.target.key).await?;
+        }
+        self.objects.complete_upload_if(complete, condition).await
+    }
+
+    pub async fn update_metadata(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        name: Option<VersionName>,
+        change: impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync,
+    ) -> Result<VersionId, DomainError> {
+        self.copy_up(bucket, key).await?;
+        self.objects.update_metadata(bucket, key, name, change).await
+    }
+
+    pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> Result<Deleted, DomainError> {
+        if let Some(origin) = self.origin(bucket).await? {
+            Box::pin(self.prepare_deletions(bucket, &origin, &deletion.key, &[&deletion])).await?;
+        }
+        self.objects.remove(bucket, deletion).await
+    }
+
+    pub async fn remove_many(&self, bucket: &Bucket, deletions: Vec<Deletion>) -> Vec<DeleteOutcome> {
+        let failed = match self.origin(bucket).await {
+            Ok(None) => return self.objects.remove_many(bucket, deletions).await,
+            Ok(Some(origin)) => Box::pin(self.prepare_batch(bucket, &origin, &deletions)).await,
+            Err(error) => deletions.iter().map(|deletion| (deletion.key.clone(), error.clone())).collect(),
+        };
+        let prepared = deletions.iter().filter(|deletion| !failed.contains_key(&deletion.key));
+        let mut done = self.objects.remove_many(bucket, prepared.cloned().collect()).await.into_iter();
+        let outcome = |Deletion { key, version, .. }| match failed.get(&key) {
+            Some(error) => Some(DeleteOutcome { key, version, result: Err(error.clone()) }),
+            None => done.next(),
+        };
+        deletions.into_iter().filter_map(outcome).collect()
+    }
+
+    pub async fn expire_version(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        name: VersionName,
+        only: VersionKind,
+    ) -> Result<(), DomainError> {
+        if let Some(origin) = self.origin(bucket).await? {
+            Box::pin(self.record_deletions(bucket, &origin, key, &[name])).await?;
+        }
+        self.objects.expire_version(bucket, key, name, only).await
+    }
+
+    pub async fn purge_version(
+        &self,
+        version: VersionId,
+        owner: &BlockOwner,
+    ) -> Result<PurgedVersion, DomainError> {
+        if let BlockOwner::Object { bucket, key, .. } | BlockOwner::Converted { bucket, key, .. } = owner
+            && let Some(origin) = self.origin_in(&*self.control.settings(*bucket).await?)?
+            && self.objects.has_blocks(version, owner).await?
+        {
+            let bucket = Bucket { name: bucket.to_string(), row: self.control.bucket_row(*bucket).await? };
+            self.record_deletions(&bucket, &origin, key, &[VersionName::of(owner.version(version))]).await?;
+        }
+        self.objects.purge_version(version, owner).await
+    }
+
+    pub async fn delete_bucket(&self, bucket: &Bucket) -> Result<(), DomainError> {
+        if self.origin(bucket).await?.is_some()
+            && !self.list(bucket, ListRequest { max: 1, ..ListRequest::default() }).await?.entries.is_empty()
+        {
+            return Err(DomainError::BucketNotEmpty { name: bucket.name.clone() });
+        }
+        self.objects.delete_bucket(bucket).await
+    }
+
+    pub async fn restore(&self, bucket: &Arc<Bucket>, restore: &Restore) -> Result<Restored, DomainError> {
+        if self.origin(bucket).await?.is_some_and(|origin| !origin.is_filled) {
+            let reason = "The bucket is still being migrated, so the versions to restore may not have arrived. Wait until it is filled.";
+            return Err(DomainError::BucketState { reason });
+        }
+        self.objects.restore(bucket, restore).await
+    }
+
+    /// Returns the keys that could not be prepared.
+    async fn prepare_batch(
+        &self,
+        bucket: &Bucket,
+        origin: &Origin,
+        deletions: &[Deletion],
+    ) -> BTreeMap<String, DomainError> {
+        let mut by_key: BTreeMap<&str, Vec<&Deletion>> = BTreeMap::new();
+        for deletion in deletions {
+            by_key.entry(&deletion.key).or_default().push(deletion);
+        }
+        let mut work = Vec::new();
+        for (key, deletions) in by_key {
+            work.push(async move {
+                let prepared = self.prepare_deletions(bucket, origin, key, &deletions).await;
+                prepared.err().map(|error| (key.to_owned(), error))
+            });
+        }
+        let failed: Vec<_> = stream::iter(work).buffer_unordered(FAN_OUT).collect().await;
+        failed.into_iter().flatten().collect()
+    }
+
+    async fn prepare_deletions(
+        &self,
+        bucket: &Bucket,
+        origin: &Origin,
+        key: &str,
+        deletions: &[&Deletion],
+    ) -> Result<(), DomainError> {
+        if deletions.iter().any(|deletion| deletion.condition.is_some()) {
+            self.copy_up(bucket, key).await?;
+        }
+        let names: Vec<VersionName> = deletions.iter().filter_map(|deletion| deletion.version).collect();
+        self.record_deletions(bucket, origin, key, &names).await
+    }
+
+    /// Records that these versions of a key are about to be deleted permanently. Names of no version leave no record.
+    async fn record_deletions(
+        &self,
+        bucket: &Bucket,
+        origin: &Origin,
+        key: &str,
+        names: &[VersionName],
+    ) -> Result<(), DomainError> {
+        let mut versions = BTreeSet::new();
+        for name in names {
+            versions.extend(self.fingerprint(bucket, key, *name).await?);
+        }
+        // Without versioning, the origin's object is the version `null` even before it arrives.
+        let is_versioned = self.control.versioning_mode(bucket.id()).await? == VersioningMode::Enabled;
+        if !versions.is_empty() || (!is_versioned && names.contains(&VersionName::Null)) {
+            self.detach(bucket, origin, key).await?;
+        }
+        for version in versions {
+            self.whiteouts.add_version(bucket.id(), key, &version, self.env.wall_millis()).await?;
+        }
+        Ok(())
+    }
+
+    /// `None`: there is no such version.
+    async fn fingerprint(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        name: VersionName,
+    ) -> Result<Option<Fingerprint>, DomainError> {
+        match self.objects.head_version(bucket, key, Some(name), None).await {
+            Ok(head) => Ok(Some(Fingerprint::of(&head.version))),
+            Err(DomainError::DeleteMarker { modified_ms, .. }) => Ok(Some(Fingerprint::Marker(modified_ms))),
+            Err(DomainError::NoSuchVersion { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Makes a key independent of the origin, so that one of its versions can be deleted. With versioning, its other versions must not
+    /// go with it, so they are imported first.
+    async fn detach(&self, bucket: &Bucket, origin: &Origin, key: &str) -> Result<(), DomainError> {
+        let now_ms = self.env.wall_millis();
+        if self.control.versioning_mode(bucket.id()).await? != VersioningMode::Enabled {
+            return self.whiteouts.add(bucket.id(), key, now_ms).await;
+        }
+        // With versioning, the date stays that of the first whiteout: nothing was imported after it.
+        if let Some(since_ms) = self.whiteouts.date(bucket.id(), key).await? {
+            return self.whiteouts.add(bucket.id(), key, since_ms).await;
+        }
+        match self.import_all_versions(bucket, origin, key).await {
+            // A filled bucket does not depend on its origin. The attempt is for versions that were written there since.
+            Err(DomainError::Origin { .. }) if origin.is_filled => {}
+            imported => imported?,
+        }
+        self.whiteouts.add(bucket.id(), key, now_ms).await
+    }
+
+    async fn import_all_versions(
+        &self,
+        bucket: &Bucket,
+        origin: &Origin,
+        key: &str,
+    ) -> Result<(), DomainError> {
+        let history = history_of(&*origin.remote, key).await?;
+        match self.import_history(&Arc::new(bucket.clone()), origin, key, history, &|_| ()).await? {
+            Fetched::Stored(_) | Fetched::Shadowed => Ok(()),
+            Fetched::Conflict => Err(DomainError::Contention),
+            Fetched::NotFound => Err(unexpected(format!("a listed version of {key} does not exist"))),
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Starting writes of the rows that conditional writes can target: those of objects and of bucket aliases.
+//!
+//! Plain writes of such rows take part in the same order. A plain write that nodes refuse as outdated may still have reached one of them,
+//! and another writer may have built on it. Sending it again with a higher stamp could then apply it twice, so it continues as a
+//! [`ConditionalWrite`] without a condition, which first finds out. Only if that is impossible is it repeated ([`Repeats`]).
+
+use super::conditional::ConditionalWrite;
+use super::precondition::Condition;
+use super::{Rows, all};
+use crate::data::error::DomainError;
+use crate::data::feed::{Change, Outbox, Shard, read_object};
+use crate::data::store::{Put, StoreError, Tried};
+use crate::limits::MAX_WRITE_ATTEMPTS;
+use hayloft_common::cas::{CasRow, End, Wanted};
+use hayloft_common::planted::PlantedBug;
+use hayloft_common::schema::place_of;
+use hayloft_common::stamp::Stamp;
+use hayloft_proto::message::table::{ReadRow, RowBytes};
+use hayloft_proto::quorum::cas::StepOutcome;
+
+/// How many more times a plain write with an unknown outcome may be repeated. Every client would retry on the error
+/// anyway. A reader may then see the write twice, before and after another one (`common/docs/conditional-writes.md`,
+/// "Unknown outcomes").
+pub(crate) struct Repeats(usize);
+
+impl Repeats {
+    pub(crate) fn new(rows: &Rows) -> Self {
+        Self(if rows.planted.has(PlantedBug::NeverRepeat) { 0 } else { MAX_WRITE_ATTEMPTS })
+    }
+
+    /// Uses up one repeat if `error` means that the outcome is unknown because other writers overtook the write.
+    /// Returns any other error, and this one too once no repeat is left.
+    pub(crate) fn allow_after(&mut self, error: DomainError) -> Result<(), DomainError> {
+        if matches!(error, DomainError::Overtaken) && self.take() { Ok(()) } else { Err(error) }
+    }
+
+    /// Uses up one repeat, if one is left.
+    pub(crate) fn take(&mut self) -> bool {
+        let is_left = self.0 > 0;
+        self.0 -= usize::from(is_left);
+        is_left
+    }
+}
+
+/// How [`Rows::compare_and_set`] ended.
+pub(crate) enum Ended {
+    Written,
+    /// The condition failed on this row.
+    Failed(Option<CasRow>),
+}
+
+/// One attempt of a plain write: the object's row, its companions, and what it changes.
+pub(crate) struct PlainWrite {
+    pub(crate) rows: Vec<RowBytes>,
+    pub(crate) changes: Vec<Change>,
+}
+
+/// A plain write that nodes refused as outdated.
+pub(crate) struct Refused {
+    pub(crate) newest: Stamp,
+    /// `None` if no node stored it.
+    pub(crate) tried: Option<Tried>,
+}
+
+impl Rows {
+    /// Starts a write of an object's row that has a client's condition. Fails at once if it finds the condition false.
+    pub(crate) async fn begin_write_if(
+        &self,
+        shard: Shard,
+        key: &str,
+        condition: Condition,
+    ) -> Result<ConditionalWrite, DomainError> {
+        let read = read_object(shard, key);
+        let turn = self.turns.join(&read);
+        let operation =
+            self.store.conditional(&self.clock, read, condition.holds.wanted(), Stamp::ZERO, None);
+        ConditionalWrite::begin(operation, Some(condition), key, turn, self.feed.outbox(shard)).await
+    }
+
+    /// Starts a write of an object's row that has no condition, but depends on what the row holds. One round trip.
+    pub(crate) async fn begin_write(&self, shard: Shard, key: &str) -> Result<ConditionalWrite, DomainError> {
+        self.begin_write_after(key, Refused { newest: Stamp::ZERO, tried: None }, self.feed.outbox(shard))
+            .await
+    }
+
+    /// Sends one attempt of a plain write with its events, and ends the write unless nodes refuse it. One round trip.
+    pub(crate) async fn send_plain(
+        &self,
+        outbox: &mut Outbox,
+        stamp: Stamp,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+    ) -> Result<Option<Refused>, DomainError> {
+        let place = place_of(&outbox.shard().partition_key());
+        Self::end_plain(outbox, stamp, self.store.put_rows(place, stamp, rows, events).await).await
+    }
+
+    /// Ends a plain write with the outcome of an attempt, unless nodes refused it.
+    pub(crate) async fn end_plain(
+        outbox: &mut Outbox,
+        stamp: Stamp,
+        outcome: Result<Put, StoreError>,
+    ) -> Result<Option<Refused>, DomainError> {
+        match outcome {
+            Ok(Put::Done(receipt)) => outbox.commit(stamp, Some((stamp, receipt))).await.map(|()| None),
+            Ok(Put::Outdated { newest, tried }) => {
+                if tried.is_none() {
+                    outbox.forget_last();
+                }
+                Ok(Some(Refused { newest, tried }))
+            }
+            Err(error) => Err(outbox.fail(error.into()).await),
+        }
+    }
+
+    /// Sends what `make` builds as a plain write. Returns its stamp and, if nodes refused the write as outdated, the conditional
+    /// write that continues it. One round trip, or two if it is refused.
+    pub(crate) async fn write_optimistically(
+        &self,
+        shard: Shard,
+        key: &str,
+        make: impl FnOnce(Stamp) -> PlainWrite + Send,
+    ) -> Result<(Stamp, Option<ConditionalWrite>), DomainError> {
+        let turn = self.turns.join(&read_object(shard, key));
+        let acting = turn.wait().await;
+        let (stamp, mut outbox) = (self.clock.next(), self.feed.outbox(shard));
+        let PlainWrite { rows, changes } = make(stamp);
+        let events = outbox.attempt(stamp, changes);
+        let refused = self.send_plain(&mut outbox, stamp, rows, events).await?;
+        drop(acting);
+        let Some(refused) = refused else { return Ok((stamp, None)) };
+        Ok((stamp, Some(self.begin_write_after(key, refused, outbox).await?)))
+    }
+
+    /// As `begin_write`, with a refused plain write as the first attempt.
+    pub(crate) async fn begin_write_after(
+        &self,
+        key: &str,
+        Refused { newest, tried }: Refused,
+        outbox: Outbox,
+    ) -> Result<ConditionalWrite, DomainError> {
+        let read = read_object(outbox.shard(), key);
+        let turn = self.turns.join(&read);
+        let mut operation = self.store.conditional(&self.clock, read, Wanted::Anything, newest, tried);
+        if !self.planted.has(PlantedBug::NeverRepeat) {
+            operation.may_repeat();
+        }
+        ConditionalWrite::begin(operation, None, key, turn, outbox).await
+    }
+
+    /// Continues a refused plain write that some node may have stored. Returns `None` if it took effect after all.
+    pub(crate) async fn resume_plain_write(
+        &self,
+        key: &str,
+        Refused { newest, tried }: Refused,
+        outbox: Outbox,
+    ) -> Result<Option<ConditionalWrite>, DomainError> {
+        let read = read_object(outbox.shard(), key);
+        let turn = self.turns.join(&read);
+        let operation = self.store.conditional(&self.clock, read, Wanted::Anything, newest, tried);
+        ConditionalWrite::begin(operation, None, key, turn, outbox).await?.unless_committed().await
+    }
+
+    /// Runs a conditional write of an alias. For each attempt, `judge` checks
+    /// the current row and `make` builds the new one with the attempt's ballot as its stamp.
+    pub(crate) async fn compare_and_set(
+        &self,
+        read: ReadRow,
+        wanted: Wanted,
+        judge: impl Fn(Option<&CasRow>) -> bool + Send + Sync,
+        make: impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync,
+    ) -> Result<Ended, DomainError> {
+        let mut operation = self.store.conditional(&self.clock, read, wanted, Stamp::ZERO, None);
+        let mut found = operation.prepare().await?;
+        loop {
+            found = match found {
+                StepOutcome::Row if judge(operation.row()) => {
+                    operation.write(make(operation.stamp()), Vec::new()).await?
+                }
+                StepOutcome::Row => operation.fail().await?,
+                StepOutcome::Over(End::Written(_)) => return Ok(Ended::Written),
+                StepOutcome::Over(End::Failed) => return Ok(Ended::Failed(operation.row().cloned())),
+                StepOutcome::Over(End::Unknown) => {
+                    return Err(DomainError::Overtaken);
+                }
+            };
+        }
+    }
+
+    /// A plain write of the tombstones of objects of one shard. `tombstone` builds the row of a key. One round trip, unless this
+    /// gateway's clock is behind.
+    pub(crate) async fn delete(
+        &self,
+        shard: Shard,
+        changes: &[Change],
+        tombstone: impl Fn(&str, Stamp) -> RowBytes + Send + Sync,
+    ) -> Result<(), DomainError> {
+        let mut repeats = Repeats::new(self);
+        while let Err(error) = self.try_delete(shard, changes, &tombstone).await {
+            repeats.allow_after(error)?;
+        }
+        Ok(())
+    }
+
+    async fn try_delete(
+        &self,
+        shard: Shard,
+        changes: &[Change],
+        tombstone: &(impl Fn(&str, Stamp) -> RowBytes + Send + Sync),
+    ) -> Result<(), DomainError> {
+        let (mut attempts, mut outbox) = (self.plain_attempts(Stamp::ZERO), self.feed.outbox(shard));
+        loop {
+            let stamp = attempts.stamp();
+            let rows = changes.iter().map(|change| tombstone(&change.key, stamp)).collect();
+            let events = outbox.attempt(stamp, changes.to_vec());
+            match self.send_plain(&mut outbox, stamp, rows, events).await? {
+                None => return Ok(()),
+                Some(Refused { newest, tried: Some(tried) }) => {
+                    // Some node may hold the rows. Each row is a consensus register of its own, so each is resumed
+                    // separately.
+                    let one = |n: usize| {
+                        let (change, outbox) = (&changes[n], outbox.of_one_change(n));
+                        let refused = Refused { newest, tried: Some(tried.of_one_row(n)) };
+                        async move {
+                            match self.resume_plain_write(&change.key, refused, outbox).await? {
+                                None => Ok(()),
+                                Some(write) => {
+                                    write
+                                        .run_with_row(change.clone(), |stamp| tombstone(&change.key, stamp))
+                                        .await
+                                }
+                            }
+                        }
+                    };
+                    return all((0..changes.len()).map(one).collect()).await.map(|_: Vec<()>| ());
+                }
+                Some(Refused { newest, tried: None }) => attempts.retry_above(newest).await?,
+            }
+        }
+    }
+}

@@ -1,0 +1,463 @@
+//! The driver of conditional writes to an object's row. Every operation that depends on what a key holds runs through it.
+//!
+//! A write is a series of *attempts*. For each, the driver reads the row from a quorum and obtains promises for a ballot (prepare),
+//! checks the client's condition, and asks the operation's [`Plan`] what to do. It then writes the rows (accept) or aborts. If another
+//! writer came in between, it starts the next attempt on the row that this writer left.
+//!
+//! A refused attempt may still have reached some nodes, and another writer may have built on it. The driver therefore finds out what
+//! became of earlier attempts before it retries or aborts, and gives exactly one of three answers:
+//!
+//! - [`Outcome::Committed`]: one attempt took effect, not necessarily the last.
+//! - [`Outcome::Aborted`], a failed condition or `Conflict`: no attempt took effect, and none ever will.
+//! - Any other error: it is unknown, for example because too few nodes answer.
+//!
+//! Each attempt carries the events of its changes, and the driver settles them before it answers ([`Outbox`]).
+//!
+//! The protocol and its proof are in `common/docs/conditional-writes.md`.
+
+use super::precondition::{Condition, Precondition};
+use super::turns::{self, Acting, Turn};
+use crate::data::error::DomainError;
+use crate::data::feed::{Change, Outbox};
+use crate::data::store::{Conditional, ConditionalError, StoreError, row_bytes};
+use crate::limits::{MAX_WRITE_ATTEMPTS, OUTCOME_POLL_INTERVAL, OUTCOME_TIMEOUT};
+use hayloft_common::cas::{CasRow, End, IdempotencyToken};
+use hayloft_common::schema::{ObjectRow, Slot};
+use hayloft_common::stamp::Stamp;
+use hayloft_proto::message::table::RowBytes;
+use hayloft_proto::quorum::cas::StepOutcome;
+use std::convert::Infallible;
+use tokio::time::Instant;
+
+/// What an operation does in one attempt.
+pub(crate) enum Step<A> {
+    /// Writes these rows in one transaction, the object's own first. `etag` is that of the object they leave, if any. `changes` are for
+    /// the change feed.
+    Commit { rows: Vec<RowBytes>, etag: Option<String>, changes: Vec<Change> },
+    /// Writes nothing and ends with this value, unless an earlier attempt turns out to have taken effect.
+    Abort(A),
+}
+
+impl<A> Step<A> {
+    /// Commits rows of one key, the object's own first, that change nothing that a client has asked for.
+    pub(crate) fn commit(rows: &[ObjectRow]) -> Self {
+        Self::commit_changes(rows, Vec::new())
+    }
+
+    /// Commits rows of one key, the object's own first.
+    pub(crate) fn commit_changes(rows: &[ObjectRow], changes: Vec<Change>) -> Self {
+        let etag = rows.first().and_then(ObjectRow::live).map(|version| version.etag.clone());
+        Self::Commit { rows: rows.iter().map(row_bytes).collect(), etag, changes }
+    }
+}
+
+/// An operation on one key, as a function from the key's current state to a [`Step`].
+pub(crate) trait Plan: Send {
+    type Abort: Send;
+
+    /// Work that may take long, and so is done before the attempt waits for its turn.
+    fn before_attempt(
+        &mut self,
+        _write: &ConditionalWrite,
+    ) -> impl Future<Output = Result<(), DomainError>> + Send {
+        async { Ok(()) }
+    }
+
+    /// Decides an attempt. What it reads of the key cannot change unnoticed before the attempt commits, because every change of a key
+    /// writes the object's row. An error ends the write at once, and leaves its outcome unknown if there was an earlier attempt.
+    fn decide(
+        &mut self,
+        write: &mut ConditionalWrite,
+    ) -> impl Future<Output = Result<Step<Self::Abort>, DomainError>> + Send;
+
+    /// What an earlier request with the same idempotency token changed, when it wrote the row with `stamp`.
+    fn repeated(&self, _write: &ConditionalWrite, _stamp: Stamp) -> Option<Change> {
+        None
+    }
+}
+
+/// A plan that always commits, and whose rows follow from the current row and the stamp alone.
+pub(crate) struct Always<F>(pub(crate) F);
+
+impl<F: Fn(&ConditionalWrite) -> Step<Infallible> + Send> Plan for Always<F> {
+    type Abort = Infallible;
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<Infallible>, DomainError> {
+        Ok(self.0(write))
+    }
+}
+
+/// A plan that writes one row which leaves no object, such as a tombstone.
+struct Remove<F> {
+    make: F,
+    change: Change,
+}
+
+impl<F: Fn(Stamp) -> RowBytes + Send> Plan for Remove<F> {
+    type Abort = Infallible;
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<Infallible>, DomainError> {
+        Ok(Step::Commit {
+            rows: vec![(self.make)(write.stamp())],
+            etag: None,
+            changes: vec![self.change.clone()],
+        })
+    }
+
+    fn repeated(&self, _: &ConditionalWrite, _: Stamp) -> Option<Change> {
+        Some(self.change.clone())
+    }
+}
+
+/// How a write ended.
+pub(crate) enum Outcome<A> {
+    Committed(Committed),
+    Aborted(A),
+}
+
+/// Which attempt took effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Committed {
+    /// The last one, directly.
+    Last,
+    /// One on which other writers have built since, or an earlier request with the same idempotency token.
+    Earlier,
+}
+
+/// Where a write stands after a round of messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Status {
+    /// Nothing has taken effect, and the condition holds of [`ConditionalWrite::row`].
+    Open,
+    Committed,
+}
+
+/// A write of an object's row that replaces exactly the state on which it was decided.
+pub(crate) struct ConditionalWrite {
+    operation: Box<dyn Conditional>,
+    /// The client's condition, if it has one.
+    condition: Option<Precondition>,
+    key: String,
+    /// Held during this write's turn, in which the gateway's other writes of the row wait.
+    acting: Option<Acting>,
+    turn: Turn,
+    is_prepared: bool,
+    /// The idempotency token of the client's request.
+    call: Option<IdempotencyToken>,
+    status: Status,
+    /// The stamp of the attempt that took effect.
+    written: Option<Stamp>,
+    /// When the first attempt was sent, by the counter of [`Turn::now`].
+    first_sent: Option<u64>,
+    /// Tombstones for the versions that the attempts so far have created.
+    created: Box<[ObjectRow]>,
+    outbox: Outbox,
+}
+
+/// What plans see and set.
+impl ConditionalWrite {
+    /// The ballot of this attempt. Its rows must carry it as their stamp.
+    pub(crate) fn stamp(&self) -> Stamp {
+        self.operation.stamp()
+    }
+
+    /// The object's row as a quorum holds it, tombstones included.
+    pub(crate) fn row(&self) -> Option<&ObjectRow> {
+        match self.operation.row() {
+            Some(CasRow::Object(row)) => Some(row),
+            _ => None,
+        }
+    }
+
+    /// See [`hayloft_common::cas::Proposer::row_stamp`].
+    pub(crate) fn row_stamp(&self) -> Stamp {
+        self.operation.row_stamp()
+    }
+
+    /// The stamp of the attempt that took effect. It may be that of an earlier request with the same idempotency token.
+    pub(crate) fn written(&self) -> Option<Stamp> {
+        self.written
+    }
+
+    /// Whether some node may hold the rows of an earlier attempt.
+    pub(crate) fn was_tried(&self) -> bool {
+        self.operation.was_tried()
+    }
+
+    /// Sets the rows that are written if the write aborts after an attempt was sent. That attempt may have changed rows of versions on
+    /// some nodes, and anti-entropy would spread the change.
+    pub(crate) fn restore_on_abort(&mut self, rows: Vec<ObjectRow>) {
+        self.operation.withdraw(rows);
+    }
+
+    /// As [`ConditionalWrite::restore_on_abort`], with tombstones for the versions that the attempts create.
+    pub(crate) fn delete_on_abort(&mut self, tombstones: Vec<ObjectRow>) {
+        self.operation.withdraw(tombstones.clone());
+        self.created = tombstones.into();
+    }
+}
+
+impl ConditionalWrite {
+    /// Starts a write, and returns an error immediately if its condition is false. This normally takes one round trip, and more if the row
+    /// must be rewritten. A write with a condition skips the prepare if another write through this gateway has just read the row.
+    pub(super) async fn begin(
+        mut operation: Box<dyn Conditional>,
+        condition: Option<Condition>,
+        key: &str,
+        turn: Turn,
+        outbox: Outbox,
+    ) -> Result<Self, DomainError> {
+        let call = condition.as_ref().and_then(|condition| condition.call);
+        if let Some(call) = call {
+            operation.set_token(call);
+        }
+        let mut write = Self {
+            operation,
+            condition: condition.map(|condition| condition.holds),
+            key: key.to_owned(),
+            acting: turn.wait().await,
+            turn,
+            is_prepared: false,
+            call,
+            status: Status::Open,
+            written: None,
+            first_sent: None,
+            created: Box::default(),
+            outbox,
+        };
+        write.check_known()?;
+        // If another write has just read the row, preparing now would only invalidate its ballot.
+        if write.condition.is_none() || write.turn.seen(write.acting.as_ref()).is_none() {
+            write.status = match write.prepare().await {
+                Ok(status) => status,
+                Err(error) => return Err(write.outbox.fail(error).await),
+            };
+        }
+        // The caller may receive a long body before it runs the write.
+        write.acting = None;
+        Ok(write)
+    }
+
+    /// Ends the write if its first attempt, a plain write, has turned out to have taken effect. Otherwise returns it.
+    pub(super) async fn unless_committed(mut self) -> Result<Option<Self>, DomainError> {
+        if self.status == Status::Open { Ok(Some(self)) } else { self.commit_events().await.map(|()| None) }
+    }
+
+    async fn commit_events(&mut self) -> Result<(), DomainError> {
+        let receipt = self.operation.receipt().map(|receipt| (self.stamp(), receipt));
+        self.outbox.commit(self.effective_attempt(), receipt).await
+    }
+
+    /// Runs attempts until one commits or the plan aborts.
+    pub(crate) async fn run<P: Plan>(&mut self, plan: &mut P) -> Result<Outcome<P::Abort>, DomainError> {
+        let outcome = self.run_attempts(plan).await;
+        self.acting = None;
+        match outcome {
+            Ok(Outcome::Committed(by)) => {
+                let id = self.effective_attempt();
+                if !self.outbox.has(id) {
+                    let change = plan.repeated(self, id);
+                    self.outbox.add_unsent(id, change.into_iter().collect());
+                }
+                self.commit_events().await.map(|()| Outcome::Committed(by))
+            }
+            Ok(aborted) => self.outbox.abort().await.map(|()| aborted),
+            Err(error) => Err(self.outbox.fail(error).await),
+        }
+    }
+
+    /// The stamp of the attempt that took effect, also if that is known only because its version is the current object.
+    fn effective_attempt(&self) -> Stamp {
+        let by_version = || self.outbox.attempt_of(&self.row()?.live()?.id.to_string());
+        self.written.or_else(by_version).unwrap_or_else(|| self.row_stamp())
+    }
+
+    async fn run_attempts<P: Plan>(&mut self, plan: &mut P) -> Result<Outcome<P::Abort>, DomainError> {
+        for _ in 0..MAX_WRITE_ATTEMPTS {
+            plan.before_attempt(self).await?;
+            if self.take_turn().await? == Status::Committed {
+                return Ok(Outcome::Committed(Committed::Earlier));
+            }
+            match plan.decide(self).await? {
+                Step::Commit { rows, etag, changes } => {
+                    let events = self.outbox.attempt(self.stamp(), changes);
+                    if self.accept(rows, events, etag.as_deref()).await? == Status::Committed {
+                        let by = if self.written == Some(self.stamp()) {
+                            Committed::Last
+                        } else {
+                            Committed::Earlier
+                        };
+                        return Ok(Outcome::Committed(by));
+                    }
+                }
+                Step::Abort(value) => {
+                    let since = self.turn.now();
+                    let found = self.operation.fail().await.map_err(|e| self.failed(e))?;
+                    if found == StepOutcome::Over(End::Failed) {
+                        return Ok(Outcome::Aborted(value));
+                    }
+                    // The row that the plan saw was replaced, or an earlier attempt took effect after all.
+                    self.status = self.evaluate(found, since, None).await?;
+                }
+            }
+        }
+        Err(self.contention())
+    }
+
+    /// Runs a write of one row that leaves no object, such as a tombstone.
+    pub(crate) async fn run_with_row(
+        mut self,
+        change: Change,
+        make: impl Fn(Stamp) -> RowBytes + Send + Sync,
+    ) -> Result<(), DomainError> {
+        self.run(&mut Remove { make, change }).await.map(drop)
+    }
+
+    /// The error for a write that has used up its attempts on conflicts with other writers.
+    pub(crate) fn contention(&self) -> DomainError {
+        let maybe_written = self.operation.was_tried();
+        self.failed(ConditionalError { error: StoreError::Contended, maybe_written })
+    }
+
+    /// Waits until no other write of the row is acting in this gateway, and prepares if that has not been done.
+    async fn take_turn(&mut self) -> Result<Status, DomainError> {
+        if self.status == Status::Open && self.acting.is_none() {
+            self.acting = self.turn.wait().await;
+            self.check_known()?;
+        }
+        if self.status == Status::Open && !self.is_prepared {
+            self.status = self.prepare().await?;
+        }
+        if self.status == Status::Committed {
+            // The caller may go on with another write of the row, which would wait for this one's turn.
+            self.acting = None;
+        }
+        Ok(self.status)
+    }
+
+    /// Fails without contacting any node if another write through this gateway has confirmed a state in which the condition is false.
+    fn check_known(&mut self) -> Result<(), DomainError> {
+        let Some(condition) = &self.condition else { return Ok(()) };
+        if self.call.is_some() {
+            // The known state may be the effect of this very request, sent before.
+            return Ok(());
+        }
+        let known = self.turn.stood(self.acting.as_ref()).filter(|_| !self.operation.was_tried());
+        let verdict = known.map_or(Ok(()), |known| condition.check_etag(known.etag.as_deref(), &self.key));
+        if verdict.is_err() {
+            self.acting = None;
+        }
+        verdict
+    }
+
+    async fn prepare(&mut self) -> Result<Status, DomainError> {
+        let since = self.turn.now();
+        self.is_prepared = true;
+        let found = self.operation.prepare().await.map_err(|e| self.failed(e))?;
+        self.evaluate(found, since, None).await
+    }
+
+    /// Sends an attempt's rows. Returns `Open` if the attempt did not commit and the next one has been prepared. If there is no quorum, a
+    /// write with a condition polls for its outcome until `OUTCOME_TIMEOUT`.
+    async fn accept(
+        &mut self,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+        etag: Option<&str>,
+    ) -> Result<Status, DomainError> {
+        let since = self.turn.now();
+        self.first_sent.get_or_insert(since);
+        let mut result = self.operation.write(rows, events).await;
+        let deadline = Instant::now() + OUTCOME_TIMEOUT;
+        let is_unknown = |result: &Result<StepOutcome, ConditionalError>| {
+            result.as_ref().is_err_and(|e| e.maybe_written && matches!(e.error, StoreError::Unavailable(_)))
+        };
+        while self.condition.is_some() && is_unknown(&result) && Instant::now() < deadline {
+            // Nodes may answer again and show what became of the attempt. Preparing does not send it a second time.
+            tokio::time::sleep(OUTCOME_POLL_INTERVAL).await;
+            result = self.operation.prepare().await;
+        }
+        let found = result.map_err(|e| self.failed(e))?;
+        let status = self.evaluate(found, since, etag).await;
+        // A write that must retry keeps its turn. Two that prepared in each other's turns would invalidate each other forever.
+        if !matches!(status, Ok(Status::Open)) {
+            self.acting = None;
+        }
+        status
+    }
+
+    /// Interprets the result of a step, and checks the client's condition on the row. A failed condition is returned only once it is
+    /// certain that no attempt took effect. `since` is the value of `Turn::now` before the step, and `etag` is that of the object that its
+    /// attempt wrote.
+    async fn evaluate(
+        &mut self,
+        mut found: StepOutcome,
+        since: u64,
+        etag: Option<&str>,
+    ) -> Result<Status, DomainError> {
+        loop {
+            if found == StepOutcome::Row
+                && let Some(slot) = self.own_current_version()
+            {
+                found = self.abort_except(slot).await?;
+                if found == StepOutcome::Over(End::Failed) {
+                    return Ok(Status::Committed);
+                }
+                continue;
+            }
+            let current =
+                self.operation.row().filter(|row| row.is_live()).and_then(CasRow::etag).map(str::to_owned);
+            let object = self.row().and_then(ObjectRow::live);
+            let refusal =
+                self.condition.as_ref().and_then(|condition| condition.check(object, &self.key).err());
+            found = match (found, &self.condition) {
+                (StepOutcome::Row, _) if refusal.is_none() => {
+                    turns::note(self.acting.as_mut(), since, current.as_deref(), false);
+                    return Ok(Status::Open);
+                }
+                (StepOutcome::Row, _) => self.operation.fail().await.map_err(|e| self.failed(e))?,
+                (StepOutcome::Over(End::Written(stamp)), _) => {
+                    self.written = Some(stamp);
+                    if let Some(first_sent) = self.first_sent {
+                        turns::note(self.acting.as_mut(), first_sent, etag, true);
+                    }
+                    return Ok(Status::Committed);
+                }
+                (StepOutcome::Over(End::Failed), Some(_)) => {
+                    turns::note(self.acting.as_mut(), since, current.as_deref(), true);
+                    return Err(refusal.unwrap_or(DomainError::Conflict));
+                }
+                (StepOutcome::Over(End::Failed), None) => {
+                    return Err(DomainError::Internal(
+                        "an unconditional write reported a failed condition".into(),
+                    ));
+                }
+                (StepOutcome::Over(End::Unknown), _) => return Err(DomainError::Overtaken),
+            };
+        }
+    }
+
+    /// The slot of the current object, if one of this write's attempts created it. Such an attempt took effect even if nobody built on
+    /// its row: the version was found on some node when the versions above it were deleted, and became current.
+    fn own_current_version(&self) -> Option<Slot> {
+        let slot = self.row()?.live()?.id.slot()?;
+        self.created.iter().any(|row| row.slot == slot).then_some(slot)
+    }
+
+    /// Aborts all attempts but the one whose version is in `slot`.
+    async fn abort_except(&mut self, slot: Slot) -> Result<StepOutcome, DomainError> {
+        self.operation.withdraw(self.created.iter().filter(|row| row.slot != slot).cloned().collect());
+        let found = self.operation.fail().await.map_err(|e| self.failed(e))?;
+        self.operation.withdraw(self.created.to_vec());
+        Ok(found)
+    }
+
+    fn failed(&self, error: ConditionalError) -> DomainError {
+        match (DomainError::from(error), &self.condition) {
+            // Nothing was written. A client with a condition should read the object again before it retries.
+            (DomainError::Contention, Some(_)) => DomainError::Conflict,
+            (DomainError::Locked { why, .. }, _) => DomainError::Locked { key: self.key.clone(), why },
+            (error, _) => error,
+        }
+    }
+}

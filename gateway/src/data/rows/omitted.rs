@@ -1,0 +1,74 @@
+//! Merging pages from which nodes have omitted their tombstones.
+//!
+//! A tombstone matters to a plain read only if another replica has a live row in its place. Such pages can therefore be merged up to
+//! the first live row that some reply lacks. A monotonic read must also know that the tombstones are on a write quorum, which equal
+//! digests show. From the first disagreement on, the range has to be read again with its tombstones.
+//!
+//! A node that ignores the request sends its tombstones, so its reply needs no special treatment.
+
+use super::read::{Reading, Seen};
+use crate::data::store::Replies;
+use hayloft_common::schema::Row;
+use hayloft_proto::message::table::OmittedRun;
+use std::collections::BTreeMap;
+
+/// How much one read asks of each node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReadSize {
+    /// Entries in the reply.
+    pub(crate) limit: usize,
+    /// Tombstones that may be omitted.
+    pub(crate) omit: u32,
+}
+
+/// The rows of a quorum's replies, merged. They are complete below `next`.
+pub(crate) struct MergedRange<R> {
+    pub(crate) rows: BTreeMap<Vec<u8>, Seen<R>>,
+    /// `None` at the end of the range.
+    pub(crate) next: Option<Vec<u8>>,
+    /// Whether a disagreement ended the page early, possibly at its start.
+    pub(crate) is_cut: bool,
+}
+
+impl<R: Row> MergedRange<R> {
+    /// Ends the page, which began at `from`, where omitted tombstones could first change the result.
+    pub(crate) fn cut_at_disagreement<T>(
+        &mut self,
+        reading: Reading,
+        from: &[u8],
+        replies: &Replies<T>,
+        omitted: impl Fn(&T) -> &[OmittedRun],
+    ) {
+        let runs: Vec<&[OmittedRun]> = replies.all.iter().map(omitted).collect();
+        if runs.iter().all(|runs| runs.is_empty()) {
+            return;
+        }
+        let lacking = self.rows.iter().find(|(_, seen)| seen.row.is_live() && !seen.is_in_all(runs.len()));
+        let unconfirmed = match reading {
+            Reading::Plain => None,
+            Reading::Monotonic if replies.lasting => first_difference(&runs),
+            Reading::Monotonic => Some(Vec::new()),
+        };
+        let first = lacking.map(|(at, _)| at.clone()).into_iter().chain(unconfirmed).min();
+        if let Some(cut) = first.filter(|cut| self.next.as_ref().is_none_or(|next| cut < next)) {
+            self.end_at(cut.max(from.to_vec()));
+            self.is_cut = true;
+        }
+    }
+
+    pub(crate) fn end_at(&mut self, next: Vec<u8>) {
+        self.rows.split_off(&next);
+        self.next = Some(next);
+    }
+}
+
+/// The sort key below which all replies have omitted the same tombstones. `None` if they agree throughout.
+fn first_difference(replies: &[&[OmittedRun]]) -> Option<Vec<u8>> {
+    let (first, others) = replies.split_first()?;
+    if others.iter().all(|runs| runs == first) {
+        return None;
+    }
+    let common =
+        first.iter().enumerate().take_while(|(i, run)| others.iter().all(|runs| runs.get(*i) == Some(run)));
+    Some(common.last().map_or_else(Vec::new, |(_, run)| [&run.last[..], &[0]].concat()))
+}

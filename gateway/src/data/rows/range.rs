@@ -1,0 +1,110 @@
+//! Quorum reads of a range of rows, at the consistency levels of [`super::read`].
+
+use super::moment::Moment;
+use super::omitted::{MergedRange, ReadSize};
+use super::read::{Reading, Seen};
+use super::{Rows, decode};
+use crate::data::error::DomainError;
+use crate::data::store::{Replies, row_bytes};
+use hayloft_common::schema::{Row, TableId, place_of, sort_key};
+use hayloft_proto::message::table::{ReadRange, ReadRangeReply};
+use std::collections::BTreeMap;
+
+impl Rows {
+    /// Reads about `limit` rows of a range, tombstones included. Also returns the sort key to continue from, if there
+    /// are more. Rows of objects come without their details.
+    pub(crate) async fn read_range<R: Row>(
+        &self,
+        what: Reading,
+        partition_key: &[u8],
+        mut from: Vec<u8>,
+        to: Option<Vec<u8>>,
+        limit: usize,
+    ) -> Result<(Vec<R>, Option<Vec<u8>>), DomainError> {
+        let mut rows: Vec<R> = Vec::new();
+        loop {
+            let size = ReadSize { limit: (limit - rows.len()).clamp(1, 1000), omit: 0 };
+            let page = self.read_page::<R>(what, partition_key, &from, to.as_deref(), size).await?;
+            rows.extend(page.rows.into_values().map(|seen| seen.row));
+            match page.next {
+                Some(next) if rows.len() < limit && next > from => from = next,
+                next => return Ok((rows, next)),
+            }
+        }
+    }
+
+    /// Reads one page of a range. If tombstones are omitted, an object with live versions still comes with its own.
+    pub(crate) async fn read_page<R: Row>(
+        &self,
+        what: Reading,
+        partition_key: &[u8],
+        from: &[u8],
+        to: Option<&[u8]>,
+        size: ReadSize,
+    ) -> Result<MergedRange<R>, DomainError> {
+        let ask = || ReadRange {
+            table: R::TABLE,
+            partition_key: partition_key.to_vec(),
+            from: from.to_vec(),
+            to: to.map(|to| to.to_vec().into()),
+            limit: size.limit as u32,
+            omit: size.omit,
+        };
+        let mut asked = Moment::now(&self.env);
+        let mut replies = self.store.read_range(ask()).await?;
+        if self.is_late(what, asked) {
+            asked = Moment::now(&self.env);
+            replies = self.store.read_range(ask()).await?;
+        }
+        let mut page = merge::<R>(&replies)?;
+        if size.omit > 0 && replies.all.iter().any(|reply| !reply.omitted.is_empty()) {
+            page.cut_at_disagreement(what, from, &replies, |reply| &reply.omitted);
+            // The next page must start with the row of the object in which this one ends: a node may have omitted it.
+            let object =
+                page.next.as_deref().filter(|_| R::TABLE == TableId::Object).and_then(sort_key::split);
+            if let Some(start) =
+                object.map(|(key, _)| sort_key::whole(&key)).filter(|start| &start[..] > from)
+            {
+                page.end_at(start);
+            }
+        }
+        if what == Reading::Monotonic {
+            let is_doubtful = |seen: &&Seen<R>| !(replies.lasting && seen.is_agreed(replies.all.len()));
+            if R::TABLE == TableId::Object {
+                // These rows lack their details and so cannot be written back. They are read again in full.
+                let doubtful =
+                    page.rows.iter().filter(|(_, seen)| is_doubtful(seen)).map(|(key, _)| key.clone());
+                let doubtful: Vec<Vec<u8>> = doubtful.collect();
+                for mut row in self.read_lasting::<R>(partition_key, &doubtful).await? {
+                    row.detach();
+                    page.rows.entry(row.sort_key()).and_modify(|seen| seen.row = row);
+                }
+            } else {
+                let doubtful =
+                    page.rows.values().filter(is_doubtful).map(|seen| row_bytes(&seen.row)).collect();
+                self.write_back(asked, place_of(partition_key), doubtful).await?;
+            }
+        }
+        Ok(page)
+    }
+}
+
+fn merge<R: Row>(replies: &Replies<ReadRangeReply>) -> Result<MergedRange<R>, DomainError> {
+    // The merge is complete only below the lowest key at which a reply stopped.
+    let next = replies.all.iter().filter_map(|r| r.next.as_ref()).min().map(|n| n.to_vec());
+    let mut rows: BTreeMap<Vec<u8>, Seen<R>> = BTreeMap::new();
+    for bytes in replies.all.iter().flat_map(|r| &r.rows) {
+        let row: R = decode(bytes)?;
+        let key = row.sort_key();
+        if next.as_ref().is_some_and(|n| key >= *n) {
+            continue;
+        }
+        match rows.get_mut(&key) {
+            Some(have) => have.merge(&row, bytes),
+            None => {
+                rows.insert(key, Seen::new(row, bytes));
+            }
+        }
+    }
+    Ok(MergedRange { rows, next, is_cut: false })
+}

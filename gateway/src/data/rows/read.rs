@@ -1,0 +1,186 @@
+//! Quorum reads: merging the replies, and handling replies that differ.
+//!
+//! A plain read ([`Reading::Plain`]) sees every write that was acknowledged before it began. It may also see a write
+//! that is in progress or failed halfway, which a later read from a different quorum may miss. Nodes that lag are
+//! repaired in the background.
+//!
+//! A monotonic read ([`Reading::Monotonic`]) returns only data that every later read also sees. If the replies agree
+//! and come from enough nodes to prove that ([`Replies::lasting`]), it answers at once. Otherwise it first writes the
+//! merged row back to a write quorum, and fails if it cannot. The merged row comes from a quorum read, so it includes
+//! whatever an earlier monotonic read returned. Reads therefore never go back in time, whichever gateways serve them
+//! (`common/docs/design.md`, "Monotonic reads"). Tombstones are treated like any other row, so an object that was seen
+//! deleted stays deleted. The absence of any row needs no write-back, because no state is older.
+//!
+//! A merged row may be written back only within [`REPAIR_MAX_AGE`] of the read. A gateway that was paused for longer
+//! could resurrect a row whose tombstone has been written and garbage collected in the meantime. Late read repairs are
+//! dropped. A monotonic read that is late, after a clock jump or a suspend, is retried once ([`Rows::is_late`]).
+
+use super::moment::Moment;
+use super::{Rows, all, decode};
+use crate::data::error::DomainError;
+use crate::data::store::{Replies, StoredRow, row_bytes};
+use crate::limits::FAN_OUT;
+use hayloft_common::schema::{BucketRow, Row, place_of};
+use hayloft_common::times::REPAIR_MAX_AGE;
+use hayloft_proto::message::table::ReadRow;
+
+/// The consistency level of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reading {
+    /// A later read may return older data, if this one saw a write that was not acknowledged.
+    Plain,
+    /// Every later read returns the same data or newer.
+    Monotonic,
+}
+
+impl Reading {
+    /// The level that the bucket is configured to give its clients.
+    pub(crate) fn of(bucket: &BucketRow) -> Self {
+        if bucket.monotonic_reads.value { Self::Monotonic } else { Self::Plain }
+    }
+}
+
+/// One row of a range read, merged over the replies that contain it.
+pub(crate) struct Seen<R> {
+    pub(crate) row: R,
+    first: Vec<u8>,
+    /// The number of replies whose encoding of the row equals `first`.
+    same: usize,
+    /// The number of replies that contain the row.
+    replies: usize,
+}
+
+impl<R: Row> Seen<R> {
+    pub(crate) fn new(row: R, bytes: &[u8]) -> Self {
+        Self { row, first: bytes.to_vec(), same: 1, replies: 1 }
+    }
+
+    pub(crate) fn merge(&mut self, row: &R, bytes: &[u8]) {
+        self.same += usize::from(self.first == bytes);
+        self.replies += 1;
+        self.row.merge(row);
+    }
+
+    pub(crate) fn is_in_all(&self, replies: usize) -> bool {
+        self.replies >= replies
+    }
+
+    /// Whether all `replies` contain the row, byte for byte the same.
+    pub(crate) fn is_agreed(&self, replies: usize) -> bool {
+        self.same == replies
+    }
+}
+
+/// Merges the replies of a quorum. The flag is true if they differ, which means that some node needs repair.
+fn merge<R: Row>(replies: &[StoredRow]) -> Result<(Option<R>, bool), DomainError> {
+    let differ = replies.windows(2).any(|pair| pair[0] != pair[1]);
+    let mut merged: Option<R> = None;
+    for bytes in replies.iter().flatten() {
+        if !differ && merged.is_some() {
+            break;
+        }
+        let row: R = decode(bytes)?;
+        match &mut merged {
+            Some(have) => have.merge(&row),
+            None => merged = Some(row),
+        }
+    }
+    Ok((merged, differ))
+}
+
+impl Rows {
+    /// A plain read of one row, which may be a tombstone. One round trip.
+    pub(crate) async fn read<R: Row>(
+        &self,
+        partition_key: Vec<u8>,
+        sort_key: Vec<u8>,
+    ) -> Result<Option<R>, DomainError> {
+        // Boxed because most callers hit a cache first. Inline, this future would enlarge theirs, which every request
+        // moves.
+        Box::pin(self.read_as(Reading::Plain, partition_key, sort_key)).await
+    }
+
+    /// Reads one row, which may be a tombstone. One round trip, or two if a monotonic read has to write it back.
+    pub(crate) async fn read_as<R: Row>(
+        &self,
+        what: Reading,
+        partition_key: Vec<u8>,
+        sort_key: Vec<u8>,
+    ) -> Result<Option<R>, DomainError> {
+        let ask = ReadRow { table: R::TABLE, partition_key, sort_key };
+        let mut asked = Moment::now(&self.env);
+        let mut replies = self.store.read_row(ask.clone()).await?;
+        if self.is_late(what, asked) {
+            asked = Moment::now(&self.env);
+            replies = self.store.read_row(ask).await?;
+        }
+        self.repaired(what, asked, &replies).await
+    }
+
+    /// Whether a monotonic read that began at `asked` is too old to be written back, and so has to be repeated.
+    pub(crate) fn is_late(&self, what: Reading, asked: Moment) -> bool {
+        what == Reading::Monotonic && asked.age(&self.env) >= REPAIR_MAX_AGE
+    }
+
+    /// Merges the replies to a read that began at `asked`. A monotonic read waits for any write-back that it needs; a
+    /// plain read starts a repair in the background.
+    pub(crate) async fn repaired<R: Row>(
+        &self,
+        what: Reading,
+        asked: Moment,
+        replies: &Replies<StoredRow>,
+    ) -> Result<Option<R>, DomainError> {
+        let (row, differ) = merge::<R>(&replies.all)?;
+        match &row {
+            Some(row) if what == Reading::Monotonic && (differ || !replies.lasting) => {
+                self.write_back(asked, place_of(&row.partition_key()), vec![row_bytes(row)]).await?;
+            }
+            Some(row) if differ => self.repair(asked, row),
+            _ => {}
+        }
+        Ok(row)
+    }
+
+    /// Reads rows of one partition in full, and writes back those that are not known to be on a write quorum. Returns
+    /// them in the order of `keys`, without those that no node of the quorum has.
+    pub(crate) async fn read_lasting<R: Row>(
+        &self,
+        partition_key: &[u8],
+        keys: &[Vec<u8>],
+    ) -> Result<Vec<R>, DomainError> {
+        let mut out = Vec::with_capacity(keys.len());
+        // In groups, so that no read exceeds `REPAIR_MAX_AGE` before it is written back.
+        for keys in keys.chunks(8 * FAN_OUT) {
+            out.extend(self.read_lasting_group(partition_key, keys).await?);
+        }
+        Ok(out)
+    }
+
+    async fn read_lasting_group<R: Row>(
+        &self,
+        partition_key: &[u8],
+        keys: &[Vec<u8>],
+    ) -> Result<Vec<R>, DomainError> {
+        let read = |sort_key: &Vec<u8>| {
+            let ask = ReadRow {
+                table: R::TABLE,
+                partition_key: partition_key.to_vec(),
+                sort_key: sort_key.clone(),
+            };
+            async move {
+                let replies = self.store.read_row(ask).await?;
+                let (row, differ) = merge::<R>(&replies.all)?;
+                Ok::<_, DomainError>(row.map(|row| (row, differ || !replies.lasting)))
+            }
+        };
+        let mut asked = Moment::now(&self.env);
+        let mut found = all(keys.iter().map(read).collect()).await?;
+        if self.is_late(Reading::Monotonic, asked) {
+            asked = Moment::now(&self.env);
+            found = all(keys.iter().map(read).collect()).await?;
+        }
+        let doubtful = found.iter().flatten().filter(|(_, doubt)| *doubt).map(|(row, _)| row_bytes(row));
+        self.write_back(asked, place_of(partition_key), doubtful.collect()).await?;
+        Ok(found.into_iter().flatten().map(|(row, _)| row).collect())
+    }
+}

@@ -1,0 +1,463 @@
+//! [`Store`] over the real storage nodes. Each method is one call of `proto`, which implements quorums, retries and
+//! hedging.
+
+use super::error::{failed, put_failed};
+use super::feed::{ClusterFeeds, FeedStore, Receipt};
+use super::items::K2vStore;
+use super::local::{self, Beside};
+use super::{
+    Conditional, ConditionalError, EarlyRow, Put, Replies, RowsOfBlock, Store, StoreError, StoredRow, Tried,
+    Wrote,
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use hayloft_common::capability::{Capability, UpgradeRequired};
+use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
+use hayloft_common::config::{BlockRelay, K2vApiConfig};
+use hayloft_common::crypt::{BlockKey, PLAINTEXT};
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode, write_quorum};
+use hayloft_common::schema::{BlockEntry, ObjectRow, place_of, place_of_block};
+use hayloft_common::stamp::{HybridClock, Stamp};
+use hayloft_common::times::CALL_DEADLINE;
+use hayloft_common::{block, slice};
+use hayloft_proto::cluster::Cluster;
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::message::Message;
+use hayloft_proto::message::block::{GetSlice, PutBlock, PutWhole, ReportBlock};
+use hayloft_proto::message::table::{
+    IndexCounters, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow, ReadRowReply,
+    RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply,
+};
+use hayloft_proto::quorum::cas::{self, CasError, Operation, StepOutcome, Why};
+use hayloft_proto::quorum::distance;
+use hayloft_proto::quorum::fetch;
+use hayloft_proto::quorum::k2v::K2v;
+use hayloft_proto::quorum::references::{self, Refer};
+use hayloft_proto::quorum::relay::Relay;
+use hayloft_proto::quorum::stragglers::Stragglers;
+use hayloft_proto::quorum::{self, EarlyRead, QuorumError, Verdict};
+use hayloft_proto::transport::body::Body;
+use hayloft_proto::transport::flow_control::{Direction, Flow};
+use serde_bytes::ByteBuf;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Bytes of blocks that may be on their way to silent nodes, unless told otherwise.
+const LATE_BYTES: usize = 16 << 20;
+
+/// How long a node that lacks a message is taken for one that does.
+const OLD_NODE: Duration = Duration::from_mins(1);
+
+/// The storage nodes of a cluster.
+pub struct ClusterStore {
+    cluster: Arc<Cluster>,
+    relay: Relay,
+    k2v: Arc<K2v>,
+    feeds: ClusterFeeds,
+    beside: Beside,
+    /// The only node was of release 0.1, which can't store an object as one: not to be tried before this, in seconds.
+    whole_from: AtomicU64,
+}
+
+impl ClusterStore {
+    pub fn new(cluster: Arc<Cluster>, relay: BlockRelay) -> Self {
+        Self::with_limits(cluster, relay, LATE_BYTES, K2vApiConfig::default().max_polls)
+    }
+
+    /// As [`ClusterStore::new`]; blocks on their way to silent nodes may take so many bytes of memory, and so many polls
+    /// of K2V may wait.
+    pub fn with_limits(
+        cluster: Arc<Cluster>,
+        relay: BlockRelay,
+        late_bytes: usize,
+        max_polls: usize,
+    ) -> Self {
+        let relay = Relay::new(cluster.clone(), relay, Arc::new(Stragglers::new(late_bytes)));
+        let k2v = K2v::new(cluster.clone(), max_polls);
+        let feeds = ClusterFeeds::new(cluster.clone());
+        Self { cluster, relay, k2v, feeds, beside: Beside::default(), whole_from: AtomicU64::new(0) }
+    }
+
+    /// What `open` makes of the envelope (at most `max` plain bytes) of a good copy of a block, or of one rebuilt from fragments.
+    async fn good_copy<E: std::fmt::Display>(
+        &self,
+        block: Hash,
+        max: usize,
+        open: impl Fn(Bytes) -> Result<Bytes, E>,
+    ) -> Result<Bytes, StoreError> {
+        let found =
+            fetch::block(&self.cluster, block, max + block::OVERHEAD, None, open).await.map_err(failed)?;
+        self.report(block, found.bad);
+        Ok(found.value)
+    }
+
+    /// Tells nodes that their copy of a block is missing or bad.
+    fn report(&self, block: Hash, nodes: Vec<NodeId>) {
+        for node in nodes {
+            let cluster = self.cluster.clone();
+            self.cluster.env().spawn("report of a bad block", async move {
+                let report = ReportBlock { block };
+                if let Err(error) = cluster.call(node, &report, Body::empty(), CALL_DEADLINE).await {
+                    tracing::debug!(%block, node = %node.short(), %error, "cannot report a corrupt block to its storage node");
+                }
+            });
+        }
+    }
+}
+
+/// A read about to be made: what its replies will be worth is told by the layout before and after.
+struct Asked {
+    cluster: Arc<Cluster>,
+    place: Hash,
+    before: Arc<ActiveLayout>,
+}
+
+impl Asked {
+    fn new(cluster: &Arc<Cluster>, place: Hash) -> Self {
+        Self { cluster: cluster.clone(), place, before: cluster.layout() }
+    }
+
+    fn replies<R>(&self, all: Vec<R>) -> Replies<R> {
+        let lasting = self.is_lasting(all.len());
+        Replies { all, lasting }
+    }
+
+    /// See [`Replies::lasting`]. The same layout before and after was that of the read.
+    fn is_lasting(&self, replies: usize) -> bool {
+        let layout = self.cluster.layout();
+        let sets = layout.write_sets(layout.partition_of(&self.place)).unwrap_or_default();
+        let [set] = &sets[..] else { return false };
+        layout.epoch() == self.before.epoch()
+            && replies >= write_quorum(ConsistencyMode::Consistent, set.len())
+    }
+}
+
+fn newest(reply: &WriteRowsReply) -> Option<Stamp> {
+    let stamp = |outcome: &RowOutcome| match outcome {
+        RowOutcome::Outdated(stamp) => Some(*stamp),
+        // Objects have no such limit.
+        RowOutcome::Written | RowOutcome::TooLarge => None,
+    };
+    reply.outcomes.iter().filter_map(stamp).max()
+}
+
+/// A node that can't read the name of a table has no row of it.
+fn holds_none(error: &RpcError) -> Option<ReadRowReply> {
+    let is_unreadable = matches!(error, RpcError::Remote { code: RemoteCode::BadRequest, .. });
+    is_unreadable.then_some(ReadRowReply { row: None })
+}
+
+/// A quorum's replies to `message`, whose partition key has this place.
+async fn read<M: Message>(
+    cluster: &Arc<Cluster>,
+    place: Hash,
+    message: M,
+) -> Result<Replies<M::Reply>, StoreError> {
+    let asked = Asked::new(cluster, place);
+    let replies = quorum::read(cluster, place, message).await.map_err(failed)?;
+    Ok(asked.replies(replies.into_iter().map(|(_, reply)| reply).collect()))
+}
+
+struct Early {
+    asked: Asked,
+    read: EarlyRead<ReadRow>,
+}
+
+#[async_trait]
+impl EarlyRow for Early {
+    async fn first(&mut self) -> Result<StoredRow, StoreError> {
+        let (_, reply) = self.read.first().await.map_err(failed)?;
+        Ok(reply.row.as_ref().map(|row| row.to_vec()))
+    }
+
+    async fn quorum(self: Box<Self>) -> Result<Replies<StoredRow>, StoreError> {
+        let replies = self.read.quorum().await.map_err(failed)?;
+        Ok(self
+            .asked
+            .replies(replies.into_iter().map(|(_, reply)| reply.row.map(ByteBuf::into_vec)).collect()))
+    }
+}
+
+fn conditional_failed(failed_with: CasError) -> ConditionalError {
+    let error = match failed_with.why {
+        Why::Nodes(error) => failed(error),
+        Why::Contended => StoreError::Contended,
+        why @ Why::Row(_) => StoreError::Damaged(why.to_string()),
+    };
+    ConditionalError { error, maybe_written: failed_with.maybe_written }
+}
+
+struct ConditionalCalls(Operation);
+
+#[async_trait]
+impl Conditional for ConditionalCalls {
+    fn row(&self) -> Option<&CasRow> {
+        self.0.row()
+    }
+
+    fn stamp(&self) -> Stamp {
+        self.0.stamp()
+    }
+
+    fn row_stamp(&self) -> Stamp {
+        self.0.row_stamp()
+    }
+
+    fn was_tried(&self) -> bool {
+        self.0.was_tried()
+    }
+
+    fn withdraw(&mut self, rows: Vec<ObjectRow>) {
+        self.0.withdraw(rows);
+    }
+
+    fn may_repeat(&mut self) {
+        self.0.may_repeat();
+    }
+
+    fn set_token(&mut self, token: IdempotencyToken) {
+        self.0.set_token(token);
+    }
+
+    async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError> {
+        self.0.prepare().await.map_err(conditional_failed)
+    }
+
+    async fn write(
+        &mut self,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+    ) -> Result<StepOutcome, ConditionalError> {
+        self.0.write(rows, events).await.map_err(conditional_failed)
+    }
+
+    fn receipt(&self) -> Option<Receipt> {
+        self.0.receipt()
+    }
+
+    async fn fail(&mut self) -> Result<StepOutcome, ConditionalError> {
+        self.0.fail().await.map_err(conditional_failed)
+    }
+}
+
+#[async_trait]
+impl Store for ClusterStore {
+    fn k2v(&self) -> &dyn K2vStore {
+        &*self.k2v
+    }
+
+    fn feeds(&self) -> &dyn FeedStore {
+        &self.feeds
+    }
+
+    fn partition_of(&self, place: &Hash) -> u16 {
+        self.cluster.layout().partition_of(place).0
+    }
+
+    fn layout(&self) -> Option<Arc<ActiveLayout>> {
+        Some(self.cluster.layout())
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.cluster.key_state().is_encrypted()
+    }
+
+    fn has_keys(&self) -> bool {
+        self.cluster.keys().is_ok()
+    }
+
+    fn accepts_plaintext(&self) -> bool {
+        self.cluster.key_state().oldest == PLAINTEXT
+    }
+
+    fn require(&self, capability: Capability) -> Result<(), UpgradeRequired> {
+        self.cluster.require(capability)
+    }
+
+    async fn write_rows(
+        &self,
+        place: Hash,
+        mode: WriteMode,
+        rows: Vec<RowBytes>,
+    ) -> Result<Wrote, StoreError> {
+        let judge = |reply: &WriteRowsReply| match newest(reply) {
+            Some(_) => Verdict::Reject,
+            None => Verdict::Accept,
+        };
+        match quorum::write(&self.cluster, place, WriteRows::new(mode, rows), Bytes::new(), judge).await {
+            Ok(_) => Ok(Wrote::Done),
+            Err(QuorumError::Rejected { replies }) => {
+                Ok(Wrote::Outdated(replies.iter().filter_map(newest).max().unwrap_or_default()))
+            }
+            Err(error) => Err(failed(error)),
+        }
+    }
+
+    async fn put_rows(
+        &self,
+        place: Hash,
+        stamp: Stamp,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+    ) -> Result<Put, StoreError> {
+        cas::put(&self.cluster, place, stamp, rows, events).await.map_err(failed)
+    }
+
+    fn conditional(
+        &self,
+        clock: &HybridClock,
+        read: ReadRow,
+        wanted: Wanted,
+        floor: Stamp,
+        tried: Option<Tried>,
+    ) -> Box<dyn Conditional> {
+        let mut operation = Operation::new(&self.cluster, clock, read, wanted, tried);
+        operation.above(floor);
+        Box::new(ConditionalCalls(operation))
+    }
+
+    async fn read_row(&self, ask: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
+        self.read_row_early(ask).quorum().await
+    }
+
+    fn read_row_early(&self, ask: ReadRow) -> Box<dyn EarlyRow> {
+        let place = place_of(&ask.partition_key);
+        let asked = Asked::new(&self.cluster, place);
+        let may_be_new = ask.table.capability().is_some();
+        let read = quorum::read_early(&self.cluster, place, ask);
+        Box::new(Early { asked, read: if may_be_new { read.substituting(holds_none) } else { read } })
+    }
+
+    async fn read_range(&self, ask: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {
+        read(&self.cluster, place_of(&ask.partition_key), ask).await
+    }
+
+    async fn list_keys(&self, ask: ListKeys) -> Result<Replies<ListKeysReply>, StoreError> {
+        read(&self.cluster, place_of(&ask.partition_key), ask).await
+    }
+
+    async fn read_counters(&self, partition_key: Vec<u8>) -> Result<Vec<IndexCounters>, StoreError> {
+        let place = place_of(&partition_key);
+        Ok(read(&self.cluster, place, ReadCounters { partition_key }).await?.all)
+    }
+
+    async fn put_block(&self, block: Hash, reference: RowBytes, envelope: Bytes) -> Result<(), StoreError> {
+        self.relay
+            .put(PutBlock::new(block, reference), envelope)
+            .await
+            .map_err(|error| put_failed(&self.cluster.layout(), error))
+    }
+
+    async fn put_with_block(
+        &self,
+        rows: RowsOfBlock,
+        put: PutBlock,
+        envelope: Bytes,
+    ) -> Result<Put, StoreError> {
+        let put = cas::put_with_block(&self.relay, rows, put, envelope).await;
+        put.map_err(|error| put_failed(&self.cluster.layout(), error))
+    }
+
+    fn is_one_node(&self) -> bool {
+        let now = self.cluster.env().now().as_secs();
+        self.cluster.layout().current.storage_nodes().len() == 1
+            && now >= self.whole_from.load(Ordering::Relaxed)
+    }
+
+    async fn put_whole(
+        &self,
+        place: Hash,
+        write: WriteRows,
+        block: Hash,
+        reference: RowBytes,
+        envelope: Bytes,
+    ) -> Result<Option<Put>, StoreError> {
+        let layout = self.cluster.layout();
+        let node_of = |place: &Hash| match &layout.write_sets(layout.partition_of(place)).ok()?[..] {
+            [set] if set.len() == 1 => set.first().copied(),
+            _ => None,
+        };
+        let Some(node) = node_of(&place).filter(|node| node_of(&place_of_block(&block)) == Some(*node))
+        else {
+            return Ok(None);
+        };
+        let put = PutBlock { reader: Some(node), ..PutBlock::new(block, reference) };
+        let message = PutWhole { put, write };
+        let (bytes, body) = (envelope.len(), Body::from(envelope));
+        let admission = self.relay.admit(&block, bytes).await;
+        let answer = self.cluster.call_at(layout.epoch, node, &message, body, CALL_DEADLINE).await;
+        if answer.is_ok() {
+            admission.delivered(bytes);
+        }
+        match answer {
+            Ok((reply, _)) => Ok(Some(match newest(&reply) {
+                Some(newest) => Put::Outdated { newest, tried: None },
+                None => Put::Done([reply.feed].into_iter().collect()),
+            })),
+            Err(error) if error.maybe_done() => Err(StoreError::Unavailable(error.to_string())),
+            Err(error) => {
+                if matches!(error, RpcError::Remote { code: RemoteCode::Unsupported, .. }) {
+                    let again = self.cluster.env().now() + OLD_NODE;
+                    self.whole_from.store(again.as_secs(), Ordering::Relaxed);
+                }
+                Ok(None)
+            }
+        }
+    }
+
+    fn round_trip(&self, block: &Hash, direction: Direction) -> Option<Duration> {
+        distance::round_trip(&self.cluster, block, direction)
+    }
+
+    fn flow(&self) -> Arc<Flow> {
+        self.cluster.pool().flow().clone()
+    }
+
+    fn has_coding(&self) -> bool {
+        self.cluster.layout().newest().parameters.coding
+    }
+
+    async fn refer_blocks(
+        &self,
+        place: Hash,
+        references: Vec<RowBytes>,
+        refer: Refer,
+    ) -> Result<Vec<Hash>, StoreError> {
+        references::write(&self.cluster, place, references, refer).await.map_err(failed)
+    }
+
+    async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError> {
+        if let Some(plain) = self.beside.get(&self.cluster, block, max, None).await {
+            return Ok(plain);
+        }
+        let open = |envelope: Bytes| block::open(&envelope, &block, max);
+        self.good_copy(block, max, open).await
+    }
+
+    async fn get_decrypted(&self, block: Hash, key: BlockKey, len: usize) -> Result<Bytes, StoreError> {
+        let max = key.stored_len();
+        if let Some(plain) = self.beside.get(&self.cluster, block, len, Some(key)).await {
+            return Ok(plain);
+        }
+        // Decryption authenticates the bytes, so they are not hashed as well.
+        let open = move |envelope| local::decrypt(envelope, key, len);
+        self.good_copy(block, max, open).await
+    }
+
+    async fn get_slice(&self, block: BlockEntry, range: Range<usize>) -> Result<Bytes, StoreError> {
+        let (hash, len) = (block.hash, block.stored_len());
+        let verify = |(): &(), found: Bytes| {
+            slice::verify(&found, &hash, len, &range)
+                .map_err(|e| RpcError::remote(RemoteCode::Corrupt, e.to_string()))
+        };
+        let ask = GetSlice { block: hash, from: range.start as u32, to: range.end as u32 };
+        let found = fetch::any(&self.cluster, place_of_block(&hash), ask, slice::max_size(&range), verify);
+        let found = found.await.map_err(failed)?;
+        self.report(hash, found.bad);
+        Ok(found.value.into())
+    }
+}

@@ -1,0 +1,93 @@
+//! The errors of quorum operations.
+
+use crate::data::error::DomainError;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::ActiveLayout;
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::quorum::QuorumError;
+
+/// Why a quorum operation failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StoreError {
+    /// Too few nodes answered. A write may have reached some of them.
+    #[error("{0}")]
+    Unavailable(String),
+    /// An offline read needs a block of which no reachable node has a whole copy.
+    #[error("{0}")]
+    NoReachableCopy(String),
+    /// The storage nodes are out of disk space.
+    #[error("{0}")]
+    NoSpace(String),
+    /// The witness has no space for a block that a zone cannot take.
+    #[error("{0}")]
+    SpoolFull(String),
+    /// Every copy asked for is missing or damaged.
+    #[error("{0}")]
+    Damaged(String),
+    /// A node holds a deleted reference of the version written: the version was given up as abandoned and its id must
+    /// not be used any more, whatever other nodes accepted.
+    #[error("{0}")]
+    Conflict(String),
+    /// Nodes refuse to end a version that is locked.
+    #[error("{0}")]
+    Locked(String),
+    /// Other writers of the row kept coming first.
+    #[error("write conflict: too many concurrent writes to the same row")]
+    Contended,
+}
+
+impl From<StoreError> for DomainError {
+    fn from(error: StoreError) -> Self {
+        match error {
+            // After a conflict a try with a version id of its own may succeed.
+            StoreError::Unavailable(detail) | StoreError::Conflict(detail) => Self::unavailable(detail),
+            StoreError::NoReachableCopy(detail) => Self::NoReachableCopy { detail },
+            StoreError::NoSpace(detail) => Self::NoSpace { detail },
+            StoreError::SpoolFull(why) => Self::SpoolFull { why },
+            StoreError::Damaged(detail) => Self::Damaged { detail },
+            StoreError::Locked(why) => Self::Locked { key: String::new(), why },
+            StoreError::Contended => Self::Contention,
+        }
+    }
+}
+
+/// As [`failed`], for the put of a block.
+pub(super) fn put_failed(layout: &ActiveLayout, error: QuorumError) -> StoreError {
+    let errors = if let QuorumError::NoQuorum { errors, .. } = &error { &errors[..] } else { &[] };
+    let spool = errors.iter().find_map(|(node, error)| match error {
+        RpcError::Remote { code: RemoteCode::NoSpace, message }
+            if layout.live().any(|layout| layout.is_witness(*node)) =>
+        {
+            Some(message.clone())
+        }
+        _ => None,
+    });
+    match (failed(error), spool) {
+        (StoreError::NoSpace(_), Some(why)) => StoreError::SpoolFull(why),
+        (error, _) => error,
+    }
+}
+
+pub(super) fn failed<R>(error: QuorumError<R>) -> StoreError {
+    let code = |code: RemoteCode| move |e: &(NodeId, RpcError)| matches!(&e.1, RpcError::Remote { code: c, .. } if *c == code);
+    if let QuorumError::NoQuorum { errors, .. } = &error {
+        let is_rejected = |(_, error): &(NodeId, RpcError)| matches!(error, RpcError::RejectedRow { .. });
+        if !errors.is_empty() && errors.iter().all(|error| error.1.is_bad_copy() || is_rejected(error)) {
+            return StoreError::Damaged(error.to_string());
+        }
+        if errors.iter().any(code(RemoteCode::Conflict)) {
+            return StoreError::Conflict(error.to_string());
+        }
+        let locked = errors.iter().find_map(|(_, error)| match error {
+            RpcError::Remote { code: RemoteCode::Locked, message } => Some(message.clone()),
+            _ => None,
+        });
+        if let Some(why) = locked {
+            return StoreError::Locked(why);
+        }
+        if errors.iter().any(code(RemoteCode::NoSpace)) {
+            return StoreError::NoSpace(error.to_string());
+        }
+    }
+    StoreError::Unavailable(error.to_string())
+}

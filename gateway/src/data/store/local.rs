@@ -1,0 +1,164 @@
+//! Reads blocks directly from the disk of a storage node on the same machine, which saves two copies of every byte and the
+//! hash.
+//!
+//! The node supplies the file, the offset and a checksum, and remains responsible for formats and repair. If the read fails or
+//! is slow, the block is fetched by RPC. A checksum is enough because the node verified the hash when it stored the block.
+
+use bytes::{Buf as _, Bytes};
+use crc_fast::{CrcAlgorithm, checksum};
+use hayloft_common::block;
+use hayloft_common::crypt::{BlockKey, Undecryptable};
+use hayloft_common::file::read_range;
+use hayloft_common::hash::Hash;
+use hayloft_common::schema::place_of_block;
+use hayloft_proto::cluster::Cluster;
+use hayloft_proto::message::Class;
+use hayloft_proto::message::block::{FindBlock, FoundBlock};
+use hayloft_proto::quorum::fetch;
+use hayloft_proto::transport::body::Body;
+use std::fs::OpenOptions;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Smaller blocks are sooner sent than looked up.
+const WORTH: usize = 128 << 10;
+/// Reads under way; a disk that hangs holds up no more.
+const READS: usize = 32;
+/// How long the ordinary way is taken after a file could not be read: perhaps it is in another container.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// See the module's head.
+pub(crate) struct Beside {
+    reads: Arc<Semaphore>,
+    /// Not to be tried before this, in milliseconds of `Env::now`.
+    from: AtomicU64,
+}
+
+impl Default for Beside {
+    fn default() -> Self {
+        Self { reads: Arc::new(Semaphore::new(READS)), from: AtomicU64::new(0) }
+    }
+}
+
+impl Beside {
+    /// The plain bytes of a block, if the node to be asked for it lies on this machine. They are at most `max`, or exactly that many
+    /// with a `key`.
+    pub(crate) async fn get(
+        &self,
+        cluster: &Arc<Cluster>,
+        block: Hash,
+        max: usize,
+        key: Option<BlockKey>,
+    ) -> Option<Bytes> {
+        if max < WORTH {
+            return None;
+        }
+        let node = fetch::first_asked(cluster, place_of_block(&block))?;
+        let now = cluster.env().now().as_millis() as u64;
+        if !cluster.pool().peer_stats(node).beside || now < self.from.load(Ordering::Relaxed) {
+            return None;
+        }
+        let permit = self.reads.clone().try_acquire_owned().ok()?;
+        let timeout = cluster.hedge_delay(node, Class::Bulk);
+        let read = async {
+            let found = cluster.call(node, &FindBlock { block }, Body::empty(), timeout).await;
+            let (found, _) = match found {
+                // The node has no whole copy, which says nothing about its other blocks.
+                Err(error) if error.is_bad_copy() => return Ok(None),
+                found => found.map_err(|error| error.to_string())?,
+            };
+            let read = cluster.env().run_blocking(move || {
+                let _permit = permit;
+                read(&found, max, key)
+            });
+            read.await.map_err(|error| error.to_string())?.map(Some).map_err(|error| error.to_string())
+        };
+        let error = match tokio::time::timeout(timeout, read).await {
+            Ok(Ok(plain)) => return plain,
+            Ok(Err(error)) => error,
+            Err(_) => "the read timed out".into(),
+        };
+        tracing::debug!(%block, error, "cannot read a block directly from the local node's disk; falling back to RPC");
+        self.from.store(now + PAUSE.as_millis() as u64, Ordering::Relaxed);
+        None
+    }
+}
+
+/// The `len` plain bytes in the envelope of an encrypted block.
+pub(super) fn decrypt(mut envelope: Bytes, key: BlockKey, len: usize) -> Result<Bytes, Undecryptable> {
+    if envelope.try_get_u8() != Ok(block::RAW) {
+        return Err(Undecryptable);
+    }
+    key.decrypt(envelope, len)
+}
+
+fn read(
+    FoundBlock { file, at, len, crc }: &FoundBlock,
+    max: usize,
+    key: Option<BlockKey>,
+) -> io::Result<Bytes> {
+    let len = *len as usize;
+    if len > key.map_or(max, |key| key.stored_len()) + block::OVERHEAD {
+        return Err(io::Error::other("the stored block exceeds the expected size"));
+    }
+    let file = OpenOptions::new().read(true).open(file)?;
+    let envelope = read_range(&file, *at, len)?;
+    if envelope.len() < len {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    if let Some(key) = key {
+        // Decryption verifies more than the checksum would.
+        return decrypt(envelope.into(), key, max).map_err(io::Error::other);
+    }
+    if checksum(CrcAlgorithm::Crc32Iscsi, &envelope) as u32 != *crc {
+        return Err(io::Error::other("checksum mismatch: the block was moved or is corrupt"));
+    }
+    block::plain(&Bytes::from(envelope), max).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::crypt::{BlockCipher, EncryptedBlock};
+
+    #[test]
+    fn only_what_was_promised_is_taken() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f");
+        let envelope = block::seal(&[7; 1000], None);
+        std::fs::write(&path, [b"head", &envelope[..], b"tail"].concat()).unwrap();
+        let crc = checksum(CrcAlgorithm::Crc32Iscsi, &envelope) as u32;
+        let found =
+            FoundBlock { file: path.to_str().unwrap().into(), at: 4, len: envelope.len() as u32, crc };
+        assert_eq!(read(&found, 1000, None).unwrap(), vec![7; 1000]);
+        let wrong = [
+            FoundBlock { at: 5, ..found.clone() },
+            FoundBlock { at: 9, ..found.clone() },
+            FoundBlock { file: "/nowhere".into(), ..found.clone() },
+        ];
+        assert!(wrong.iter().all(|wrong| read(wrong, 1000, None).is_err()));
+        assert!(read(&found, 900, None).is_err());
+    }
+
+    #[test]
+    fn an_encrypted_block_is_verified_by_its_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f");
+        let plain: Vec<u8> = (0..10_000_u32).map(|n| n as u8).collect();
+        let EncryptedBlock { key, envelope, .. } =
+            EncryptedBlock::new([1; 32], BlockCipher::fastest(), &plain, None);
+        let found =
+            FoundBlock { file: path.to_str().unwrap().into(), at: 0, len: envelope.len() as u32, crc: 0 };
+        std::fs::write(&path, &envelope).unwrap();
+        assert_eq!(read(&found, plain.len(), Some(key)).unwrap(), plain);
+        for at in [0, 1, 5000, envelope.len() - 1] {
+            let mut damaged = envelope.to_vec();
+            damaged[at] ^= 1;
+            std::fs::write(&path, damaged).unwrap();
+            assert!(read(&found, plain.len(), Some(key)).is_err(), "{at}");
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! The storage nodes as the domain sees them: each method is one quorum operation (or one good copy, for blocks).
+//!
+//! The real version is [`cluster::ClusterStore`]; the tests have one over replicas in memory, with stale and dead
+//! ones. Retries after a layout change and hedging are below this seam; merging of replies is above it.
+//!
+//! Object and alias rows can also be written conditionally ([`Store::conditional`]). Every plain write of such a row
+//! goes through [`Store::put_rows`], which keeps account of who may have taken it: then it is done once, even if
+//! somebody builds on it while it is done again.
+
+use crate::data::error::DomainError;
+pub mod cluster;
+mod error;
+pub mod feed;
+pub mod items;
+mod local;
+pub(crate) mod reachable;
+mod refusing;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+pub use error::StoreError;
+use feed::{FeedStore, Receipt};
+use hayloft_common::capability::{Capability, UpgradeRequired};
+use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
+use hayloft_common::codec;
+use hayloft_common::crypt::BlockKey;
+use hayloft_common::hash::Hash;
+use hayloft_common::layout::ActiveLayout;
+use hayloft_common::schema::{BlockEntry, ObjectRow, Row};
+use hayloft_common::stamp::{HybridClock, Stamp};
+use hayloft_proto::message::block::PutBlock;
+use hayloft_proto::message::table::{
+    IndexCounters, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, RowBytes, WriteMode,
+    WriteRows,
+};
+use hayloft_proto::quorum::cas::StepOutcome;
+pub use hayloft_proto::quorum::cas::{Put, RowsOfBlock, Tried};
+pub use hayloft_proto::quorum::references::Refer;
+use hayloft_proto::transport::flow_control::{Direction, Flow};
+use items::K2vStore;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What became of a write that enough nodes answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wrote {
+    /// Durable on a write quorum of each set.
+    Done,
+    /// Mode `Put`: go above this stamp. Some nodes may have taken the rows.
+    Outdated(Stamp),
+}
+
+/// Why a step of a conditional write got no answer.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{error}")]
+pub struct ConditionalError {
+    pub error: StoreError,
+    /// It may have been carried out, or may still be. False: it never will.
+    pub maybe_written: bool,
+}
+
+impl From<ConditionalError> for DomainError {
+    fn from(failed: ConditionalError) -> Self {
+        match failed {
+            ConditionalError { error: StoreError::Contended, maybe_written: true } => Self::Overtaken,
+            ConditionalError { error: error @ StoreError::Locked(_), .. } => error.into(),
+            ConditionalError { error, maybe_written: true } => Self::outcome_unknown(error),
+            ConditionalError { error, .. } => error.into(),
+        }
+    }
+}
+
+/// A conditional write of one row under way, with all its tries: see [`hayloft_proto::quorum::cas::Operation`].
+#[async_trait]
+pub trait Conditional: Send + Sync {
+    /// The row as a quorum holds it, tombstones included.
+    fn row(&self) -> Option<&CasRow>;
+
+    /// The ballot of the current attempt. The new row must carry it as its stamp.
+    fn stamp(&self) -> Stamp;
+
+    /// See [`hayloft_common::cas::Proposer::row_stamp`].
+    fn row_stamp(&self) -> Stamp;
+
+    /// Whether some node may hold the row of an earlier attempt. If so, the next attempt cannot reuse an unversioned version id.
+    fn was_tried(&self) -> bool;
+
+    /// See [`hayloft_proto::quorum::cas::Operation::withdraw`].
+    fn withdraw(&mut self, rows: Vec<ObjectRow>);
+
+    /// Sets the request's idempotency token. Call this before `prepare`. See [`hayloft_common::cas::IdempotencyToken`].
+    fn set_token(&mut self, token: IdempotencyToken);
+
+    /// See [`hayloft_common::cas::Proposer::may_repeat`].
+    fn may_repeat(&mut self);
+
+    /// Runs the prepare phase, which reads the current row. One round trip.
+    async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError>;
+
+    /// Writes the row and its companion rows, after the caller has found that the condition holds. One round trip.
+    async fn write(
+        &mut self,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+    ) -> Result<StepOutcome, ConditionalError>;
+
+    /// See [`hayloft_proto::quorum::cas::Operation::receipt`].
+    fn receipt(&self) -> Option<Receipt>;
+
+    /// Makes a failed condition final. No message if the row is settled, otherwise a round trip to rewrite it.
+    async fn fail(&mut self) -> Result<StepOutcome, ConditionalError>;
+}
+
+/// What a read quorum answered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replies<T> {
+    pub all: Vec<T>,
+    /// Whether what all these replies agree on will be met by every later read: they are those of a write quorum, and
+    /// the rows have no other set of nodes. False when in doubt.
+    ///
+    /// With `n` copies, read quorum `r = ceil(n / 2)` and write quorum `w = n + 1 - r`: for odd `n` both are
+    /// `(n + 1) / 2`, so replies that agree are proof. For even `n`, `r = w - 1`: the other `n - r = r` nodes are a read
+    /// quorum that may know nothing of it. (`n = 1`: 1, 1. `n = 2`: r 1, w 2. `n = 3`: 2, 2. `n = 5`: 3, 3.) While the
+    /// layout changes, reads move from one set of nodes to another, which may not have it yet.
+    pub lasting: bool,
+}
+
+/// An encoded row of one node; `None` if it never had one.
+pub type StoredRow = Option<Vec<u8>>;
+
+/// A quorum read under way.
+#[async_trait]
+pub trait EarlyRow: Send {
+    /// The first reply there is; it may be stale.
+    async fn first(&mut self) -> Result<StoredRow, StoreError>;
+    /// The replies of a read quorum.
+    async fn quorum(self: Box<Self>) -> Result<Replies<StoredRow>, StoreError>;
+}
+
+/// See the module's head. `place` is the hash of the rows' partition key.
+#[async_trait]
+pub trait Store: Send + Sync + 'static {
+    /// The partition of a place: references to blocks of one partition may travel together.
+    fn partition_of(&self, place: &Hash) -> u16;
+
+    /// The cluster's layout. A store that is no cluster has none.
+    fn layout(&self) -> Option<Arc<ActiveLayout>> {
+        None
+    }
+
+    /// Whether a capability may be used now. A store that is no cluster has no older members.
+    fn require(&self, _capability: Capability) -> Result<(), UpgradeRequired> {
+        Ok(())
+    }
+
+    /// Whether the cluster is encrypted. Rows are then sealed below this seam, and blocks must be encrypted above it.
+    fn is_encrypted(&self) -> bool {
+        false
+    }
+
+    /// False while a gateway of an encrypted cluster waits for the keys.
+    fn has_keys(&self) -> bool {
+        true
+    }
+
+    /// Whether some rows may be stored in plaintext: the cluster is not encrypted, or its conversion is unfinished.
+    fn accepts_plaintext(&self) -> bool {
+        !self.is_encrypted()
+    }
+
+    /// Writes rows of one partition in one transaction a node.
+    async fn write_rows(
+        &self,
+        place: Hash,
+        mode: WriteMode,
+        rows: Vec<RowBytes>,
+    ) -> Result<Wrote, StoreError>;
+
+    /// A plain write of rows of one partition, all stamped `stamp`. At least the first row must support conditional writes. One round trip.
+    async fn put_rows(
+        &self,
+        place: Hash,
+        stamp: Stamp,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+    ) -> Result<Put, StoreError>;
+
+    /// Creates a conditional write of one row, with a ballot above `floor`. `wanted` is the part of the condition that nodes can check.
+    /// `tried` is the refused plain write that it continues, if any.
+    fn conditional(
+        &self,
+        clock: &HybridClock,
+        read: ReadRow,
+        wanted: Wanted,
+        floor: Stamp,
+        tried: Option<Tried>,
+    ) -> Box<dyn Conditional>;
+
+    async fn read_row(&self, read: ReadRow) -> Result<Replies<StoredRow>, StoreError>;
+
+    fn read_row_early(&self, read: ReadRow) -> Box<dyn EarlyRow>;
+
+    async fn read_range(&self, read: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError>;
+
+    async fn list_keys(&self, list: ListKeys) -> Result<Replies<ListKeysReply>, StoreError>;
+
+    async fn read_counters(&self, partition_key: Vec<u8>) -> Result<Vec<IndexCounters>, StoreError>;
+
+    /// Stores an envelope with a reference row on a write quorum. The envelope may live on behind the answer, for
+    /// nodes that are late. `Conflict` when any node that answered says so.
+    async fn put_block(&self, block: Hash, reference: RowBytes, envelope: Bytes) -> Result<(), StoreError>;
+
+    /// As [`Store::put_block`] followed by [`Store::put_rows`], in as little as 1 R (`common/docs/single-block.md`). If the rows are
+    /// outdated, the block is stored, and a retry needs a new version id.
+    async fn put_with_block(
+        &self,
+        rows: RowsOfBlock,
+        put: PutBlock,
+        envelope: Bytes,
+    ) -> Result<Put, StoreError> {
+        self.put_block(put.block, put.reference, envelope).await?;
+        if !(rows.is_fresh)() {
+            return Err(StoreError::Unavailable("the block was not stored in time".into()));
+        }
+        self.put_rows(rows.place, rows.stamp, rows.write.rows, rows.write.events).await
+    }
+
+    /// Whether one node keeps everything: then [`Store::put_whole`] is worth trying.
+    fn is_one_node(&self) -> bool {
+        false
+    }
+
+    /// Stores an envelope with a reference row, and rows of the partition at `place`, as one. 1 R. `None`: that can't be done here;
+    /// then nothing is written, as when they are outdated.
+    async fn put_whole(
+        &self,
+        _place: Hash,
+        _write: WriteRows,
+        _block: Hash,
+        _reference: RowBytes,
+        _envelope: Bytes,
+    ) -> Result<Option<Put>, StoreError> {
+        Ok(None)
+    }
+
+    /// The round trip to the nodes that reading or writing `block` waits for. A store that is no cluster has no distance.
+    fn round_trip(&self, _block: &Hash, _direction: Direction) -> Option<Duration> {
+        None
+    }
+
+    /// The flow control of the link to those nodes.
+    fn flow(&self) -> Arc<Flow> {
+        Arc::default()
+    }
+
+    /// Whether the newest layout stores the coded class with erasure coding.
+    fn has_coding(&self) -> bool {
+        false
+    }
+
+    /// Adds references to blocks of one partition, on a write quorum. Returns the blocks that must be put again before anything relies on
+    /// the references. `Conflict` when any node that answered says so.
+    async fn refer_blocks(
+        &self,
+        place: Hash,
+        references: Vec<RowBytes>,
+        refer: Refer,
+    ) -> Result<Vec<Hash>, StoreError>;
+
+    /// The bytes that `block` is the hash of, from the nearest node that has a good copy; at most `max`. For an encrypted block, they
+    /// are its ciphertext.
+    async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError>;
+
+    /// The `len` plain bytes of an encrypted block, from the nearest node whose copy can be decrypted. `key` must not be masked.
+    async fn get_decrypted(&self, block: Hash, key: BlockKey, len: usize) -> Result<Bytes, StoreError> {
+        let stored = self.get_block(block, key.stored_len()).await?;
+        key.decrypt(stored, len).map_err(|error| StoreError::Damaged(format!("block {block}: {error}")))
+    }
+
+    /// A range of what [`Store::get_block`] returns, checked against the hash, from the nearest node that has a good copy. It must have
+    /// a slice (`common::slice`).
+    async fn get_slice(&self, block: BlockEntry, range: Range<usize>) -> Result<Bytes, StoreError> {
+        let plain = self.get_block(block.hash, block.stored_len()).await?;
+        let short = || {
+            StoreError::Damaged(format!(
+                "block {} is shorter than the length recorded in its object",
+                block.hash
+            ))
+        };
+        if range.end <= plain.len() { Ok(plain.slice(range)) } else { Err(short()) }
+    }
+
+    /// The items of K2V.
+    fn k2v(&self) -> &dyn K2vStore;
+
+    fn feeds(&self) -> &dyn FeedStore;
+}
+
+/// Encodes a row for a write.
+pub fn row_bytes<R: Row>(row: &R) -> RowBytes {
+    RowBytes { table: R::TABLE, bytes: codec::encode(row) }
+}

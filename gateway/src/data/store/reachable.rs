@@ -1,0 +1,195 @@
+//! The [`Store`] of offline reads: it reads from the replicas that can be reached, even if they are no quorum, and refuses all else.
+//!
+//! No write passes it, so stale rows cannot cause one: neither a client's, nor a read repair or a write-back.
+
+use super::cluster::ClusterStore;
+use super::error::failed;
+use super::feed::FeedStore;
+use super::items::K2vStore;
+use super::refusing::{Refusing, no_quorum};
+use super::{Conditional, EarlyRow, Put, Refer, Replies, Store, StoreError, StoredRow, Tried, Wrote};
+use async_trait::async_trait;
+use bytes::Bytes;
+use hayloft_common::cas::Wanted;
+use hayloft_common::crypt::BlockKey;
+use hayloft_common::hash::Hash;
+use hayloft_common::layout::ActiveLayout;
+use hayloft_common::schema::{BlockEntry, place_of};
+use hayloft_common::stamp::{HybridClock, Stamp};
+use hayloft_proto::cluster::Cluster;
+use hayloft_proto::message::Message;
+use hayloft_proto::message::stale::Stale;
+use hayloft_proto::message::table::{
+    IndexCounters, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, RowBytes, WriteMode,
+};
+use hayloft_proto::quorum::reachable;
+use hayloft_proto::transport::flow_control::{Direction, Flow};
+use serde_bytes::ByteBuf;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) struct ReachableStore {
+    cluster: Arc<Cluster>,
+    /// Blocks never change and need no quorum, so they are read as always.
+    ordinary: Arc<ClusterStore>,
+}
+
+impl ReachableStore {
+    pub(crate) fn new(cluster: Arc<Cluster>, ordinary: Arc<ClusterStore>) -> Self {
+        Self { cluster, ordinary }
+    }
+}
+
+async fn read<M>(cluster: &Cluster, place: Hash, message: M) -> Result<Replies<M::Reply>, StoreError>
+where
+    M: Message + Clone,
+    Stale<M>: Message<Reply = M::Reply>,
+{
+    let all = reachable::read(cluster, place, &message, &Stale(message.clone())).await.map_err(failed)?;
+    // Callers would try to confirm replies that are not lasting, and there is no other node to confirm them.
+    Ok(Replies { all, lasting: true })
+}
+
+async fn read_row(cluster: &Cluster, ask: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
+    let Replies { all, lasting } = read(cluster, place_of(&ask.partition_key), ask).await?;
+    Ok(Replies { all: all.into_iter().map(|reply| reply.row.map(ByteBuf::into_vec)).collect(), lasting })
+}
+
+/// A read whose first reply comes with the others. The replicas are nearby, so there is little to gain from an earlier one.
+struct RowRead {
+    cluster: Arc<Cluster>,
+    ask: ReadRow,
+    replies: Option<Replies<StoredRow>>,
+}
+
+#[async_trait]
+impl EarlyRow for RowRead {
+    async fn first(&mut self) -> Result<StoredRow, StoreError> {
+        let replies = read_row(&self.cluster, self.ask.clone()).await?;
+        Ok(self.replies.insert(replies).all.first().cloned().flatten())
+    }
+
+    async fn quorum(self: Box<Self>) -> Result<Replies<StoredRow>, StoreError> {
+        let Self { cluster, ask, replies } = *self;
+        match replies {
+            Some(replies) => Ok(replies),
+            None => read_row(&cluster, ask).await,
+        }
+    }
+}
+
+fn block_failed(error: StoreError) -> StoreError {
+    match error {
+        StoreError::Unavailable(detail) => StoreError::NoReachableCopy(detail),
+        error => error,
+    }
+}
+
+#[async_trait]
+impl Store for ReachableStore {
+    fn partition_of(&self, place: &Hash) -> u16 {
+        self.ordinary.partition_of(place)
+    }
+
+    fn layout(&self) -> Option<Arc<ActiveLayout>> {
+        self.ordinary.layout()
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.ordinary.is_encrypted()
+    }
+
+    fn has_keys(&self) -> bool {
+        self.ordinary.has_keys()
+    }
+
+    fn accepts_plaintext(&self) -> bool {
+        self.ordinary.accepts_plaintext()
+    }
+
+    fn round_trip(&self, block: &Hash, direction: Direction) -> Option<Duration> {
+        self.ordinary.round_trip(block, direction)
+    }
+
+    fn flow(&self) -> Arc<Flow> {
+        self.ordinary.flow()
+    }
+
+    fn has_coding(&self) -> bool {
+        self.ordinary.has_coding()
+    }
+
+    async fn read_row(&self, ask: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
+        read_row(&self.cluster, ask).await
+    }
+
+    fn read_row_early(&self, ask: ReadRow) -> Box<dyn EarlyRow> {
+        Box::new(RowRead { cluster: self.cluster.clone(), ask, replies: None })
+    }
+
+    async fn read_range(&self, ask: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {
+        read(&self.cluster, place_of(&ask.partition_key), ask).await
+    }
+
+    async fn list_keys(&self, ask: ListKeys) -> Result<Replies<ListKeysReply>, StoreError> {
+        read(&self.cluster, place_of(&ask.partition_key), ask).await
+    }
+
+    async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError> {
+        self.ordinary.get_block(block, max).await.map_err(block_failed)
+    }
+
+    async fn get_decrypted(&self, block: Hash, key: BlockKey, len: usize) -> Result<Bytes, StoreError> {
+        self.ordinary.get_decrypted(block, key, len).await.map_err(block_failed)
+    }
+
+    async fn get_slice(&self, block: BlockEntry, range: Range<usize>) -> Result<Bytes, StoreError> {
+        self.ordinary.get_slice(block, range).await.map_err(block_failed)
+    }
+
+    async fn read_counters(&self, _: Vec<u8>) -> Result<Vec<IndexCounters>, StoreError> {
+        Err(no_quorum())
+    }
+
+    async fn write_rows(&self, _: Hash, _: WriteMode, _: Vec<RowBytes>) -> Result<Wrote, StoreError> {
+        Err(no_quorum())
+    }
+
+    async fn put_rows(
+        &self,
+        _: Hash,
+        _: Stamp,
+        _: Vec<RowBytes>,
+        _: Vec<RowBytes>,
+    ) -> Result<Put, StoreError> {
+        Err(no_quorum())
+    }
+
+    fn conditional(
+        &self,
+        _: &HybridClock,
+        _: ReadRow,
+        _: Wanted,
+        _: Stamp,
+        _: Option<Tried>,
+    ) -> Box<dyn Conditional> {
+        Box::new(Refusing)
+    }
+
+    async fn put_block(&self, _: Hash, _: RowBytes, _: Bytes) -> Result<(), StoreError> {
+        Err(no_quorum())
+    }
+
+    async fn refer_blocks(&self, _: Hash, _: Vec<RowBytes>, _: Refer) -> Result<Vec<Hash>, StoreError> {
+        Err(no_quorum())
+    }
+
+    fn k2v(&self) -> &dyn K2vStore {
+        &Refusing
+    }
+
+    fn feeds(&self) -> &dyn FeedStore {
+        &Refusing
+    }
+}

@@ -1,0 +1,193 @@
+//! Starts and stops delivery, and keeps one supervisor running for each subscription that the buckets' settings and the targets define.
+
+use super::options::Options;
+use super::subscription::Subscription;
+use super::{supervisor, trim};
+use crate::data::control::known::Settings;
+use crate::data::control::subscribers::{Subscriber, SubscriberKind};
+use crate::data::feed::Shard;
+use crate::data::rows::all;
+use crate::data::{Bucket, Control, DomainError, Gateway};
+use hayloft_common::env::Env;
+use hayloft_common::schema::{BucketRow, KeyRow};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+/// Longest wait for workers to save their cursors and release their leases.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The running delivery of one gateway. Dropping it stops nothing.
+#[derive(Clone)]
+pub struct Delivery {
+    env: Env,
+    stop: CancellationToken,
+    tasks: TaskTracker,
+}
+
+/// Starts delivering and trimming. The tasks keep the gateway alive until [`Delivery::stop`].
+pub fn start(gateway: &Arc<Gateway>, env: &Env, options: Options) -> Delivery {
+    let delivery = Delivery { env: env.clone(), stop: CancellationToken::new(), tasks: TaskTracker::new() };
+    let options = Arc::new(options);
+    delivery.spawn("find subscribers", run(gateway.clone(), options.clone(), delivery.clone()));
+    let trim = trim::run(gateway.clone(), env.clone(), options);
+    let stop = delivery.stop.clone();
+    delivery.spawn("trim feeds", async move {
+        stop.run_until_cancelled(trim).await;
+    });
+    delivery
+}
+
+impl Delivery {
+    /// Saves the cursors and releases the leases, so that another gateway continues at once.
+    pub async fn stop(self) {
+        self.stop.cancel();
+        self.tasks.close();
+        if tokio::time::timeout(STOP_TIMEOUT, self.tasks.wait()).await.is_err() {
+            tracing::warn!("cannot save the position of event delivery; some events may be delivered again");
+        }
+    }
+
+    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.env.spawn(name, self.tasks.track_future(task));
+    }
+}
+
+/// Identifies a lease.
+type Key = (Shard, Subscriber);
+
+struct Running {
+    subscription: Arc<Subscription>,
+    stop: CancellationToken,
+    /// Cancelled when the supervisor has saved its cursors and released its lease.
+    ended: CancellationToken,
+}
+
+async fn run(gateway: Arc<Gateway>, options: Arc<Options>, delivery: Delivery) {
+    let mut running = BTreeMap::new();
+    let manage = async {
+        loop {
+            // While settings cannot be read, the known subscriptions continue.
+            match find(&gateway, &delivery.env, &options).await {
+                Ok(wanted) => reconcile(&delivery, &mut running, wanted),
+                Err(error) => tracing::debug!(%error, "cannot read the subscribers of buckets; will retry"),
+            }
+            let _ = tokio::time::timeout(options.poll_interval, gateway.control.subscribers_changed()).await;
+        }
+    };
+    delivery.stop.run_until_cancelled(manage).await;
+}
+
+/// Stops the supervisors that are no longer wanted, and starts those that are new or have changed.
+fn reconcile(delivery: &Delivery, running: &mut BTreeMap<Key, Running>, wanted: Vec<Subscription>) {
+    let mut before = std::mem::take(running);
+    for subscription in wanted {
+        let key = (subscription.lease_shard(), subscription.subscriber.clone());
+        let next = match before.remove(&key) {
+            Some(same) if is_same(&same.subscription, &subscription) => same,
+            replaced => supervise(delivery, subscription, replaced),
+        };
+        running.insert(key, next);
+    }
+    for removed in before.values() {
+        removed.stop.cancel();
+    }
+}
+
+/// Whether a running worker can continue. The setting is compared with its stamp, to notice that it was removed and set again.
+fn is_same(old: &Subscription, new: &Subscription) -> bool {
+    let number = new.subscriber.kind.setting();
+    old.bucket == new.bucket
+        && old.destination == new.destination
+        && old.settings.row.documents.get(&number) == new.settings.row.documents.get(&number)
+}
+
+fn supervise(delivery: &Delivery, subscription: Subscription, replaced: Option<Running>) -> Running {
+    let subscription = Arc::new(subscription);
+    let (stop, ended) = (delivery.stop.child_token(), CancellationToken::new());
+    let running = Running { subscription: subscription.clone(), stop: stop.clone(), ended: ended.clone() };
+    delivery.spawn("deliver events", async move {
+        let _ended = ended.drop_guard();
+        if let Some(replaced) = replaced {
+            // Its last cursor is where this one starts.
+            replaced.stop.cancel();
+            replaced.ended.cancelled().await;
+        }
+        supervisor::run(&subscription, &stop).await;
+    });
+    running
+}
+
+/// The subscriptions whose targets allow them.
+async fn find(
+    gateway: &Arc<Gateway>,
+    env: &Env,
+    options: &Arc<Options>,
+) -> Result<Vec<Subscription>, DomainError> {
+    let (control, mut found) = (&gateway.control, Vec::new());
+    let targets = control.targets().await?;
+    if targets.0.is_empty() {
+        return Ok(found);
+    }
+    let mut reads = Vec::new();
+    for row in control.all_settings().await? {
+        // A damaged setting must not stop other buckets. `subscriber_states` reports it to the operator.
+        let subscribers = Control::subscribers_of(&row).unwrap_or_default();
+        if !subscribers.is_empty() {
+            reads.push(async move {
+                match control.bucket_row(row.bucket).await {
+                    Ok(bucket) => Ok(Some((bucket, row, subscribers))),
+                    Err(DomainError::NoSuchBucket { .. }) => Ok(None),
+                    Err(error) => Err(error),
+                }
+            });
+        }
+    }
+    let mut keys = None;
+    for (bucket, row, subscribers) in all(reads).await?.into_iter().flatten() {
+        let bucket = Arc::new(Bucket { name: bucket_name(control, &bucket, &mut keys).await?, row: bucket });
+        let settings = Arc::new(Settings::from(row));
+        for subscriber in subscribers {
+            let Ok(target) = subscriber.resolve(&targets, bucket.id()) else { continue };
+            found.extend(leases(&bucket.row, subscriber.kind).into_iter().map(|shards| Subscription {
+                gateway: gateway.clone(),
+                env: env.clone(),
+                options: options.clone(),
+                bucket: bucket.clone(),
+                shards,
+                subscriber: subscriber.clone(),
+                destination: target.destination.clone(),
+                settings: settings.clone(),
+                progress: Mutex::default(),
+            }));
+        }
+    }
+    Ok(found)
+}
+
+/// The shards of each of a subscriber's leases. Replication has a single lease, because its state must have one writer.
+pub(super) fn leases(bucket: &BucketRow, kind: SubscriberKind) -> Vec<Vec<Shard>> {
+    let shards: Vec<Shard> = Shard::all(bucket).collect();
+    let size = if kind == SubscriberKind::Replication { shards.len().max(1) } else { 1 };
+    shards.chunks(size).map(<[Shard]>::to_vec).collect()
+}
+
+/// The name for event records: the first global alias, else a local alias, else the id. `keys` caches the list of access keys.
+async fn bucket_name(
+    control: &Control,
+    bucket: &BucketRow,
+    keys: &mut Option<Vec<KeyRow>>,
+) -> Result<String, DomainError> {
+    if let Some(name) = bucket.names().into_iter().next() {
+        return Ok(name);
+    }
+    if keys.is_none() {
+        *keys = Some(control.list_keys().await?);
+    }
+    let mut aliases = keys.iter().flatten().flat_map(|key| &key.local_aliases);
+    let local = aliases.find(|(_, alias)| alias.value == Some(bucket.id));
+    Ok(local.map_or_else(|| bucket.id.to_string(), |(name, _)| name.clone()))
+}

@@ -1,0 +1,24 @@
+//! Delivers the change feed to its subscribers: event notifications to webhooks, and replication to other S3 stores.
+//!
+//! Every gateway finds the subscribers in the buckets' settings (`manager`) and competes for a lease on each (`supervisor`). The
+//! holder runs the subscriber's worker (`notify` or `replicate`), which reads the feed from a stored cursor.
+//!
+//! A cursor only passes events that were delivered, or that an operator skipped. A crash or a second lease holder therefore causes
+//! duplicates, and never a loss. Writers do not wait for any of this.
+
+mod manager;
+mod notify;
+mod options;
+mod queue;
+pub mod replicate;
+mod state;
+mod subscription;
+mod supervisor;
+mod trim;
+mod webhook;
+
+pub use crate::data::control::subscribers::{Subscriber, SubscriberKind};
+pub use manager::{Delivery, start};
+pub use options::Options;
+pub use state::{BACKLOG_LIMIT, Skip, Skipped, SubscriberState, failing_event, skip, subscriber_states};
+pub use webhook::{WebhookClient, WebhookError};

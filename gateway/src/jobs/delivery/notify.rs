@@ -1,0 +1,263 @@
+//! The worker of a webhook: reads one shard's feed, and posts each event that the bucket's notification setting selects.
+
+use super::queue::{CONCURRENCY, Id, Position, Queue};
+use super::subscription::{Stop, Subscription};
+use super::webhook::{WebhookClient, WebhookError};
+use crate::api::s3::event_record::{self, Message, Source};
+use crate::data::DomainError;
+use crate::data::control::known::Settings;
+use crate::data::feed::{Batch, Gap, Shard};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use hayloft_common::env::BackOff;
+use hayloft_common::planted::PlantedBug;
+use hayloft_common::schema::feed::{Cursor, Event};
+use hayloft_common::schema::setting::{Destination, EventName, Notification, NotificationRule, Setting as _};
+use hayloft_common::stamp::Stamp;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+const READ_RETRY: BackOff = BackOff { first: Duration::from_millis(200), longest: Duration::from_secs(5) };
+/// How often the stored cursor is read while events are waiting, to notice that an operator has skipped some.
+const SKIP_INTERVAL: Duration = Duration::from_secs(1);
+/// After connections have failed for this long, another gateway gets to try.
+const UNREACHABLE_LIMIT: Duration = Duration::from_secs(15);
+
+enum Item<'a> {
+    Event(Box<Event>, EventName, &'a NotificationRule),
+    Gap(Gap, &'a NotificationRule),
+}
+
+pub(super) async fn run(subscription: &Subscription) -> Stop {
+    match deliver(subscription).await {
+        Err(stop) => stop,
+        Ok(never) => match never {},
+    }
+}
+
+async fn deliver(subscription: &Subscription) -> Result<Infallible, Stop> {
+    let Destination::Webhook(webhook) = &subscription.destination else {
+        return Err(Stop::Failed("the target is not a webhook".into()));
+    };
+    let client = WebhookClient::new(&subscription.env, webhook).map_err(|e| Stop::Failed(e.to_string()))?;
+    let setting = subscription.settings.get::<Notification>()?.unwrap_or_default();
+    let mut rules = setting.rules().map_err(|e| Stop::Failed(e.to_string()))?;
+    rules.retain(|rule| rule.target == subscription.subscriber.target);
+    let shard = subscription.lease_shard();
+    loop {
+        let start = subscription.cursor(shard).await?;
+        let mut worker = Worker {
+            subscription,
+            shard,
+            rules: &rules,
+            queue: Queue::new(),
+            read: start,
+            delivered: start,
+            unreachable_since: None,
+        };
+        // An earlier run's error stays until a delivery settles it, unless there is nothing left to deliver.
+        if subscription.status().error.is_some() {
+            let backlog = subscription.gateway.feed.backlog(shard, start, 1).await?;
+            if backlog.events == 0 && !backlog.is_lost {
+                worker.report();
+            }
+        }
+        // Reading runs beside sending, so that neither waits for the other.
+        let (batches, cursors) = (mpsc::channel(1), mpsc::channel(1));
+        tokio::select! { biased;
+            error = read_batches(subscription, shard, start, batches.0) => return Err(error.into()),
+            never = read_cursors(subscription, shard, cursors.0) => match never {},
+            skipped = worker.send(&client, batches.1, cursors.1) => skipped?,
+        }
+    }
+}
+
+/// Ends only with an error that retrying cannot fix.
+async fn read_batches(
+    subscription: &Subscription,
+    shard: Shard,
+    start: Cursor,
+    out: mpsc::Sender<Batch>,
+) -> DomainError {
+    let (mut reader, mut failures) = (subscription.gateway.feed.reader(shard, start), 0_u32);
+    loop {
+        match reader.next().await {
+            Ok(batch) => {
+                failures = 0;
+                if batch.gap.is_some() || !batch.events.is_empty() {
+                    confirm_setting(subscription).await;
+                }
+                // This future is dropped together with the receiver.
+                let _ = out.send(batch).await;
+            }
+            Err(error) if error.is_retryable() => {
+                tracing::debug!(%error, "cannot read a change feed; will retry");
+                failures = failures.saturating_add(1);
+                sleep(READ_RETRY.spread(failures, subscription.env.random_u64())).await;
+            }
+            Err(error) => return error,
+        }
+    }
+}
+
+/// Returns once a quorum shows no newer setting than the worker's. Until then the manager may replace the worker.
+///
+/// Called after a batch is read. Old filters would otherwise drop events that were written after new ones were acknowledged,
+/// and the deletion of the bucket would be announced as a gap.
+async fn confirm_setting(subscription: &Subscription) {
+    let stamp =
+        |settings: &Settings| settings.row.documents.get(&Notification::NUMBER).map(|json| json.stamp);
+    let control = &subscription.gateway.control;
+    for failures in 1..u32::MAX {
+        match control.read_settings(subscription.bucket.id()).await {
+            Ok(settings) if stamp(&settings) <= stamp(&subscription.settings) => return,
+            Ok(_) => control.announce_subscriber_change(),
+            Err(error) => tracing::debug!(%error, "cannot read a bucket's notification setting; will retry"),
+        }
+        sleep(READ_RETRY.spread(failures, subscription.env.random_u64())).await;
+    }
+}
+
+/// Reads the stored cursor periodically. It stalls on the full channel, and so reads nothing, while no events are waiting.
+async fn read_cursors(subscription: &Subscription, shard: Shard, out: mpsc::Sender<Cursor>) -> Infallible {
+    let name = subscription.subscriber.name();
+    loop {
+        sleep(SKIP_INTERVAL).await;
+        if let Ok(Some(cursor)) = subscription.gateway.feed.cursor(shard, &name).await {
+            let _ = out.send(cursor).await;
+        }
+    }
+}
+
+struct Worker<'a> {
+    subscription: &'a Subscription,
+    shard: Shard,
+    /// The configurations that name this target. An event that several select is sent once, under the first.
+    rules: &'a [NotificationRule],
+    queue: Queue<Item<'a>>,
+    /// Every selected event up to here is delivered or in the queue.
+    read: Cursor,
+    delivered: Cursor,
+    unreachable_since: Option<Duration>,
+}
+
+impl Worker<'_> {
+    /// Returns `Ok` when the stored cursor has passed all that was read, so that reading must start again from there.
+    async fn send(
+        &mut self,
+        client: &WebhookClient,
+        mut batches: mpsc::Receiver<Batch>,
+        mut cursors: mpsc::Receiver<Cursor>,
+    ) -> Result<(), Stop> {
+        let subscription = self.subscription;
+        let mut requests = FuturesUnordered::new();
+        loop {
+            let now = subscription.env.now();
+            while requests.len() < CONCURRENCY
+                && let Some((id, item)) = self.queue.take(now)
+            {
+                let message = message(subscription, item);
+                requests.push(async move { (id, client.post(&message, &message.text()).await) });
+            }
+            let wait = self
+                .queue
+                .next_due()
+                .filter(|_| requests.len() < CONCURRENCY)
+                .map(|due| due.saturating_sub(now));
+            tokio::select! { biased;
+                Some(stored) = cursors.recv(), if self.queue.cursor().is_some() => {
+                    // Only an operator or another lease holder raises it beyond this worker's own progress.
+                    if stored > self.delivered {
+                        if stored > self.read {
+                            return Ok(());
+                        }
+                        self.queue.skip(stored);
+                        self.report();
+                    }
+                }
+                Some(batch) = batches.recv(), if self.queue.has_room() => self.add(batch),
+                Some((id, result)) = requests.next() => self.finish(id, result)?,
+                () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
+            }
+        }
+    }
+
+    fn add(&mut self, batch: Batch) {
+        let (rules, end) = (self.rules, batch.cursor);
+        let before = |event: &Event| Cursor { date: event.date.saturating_sub(1), ..end };
+        if let Some((gap, rule)) = batch.gap.zip(rules.first()) {
+            let after = batch.events.first().map_or(end, before);
+            // No object has an empty key, so a gap holds back no events.
+            let position = Position { key: String::new(), stamp: Stamp::default(), before: self.read, after };
+            self.queue.push(position, Item::Gap(gap, rule));
+        }
+        for event in batch.events {
+            let Some((name, rule)) = rules.iter().find_map(|rule| Some((rule.filter.select(&event)?, rule)))
+            else {
+                continue;
+            };
+            let position = Position {
+                key: event.change.key.clone(),
+                stamp: event.stamp,
+                before: before(&event),
+                after: Cursor { date: event.date, ..end },
+            };
+            self.queue.push(position, Item::Event(Box::new(event), name, rule));
+        }
+        self.read = end;
+        if self.subscription.options.planted.has(PlantedBug::CursorBeforeDelivery) {
+            self.subscription.delivered(self.shard, end);
+        }
+        if self.queue.cursor().is_none() {
+            self.report();
+        }
+    }
+
+    fn finish(&mut self, id: Id, result: Result<(), WebhookError>) -> Result<(), Stop> {
+        let env = &self.subscription.env;
+        let now = env.now();
+        let is_unreachable = matches!(result, Err(WebhookError::Unreachable(_)));
+        self.unreachable_since = is_unreachable.then(|| self.unreachable_since.unwrap_or(now));
+        match result {
+            Ok(()) => self.queue.succeeded(id),
+            Err(error) => {
+                self.queue.failed(id, now, env.random_u64());
+                self.subscription.set_error(Some(error.to_string()));
+            }
+        }
+        self.report();
+        match self.unreachable_since {
+            Some(since) if now.saturating_sub(since) >= UNREACHABLE_LIMIT => Err(Stop::Unreachable),
+            _ => Ok(()),
+        }
+    }
+
+    /// Gives the supervisor the queue's cursor and status.
+    fn report(&mut self) {
+        let cursor = self.queue.cursor().unwrap_or(self.read);
+        if cursor > self.delivered {
+            self.delivered = cursor;
+            self.subscription.delivered(self.shard, cursor);
+        }
+        self.subscription.set_skip_to(self.queue.skip_to());
+        if !self.queue.is_failing() {
+            self.unreachable_since = None;
+            self.subscription.set_error(None);
+        }
+    }
+}
+
+fn message<'a>(subscription: &'a Subscription, item: &Item<'a>) -> Message {
+    let source = |rule: &'a NotificationRule| Source {
+        bucket: &subscription.bucket.name,
+        region: &subscription.options.region,
+        configuration_id: &rule.id,
+        dialect: rule.dialect,
+    };
+    match item {
+        Item::Event(event, name, rule) => event_record::event(&source(rule), *name, event),
+        Item::Gap(gap, rule) => event_record::gap(&source(rule), gap, subscription.env.wall_millis()),
+    }
+}

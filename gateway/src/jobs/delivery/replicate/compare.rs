@@ -1,0 +1,141 @@
+//! The full comparison: lists both sides, and queues the keys that may differ. It runs beside the feed, from a saved position.
+//!
+//! The feed is being read before a comparison begins, so a write that the listing misses has an event.
+
+use super::queue::Job;
+use super::scan::{self, PAGE, Page, Position};
+use super::state::{Comparison, Reason};
+use super::worker::{Activity, DRAIN_INTERVAL, Worker};
+use crate::data::DomainError;
+use crate::data::overlay::remote::Tokens;
+use hayloft_common::schema::setting::Replicated;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How often the worker looks whether a comparison is due. It reads only memory.
+const DUE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the position is saved.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+/// After this many failures in a row, a continuation token is taken to have expired.
+const MAX_TOKEN_FAILURES: u32 = 5;
+
+/// A comparison in memory.
+struct Pass {
+    /// Up to the last page that was queued.
+    progress: Comparison,
+    next: Option<Position>,
+    /// The numbers of the pages that have unfinished jobs, and the progress before each.
+    checkpoints: VecDeque<(u64, Comparison)>,
+    tokens: Tokens<(usize, String)>,
+    failures: u32,
+}
+
+impl Worker<'_> {
+    pub(super) async fn compare(&self) {
+        let mut page_number = 0;
+        loop {
+            let current = {
+                let (state, now_ms) = (&mut self.shared.lock().state, self.subscription.env.wall_millis());
+                if let Some(reason) = state.due(now_ms) {
+                    state.begin(reason, now_ms);
+                }
+                state.comparison.clone().map(|comparison| (state.run, comparison))
+            };
+            match current {
+                Some((run, comparison)) => self.run_comparison(run, comparison, &mut page_number).await,
+                None => sleep(DUE_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Returns when the comparison is complete, or another has replaced it.
+    async fn run_comparison(&self, run: u64, progress: Comparison, page_number: &mut u64) {
+        let env = &self.subscription.env;
+        let first = if self.replica.rules.has_deletions() { Position::REPLICA } else { Position::LOCAL };
+        let next = Some(progress.position.clone().unwrap_or(first));
+        let mut pass =
+            Pass { progress, next, checkpoints: VecDeque::new(), tokens: Tokens::new(), failures: 0 };
+        let mut saved_at = env.now();
+        loop {
+            let has_room = {
+                let shared = &mut *self.shared.lock();
+                if shared.state.run != run {
+                    return;
+                }
+                let oldest = shared.queue.oldest_page();
+                if oldest.is_none() && pass.next.is_none() {
+                    shared.state.end(pass.progress.extra, env.wall_millis());
+                    return;
+                }
+                pass.checkpoints.retain(|(number, _)| oldest.is_some_and(|oldest| oldest <= *number));
+                if env.now() >= saved_at + CHECKPOINT_INTERVAL {
+                    let done = pass.checkpoints.front().map_or(&pass.progress, |(_, before)| before);
+                    (shared.state.comparison, saved_at) = (Some(done.clone()), env.now());
+                }
+                shared.queue.page_job_count() < PAGE
+            };
+            let Some(position) = pass.next.clone().filter(|_| has_room) else {
+                sleep(DRAIN_INTERVAL).await;
+                continue;
+            };
+            *page_number += 1;
+            let queued = self.queue_page(&mut pass, &position, *page_number).await;
+            let has_failed = self.or_back_off(Activity::Compare, queued).await.is_none();
+            pass.failures = if has_failed { pass.failures + 1 } else { 0 };
+            if let Some(Position::Replica { token, .. }) = &mut pass.next
+                && pass.failures >= MAX_TOKEN_FAILURES
+            {
+                (*token, pass.tokens) = (None, Tokens::new());
+            }
+        }
+    }
+
+    async fn queue_page(&self, pass: &mut Pass, position: &Position, number: u64) -> Result<(), DomainError> {
+        let (copier, rules) = (&self.replica.copier, &self.replica.rules);
+        let (page, next) = scan::page(copier, &rules.prefixes(), position).await?;
+        if let Some(Position::Replica { prefix, token: Some(token) }) = &next {
+            pass.tokens.follow((*prefix, token.clone()))?;
+        }
+        let (before, mut jobs) = (pass.progress.clone(), Vec::new());
+        match page {
+            Page::OnlyInReplica(mut keys) => {
+                keys.retain(|key| rules.for_key(key) == Some(Replicated::WritesAndDeletions));
+                let state = &mut self.shared.lock().state;
+                if state.may_prune {
+                    jobs.extend(keys.into_iter().map(|key| (key, Job::default())));
+                } else {
+                    pass.progress.extra += keys.len() as u64;
+                    state.may_prune = next == Some(Position::LOCAL) && pass.progress.extra == 0;
+                }
+            }
+            Page::Local { objects, prefix, start } => {
+                let there = copier.other.page(&prefix, &start, PAGE).await?;
+                let listed: BTreeMap<_, _> =
+                    there.items().map(|entry| (&entry.key, &entry.version)).collect();
+                pass.progress.objects += objects.len() as u64;
+                for ours in objects {
+                    let theirs = listed.get(&ours.key);
+                    let looks_equal = theirs.is_some_and(|theirs| {
+                        (theirs.size, &theirs.etag) == (ours.version.size, &ours.version.etag)
+                    });
+                    // Listings show neither metadata nor tags. Only the weekly check can assume that no event was missed.
+                    if !looks_equal || pass.progress.reason != Reason::Weekly {
+                        let is_new = theirs.is_none() && there.next.is_none();
+                        jobs.push((ours.key, Job { is_new, ..Job::default() }));
+                    }
+                }
+            }
+        }
+        let (queue, now) = (&mut self.shared.lock().queue, self.subscription.env.now());
+        for (key, job) in jobs {
+            queue.add(key, Job { page: Some(number), ..job }, now);
+        }
+        self.job_added.notify_one();
+        pass.checkpoints.push_back((number, before));
+        // After the last page the position stays: only the end of the comparison may be saved then.
+        pass.progress.position = Some(next.as_ref().unwrap_or(position).clone());
+        pass.next = next;
+        Ok(())
+    }
+}

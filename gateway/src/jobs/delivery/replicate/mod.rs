@@ -1,0 +1,116 @@
+//! Replicates a bucket to another S3 store.
+//!
+//! An event only says which key to look at. Events and the full comparison (`compare`) add jobs to one `queue`, and `send` makes the
+//! replica equal to what the key holds at that moment. So repeated, late and merged events do no harm.
+//!
+//! One worker serves all shards of a bucket, so that the record of `state` has one writer.
+
+mod compare;
+mod probe;
+mod queue;
+mod scan;
+mod send;
+mod state;
+mod verify;
+mod worker;
+
+pub use state::{ComparisonProgress, ReplicationStatus, status};
+pub use verify::verify;
+
+use super::subscription::{Stop, Subscription};
+use crate::data::{DomainError, Gateway, ListStart};
+use crate::remote::migration::copier::Copier;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::setting::number::REPLICATION_STATE;
+use hayloft_common::schema::setting::{RemoteStore, Replication};
+use probe::{Found, probe};
+use send::Replica;
+use state::{Reason, State, rules_id};
+use std::time::Duration;
+use worker::Worker;
+
+/// Before a worker starts again because the rules or the record have changed under it.
+const RESTART_DELAY: Duration = Duration::from_secs(2);
+const ITSELF: &str = "the destination is this bucket itself: name another bucket";
+
+/// Replicates until the future is dropped, or until the store cannot be reached from this gateway.
+pub(super) async fn run(subscription: &Subscription) -> Stop {
+    loop {
+        let ended = match start(subscription).await {
+            Ok(Some(worker)) => worker.run().await,
+            Ok(None) => Ok(()),
+            Err(stop) => Err(stop),
+        };
+        if let Err(stop) = ended {
+            return stop;
+        }
+        tokio::time::sleep(RESTART_DELAY).await;
+    }
+}
+
+/// Checks that a target's key can list a bucket of its store, and that this is not the bucket `source`.
+pub async fn test(
+    gateway: &Gateway,
+    store: &RemoteStore,
+    bucket: &str,
+    source: Option<BucketId>,
+) -> Result<(), DomainError> {
+    let other = gateway.overlay.connect(&store.bucket(bucket))?;
+    other.page("", &ListStart::Beginning, 1).await?;
+    if let Some(source) = source
+        && other.hayloft_bucket_id().await? == Some(source.to_string())
+    {
+        return Err(DomainError::InvalidArgument { reason: ITSELF.into() });
+    }
+    Ok(())
+}
+
+/// Loads the cursors and the state. `None` if the rules no longer name this subscriber.
+async fn start(subscription: &Subscription) -> Result<Option<Worker<'_>>, Stop> {
+    let Subscription { gateway, bucket, subscriber, .. } = subscription;
+    let Some(store) = subscription.store() else {
+        return Err(Stop::Failed("the target is a webhook, and replication needs an S3 store".into()));
+    };
+    // The state is saved before the cursors and read after them, so it covers every gap and failure below them.
+    let mut cursors = Vec::new();
+    for shard in &subscription.shards {
+        cursors.push(subscription.cursor(*shard).await?);
+    }
+    let settings = gateway.control.read_settings(bucket.id()).await?;
+    let rules = settings
+        .get::<Replication>()?
+        .filter(|rules| rules.is_enabled() && rules.target() == subscriber.target);
+    let Some(rules) = rules else { return Ok(None) };
+    let to = store.bucket(rules.destination());
+    let other = gateway.overlay.connect_replica(&to)?;
+    let found = probe(subscription, &*other, &rules).await?;
+    if found == Found::Itself {
+        return Err(Stop::Failed(ITSELF.into()));
+    }
+    let (rules_id, store_id) =
+        (rules_id(&settings), hex::encode(&Hash::of(to.endpoint.as_bytes()).as_bytes()[..8]));
+    let state = match State::stored(&settings) {
+        Some(mut state) if state.rules == rules_id && state.store == store_id => {
+            // The store may have been reinstalled while it was unreachable.
+            if found == Found::Empty && state.is_used {
+                state.start_over(subscription.env.wall_millis());
+                state.may_prune = true;
+                gateway.control.set_record(bucket.id(), REPLICATION_STATE, &state).await?;
+            }
+            state
+        }
+        previous => {
+            let is_empty = found == Found::Empty;
+            let mut state = State::new(rules_id, store_id, is_empty);
+            let reason =
+                if is_empty || previous.is_none() { Reason::FirstCopy } else { Reason::RulesChanged };
+            state.begin(reason, subscription.env.wall_millis());
+            gateway.control.set_record(bucket.id(), REPLICATION_STATE, &state).await?;
+            state
+        }
+    };
+    let copier = Copier::new(gateway, bucket.clone(), to, other);
+    let replica = Replica { copier, rules, planted: subscription.options.planted };
+    Ok(Some(Worker::new(subscription, replica, state, cursors)))
+}

@@ -1,0 +1,71 @@
+//! Probes the destination, and words its errors for the subscriber's status.
+
+use super::state::State;
+use crate::data::{DomainError, ListStart, RemoteBucket};
+use crate::jobs::delivery::subscription::{Stop, Subscription};
+use hayloft_common::schema::setting::Replication;
+use hayloft_common::schema::setting::number::REPLICATION_STATE;
+
+/// What the destination bucket is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Found {
+    /// The bucket that is being replicated.
+    Itself,
+    /// It has nothing under the rules' prefixes.
+    Empty,
+    Used,
+}
+
+/// Publishes the error if the store does not answer, or refuses to list the bucket.
+pub(super) async fn probe(
+    subscription: &Subscription,
+    other: &dyn RemoteBucket,
+    rules: &Replication,
+) -> Result<Found, Stop> {
+    let ask = async {
+        if other.hayloft_bucket_id().await? == Some(subscription.bucket.id().to_string()) {
+            return Ok(Found::Itself);
+        }
+        for prefix in rules.prefixes() {
+            let page = other.page(prefix, &ListStart::Beginning, 1).await?;
+            if !page.entries.is_empty() || page.next.is_some() {
+                return Ok(Found::Used);
+            }
+        }
+        Ok::<_, DomainError>(Found::Empty)
+    };
+    let error = match ask.await {
+        Ok(found) => return Ok(found),
+        Err(error) => error,
+    };
+    subscription.set_error(Some(describe(subscription, &error)));
+    if is_bucket_missing(&error) {
+        record_loss(subscription).await?;
+    }
+    Err(Stop::Unreachable)
+}
+
+/// Whether the store has answered `NoSuchBucket`. The S3 client ends its description of a refusal with the code.
+pub(super) fn is_bucket_missing(error: &DomainError) -> bool {
+    matches!(error, DomainError::Origin { reason } if reason.ends_with("(NoSuchBucket)"))
+}
+
+/// Makes the next worker copy everything again, whichever gateway runs it.
+async fn record_loss(subscription: &Subscription) -> Result<(), DomainError> {
+    let (control, id) = (&subscription.gateway.control, subscription.bucket.id());
+    let settings = control.read_settings(id).await?;
+    if let Some(mut state) = State::current(&settings).filter(|state| !state.is_starting_over()) {
+        state.start_over(subscription.env.wall_millis());
+        control.set_record(id, REPLICATION_STATE, &state).await?;
+    }
+    Ok(())
+}
+
+/// An error without the store's address, because a storage node keeps the status of a lease.
+pub(super) fn describe(subscription: &Subscription, error: &DomainError) -> String {
+    let DomainError::Origin { reason } = error else { return error.to_string() };
+    match subscription.destination.address().split_once("://") {
+        Some((_, host)) => reason.replace(host, "the store"),
+        None => reason.clone(),
+    }
+}

@@ -1,0 +1,234 @@
+//! The keys that wait to be replicated: one job for each key, with retries. Pure; the caller gives the time.
+//!
+//! A job *holds* the oldest feed position and the oldest page of a comparison that it stands for. Neither is saved past a hold, so
+//! a worker that takes over finds every unfinished job again.
+
+use crate::data::VersionName;
+use hayloft_common::schema::feed::Cursor;
+use hayloft_common::stamp::Stamp;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Keys that are sent at once.
+const CONCURRENCY: usize = 16;
+const FIRST_RETRY: Duration = Duration::from_secs(1);
+const LAST_RETRY: Duration = Duration::from_mins(1);
+/// A key is given up after it has failed this often while other keys were written: the store works, but not for this key.
+const MAX_STRIKES: u32 = 3;
+
+/// The work for one key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Job {
+    /// The versions that events have named, in the order of their writes.
+    pub(super) versions: BTreeMap<Stamp, VersionName>,
+    /// The replica is known to lack the current object, so there is no need to look.
+    pub(super) is_new: bool,
+    /// The shard, and the position in its feed before the oldest event.
+    pub(super) event: Option<(u16, Cursor)>,
+    /// The number of the comparison's page.
+    pub(super) page: Option<u64>,
+}
+
+impl Job {
+    fn merge(&mut self, other: Self) {
+        self.versions.extend(other.versions);
+        self.is_new |= other.is_new;
+        self.event = self.event.into_iter().chain(other.event).min();
+        self.page = self.page.into_iter().chain(other.page).min();
+    }
+}
+
+#[derive(Default)]
+struct Entry {
+    running: Option<Job>,
+    waiting: Option<Job>,
+    failures: u32,
+    strikes: u32,
+    /// [`Queue::writes`] when the key last failed.
+    writes_at_failure: Option<u64>,
+    error: Option<String>,
+}
+
+/// What becomes of a job that failed.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Retry {
+    Later,
+    GivenUp,
+}
+
+#[derive(Default)]
+pub(super) struct Queue {
+    entries: BTreeMap<String, Entry>,
+    /// The keys that have a waiting job and no running one, by the time from which it may run.
+    due: BTreeSet<(Duration, String)>,
+    running: usize,
+    /// Jobs that have changed the replica.
+    writes: u64,
+    failures_in_a_row: usize,
+    paused_until: Duration,
+}
+
+pub(super) fn backoff(failures: u32) -> Duration {
+    FIRST_RETRY.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(LAST_RETRY)
+}
+
+impl Queue {
+    /// Adds a job, or merges it with the one that waits for the same key.
+    pub(super) fn add(&mut self, key: String, job: Job, now: Duration) {
+        if !self.entries.contains_key(&key) {
+            self.due.insert((now, key.clone()));
+        }
+        self.entries.entry(key).or_default().waiting.get_or_insert_default().merge(job);
+    }
+
+    /// When the next job may start. `None` if none waits, or enough are running.
+    pub(super) fn next_due(&self) -> Option<Duration> {
+        let (due, _) = self.due.first().filter(|_| self.running < CONCURRENCY)?;
+        Some(self.paused_until.max(*due))
+    }
+
+    /// Takes a job that is due. End it with [`Queue::finish`] or [`Queue::fail`].
+    pub(super) fn start(&mut self, now: Duration) -> Option<(String, Job)> {
+        self.next_due().filter(|due| *due <= now)?;
+        let (_, key) = self.due.pop_first()?;
+        let entry = self.entries.get_mut(&key)?;
+        let job = entry.waiting.take()?;
+        entry.running = Some(job.clone());
+        self.running += 1;
+        Some((key, job))
+    }
+
+    /// Ends a running job, and releases what it held.
+    pub(super) fn finish(&mut self, key: &str, has_written: bool, now: Duration) {
+        self.running -= 1;
+        if has_written {
+            self.writes += 1;
+            (self.failures_in_a_row, self.paused_until) = (0, Duration::ZERO);
+        }
+        if let Some(job) = self.entries.remove(key).and_then(|entry| entry.waiting) {
+            self.add(key.to_owned(), job, now);
+        }
+    }
+
+    /// Ends a running job of which `rest` remains to be done.
+    pub(super) fn fail(&mut self, key: &str, rest: Job, error: String, now: Duration) -> Retry {
+        let entry = self.entries.entry(key.to_owned()).or_default();
+        let before = entry.writes_at_failure.replace(self.writes);
+        entry.strikes += u32::from(before.is_some_and(|before| before < self.writes));
+        if entry.strikes == MAX_STRIKES {
+            self.finish(key, false, now);
+            return Retry::GivenUp;
+        }
+        entry.failures = entry.failures.saturating_add(1);
+        (entry.running, entry.error) = (None, Some(error));
+        entry.waiting.get_or_insert_default().merge(rest);
+        self.due.insert((now + backoff(entry.failures), key.to_owned()));
+        self.running -= 1;
+        // A store that is down gets one round of attempts for each pause, however many keys wait.
+        self.failures_in_a_row += 1;
+        if self.failures_in_a_row >= CONCURRENCY {
+            let rounds = u32::try_from(self.failures_in_a_row / CONCURRENCY).unwrap_or(u32::MAX);
+            self.paused_until = now + backoff(rounds);
+        }
+        Retry::Later
+    }
+
+    /// Whether another job for a key waits behind its running one.
+    pub(super) fn has_successor(&self, key: &str) -> bool {
+        self.entries.get(key).is_some_and(|entry| entry.waiting.is_some())
+    }
+
+    /// The last error of a key that will be retried.
+    pub(super) fn error(&self) -> Option<&str> {
+        self.entries.values().find_map(|entry| entry.error.as_deref())
+    }
+
+    fn jobs(&self) -> impl Iterator<Item = &Job> {
+        self.entries.values().flat_map(|entry| entry.running.iter().chain(&entry.waiting))
+    }
+
+    /// The jobs and versions that events have added.
+    pub(super) fn event_count(&self) -> usize {
+        self.jobs().filter(|job| job.event.is_some()).map(|job| job.versions.len().max(1)).sum()
+    }
+
+    /// The jobs that a comparison has added.
+    pub(super) fn page_job_count(&self) -> usize {
+        self.jobs().filter(|job| job.page.is_some()).count()
+    }
+
+    /// The position up to which a shard's events are delivered, if they have been read up to `read`.
+    pub(super) fn delivered(&self, shard: u16, read: Cursor) -> Cursor {
+        let held = self.jobs().filter_map(|job| job.event).filter(|(index, _)| *index == shard);
+        held.map(|(_, cursor)| cursor).fold(read, Cursor::min)
+    }
+
+    pub(super) fn oldest_page(&self) -> Option<u64> {
+        self.jobs().filter_map(|job| job.page).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ZERO: Duration = Duration::ZERO;
+
+    fn cursor(date: u64) -> Cursor {
+        Cursor { generation: 1, date }
+    }
+
+    fn event(date: u64) -> Job {
+        Job { event: Some((0, cursor(date))), ..Job::default() }
+    }
+
+    #[test]
+    fn events_of_a_key_are_merged_and_hold_the_cursor_until_they_are_delivered() {
+        let mut queue = Queue::default();
+        queue.add("a".into(), event(1), ZERO);
+        assert_eq!(queue.start(ZERO), Some(("a".into(), event(1))));
+        queue.add("a".into(), event(2), ZERO);
+        queue.add("a".into(), event(3), ZERO);
+        assert_eq!(queue.start(ZERO), None, "a key has one running job at most");
+        assert_eq!((queue.delivered(0, cursor(9)), queue.delivered(1, cursor(9))), (cursor(1), cursor(9)));
+        queue.finish("a", true, ZERO);
+        assert_eq!(queue.start(ZERO), Some(("a".into(), event(2))));
+        assert_eq!(queue.delivered(0, cursor(9)), cursor(2));
+        queue.finish("a", true, ZERO);
+        assert_eq!((queue.delivered(0, cursor(9)), queue.next_due()), (cursor(9), None));
+    }
+
+    #[test]
+    fn an_outage_gives_nothing_up_and_slows_the_attempts() {
+        let (mut queue, mut attempts) = (Queue::default(), 0);
+        for date in 1..=1000 {
+            queue.add(date.to_string(), event(date), ZERO);
+        }
+        for now in (0..3600).map(Duration::from_secs) {
+            let started: Vec<_> = std::iter::from_fn(|| queue.start(now)).collect();
+            attempts += started.len();
+            for (key, job) in started {
+                assert_eq!(queue.fail(&key, job, "down".into(), now), Retry::Later);
+            }
+        }
+        assert!((60..70).contains(&(attempts / CONCURRENCY)), "{attempts}");
+        assert_eq!(queue.error(), Some("down"));
+        assert_eq!((queue.event_count(), queue.delivered(0, cursor(2000))), (1000, cursor(1)));
+    }
+
+    #[test]
+    fn a_key_that_fails_while_others_succeed_is_given_up() {
+        let mut queue = Queue::default();
+        queue.add("bad".into(), event(1), ZERO);
+        for round in 0..=MAX_STRIKES {
+            let now = LAST_RETRY * round;
+            let (key, job) = queue.start(now).unwrap();
+            let expected = if round == MAX_STRIKES { Retry::GivenUp } else { Retry::Later };
+            assert_eq!(queue.fail(&key, job, "no".into(), now), expected);
+            queue.add("good".into(), event(2), now);
+            assert_eq!(queue.start(now).unwrap().0, "good");
+            queue.finish("good", true, now);
+        }
+        assert_eq!((queue.delivered(0, cursor(9)), queue.error()), (cursor(9), None));
+    }
+}

@@ -1,0 +1,222 @@
+//! Replicates one key: first the versions that events have named, then whatever the key holds now.
+//!
+//! After it has written to the replica, it reads the key again. Two gateways may send at once, and the older object may arrive
+//! last; only its sender can notice that, and it may crash first. So a job whose worker has ended only repairs what it has written.
+//! A job may leave that repair to the key's next job, and takes it back if the worker ends before that one is done.
+
+use super::queue::Job;
+use crate::data::{DomainError, ListStart, ObjectHead, RemoteBucket, VersionName};
+use crate::remote::migration::copier::{Copier, Update, is_unchanged};
+use hayloft_common::planted::{PlantedBug, PlantedBugs};
+use hayloft_common::schema::setting::{Replicated, Replication};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Larger objects are always looked up before they are sent, because a repeated event would send them twice.
+const MAX_UNCHECKED: u64 = 1 << 20;
+/// A key that has changed again after so many rounds is left to the events of those changes.
+const MAX_ROUNDS: usize = 3;
+/// How often, and at what interval, a job looks for the event of a change that it has noticed.
+const EVENT_CHECKS: u32 = 30;
+const EVENT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Attempts of the second read. It outlasts a short outage, because the gateway may lose its lease and never retry the job.
+const SECOND_READS: u32 = 60;
+const SECOND_READ_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const LEADING_SLASH: &str =
+    "the key begins with a slash, which other stores may drop: rename the object";
+
+/// A bucket, its rules, and the connection to its replica.
+pub(super) struct Replica {
+    pub(super) copier: Copier,
+    pub(super) rules: Replication,
+    pub(super) planted: PlantedBugs,
+}
+
+/// What a job can ask about the worker that started it.
+pub(super) trait WorkerHandle: Sync {
+    /// If so, the next worker repeats the job, possibly on another gateway.
+    fn has_ended(&self) -> bool;
+    /// Whether another job waits for the key.
+    fn has_successor(&self, key: &str) -> bool;
+}
+
+/// What a job has done, whether or not it succeeded.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub(super) has_written: bool,
+    /// What it has written is outdated, and the key's next job must replace it.
+    pub(super) is_outdated: bool,
+    /// Named versions that can never be sent.
+    pub(super) skipped: Vec<VersionName>,
+}
+
+/// Whether an error is about one object, so that retrying soon is of no use.
+pub(super) fn is_about_object(error: &DomainError) -> bool {
+    matches!(
+        error,
+        DomainError::CustomerKeyMissing
+            | DomainError::InvalidArgument { .. }
+            | DomainError::Damaged { .. }
+            | DomainError::Archived { .. }
+            | DomainError::KeyLength { .. }
+    )
+}
+
+/// Whether the store may take this key for another. MinIO drops a leading slash, so `/a` would overwrite or delete `a`.
+pub(super) async fn is_ambiguous(other: &dyn RemoteBucket, key: &str) -> Result<bool, DomainError> {
+    if !key.starts_with('/') || other.hayloft_bucket_id().await?.is_some() {
+        return Ok(false);
+    }
+    // A Hayloft cluster that refuses all requests sends no id either.
+    other.page("", &ListStart::Beginning, 1).await.map(|_| true)
+}
+
+impl Replica {
+    /// Runs a job, and removes from it the versions that are done.
+    pub(super) async fn run(
+        &self,
+        key: &str,
+        job: &mut Job,
+        progress: &mut Progress,
+        worker: &impl WorkerHandle,
+    ) -> Result<(), DomainError> {
+        if is_ambiguous(&*self.copier.other, key).await? {
+            let refusal = DomainError::InvalidArgument { reason: LEADING_SLASH.into() };
+            return if self.read(key, false).await?.is_some() { Err(refusal) } else { Ok(()) };
+        }
+        let is_new = std::mem::take(&mut job.is_new);
+        let last = self.send_versions(key, job, progress, worker).await?;
+        let current = self.read(key, last.is_some()).await?;
+        if last.is_none() && worker.has_ended() {
+            return Ok(());
+        }
+        if let Some(head) = &current {
+            // The current object is tried once more below, and reported under its key.
+            progress.skipped.retain(|name| *name != VersionName::of(head.version.id));
+        }
+        progress.is_outdated = last.is_some() && current.is_some();
+        if progress.is_outdated && is_unchanged(last.as_ref(), current.as_ref()) {
+            progress.is_outdated = false;
+            return Ok(());
+        }
+        self.converge(key, current, is_new, progress, worker).await
+    }
+
+    /// Replaces an outdated object that a job has written, after its worker has ended.
+    pub(super) async fn repair(&self, key: &str, worker: &impl WorkerHandle) -> Result<(), DomainError> {
+        let mut progress = Progress { is_outdated: true, ..Progress::default() };
+        self.converge(key, None, false, &mut progress, worker).await
+    }
+
+    /// Sends what the key holds until that stays unchanged. `current` is read again first if `progress` is outdated.
+    async fn converge(
+        &self,
+        key: &str,
+        mut current: Option<ObjectHead>,
+        mut is_new: bool,
+        progress: &mut Progress,
+        worker: &impl WorkerHandle,
+    ) -> Result<(), DomainError> {
+        for _ in 0..MAX_ROUNDS {
+            if progress.is_outdated {
+                if self.planted.has(PlantedBug::NoSecondRead) || event_arrives(worker, key).await {
+                    return Ok(());
+                }
+                current = self.read(key, true).await?;
+            }
+            let update = self.update(key, current.as_ref(), std::mem::take(&mut is_new)).await;
+            if matches!(update, Ok(Update::Nothing)) {
+                progress.is_outdated = false;
+                return Ok(());
+            }
+            progress.has_written |= update.is_ok();
+            // An upload also fails when a client replaces the object meanwhile.
+            if is_unchanged(current.as_ref(), self.read(key, true).await?.as_ref()) {
+                progress.is_outdated &= update.is_err();
+                return update.map(drop);
+            }
+            progress.is_outdated = true;
+        }
+        Ok(())
+    }
+
+    /// Returns the last version that was sent.
+    async fn send_versions(
+        &self,
+        key: &str,
+        job: &mut Job,
+        progress: &mut Progress,
+        worker: &impl WorkerHandle,
+    ) -> Result<Option<ObjectHead>, DomainError> {
+        let mut last = None;
+        while let Some((_, &name)) = job.versions.first_key_value() {
+            let send = async {
+                let head =
+                    self.copier.objects.head_version(&self.copier.bucket, key, Some(name), None).await?;
+                // Checked after the read, which a network split can hold up for longer than the lease lasts.
+                if worker.has_ended() {
+                    return Ok(None);
+                }
+                self.copier.send(key, &head).await.map(|_| Some(head))
+            };
+            match send.await {
+                Ok(Some(head)) => (last, progress.has_written) = (Some(head), true),
+                Ok(None) => break,
+                Err(DomainError::NoSuchVersion { .. }) => {}
+                Err(error) if is_about_object(&error) => {
+                    tracing::warn!(bucket = self.copier.bucket.name, key, version = %name, %error, "cannot replicate a version");
+                    progress.skipped.push(name);
+                }
+                Err(error) => return Err(error),
+            }
+            job.versions.pop_first();
+        }
+        Ok(last)
+    }
+
+    /// Makes the replica hold `current`, as far as the rules ask for it.
+    async fn update(
+        &self,
+        key: &str,
+        current: Option<&ObjectHead>,
+        is_new: bool,
+    ) -> Result<Update, DomainError> {
+        match current {
+            Some(head)
+                if is_new
+                    && head.version.size <= MAX_UNCHECKED
+                    && head.metadata().import_mark().is_none() =>
+            {
+                self.copier.send(key, head).await
+            }
+            Some(head) => self.copier.update(key, head).await,
+            None if self.rules.for_key(key) == Some(Replicated::WritesAndDeletions) => {
+                self.copier.delete(key).await
+            }
+            None => Ok(Update::Nothing),
+        }
+    }
+
+    /// Reads the current object by quorum.
+    async fn read(&self, key: &str, is_after_write: bool) -> Result<Option<ObjectHead>, DomainError> {
+        for _ in 1..if is_after_write { SECOND_READS } else { 1 } {
+            match self.copier.fetch(key).await {
+                Err(DomainError::Unavailable { .. }) => sleep(SECOND_READ_INTERVAL).await,
+                head => return head,
+            }
+        }
+        self.copier.fetch(key).await
+    }
+}
+
+/// Waits for the event of a change. Its job then sends the change once, and versions in their order. A write that was never
+/// acknowledged may have no event.
+async fn event_arrives(worker: &impl WorkerHandle, key: &str) -> bool {
+    for _ in 0..EVENT_CHECKS {
+        if worker.has_successor(key) {
+            return true;
+        }
+        sleep(EVENT_CHECK_INTERVAL).await;
+    }
+    false
+}

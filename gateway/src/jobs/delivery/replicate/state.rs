@@ -1,0 +1,258 @@
+//! The record `REPLICATION_STATE`: the progress of the full comparison, and the objects that could not be sent. Pure.
+
+use super::scan::Position;
+use crate::data::control::known::Settings;
+use hayloft_common::schema::setting::number::{REPLICATION, REPLICATION_STATE};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+const MINUTE_MS: u64 = 60 * 1000;
+const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
+const WEEK_MS: u64 = 7 * DAY_MS;
+/// Limits on the failures that the record names. Every gateway reads it once a second while the bucket is in use.
+const MAX_NAMED: usize = 20;
+const MAX_NAMED_BYTES: usize = 8 << 10;
+const MAX_REASON: usize = 250;
+
+/// Why both sides are compared in full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Reason {
+    FirstCopy,
+    RulesChanged,
+    Gap,
+    /// The destination bucket was missing or had been emptied.
+    ReplicaLost,
+    /// More objects have failed than the record can name.
+    Retry,
+    Weekly,
+}
+
+impl Reason {
+    fn text(self) -> &'static str {
+        match self {
+            Self::FirstCopy => "first copy",
+            Self::RulesChanged => "rules changed",
+            Self::Gap => "gap",
+            Self::ReplicaLost => "replica lost",
+            Self::Retry => "retry",
+            Self::Weekly => "weekly check",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Comparison {
+    pub(super) reason: Reason,
+    pub(super) started_ms: u64,
+    /// Everything before it has been compared and sent. `None`: nothing has.
+    pub(super) position: Option<Position>,
+    pub(super) objects: u64,
+    /// Counts towards [`State::extra`].
+    pub(super) extra: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct State {
+    /// The [`rules_id`] and the store that this state belongs to.
+    pub(super) rules: (u64, u64),
+    pub(super) store: String,
+    /// Counts the comparisons that have begun.
+    pub(super) run: u64,
+    pub(super) comparison: Option<Comparison>,
+    /// When the last comparison ended.
+    compared_ms: Option<u64>,
+    /// The bucket was written to after the last comparison began.
+    pub(super) is_written: bool,
+    /// A job has succeeded, so an empty replica may have lost its objects.
+    pub(super) is_used: bool,
+    /// The replica has been seen without objects that the bucket lacks, so those that turn up later were deleted here. Until then
+    /// a comparison deletes nothing: rules on an empty bucket must not wipe an existing backup.
+    pub(super) may_prune: bool,
+    /// Objects that the last comparison left in the replica for that reason.
+    extra: u64,
+    /// The reason for each key.
+    failed: BTreeMap<String, String>,
+    /// Failures that did not fit into `failed`.
+    unnamed: u64,
+    /// Comparisons in a row that have ended with such failures.
+    failed_runs: u32,
+    pub(super) skipped_versions: u64,
+    pub(super) skipped_encrypted: u64,
+}
+
+/// Identifies one write of the replication rules. Events may have been missed between two writes, even of equal rules.
+pub(super) fn rules_id(settings: &Settings) -> (u64, u64) {
+    let stamp = settings.row.documents.get(&REPLICATION).map(|document| document.stamp);
+    stamp.map_or((0, 0), |stamp| (stamp.micros, stamp.writer))
+}
+
+impl State {
+    pub(super) fn new(rules: (u64, u64), store: String, is_replica_empty: bool) -> Self {
+        Self { rules, store, may_prune: is_replica_empty, ..Self::default() }
+    }
+
+    /// The stored state. An unreadable record counts as none, which leads to a full comparison.
+    pub(super) fn stored(settings: &Settings) -> Option<Self> {
+        serde_json::from_slice(settings.row.document(REPLICATION_STATE)?).ok()
+    }
+
+    /// The stored state, if it belongs to the present rules.
+    pub(super) fn current(settings: &Settings) -> Option<Self> {
+        Self::stored(settings).filter(|state| state.rules == rules_id(settings))
+    }
+
+    /// Forgets what is known about the replica, and starts the first copy again.
+    pub(super) fn start_over(&mut self, now_ms: u64) {
+        (self.compared_ms, self.may_prune, self.is_used, self.extra) = (None, false, false, 0);
+        self.begin(Reason::ReplicaLost, now_ms);
+    }
+
+    /// Whether nothing has been compared or sent since [`State::start_over`].
+    pub(super) fn is_starting_over(&self) -> bool {
+        let comparison = self.comparison.as_ref().filter(|comparison| comparison.position.is_none());
+        !self.is_used && comparison.is_some_and(|comparison| comparison.reason == Reason::ReplicaLost)
+    }
+
+    /// Starts a comparison, in place of any that is under way. It finds the unnamed failures and the SSE-C objects again.
+    pub(super) fn begin(&mut self, reason: Reason, now_ms: u64) {
+        self.run += 1;
+        self.comparison =
+            Some(Comparison { reason, started_ms: now_ms, position: None, objects: 0, extra: 0 });
+        (self.is_written, self.unnamed, self.skipped_encrypted) = (false, 0, 0);
+    }
+
+    pub(super) fn end(&mut self, extra: u64, now_ms: u64) {
+        (self.comparison, self.compared_ms, self.extra) = (None, Some(now_ms), extra);
+        self.failed_runs = if self.unnamed > 0 { self.failed_runs.saturating_add(1) } else { 0 };
+    }
+
+    /// The reason to begin a comparison now, if there is one.
+    pub(super) fn due(&self, now_ms: u64) -> Option<Reason> {
+        // The distance in either direction, so that a clock that was wrong does not postpone it for years.
+        let age_ms = self.compared_ms.filter(|_| self.comparison.is_none())?.abs_diff(now_ms);
+        let retry_ms = MINUTE_MS.saturating_mul(2_u64.saturating_pow(self.failed_runs)).min(DAY_MS);
+        if self.unnamed > 0 && age_ms >= retry_ms {
+            return Some(Reason::Retry);
+        }
+        (self.is_written && age_ms >= WEEK_MS).then_some(Reason::Weekly)
+    }
+
+    pub(super) fn add_failure(&mut self, key: &str, reason: &str) {
+        // A store's message may differ in each response, and must not cause a write for each retry.
+        if self.has_failure(key) {
+            return;
+        }
+        let bytes: usize = self.failed.iter().map(|(key, reason)| key.len() + reason.len()).sum();
+        if self.failed.len() < MAX_NAMED && bytes < MAX_NAMED_BYTES {
+            self.failed.insert(key.to_owned(), reason.chars().take(MAX_REASON).collect());
+        } else {
+            self.unnamed += 1;
+        }
+    }
+
+    pub(super) fn has_failure(&self, key: &str) -> bool {
+        self.failed.contains_key(key)
+    }
+
+    pub(super) fn clear_failure(&mut self, key: &str) {
+        self.failed.remove(key);
+    }
+
+    pub(super) fn keys_to_retry(&self) -> Vec<String> {
+        self.failed.keys().cloned().collect()
+    }
+
+    fn status(self) -> ReplicationStatus {
+        ReplicationStatus {
+            comparison: self.comparison.map(|Comparison { reason, started_ms, objects, .. }| {
+                ComparisonProgress { reason: reason.text(), started_ms, objects }
+            }),
+            compared_ms: self.compared_ms,
+            failed: self.failed.len() as u64 + self.unnamed,
+            failures: self.failed.iter().map(|(key, reason)| format!("{key}: {reason}")).collect(),
+            skipped_versions: self.skipped_versions,
+            skipped_encrypted: self.skipped_encrypted,
+            extra: self.extra,
+        }
+    }
+}
+
+/// A full comparison that is under way.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ComparisonProgress {
+    pub reason: &'static str,
+    pub started_ms: u64,
+    /// Compared so far.
+    pub objects: u64,
+}
+
+/// What the backlog of the change feed does not tell about a bucket's replication.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicationStatus {
+    pub comparison: Option<ComparisonProgress>,
+    /// When the last full comparison ended. `None` until the first copy under the present rules is complete.
+    pub compared_ms: Option<u64>,
+    /// Objects that could not be sent. Beyond those in `failures`, an object may be counted more than once.
+    pub failed: u64,
+    /// Some of them, as `KEY: reason`.
+    pub failures: Vec<String>,
+    /// Noncurrent versions that could not be sent, and are not retried.
+    pub skipped_versions: u64,
+    /// Times that an SSE-C object was skipped since the last comparison began.
+    pub skipped_encrypted: u64,
+    /// Objects that are only in the replica, and are not deleted although the rules replicate deletions.
+    pub extra: u64,
+}
+
+/// The status of a bucket's replication under its present rules.
+pub fn status(settings: &Settings) -> ReplicationStatus {
+    State::current(settings).unwrap_or_default().status()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::limits::MAX_SETTING;
+
+    fn compared() -> State {
+        let mut state = State::default();
+        state.begin(Reason::FirstCopy, 0);
+        state.end(0, 0);
+        state
+    }
+
+    #[test]
+    fn only_a_bucket_that_was_written_to_is_checked_weekly() {
+        let mut state = compared();
+        assert_eq!(state.due(50 * WEEK_MS), None);
+        state.is_written = true;
+        assert_eq!((state.due(WEEK_MS - 1), state.due(WEEK_MS)), (None, Some(Reason::Weekly)));
+        state.begin(Reason::Weekly, WEEK_MS);
+        state.end(0, WEEK_MS);
+        assert_eq!(state.due(50 * WEEK_MS), None);
+    }
+
+    #[test]
+    fn failures_that_cannot_be_named_are_retried_by_a_comparison() {
+        let mut state = compared();
+        for number in 0..MAX_NAMED {
+            state.add_failure(&format!("{number}"), "403");
+        }
+        assert_eq!((state.due(WEEK_MS), state.keys_to_retry().len()), (None, MAX_NAMED));
+        state.add_failure("refused", "403");
+        assert_eq!((state.due(0), state.due(MINUTE_MS)), (None, Some(Reason::Retry)));
+        state.clear_failure("0");
+        let status = state.status();
+        assert_eq!((status.failed, status.failures.len()), (MAX_NAMED as u64, MAX_NAMED - 1));
+    }
+
+    #[test]
+    fn the_record_fits_a_setting_whatever_the_keys() {
+        let mut state = compared();
+        for number in 0..100 {
+            state.add_failure(&format!("{number}{}", "\u{1}".repeat(1020)), &"\u{1}".repeat(9999));
+        }
+        assert!(serde_json::to_vec(&state).unwrap().len() < MAX_SETTING / 2);
+    }
+}

@@ -1,0 +1,180 @@
+//! The operator's view of subscribers, and skipping events. Both work on any gateway, whichever holds the leases.
+
+use super::manager::leases;
+use super::subscription::Status;
+use crate::data::control::subscribers::{Subscriber, SubscriberKind};
+use crate::data::feed::Shard;
+use crate::data::rows::all;
+use crate::data::{Control, DomainError, Gateway};
+use hayloft_common::schema::feed::{Cursor, Event};
+use hayloft_common::schema::setting::{EventName, Targets};
+use hayloft_common::schema::{BucketRow, SettingsRow};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// A backlog is counted up to this many events in each shard, because counting reads them.
+pub const BACKLOG_LIMIT: u64 = 100_000;
+/// A reader waits for new events if the one that it looks for has just been trimmed.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SubscriberState {
+    pub subscriber: Subscriber,
+    /// Events after the cursor. Includes those that the filters will exclude, and those that have passed a failing event.
+    pub backlog: u64,
+    /// The backlog is larger than was counted.
+    pub is_capped: bool,
+    /// When the oldest event of the backlog happened.
+    pub oldest_ms: Option<u64>,
+    /// Events were trimmed before delivery, and the gap has not been handled yet.
+    pub is_lost: bool,
+    /// Whether the target exists and allows the bucket. If not, nothing is delivered and `error` says why.
+    pub is_allowed: bool,
+    pub error: Option<String>,
+    pub failing_since_ms: Option<u64>,
+}
+
+/// Which events [`skip`] drops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Skip {
+    /// The oldest undelivered event, if it is failing, and any others at the same position in the feed.
+    Oldest,
+    /// The whole backlog.
+    All,
+}
+
+/// What [`skip`] has dropped.
+#[derive(Clone, Debug, Default)]
+pub struct Skipped {
+    /// The size of the dropped backlog, or for [`Skip::Oldest`] 1, or 0 if no event is failing.
+    pub count: u64,
+    /// What [`failing_event`] gave before.
+    pub event: Option<Event>,
+}
+
+/// The state of each subscriber that a bucket's settings define.
+pub async fn subscriber_states(
+    gateway: &Gateway,
+    bucket: &BucketRow,
+    settings: &SettingsRow,
+    targets: &Targets,
+) -> Result<Vec<SubscriberState>, DomainError> {
+    let mut states = Vec::new();
+    for subscriber in Control::subscribers_of(settings)? {
+        states.push(state_of(gateway, bucket, subscriber, targets));
+    }
+    all(states).await
+}
+
+async fn stored_cursor(gateway: &Gateway, shard: Shard, name: &str) -> Result<Cursor, DomainError> {
+    Ok(gateway.feed.cursor(shard, name).await?.unwrap_or_default())
+}
+
+async fn state_of(
+    gateway: &Gateway,
+    bucket: &BucketRow,
+    subscriber: Subscriber,
+    targets: &Targets,
+) -> Result<SubscriberState, DomainError> {
+    let name = subscriber.name();
+    let (mut backlogs, mut statuses) = (Vec::new(), Vec::new());
+    for shards in leases(bucket, subscriber.kind) {
+        let name = name.as_str();
+        statuses.push(Status::read(gateway, shards[0], name));
+        for shard in shards {
+            backlogs.push(async move {
+                gateway.feed.backlog(shard, stored_cursor(gateway, shard, name).await?, BACKLOG_LIMIT).await
+            });
+        }
+    }
+    let (backlogs, statuses) = futures::try_join!(all(backlogs), all(statuses))?;
+    let failing = statuses.iter().filter(|status| status.error.is_some()).min_by_key(|s| s.failing_since_ms);
+    // After a skip, the status keeps its error until a worker runs again.
+    let has_nothing_to_send = subscriber.kind == SubscriberKind::Notification
+        && backlogs.iter().all(|backlog| backlog.events == 0 && !backlog.is_lost);
+    let failing = failing.filter(|_| !has_nothing_to_send);
+    let refusal = subscriber.resolve(targets, bucket.id).err();
+    Ok(SubscriberState {
+        backlog: backlogs.iter().map(|backlog| backlog.events).sum(),
+        is_capped: backlogs.iter().any(|backlog| backlog.events >= BACKLOG_LIMIT),
+        oldest_ms: backlogs.iter().filter_map(|backlog| backlog.oldest_ms).min(),
+        is_lost: backlogs.iter().any(|backlog| backlog.is_lost),
+        is_allowed: refusal.is_none(),
+        error: refusal.map(|error| error.to_string()).or_else(|| failing?.error.clone()),
+        failing_since_ms: failing.and_then(|status| status.failing_since_ms),
+        subscriber,
+    })
+}
+
+/// The shard of the oldest failing notification, and the cursor that passes it.
+async fn oldest_failure(
+    gateway: &Gateway,
+    bucket: &BucketRow,
+    name: &str,
+) -> Result<Option<(Shard, Cursor)>, DomainError> {
+    let mut failing = Vec::new();
+    for shard in Shard::all(bucket) {
+        // The status lags: it can still name an event that was delivered or skipped since.
+        if let Some(cursor) = Status::read(gateway, shard, name).await?.skip_to
+            && cursor > stored_cursor(gateway, shard, name).await?
+        {
+            failing.push((shard, cursor));
+        }
+    }
+    Ok(failing.into_iter().min_by_key(|(_, cursor)| cursor.date))
+}
+
+/// The event at `position`. It is read from the feed, because a lease's status is neither encrypted nor authenticated.
+///
+/// `None` for a gap, and for an event that cannot be read: it must still be possible to skip that one.
+async fn event_at(gateway: &Gateway, (shard, position): (Shard, Cursor)) -> Option<Event> {
+    let mut reader = gateway.feed.reader(shard, Cursor { date: position.date.saturating_sub(1), ..position });
+    let batch = timeout(LOOKUP_TIMEOUT, Box::pin(reader.next())).await.ok()?;
+    let batch = batch.inspect_err(|error| tracing::warn!(%error, "cannot read a failing event")).ok()?;
+    batch.events.into_iter().find(|event| event.date == position.date && EventName::of(event).is_some())
+}
+
+/// The event that [`Skip::Oldest`] would drop.
+pub async fn failing_event(
+    gateway: &Gateway,
+    bucket: &BucketRow,
+    target: &str,
+) -> Result<Option<Event>, DomainError> {
+    let name = Subscriber { kind: SubscriberKind::Notification, target: target.to_owned() }.name();
+    Ok(match oldest_failure(gateway, bucket, &name).await? {
+        Some(failure) => event_at(gateway, failure).await,
+        None => None,
+    })
+}
+
+/// Drops events that wait for a webhook, by raising the stored cursor. The worker notices that within seconds.
+pub async fn skip(
+    gateway: &Gateway,
+    bucket: &BucketRow,
+    target: &str,
+    what: Skip,
+) -> Result<Skipped, DomainError> {
+    let subscriber = Subscriber { kind: SubscriberKind::Notification, target: target.to_owned() };
+    let settings = gateway.control.read_settings(bucket.id).await?;
+    if !Control::subscribers_of(&settings.row)?.contains(&subscriber) {
+        let reason = format!(
+            "the bucket sends no notifications to `{target}`. Only a webhook's events can be skipped: a replica would be \
+             left incomplete"
+        );
+        return Err(DomainError::InvalidArgument { reason });
+    }
+    let name = subscriber.name();
+    let failure = oldest_failure(gateway, bucket, &name).await?;
+    let event = match failure {
+        Some(failure) => event_at(gateway, failure).await,
+        None => None,
+    };
+    if what == Skip::All {
+        let count = state_of(gateway, bucket, subscriber, &Targets::default()).await?.backlog;
+        gateway.control.start_at_end(bucket.id, &[name]).await?;
+        return Ok(Skipped { count, event });
+    }
+    let Some((shard, cursor)) = failure else { return Ok(Skipped::default()) };
+    gateway.feed.advance(shard, &name, cursor).await?;
+    Ok(Skipped { count: 1, event })
+}

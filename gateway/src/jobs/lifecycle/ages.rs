@@ -1,0 +1,105 @@
+//! Classifies each version in a listing as current, noncurrent or an expired delete marker.
+
+use crate::data::VersionEntry;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Position {
+    /// It is the object.
+    Latest,
+    /// It was replaced then, as were so many newer ones.
+    Old { since_ms: u64, newer: u32 },
+    /// A delete marker behind which nothing is kept.
+    LoneMarker,
+}
+
+#[derive(Default)]
+pub(super) struct Ages {
+    /// The key that goes by, and when its last version was written.
+    last: Option<(String, u64)>,
+    old: u32,
+    /// A delete marker of which it is not known yet whether anything comes behind.
+    marker: Option<VersionEntry>,
+}
+
+impl Ages {
+    /// Takes the next entry of a listing. Gives those of which the place is known by that, if a rule may ask for it.
+    pub(super) fn see(&mut self, entry: VersionEntry) -> Vec<(VersionEntry, Position)> {
+        let written = entry.version.modified_ms;
+        let replaced = self.last.replace((entry.key.clone(), written)).filter(|(key, _)| *key == entry.key);
+        let Some((_, since_ms)) = replaced else {
+            self.old = 0;
+            let lone = self.end();
+            if entry.version.is_marker() {
+                self.marker = Some(entry);
+                return lone.into_iter().collect();
+            }
+            // What was replaced between two pages has no newer one here, and waits for the next round.
+            let latest = entry.is_latest.then_some((entry, Position::Latest));
+            return lone.into_iter().chain(latest).collect();
+        };
+        self.marker = None;
+        self.old += 1;
+        vec![(entry, Position::Old { since_ms, newer: self.old - 1 })]
+    }
+
+    /// The last one, when nothing more comes.
+    pub(super) fn end(&mut self) -> Option<(VersionEntry, Position)> {
+        self.marker.take().filter(|marker| marker.is_latest).map(|marker| (marker, Position::LoneMarker))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::VersionName;
+    use hayloft_common::id::VersionId;
+    use hayloft_common::schema::ObjectVersion;
+    use hayloft_common::schema::VersionExtension;
+    use hayloft_common::stamp::Stamp;
+
+    #[test]
+    fn a_position_is_known_after_the_next_entry() {
+        let entry = |key: &str, modified_ms, is_latest, is_marker: bool| VersionEntry {
+            key: key.to_owned(),
+            name: VersionName::Null,
+            is_latest,
+            stamp: Stamp::ZERO,
+            version: ObjectVersion {
+                id: VersionId([0; 16]),
+                modified_ms,
+                size: 0,
+                etag: if is_marker { String::new() } else { "e".to_owned() },
+                checksum: None,
+                detail: None,
+                extension: VersionExtension::default(),
+            },
+        };
+        let mut ages = Ages::default();
+        let mut found = Vec::new();
+        for (key, written, is_latest, is_marker) in [
+            ("a", 9, true, false),
+            ("a", 7, false, true),
+            ("a", 5, false, false),
+            ("b", 8, true, true),
+            ("c", 6, true, true),
+            ("c", 4, false, false),
+            ("d", 1, true, true),
+        ] {
+            found.extend(ages.see(entry(key, written, is_latest, is_marker)));
+        }
+        found.extend(ages.end());
+        let found: Vec<_> = found.iter().map(|(entry, position)| (entry.key.as_str(), *position)).collect();
+        let old = |since_ms, newer| Position::Old { since_ms, newer };
+        assert_eq!(
+            found,
+            [
+                ("a", Position::Latest),
+                ("a", old(9, 0)),
+                ("a", old(7, 1)),
+                ("b", Position::LoneMarker),
+                ("c", old(6, 0)),
+                ("d", Position::LoneMarker),
+            ]
+        );
+    }
+}

@@ -1,0 +1,201 @@
+//! Converts the existing versions of a bucket to the coded class (`hayloft bucket set-class BUCKET coded --existing`).
+//!
+//! The worker takes the buckets in turns of a few seconds. Each turn starts from the record in the bucket's settings and stores it again,
+//! which renews the lease, publishes the progress, and lets any gateway resume. Transitions are idempotent, so two workers on one bucket
+//! only waste effort.
+
+use super::pace::{Answered, Pace};
+use super::transition::{can_transition, transition_all};
+use crate::data::control::known::Settings;
+use crate::data::{
+    Bucket, ClassConversion, DomainError, Gateway, Lease, LeaseRecord as _, ListVersions, Transition,
+    VersionEntry, VersionName, VersionStart,
+};
+use crate::limits::CONTROL_TOLD;
+use hayloft_common::env::Env;
+use hayloft_common::id::BucketId;
+use hayloft_common::limits::MAX_LIST_PAGE;
+use hayloft_common::schema::setting::number::CLASS_CONVERSION;
+use std::sync::Weak;
+use std::time::Duration;
+
+/// How often a gateway looks for a conversion that failed, or whose worker has stopped.
+const POLL_INTERVAL: Duration = Duration::from_mins(1);
+/// Transitions between two rests.
+const BATCH_SIZE: usize = 50;
+/// A scan that skipped versions is repeated, up to this many scans in all.
+const MAX_SCANS: u32 = 3;
+
+/// Runs until the gateway is dropped.
+pub(super) async fn watch(gateway: &Weak<Gateway>, env: &Env, answered: &Answered) {
+    let worker = Converter::new(env, answered);
+    let mut pause = POLL_INTERVAL;
+    while let Some(gateway) = Gateway::next_work(gateway, pause).await {
+        pause = match worker.take_turns(&gateway).await {
+            Ok(0) => POLL_INTERVAL,
+            Ok(_) => Duration::ZERO,
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the buckets' storage classes; will retry");
+                POLL_INTERVAL
+            }
+        };
+    }
+}
+
+/// One gateway's worker.
+pub struct Converter {
+    env: Env,
+    id: u64,
+    answered: Answered,
+}
+
+impl Converter {
+    pub fn new(env: &Env, answered: &Answered) -> Self {
+        Self { env: env.clone(), id: env.random_u64(), answered: answered.clone() }
+    }
+
+    /// Gives a turn to each unfinished conversion that no other worker holds. Returns the number of turns that succeeded.
+    pub async fn take_turns(&self, gateway: &Gateway) -> Result<usize, DomainError> {
+        if !gateway.control.has_coding() {
+            return Ok(0);
+        }
+        let mut turns = 0;
+        for row in gateway.control.all_settings().await? {
+            let bucket = row.bucket;
+            let turn = match self.available(&Settings::from(row)) {
+                Ok(None) => continue,
+                Ok(Some(lease)) => self.take_turn(gateway, bucket, lease).await,
+                Err(error) => Err(error),
+            };
+            match turn {
+                Ok(()) => turns += 1,
+                Err(DomainError::NoSuchBucket { .. }) => {}
+                Err(error) => {
+                    tracing::warn!(%bucket, %error, "cannot convert objects to the coded class; will retry");
+                }
+            }
+        }
+        Ok(turns)
+    }
+
+    /// The lease of the bucket's conversion, if this worker may continue it.
+    fn available(&self, settings: &Settings) -> Result<Option<Lease<ClassConversion>>, DomainError> {
+        let unfinished = settings.class_conversion()?.filter(|record| !record.is_done);
+        let lease = unfinished.map(|record| Lease::new(settings.row.bucket, CLASS_CONVERSION, record));
+        let now_ms = self.env.wall_millis();
+        Ok(lease.filter(|lease| {
+            lease.record.holder.is_none_or(|holder| holder == self.id) || !lease.is_live(now_ms)
+        }))
+    }
+
+    async fn take_turn(
+        &self,
+        gateway: &Gateway,
+        bucket: BucketId,
+        mut lease: Lease<ClassConversion>,
+    ) -> Result<(), DomainError> {
+        let bucket = Bucket { name: bucket.to_string(), row: gateway.control.bucket_row(bucket).await? };
+        let previous = lease.record.holder.replace(self.id);
+        if previous != Some(self.id) {
+            lease.renew(&gateway.control, self.env.wall_millis()).await?;
+        }
+        if previous.is_none() {
+            // Other gateways may write standard objects until they have seen the new default.
+            tokio::time::sleep(CONTROL_TOLD).await;
+        }
+        let mut turn = Turn {
+            gateway,
+            env: &self.env,
+            bucket: &bucket,
+            pace: Pace::new(&self.env, &self.answered),
+            ends: self.env.now() + ClassConversion::RENEW_INTERVAL,
+            progress: &mut lease.record,
+        };
+        let worked = turn.run().await;
+        lease.renew(&gateway.control, self.env.wall_millis()).await?;
+        if let ClassConversion { is_done: true, converted, failed, .. } = lease.record {
+            tracing::info!(bucket = %bucket.id(), converted, failed, "existing objects converted to the coded class");
+        }
+        worked
+    }
+}
+
+/// A few seconds of work on one bucket.
+struct Turn<'a> {
+    gateway: &'a Gateway,
+    env: &'a Env,
+    bucket: &'a Bucket,
+    pace: Pace,
+    /// By `Env::now`.
+    ends: Duration,
+    progress: &'a mut ClassConversion,
+}
+
+impl Turn<'_> {
+    async fn run(&mut self) -> Result<(), DomainError> {
+        while !self.progress.is_done && self.env.now() < self.ends {
+            self.convert_page().await?;
+        }
+        Ok(())
+    }
+
+    /// Converts the next page of versions, or as much of it as the turn allows.
+    async fn convert_page(&mut self) -> Result<(), DomainError> {
+        let start = match &self.progress.after {
+            Some((key, name)) => VersionStart::After(key.clone(), name.parse()?),
+            None => VersionStart::Beginning,
+        };
+        let list = ListVersions { start, max: MAX_LIST_PAGE, ..ListVersions::default() };
+        let page = self.gateway.objects.list_versions(self.bucket, list).await?;
+        let position = |entry: &VersionEntry| (entry.key.clone(), entry.name.to_string());
+        let until_ms = self.progress.until_ms;
+        let due: Vec<VersionEntry> = page
+            .items()
+            .filter(|entry| can_transition(entry) && entry.version.modified_ms <= until_ms)
+            .cloned()
+            .collect();
+        for batch in due.chunks(BATCH_SIZE) {
+            self.convert(batch).await?;
+            self.progress.after = batch.last().map(position);
+            self.pace.rest().await;
+            if self.env.now() >= self.ends {
+                return Ok(());
+            }
+        }
+        self.progress.after = page.items().last().filter(|_| page.next.is_some()).map(position);
+        if self.progress.after.is_none() {
+            self.end_scan();
+        }
+        self.pace.rest().await;
+        Ok(())
+    }
+
+    async fn convert(&mut self, batch: &[VersionEntry]) -> Result<(), DomainError> {
+        let results = transition_all(self.gateway, self.bucket, batch, self.pace.at_once()).await?;
+        for (entry, result) in batch.iter().zip(results) {
+            match result {
+                Some(Transition::Coded) => {
+                    self.progress.converted += 1;
+                    self.progress.converted_bytes += entry.version.size;
+                }
+                Some(Transition::AlreadyCoded) => {}
+                // A `null` version may only have become noncurrent, and the next scan finds it under its new id.
+                Some(Transition::Gone) => self.progress.has_skipped |= entry.name == VersionName::Null,
+                None => {
+                    self.progress.failed += 1;
+                    self.progress.has_skipped = true;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn end_scan(&mut self) {
+        let progress = &mut *self.progress;
+        progress.scans += 1;
+        progress.is_done = !progress.has_skipped || progress.scans >= MAX_SCANS;
+        if !progress.is_done {
+            (progress.has_skipped, progress.failed) = (false, 0);
+        }
+    }
+}

@@ -1,0 +1,356 @@
+//! Applies lifecycle rules: expires objects, noncurrent versions, delete markers and incomplete uploads, and moves versions to the coded
+//! class. Also takes scheduled snapshots, and converts buckets to the coded class on request (`conversion`).
+//!
+//! Once a day, and when the rules change, one gateway scans each bucket that has rules, under a lease (`control::lease`).
+//! Concurrent scans only waste effort: every removal is conditional on the version being unchanged, and object locks apply as
+//! for any client. The scan is throttled while clients are active.
+
+mod ages;
+mod conversion;
+mod pace;
+mod transition;
+
+pub use conversion::Converter;
+pub use pace::Answered;
+pub(crate) use pace::Pace;
+
+use crate::data::{
+    Bucket, Cause, DomainError, Gateway, Lease, LeaseRecord, ListUploads, ListVersions, Listed, Transition,
+    UploadEntry, UploadRef, UploadStart, VersionEntry, VersionKind, VersionStart, caused_by,
+};
+use ages::{Ages, Position};
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use hayloft_common::env::Env;
+use hayloft_common::hash::Hash;
+use hayloft_common::limits::MAX_LIST_PAGE;
+use hayloft_common::schema::SettingsRow;
+use hayloft_common::schema::setting::number::LIFECYCLE_LEASE;
+use hayloft_common::schema::setting::{Aged, Lifecycle, Setting as _, Tag};
+use serde::{Deserialize, Serialize};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use transition::{can_transition, transition_all};
+
+/// How often a gateway checks for buckets that are due, unless a settings change wakes it.
+const POLL_INTERVAL: Duration = Duration::from_mins(10);
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+/// Removals and transitions between two rests.
+const BATCH_SIZE: usize = 50;
+
+/// The lease record of a bucket's latest round. Gateways of release 0.2 read and write it too.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct RoundRecord {
+    /// Days since the Unix epoch.
+    day: u64,
+    /// The hash of the rules that the round applies.
+    rules: String,
+    seen_ms: u64,
+    done: bool,
+}
+
+impl LeaseRecord for RoundRecord {
+    const TTL: Duration = Duration::from_hours(1);
+    const RENEW_INTERVAL: Duration = Duration::from_mins(15);
+
+    fn renewed_ms(&self) -> u64 {
+        self.seen_ms
+    }
+
+    fn set_renewed_ms(&mut self, now_ms: u64) {
+        self.seen_ms = now_ms;
+    }
+}
+
+/// What a round has removed, and how many versions it has made coded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Totals {
+    objects: u64,
+    versions: u64,
+    uploads: u64,
+    transitions: u64,
+}
+
+/// Runs until the gateway is dropped. Client requests throttle it.
+pub async fn watch(gateway: Weak<Gateway>, env: Env, answered: Answered) {
+    // Separate loops, because a round or a conversion can take hours and must not delay the other.
+    tokio::join!(watch_rules(&gateway, &env, &answered), conversion::watch(&gateway, &env, &answered));
+}
+
+async fn watch_rules(gateway: &Weak<Gateway>, env: &Env, answered: &Answered) {
+    // Not all gateways in the same moment.
+    let mut pause = Duration::from_millis(env.random_u64() % POLL_INTERVAL.as_millis() as u64);
+    while let Some(gateway) = Gateway::next_work(gateway, pause).await {
+        if let Err(error) = gateway.control.keep_schedules().await {
+            tracing::warn!(%error, "cannot take scheduled snapshots; will retry");
+        }
+        if let Err(error) = run_due(&gateway, env, answered).await {
+            tracing::warn!(%error, "cannot read the buckets' lifecycle rules; will retry");
+        }
+        pause = POLL_INTERVAL;
+    }
+}
+
+/// Applies the rules of each bucket that is due.
+pub async fn run_due(gateway: &Arc<Gateway>, env: &Env, answered: &Answered) -> Result<(), DomainError> {
+    for settings in gateway.control.all_settings().await? {
+        let Some(document) = settings.document(Lifecycle::NUMBER) else { continue };
+        let Some(confirmed_ms) = env.confirmed_wall_millis() else {
+            tracing::warn!(
+                "lifecycle rules are not applied until a majority of the storage nodes has reported its clock"
+            );
+            break;
+        };
+        let now_ms = env.wall_millis();
+        let record = RoundRecord {
+            day: confirmed_ms / DAY_MS,
+            rules: Hash::of(document).to_string(),
+            seen_ms: now_ms,
+            done: false,
+        };
+        if !is_due(&settings, &record, now_ms) {
+            continue;
+        }
+        match run(gateway, (env, Pace::new(env, answered)), &settings, record).await {
+            Ok(totals) => {
+                tracing::info!(bucket = %settings.bucket, ?totals, "lifecycle rules applied");
+            }
+            Err(error) => {
+                tracing::warn!(bucket = %settings.bucket, %error, "cannot apply lifecycle rules; will retry");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether `next` should start: no gateway has finished, or is still running, a round for the same day and rules.
+fn is_due(settings: &SettingsRow, next: &RoundRecord, now_ms: u64) -> bool {
+    Lease::<RoundRecord>::read(settings, LIFECYCLE_LEASE).is_none_or(|last| {
+        let is_same = (last.record.day, &last.record.rules) == (next.day, &next.rules);
+        !(is_same && (last.record.done || last.is_live(now_ms)))
+    })
+}
+
+/// A listed version, and its position among the versions of its key.
+type Candidate = (VersionEntry, Position);
+
+/// The actions that are due for a version. Expiration wins, unless a lock prevents it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Due {
+    expiration: bool,
+    transition: bool,
+}
+
+/// A round through one bucket.
+struct Round<'a> {
+    gateway: &'a Arc<Gateway>,
+    env: &'a Env,
+    bucket: Arc<Bucket>,
+    rules: Lifecycle,
+    lease: Lease<RoundRecord>,
+    pace: Pace,
+    totals: Totals,
+}
+
+async fn run(
+    gateway: &Arc<Gateway>,
+    (env, pace): (&Env, Pace),
+    settings: &SettingsRow,
+    record: RoundRecord,
+) -> Result<Totals, DomainError> {
+    let row = match gateway.control.bucket_row(settings.bucket).await {
+        Err(DomainError::NoSuchBucket { .. }) => return Ok(Totals::default()),
+        row => row?,
+    };
+    let Some(rules) = gateway.control.settings(row.id).await?.get::<Lifecycle>()? else {
+        return Ok(Totals::default());
+    };
+    if rules.has_transitions() && !gateway.control.has_coding() {
+        tracing::warn!(bucket = %row.id, "lifecycle transitions are not applied, because erasure coding is off");
+    }
+    let bucket = Arc::new(Bucket { name: row.id.to_string(), row });
+    let lease = Lease::new(bucket.id(), LIFECYCLE_LEASE, record);
+    let mut round = Round { gateway, env, bucket, rules, lease, pace, totals: Totals::default() };
+    round.renew_lease().await?;
+    caused_by(Cause { operation: Cause::LIFECYCLE.into(), ..Cause::default() }, round.versions()).await?;
+    if round.rules.has_uploads() {
+        round.uploads().await?;
+    }
+    round.lease.record.done = true;
+    round.renew_lease().await?;
+    Ok(round.totals)
+}
+
+impl Round<'_> {
+    async fn renew_lease(&mut self) -> Result<(), DomainError> {
+        self.lease.renew(&self.gateway.control, self.env.wall_millis()).await
+    }
+
+    async fn rest(&mut self) -> Result<(), DomainError> {
+        self.pace.rest().await;
+        if self.lease.needs_renewal(self.env.wall_millis()) { self.renew_lease().await } else { Ok(()) }
+    }
+
+    async fn versions(&mut self) -> Result<(), DomainError> {
+        let (mut ages, mut start) = (Ages::default(), VersionStart::Beginning);
+        loop {
+            let list = ListVersions { start, max: MAX_LIST_PAGE, ..ListVersions::default() };
+            let page = self.gateway.objects.list_versions(&self.bucket, list).await?;
+            let (mut seen, mut last) = (Vec::new(), None);
+            for listed in page.entries {
+                if let Listed::Entry(entry) = listed {
+                    last = Some((entry.key.clone(), entry.name));
+                    seen.extend(ages.see(entry));
+                }
+            }
+            let next = last.filter(|_| page.next.is_some());
+            if next.is_none() {
+                seen.extend(ages.end());
+            }
+            self.judge(seen).await?;
+            match next {
+                Some((key, name)) => start = VersionStart::After(key, name),
+                None => return Ok(()),
+            }
+            self.rest().await?;
+        }
+    }
+
+    async fn judge(&mut self, seen: Vec<Candidate>) -> Result<(), DomainError> {
+        let now_ms = self.env.expiry_millis();
+        let mut due = seen;
+        due.retain(|(entry, position)| self.due(entry, *position, None, now_ms) != Due::default());
+        while !due.is_empty() {
+            let batch = due.drain(..due.len().min(BATCH_SIZE)).collect();
+            self.apply(batch, now_ms).await?;
+            self.rest().await?;
+        }
+        Ok(())
+    }
+
+    /// Applies the actions that are still due once the tags are known.
+    async fn apply(&mut self, batch: Vec<Candidate>, now_ms: u64) -> Result<(), DomainError> {
+        let (round, at_once) = (&*self, self.pace.at_once());
+        let confirmed = batch.into_iter().map(|seen| round.with_tags(seen, now_ms));
+        let batch: Vec<(Candidate, Due)> = stream::iter(confirmed).buffered(at_once).try_collect().await?;
+        let (mut latest, mut old, mut to_code) = (Vec::new(), Vec::new(), Vec::new());
+        for ((entry, position), due) in batch {
+            match due {
+                Due { expiration: true, .. } if position == Position::Latest => latest.push(entry),
+                Due { expiration: true, .. } => old.push(((entry, position), due)),
+                Due { transition: true, .. } => to_code.push(entry),
+                Due { .. } => {}
+            }
+        }
+        let objects = self.gateway.objects.expire(&self.bucket, latest, at_once).await?;
+        let removals: Vec<_> = old.iter().map(|(seen, _)| round.remove_old(seen.clone())).collect();
+        let removed: Vec<bool> = stream::iter(removals).buffered(at_once).try_collect().await?;
+        self.totals.objects += objects;
+        for (((entry, _), due), is_removed) in old.into_iter().zip(removed) {
+            self.totals.versions += u64::from(is_removed);
+            to_code.extend((due.transition && !is_removed).then_some(entry));
+        }
+        let results = transition_all(self.gateway, &self.bucket, &to_code, at_once).await?;
+        self.totals.transitions +=
+            results.into_iter().filter(|result| *result == Some(Transition::Coded)).count() as u64;
+        Ok(())
+    }
+
+    /// Returns false if the version is locked.
+    async fn remove_old(&self, (entry, position): Candidate) -> Result<bool, DomainError> {
+        let only = if position == Position::LoneMarker {
+            VersionKind::DeleteMarker
+        } else {
+            VersionKind::Noncurrent
+        };
+        match self.gateway.overlay.expire_version(&self.bucket, &entry.key, entry.name, only).await {
+            Err(DomainError::Locked { .. }) => Ok(false),
+            done => done.map(|()| true),
+        }
+    }
+
+    /// What is due for a version, given its tags if the rules ask for any.
+    async fn with_tags(
+        &self,
+        (entry, position): Candidate,
+        now_ms: u64,
+    ) -> Result<(Candidate, Due), DomainError> {
+        let mut tags = Vec::new();
+        if self.rules.has_tags() {
+            match self.gateway.objects.head_version(&self.bucket, &entry.key, Some(entry.name), None).await {
+                Ok(head) => tags = head.metadata().tags().tags,
+                Err(DomainError::DeleteMarker { .. }) => {}
+                Err(DomainError::NoSuchVersion { .. }) => return Ok(((entry, position), Due::default())),
+                Err(error) => return Err(error),
+            }
+        }
+        let due = self.due(&entry, position, Some(&tags), now_ms);
+        Ok(((entry, position), due))
+    }
+
+    fn due(&self, entry: &VersionEntry, position: Position, tags: Option<&[Tag]>, now_ms: u64) -> Due {
+        let aged = |since_ms| Aged { key: &entry.key, size: entry.version.size, tags, since_ms };
+        let (rules, written) = (&self.rules, aged(entry.version.modified_ms));
+        let (expiration, transition) = match position {
+            Position::Latest => (rules.expires(&written, now_ms), rules.transitions(&written, now_ms)),
+            Position::Old { since_ms, newer } => {
+                let old = aged(since_ms);
+                (rules.drops_old(&old, newer, now_ms), rules.transitions_old(&old, newer, now_ms))
+            }
+            Position::LoneMarker => (rules.drops_marker(&written, now_ms), false),
+        };
+        Due {
+            expiration,
+            transition: transition && can_transition(entry) && self.gateway.control.has_coding(),
+        }
+    }
+
+    async fn uploads(&mut self) -> Result<(), DomainError> {
+        let mut start = UploadStart::Beginning;
+        loop {
+            let now_ms = self.env.expiry_millis();
+            let list = ListUploads { start, max: MAX_LIST_PAGE, ..ListUploads::default() };
+            let page = self.gateway.objects.list_uploads(&self.bucket, list).await?;
+            let mut last = None;
+            for listed in page.entries {
+                let Listed::Entry(UploadEntry { key, upload, created_ms, .. }) = listed else { continue };
+                last = Some((key.clone(), upload));
+                let aged = Aged { key: &key, size: 0, tags: None, since_ms: created_ms };
+                if self.rules.aborts(&aged, now_ms) {
+                    let upload = UploadRef { bucket: self.bucket.clone(), key, upload };
+                    match self.gateway.objects.abort_upload(&upload).await {
+                        Ok(()) => self.totals.uploads += 1,
+                        Err(DomainError::NoSuchUpload { .. }) => {}
+                        Err(error) => return Err(error),
+                    }
+                }
+            }
+            match last.filter(|_| page.next.is_some()) {
+                Some((key, upload)) => start = UploadStart::After(key, upload),
+                None => return Ok(()),
+            }
+            self.rest().await?;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lease_of_a_release_0_2_gateway_is_respected() {
+        let is_due_after = |done: bool, (day, rules): (u64, &str), now_ms| {
+            let json = format!(r#"{{"day":7,"rules":"a","seen_ms":1000,"done":{done}}}"#);
+            let record: RoundRecord = serde_json::from_str(&json).unwrap();
+            assert_eq!(serde_json::to_string(&record).unwrap(), json);
+            let mut settings = SettingsRow::default();
+            settings.documents.entry(10_000).or_default().value = Some(json.into_bytes().into());
+            is_due(&settings, &RoundRecord { day, rules: rules.to_owned(), ..record }, now_ms)
+        };
+        assert!(!is_due_after(false, (7, "a"), 3_600_999), "the round is running");
+        assert!(is_due_after(false, (7, "a"), 3_601_000), "the lease has expired");
+        assert!(!is_due_after(true, (7, "a"), 3_601_000), "the round is done");
+        assert!(is_due_after(true, (8, "a"), 1000), "it is another day");
+        assert!(is_due_after(false, (7, "b"), 1000), "the rules have changed");
+    }
+}

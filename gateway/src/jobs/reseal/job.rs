@@ -1,0 +1,64 @@
+//! What the roster asks of the pass, and what a gateway needs to carry it out.
+
+use super::progress::{Progress, Stage};
+use crate::data::Gateway;
+use crate::jobs::lifecycle::Answered;
+use hayloft_common::crypt::{Generation, PLAINTEXT};
+use hayloft_common::env::Env;
+use hayloft_proto::admin::EventKind;
+use hayloft_proto::cluster::Cluster;
+use hayloft_proto::roster::{Entry, Roster, Statement};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// One stage to complete.
+#[derive(Clone, Copy)]
+pub(super) struct Goal {
+    /// [`Stage::Rows`] or [`Stage::Blocks`].
+    pub(super) stage: Stage,
+    /// Tells this stage from earlier ones: the newest generation for rows, and the last one that accepted plaintext for blocks.
+    pub(super) generation: Generation,
+}
+
+impl Goal {
+    /// `None` if the cluster is not encrypted, or always was and is not rotating its keys.
+    pub(super) fn of(roster: &Roster) -> Option<Self> {
+        let keys = roster.key_state();
+        if keys.is_changing() {
+            return Some(Self { stage: Stage::Rows, generation: keys.newest });
+        }
+        let conversions =
+            roster.entries().filter_map(Entry::statement).filter_map(|statement| match statement {
+                Statement::NewKey(new) if new.state.oldest == PLAINTEXT => Some(new.state.newest),
+                _ => None,
+            });
+        conversions.max().map(|generation| Self { stage: Stage::Blocks, generation })
+    }
+}
+
+/// The work towards one goal. It is dropped when the keys change.
+pub(super) struct Job<'a> {
+    pub(super) env: &'a Env,
+    pub(super) gateway: &'a Gateway,
+    pub(super) cluster: &'a Cluster,
+    pub(super) answered: &'a Answered,
+    pub(super) progress: &'a Mutex<Progress>,
+    /// Notified when an operator asks for the progress.
+    pub(super) asked: &'a Notify,
+    pub(super) goal: Goal,
+    pub(super) newest: Generation,
+}
+
+impl Job<'_> {
+    pub(super) fn update(&self, change: impl FnOnce(&mut Progress)) {
+        change(&mut self.progress.lock());
+    }
+
+    pub(super) fn log_event(&self, what: String) {
+        self.gateway.events.seen(EventKind::News, what);
+    }
+
+    pub(super) fn stage(&self) -> Stage {
+        self.progress.lock().stage
+    }
+}

@@ -1,0 +1,167 @@
+//! Lets one gateway work on a stage while the others follow its progress, and take over when it stops.
+//!
+//! The lease is advisory (`control::lease`): two gateways that work at once only duplicate effort. Its record also remembers that the
+//! blocks of a conversion are done. Each stage has its own record, so a rotation does not erase that.
+
+use super::job::Job;
+use super::progress::{Progress, Stage, Wait};
+use super::worker::{Next, Worker};
+use crate::data::{DomainError, Lease, LeaseRecord};
+use hayloft_common::crypt::Generation;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::setting::number::{CONVERSION_LEASE, RESEAL_LEASE};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The records are in the settings row of a bucket that does not exist.
+const BUCKET: BucketId = BucketId([0; 16]);
+/// How often the other gateways read the record.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// An operator's request does not shorten a pause below this.
+const MIN_PAUSE: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    /// Random for each job, so that a restarted gateway also waits for the end of a pause.
+    holder: u64,
+    generation: Generation,
+    seen_ms: u64,
+    /// The holder resumes this long after `seen_ms`. It does not renew the lease meanwhile, so that disks can sleep.
+    pause_ms: u64,
+    progress: Progress,
+}
+
+impl LeaseRecord for Record {
+    const TTL: Duration = Duration::from_secs(15);
+    const RENEW_INTERVAL: Duration = Duration::from_secs(3);
+
+    fn renewed_ms(&self) -> u64 {
+        self.seen_ms.saturating_add(self.pause_ms)
+    }
+
+    fn set_renewed_ms(&mut self, now_ms: u64) {
+        self.seen_ms = now_ms;
+    }
+}
+
+/// Why a gateway stops following.
+#[derive(PartialEq, Eq)]
+enum Turn {
+    Work,
+    /// Another gateway has finished the conversion.
+    Finished,
+}
+
+struct Holder<'a> {
+    job: &'a Job<'a>,
+    id: u64,
+    number: u16,
+}
+
+/// Returns when the stage is complete. For [`Stage::Rows`], this gateway has then verified that itself.
+pub(super) async fn run(job: &Job<'_>) {
+    let number = if job.goal.stage == Stage::Rows { RESEAL_LEASE } else { CONVERSION_LEASE };
+    let (holder, mut worker) = (Holder { job, id: job.env.random_u64(), number }, Worker::new(job));
+    while holder.follow().await == Turn::Work {
+        let next = tokio::select! { biased;
+            () = holder.hold() => continue,
+            next = worker.step() => next,
+        };
+        match next {
+            Next::After(pause) => {
+                holder.publish(pause).await;
+                holder.sleep(pause).await;
+            }
+            Next::Done if job.goal.stage == Stage::Rows => return,
+            Next::Done => {
+                job.update(|progress| progress.stage = Stage::Idle);
+                holder.publish(Duration::ZERO).await;
+                return;
+            }
+        }
+    }
+}
+
+impl Holder<'_> {
+    /// The lease of another gateway for the same goal, live or expired.
+    async fn other(&self) -> Result<Option<Lease<Record>>, DomainError> {
+        let settings = self.job.gateway.control.read_settings(BUCKET).await?;
+        let is_rival =
+            |record: &Record| record.generation == self.job.goal.generation && record.holder != self.id;
+        Ok(Lease::<Record>::read(&settings.row, self.number).filter(|lease| is_rival(&lease.record)))
+    }
+
+    /// Copies the progress of the gateway that holds the lease, for as long as one does.
+    async fn follow(&self) -> Turn {
+        let (job, env) = (self.job, self.job.env);
+        let (mut last, mut changed_at, mut is_asked) = (None, env.now(), false);
+        loop {
+            // A new gateway learns the layout only after its start.
+            if job.cluster.layout().is_empty() {
+                job.update(|progress| progress.waiting = vec![Wait::LayoutChange]);
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            let lease = match self.other().await {
+                Ok(Some(lease)) => lease,
+                Err(error) if error.is_retryable() => {
+                    job.update(|progress| progress.last_error = Some(error.to_string()));
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+                // A forged record must not stop the work.
+                Ok(None) | Err(_) => return Turn::Work,
+            };
+            let record = &lease.record;
+            if job.goal.stage == Stage::Blocks && record.progress.stage == Stage::Idle {
+                job.update(|progress| {
+                    let skipped = if last.is_some() { &record.progress.skipped } else { &progress.skipped };
+                    *progress = Progress { skipped: skipped.clone(), ..Progress::default() };
+                });
+                return Turn::Finished;
+            }
+            if last.as_ref() != Some(record) {
+                (last, changed_at, is_asked) = (Some(record.clone()), env.now(), false);
+            }
+            job.update(|progress| progress.clone_from(&record.progress));
+            // By the wall clock alone, the lease of a gateway whose clock was years ahead would never expire.
+            let pause = Duration::from_millis(record.pause_ms);
+            let is_silent = env.now().saturating_sub(changed_at) > pause.saturating_add(Record::TTL);
+            if is_asked || is_silent || !lease.is_live(env.wall_millis()) {
+                return Turn::Work;
+            }
+            let left = Duration::from_millis(record.renewed_ms().saturating_sub(env.wall_millis()));
+            is_asked = self.sleep(left.min(pause).max(POLL_INTERVAL)).await;
+        }
+    }
+
+    /// Renews the lease, and returns when another gateway has taken it.
+    async fn hold(&self) {
+        loop {
+            self.publish(Duration::ZERO).await;
+            tokio::time::sleep(Record::RENEW_INTERVAL).await;
+            if matches!(self.other().await, Ok(Some(lease)) if lease.is_live(self.job.env.wall_millis())) {
+                return;
+            }
+        }
+    }
+
+    /// Takes or renews the lease. A failure only risks duplicate work.
+    async fn publish(&self, pause: Duration) {
+        let progress = self.job.progress.lock().clone();
+        let (generation, pause_ms) = (self.job.goal.generation, pause.as_millis() as u64);
+        let record = Record { holder: self.id, generation, seen_ms: 0, pause_ms, progress };
+        let mut lease = Lease::new(BUCKET, self.number, record);
+        if let Err(error) = lease.renew(&self.job.gateway.control, self.job.env.wall_millis()).await {
+            tracing::debug!(%error, "cannot publish the progress of the encryption");
+        }
+    }
+
+    /// Returns whether an operator's request ended the pause. Only those of [`Stage::Blocks`] wait for an operator.
+    async fn sleep(&self, pause: Duration) -> bool {
+        let fixed = if self.job.stage() == Stage::Blocks { pause.min(MIN_PAUSE) } else { pause };
+        tokio::time::sleep(fixed).await;
+        let rest = pause.saturating_sub(fixed);
+        !rest.is_zero() && tokio::time::timeout(rest, self.job.asked.notified()).await.is_ok()
+    }
+}

@@ -1,0 +1,155 @@
+//! The background pass behind `hayloft encrypt` and `hayloft rotate` (`common/docs/encryption.md`, "Conversion and rotation").
+//!
+//! The roster says what there is to do: seal the rows again while two key generations are accepted, then encrypt the blocks if the
+//! cluster ever held plaintext. With neither, the pass sends no message. `lease` lets one gateway work at a time, `worker` decides when
+//! a stage is complete, and `round` scans the nodes and changes what they report.
+
+mod job;
+mod lease;
+mod progress;
+mod round;
+mod space;
+mod worker;
+
+pub use progress::{Amount, Progress, Skipped, Stage, Wait};
+
+use crate::data::Gateway;
+use crate::jobs::lifecycle::Answered;
+use hayloft_common::crypt::KeyState;
+use hayloft_common::env::Env;
+use hayloft_common::planted::{PlantedBug, PlantedBugs};
+use hayloft_proto::membership::Membership;
+use hayloft_proto::roster::Roster;
+use hayloft_proto::roster::trust::{Trust, TrustError};
+use job::{Goal, Job};
+use parking_lot::Mutex;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// The pause after the retirement could not be signed.
+const RETIRE_RETRY: Duration = Duration::from_mins(1);
+
+/// A gateway's part in the pass.
+pub struct Resealer {
+    membership: Arc<Membership>,
+    /// The keys to which `progress` refers. Locked first.
+    keys: Mutex<KeyState>,
+    progress: Mutex<Progress>,
+    asked: Notify,
+}
+
+fn first_stage(roster: Option<&Roster>) -> Stage {
+    roster.and_then(Goal::of).map_or(Stage::Idle, |goal| goal.stage)
+}
+
+impl Resealer {
+    /// Starts the pass. `answered` counts client requests, which throttle it.
+    pub fn start(
+        env: &Env,
+        gateway: &Arc<Gateway>,
+        membership: Arc<Membership>,
+        answered: Answered,
+        planted: PlantedBugs,
+    ) -> Arc<Self> {
+        let (keys, progress) = (Mutex::default(), Mutex::default());
+        let this = Arc::new(Self { membership, keys, progress, asked: Notify::new() });
+        env.spawn("reseal", this.clone().run(env.clone(), Arc::downgrade(gateway), answered, planted));
+        this
+    }
+
+    /// The progress of the whole cluster. It is a few seconds old if another gateway does the work. Sends no message.
+    pub fn progress(&self) -> Progress {
+        let (roster, keys) = (self.trust().roster(), self.keys.lock());
+        if roster.as_ref().is_some_and(|roster| roster.key_state() != *keys) {
+            return Progress { stage: first_stage(roster.as_deref()), ..Progress::default() };
+        }
+        self.progress.lock().clone()
+    }
+
+    /// Ends the long pause after [`Wait::Uploads`] or [`Wait::Objects`], because an operator wants to know whether they are gone.
+    pub fn check_now(&self) {
+        self.asked.notify_one();
+    }
+
+    fn trust(&self) -> &Arc<Trust> {
+        self.membership.cluster().pool().trust()
+    }
+
+    async fn run(
+        self: Arc<Self>,
+        env: Env,
+        gateway: Weak<Gateway>,
+        answered: Answered,
+        planted: PlantedBugs,
+    ) {
+        loop {
+            let roster = self.trust().roster();
+            let keys = roster.as_deref().map(Roster::key_state).unwrap_or_default();
+            self.begin(keys, first_stage(roster.as_deref()));
+            if let Some((roster, goal)) =
+                roster.as_deref().and_then(|roster| Some((roster, Goal::of(roster)?)))
+            {
+                let Some(gateway) = gateway.upgrade() else { return };
+                let job = Job {
+                    env: &env,
+                    gateway: &gateway,
+                    cluster: self.membership.cluster(),
+                    answered: &answered,
+                    progress: &self.progress,
+                    asked: &self.asked,
+                    goal,
+                    newest: keys.newest,
+                };
+                if !(keys.is_changing() && planted.has(PlantedBug::RetireEarly)) {
+                    tokio::select! { biased;
+                        () = self.trust().key_state_changed(keys) => continue,
+                        () = Box::pin(lease::run(&job)) => {}
+                    }
+                }
+                if let Err(error) = self.retire(roster).await {
+                    tracing::error!(%error, "cannot retire the earlier keys; retrying");
+                    job.update(|progress| progress.last_error = Some(error.to_string()));
+                    tokio::time::sleep(RETIRE_RETRY).await;
+                    continue;
+                }
+                if keys.is_changing() {
+                    job.log_event(format!("All metadata is encrypted under key generation {}.", keys.newest));
+                }
+            }
+            self.trust().key_state_changed(keys).await;
+        }
+    }
+
+    /// Resets the progress for new keys. The rows that a rotation skipped stay listed after its end.
+    fn begin(&self, keys: KeyState, stage: Stage) {
+        let mut known = self.keys.lock();
+        if *known != keys {
+            let mut progress = self.progress.lock();
+            let skipped =
+                if known.newest == keys.newest { progress.skipped.clone() } else { Skipped::default() };
+            (*known, *progress) = (keys, Progress { stage, skipped, ..Progress::default() });
+        }
+    }
+
+    /// Retires the earlier generations, if there are any. `checked` is the roster for which the rows were checked, so a rotation that
+    /// has begun since is not ended with it.
+    async fn retire(&self, checked: &Roster) -> Result<(), TrustError> {
+        let Some(statement) = checked.retirement() else { return Ok(()) };
+        self.trust().sign(&statement)?;
+        tracing::info!(
+            generation = checked.key_state().newest,
+            "all rows use the newest key; earlier keys are retired"
+        );
+        let skipped = self.progress.lock().skipped.clone();
+        if skipped.count > 0 {
+            tracing::warn!(count = skipped.count, examples = ?skipped.examples, "forged or corrupt rows were not sealed again");
+        }
+        for (node, result) in self.membership.sync_roster_everywhere().await {
+            if let Err(error) = result {
+                tracing::debug!(node = %node.short(), %error, "cannot deliver the retirement; gossip will");
+            }
+        }
+        Ok(())
+    }
+}

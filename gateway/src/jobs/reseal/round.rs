@@ -1,0 +1,289 @@
+//! One round: scans the storage nodes one after the other, and reseals the rows or encrypts the versions that each reports.
+//!
+//! Changes go to all replicas, so the later nodes report only what the earlier ones did not hold. No failure ends a round early.
+
+use super::job::Job;
+use super::progress::{Amount, Skipped, Stage, Wait};
+use super::space::SpaceBudget;
+use crate::data::rows::decode;
+use crate::data::rows::moment::Moment;
+use crate::data::{Conversion, DomainError};
+use crate::jobs::lifecycle::Pace;
+use futures::future::join_all;
+use hayloft_common::id::{BucketId, NodeId, UploadId, VersionId};
+use hayloft_common::layout::ActiveLayout;
+use hayloft_common::schema::{ObjectRow, PartRow, TableId};
+use hayloft_common::times::CALL_DEADLINE;
+use hayloft_proto::error::RpcError;
+use hayloft_proto::message::reseal::{ScanRows, ScanRowsReply, Selection};
+use hayloft_proto::message::table::RowBytes;
+use hayloft_proto::transport::body::Body;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+
+/// These two keep the progress far below the size limit of a setting.
+const MAX_EXAMPLES: usize = 10;
+const MAX_TEXT_CHARS: usize = 300;
+/// Beyond this many failed versions and plain parts, one is counted for each node that holds it.
+const MAX_REMEMBERED: usize = 100_000;
+/// A conversion holds several blocks in memory, so fewer run at once than deletions do in a lifecycle round.
+const PACE_DIVISOR: usize = 4;
+
+#[derive(Default)]
+pub(super) struct Findings {
+    /// The nodes that were not scanned completely, and why.
+    pub(super) unscanned: BTreeMap<NodeId, String>,
+    /// The nodes that reported work, whether or not it succeeded. Skipped rows and versions are not work.
+    pub(super) reporting: BTreeSet<NodeId>,
+    pub(super) skipped: Skipped,
+    /// The versions among the skipped.
+    pub(super) failed: Amount,
+    /// The parts of open uploads that have plain blocks, and the names of the first few of those uploads.
+    pub(super) parts: Amount,
+    pub(super) uploads: BTreeMap<UploadId, String>,
+    /// The last failure that a later round may not have.
+    pub(super) error: Option<String>,
+}
+
+fn shortened(text: &impl Display) -> String {
+    text.to_string().chars().take(MAX_TEXT_CHARS).collect()
+}
+
+pub(super) fn wait_for(node: NodeId, reason: &impl Display) -> Wait {
+    Wait::Node { node, reason: shortened(reason) }
+}
+
+struct Round<'a> {
+    job: &'a Job<'a>,
+    epoch: u64,
+    pace: Pace,
+    found: Findings,
+    /// The failed versions and the parts that were counted already.
+    counted: BTreeSet<VersionId>,
+    space: SpaceBudget,
+}
+
+/// Runs a round over `nodes`, at the epoch of `layout`. The first one begins with a count.
+pub(super) async fn run(job: &Job<'_>, layout: &ActiveLayout, nodes: &[NodeId]) -> Findings {
+    let pace = Pace::new(job.env, job.answered);
+    let mut round = Round {
+        job,
+        epoch: layout.epoch,
+        pace,
+        found: Findings::default(),
+        counted: BTreeSet::new(),
+        space: SpaceBudget::default(),
+    };
+    let is_counted = job.progress.lock().remaining.is_some();
+    if !is_counted {
+        let mut total = Amount::default();
+        for node in nodes {
+            // The scan below reports a node that fails.
+            total.add(round.scan(*node, true).await.unwrap_or_default());
+        }
+        let copies = layout.current.parameters.replication_factor.min(nodes.len()).max(1) as u64;
+        let remaining = Amount { count: total.count.div_ceil(copies), bytes: total.bytes / copies };
+        job.update(|progress| progress.remaining = Some(remaining));
+    }
+    for node in nodes {
+        if let Err(error) = round.scan(*node, false).await {
+            round.found.unscanned.insert(*node, error.to_string());
+        }
+    }
+    round.found
+}
+
+impl Round<'_> {
+    /// Goes through all pages of a node. With `count_only`, returns their total.
+    async fn scan(&mut self, node: NodeId, count_only: bool) -> Result<Amount, RpcError> {
+        let job = self.job;
+        let selection =
+            if job.goal.stage == Stage::Rows { Selection::OldRows } else { Selection::PlainBlocks };
+        let mut request = ScanRows { generation: job.newest, selection, count_only, from: None };
+        let mut total = Amount::default();
+        loop {
+            let asked = Moment::now(job.env);
+            let mut page = self.page(node, &request).await?;
+            let next = page.next.take();
+            total.add(Amount { count: page.count, bytes: page.bytes });
+            if !count_only {
+                self.process(node, asked, page).await;
+            }
+            self.pace.rest().await;
+            if next.is_none() {
+                return Ok(total);
+            }
+            if next <= request.from {
+                return Err(RpcError::bad_request("the node returned pages that make no progress"));
+            }
+            request.from = next;
+        }
+    }
+
+    async fn page(&self, node: NodeId, request: &ScanRows) -> Result<ScanRowsReply, RpcError> {
+        let cluster = self.job.cluster;
+        let reply = cluster.call_at(self.epoch, node, request, Body::empty(), CALL_DEADLINE).await;
+        let reply = reply.map(|(reply, _)| reply);
+        if let Err(RpcError::StaleEpoch { layout }) = &reply {
+            cluster.learn_encoded(layout).await;
+        }
+        reply
+    }
+
+    async fn process(&mut self, node: NodeId, asked: Moment, page: ScanRowsReply) {
+        if page.incomplete > 0 {
+            let reason = format!("it is resynchronizing {} partitions", page.incomplete);
+            self.found.unscanned.insert(node, reason);
+        }
+        // No key opens such a copy, so a retirement does not make it worse. The intact copies on other nodes are resealed.
+        for problem in page.rejected.iter().map(ToString::to_string).chain(page.corrupt) {
+            self.skip(&format!("node {}: {problem}", node.short()));
+        }
+        let result = if self.job.goal.stage == Stage::Rows {
+            self.reseal(node, asked, page.rows).await
+        } else {
+            self.encrypt(node, asked, page.rows).await
+        };
+        if let Err(error) = result {
+            self.fail(&error);
+        }
+    }
+
+    async fn reseal(&mut self, node: NodeId, asked: Moment, rows: Vec<RowBytes>) -> Result<(), DomainError> {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        self.found.reporting.insert(node);
+        let bytes = rows.iter().map(|row| row.bytes.len() as u64).sum();
+        let amount = Amount { count: rows.len() as u64, bytes };
+        self.job.gateway.objects.reseal(asked, rows).await?;
+        self.count_done(amount);
+        Ok(())
+    }
+
+    async fn encrypt(&mut self, node: NodeId, asked: Moment, rows: Vec<RowBytes>) -> Result<(), DomainError> {
+        let objects = &self.job.gateway.objects;
+        let (versions, parts): (Vec<_>, Vec<_>) =
+            rows.into_iter().partition(|row| row.table == TableId::Object);
+        // A current version is reported in two rows.
+        let (mut ids, mut due) = (BTreeSet::new(), Vec::new());
+        for row in &versions {
+            let row: ObjectRow = decode(&row.bytes)?;
+            if row.live().is_some_and(|version| !self.counted.contains(&version.id) && ids.insert(version.id))
+            {
+                due.push(row);
+            }
+        }
+        // A row that only this node holds must reach a quorum, where the conversion reads it.
+        if !due.is_empty() {
+            objects.reseal(asked, versions).await?;
+        }
+        while !due.is_empty() {
+            let at_once = (self.pace.at_once() / PACE_DIVISOR).clamp(1, due.len());
+            let mut batch: Vec<ObjectRow> = Vec::new();
+            for row in due.drain(..at_once) {
+                match self.space.take(self.job.cluster, row.live().map_or(0, |version| version.size)).await {
+                    Ok(()) => batch.push(row),
+                    Err((full, reason)) => drop(self.found.unscanned.insert(full, reason)),
+                }
+            }
+            let calls: Vec<_> = batch
+                .iter()
+                .map(|row| objects.encrypt_blocks(row.bucket, row.shard, &row.key, row.slot))
+                .collect();
+            let results = join_all(calls).await;
+            for (row, result) in batch.iter().zip(results) {
+                self.count_version(node, row, result).await;
+            }
+            self.pace.rest().await;
+        }
+        self.count_parts(&parts).await
+    }
+
+    /// The parts of a closed upload hold nothing up, because garbage collection releases them.
+    async fn count_parts(&mut self, parts: &[RowBytes]) -> Result<(), DomainError> {
+        let objects = &self.job.gateway.objects;
+        // The parts of an upload are adjacent.
+        let (mut last_upload, mut is_open) = (None, false);
+        for row in parts {
+            let row: PartRow = decode(&row.bytes)?;
+            let Some(part) = row.live() else { continue };
+            if self.counted.contains(&part.id) || !objects.is_plain_part(part).await? {
+                continue;
+            }
+            self.remember(part.id);
+            if last_upload != Some(row.upload) {
+                last_upload = Some(row.upload);
+                is_open = objects.is_upload_open(&row).await?;
+                if is_open && self.found.uploads.len() < MAX_EXAMPLES {
+                    let (upload, bucket, key) = (row.upload, self.bucket_name(row.bucket).await, &row.key);
+                    let name = shortened(&format!("{upload} in bucket {bucket}, key {key:?}"));
+                    self.found.uploads.insert(upload, name);
+                }
+            }
+            if is_open {
+                self.found.parts.add(Amount { count: 1, bytes: part.size });
+            }
+        }
+        Ok(())
+    }
+
+    /// The ID stands in if the bucket has no global name or cannot be read.
+    async fn bucket_name(&self, id: BucketId) -> String {
+        let row = self.job.gateway.control.bucket_row(id).await;
+        row.ok().and_then(|row| row.names().into_iter().next()).unwrap_or_else(|| id.to_string())
+    }
+
+    async fn count_version(
+        &mut self,
+        node: NodeId,
+        row: &ObjectRow,
+        result: Result<Conversion, DomainError>,
+    ) {
+        let Some(version) = row.live() else { return };
+        let amount = Amount { count: 1, bytes: version.size };
+        match result {
+            Ok(Conversion::Encrypted) => self.count_done(amount),
+            Ok(Conversion::NotNeeded) => {}
+            Err(error) if error.is_retryable() => self.fail(&error),
+            Err(error) => {
+                let (bucket, key, id) = (self.bucket_name(row.bucket).await, &row.key, version.id);
+                tracing::warn!(%bucket, ?key, version = %id, %error, "cannot encrypt a version; restore or delete it");
+                self.remember(id);
+                self.found.failed.add(amount);
+                self.skip(&format!("object {key:?} of bucket {bucket}, version {id}: {error}"));
+                return;
+            }
+        }
+        self.found.reporting.insert(node);
+    }
+
+    fn count_done(&self, amount: Amount) {
+        self.job.update(|progress| {
+            progress.done.add(amount);
+            if let Some(remaining) = &mut progress.remaining {
+                remaining.subtract(amount);
+            }
+        });
+    }
+
+    fn remember(&mut self, id: VersionId) {
+        if self.counted.len() < MAX_REMEMBERED {
+            self.counted.insert(id);
+        }
+    }
+
+    fn skip(&mut self, problem: &impl Display) {
+        let skipped = &mut self.found.skipped;
+        skipped.count += 1;
+        if skipped.examples.len() < MAX_EXAMPLES {
+            skipped.examples.push(shortened(problem));
+        }
+    }
+
+    fn fail(&mut self, error: &DomainError) {
+        tracing::debug!(%error, "the encryption pass will retry");
+        self.found.error = Some(shortened(error));
+        self.job.update(|progress| progress.last_error.clone_from(&self.found.error));
+    }
+}

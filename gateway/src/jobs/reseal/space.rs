@@ -1,0 +1,85 @@
+//! The space that encrypting blocks may use. Each version is stored again, and apart from its copies, so the conversion pauses while
+//! clients still have room.
+
+use futures::future::join_all;
+use hayloft_common::config::size::human_size;
+use hayloft_common::id::NodeId;
+use hayloft_common::times::CALL_DEADLINE;
+use hayloft_proto::cluster::Cluster;
+use hayloft_proto::message::membership::{DiskStatus, ReadStatus};
+use hayloft_proto::transport::body::Body;
+use std::time::Duration;
+
+/// A tenth of a node's disks stays free, or this much if that is less.
+const MAX_RESERVE: u64 = 20 << 30;
+/// Clients write meanwhile, so the nodes are asked again after this long.
+const MAX_AGE: Duration = Duration::from_secs(5);
+
+/// The bytes of objects that fit, and the node that limits them.
+#[derive(Default)]
+pub(super) struct SpaceBudget {
+    left: Option<(u64, NodeId)>,
+    asked_at: Option<Duration>,
+}
+
+/// The bytes of objects that a node takes before it reaches its reserve, if it stores `held` of all `partitions`.
+fn room(disks: &[DiskStatus], held: usize, partitions: usize) -> u64 {
+    let sum = |bytes: fn(&DiskStatus) -> u64| disks.iter().map(bytes).fold(0, u64::saturating_add);
+    let (free, total) = (sum(|disk| if disk.healthy { disk.available } else { 0 }), sum(|disk| disk.total));
+    (free.saturating_sub((total / 10).min(MAX_RESERVE)) / held.max(1) as u64)
+        .saturating_mul(partitions as u64)
+}
+
+impl SpaceBudget {
+    /// Takes `bytes`, or returns the node that lacks them, and a reason for the operator.
+    pub(super) async fn take(&mut self, cluster: &Cluster, bytes: u64) -> Result<(), (NodeId, String)> {
+        let now = cluster.env().now();
+        if self.asked_at.is_none_or(|at| now.saturating_sub(at) > MAX_AGE) {
+            (self.left, self.asked_at) = (least_room(cluster).await, Some(now));
+        }
+        let Some((left, node)) = &mut self.left else { return Ok(()) };
+        *left = left.checked_sub(bytes).ok_or_else(|| {
+            let reason = format!(
+                "it lacks the space to encrypt {} more and still take uploads. The space of encrypted objects' plaintext returns \
+                 by itself; if this lasts, delete data or add a disk",
+                human_size(bytes)
+            );
+            (*node, reason)
+        })?;
+        Ok(())
+    }
+}
+
+/// A node that does not answer is left out, because the round waits for it anyway.
+async fn least_room(cluster: &Cluster) -> Option<(u64, NodeId)> {
+    let layout = cluster.layout();
+    let layout = &layout.current;
+    let ask = |(node, held): (NodeId, usize)| async move {
+        let (status, _) = cluster.call(node, &ReadStatus {}, Body::empty(), CALL_DEADLINE).await.ok()?;
+        Some((room(&status.disks, held, layout.partitions()), node))
+    };
+    let holders =
+        layout.partition_counts().into_iter().filter(|(node, held)| *held > 0 && !layout.is_witness(*node));
+    let calls: Vec<_> = holders.map(ask).collect();
+    join_all(calls).await.into_iter().flatten().min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_keeps_a_reserve_and_counts_only_its_part_of_the_data() {
+        let disk = |available, healthy| DiskStatus {
+            path: String::new(),
+            available,
+            total: 1000,
+            health: String::new(),
+            healthy,
+        };
+        assert_eq!(room(&[disk(500, true)], 4, 4), 400);
+        assert_eq!(room(&[disk(500, true)], 1, 4), 1600);
+        assert_eq!(room(&[disk(90, true)], 4, 4), 0);
+        assert_eq!(room(&[disk(600, true), disk(900, false)], 4, 4), 400);
+    }
+}

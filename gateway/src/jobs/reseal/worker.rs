@@ -1,0 +1,174 @@
+//! Repeats rounds until a stage is complete, and decides when it is.
+//!
+//! A retirement makes every row that was missed unreadable. [`Stage::Rows`] therefore ends only after a round that covered every
+//! partition on every node of one stable layout, found no row, and began `CALL_DEADLINE` after the last node learned of the generation.
+
+use super::job::Job;
+use super::progress::{Amount, Stage, Wait};
+use super::round::{self, Findings};
+use futures::future::join_all;
+use hayloft_common::env::BackOff;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::ActiveLayout;
+use hayloft_common::times::CALL_DEADLINE;
+use hayloft_proto::message::operate::{LaunchRepair, Repair};
+use hayloft_proto::transport::body::Body;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The pause between rounds while work is left or a node is missing.
+const RETRY: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_secs(15) };
+/// The pause while only an operator can help, and during the cleanup.
+const RECHECK: BackOff = BackOff { first: Duration::from_secs(5), longest: Duration::from_hours(1) };
+/// After a round that found nothing to do, the pause is at least this many times as long as the round.
+const IDLE_FACTOR: u32 = 4;
+/// With default settings, the nodes have by then released the plain blocks and collected the tombstones of their references.
+const RELEASE_TIME: Duration = Duration::from_mins(30);
+
+pub(super) enum Next {
+    After(Duration),
+    Done,
+}
+
+pub(super) struct Worker<'a> {
+    job: &'a Job<'a>,
+    /// When each node confirmed that it has saved the newest generation.
+    learned: BTreeMap<NodeId, Duration>,
+    /// Steps so far, and those that only an operator could help.
+    steps: u32,
+    rechecks: u32,
+    /// Whether the last round found nothing to do.
+    was_empty: bool,
+    /// Whether a round has skipped anything. Until then, the progress lists what the stage before skipped.
+    has_skipped: bool,
+}
+
+impl<'a> Worker<'a> {
+    pub(super) fn new(job: &'a Job<'a>) -> Self {
+        Self { job, learned: BTreeMap::new(), steps: 0, rechecks: 0, was_empty: false, has_skipped: false }
+    }
+
+    /// Runs one round.
+    pub(super) async fn step(&mut self) -> Next {
+        let (job, layout) = (self.job, self.job.cluster.layout());
+        self.steps = self.steps.saturating_add(1);
+        let mut waiting = self.announce(&layout).await;
+        if layout.is_changing() || layout.is_empty() {
+            waiting.push(Wait::LayoutChange);
+        }
+        if self.was_empty && !waiting.is_empty() {
+            job.update(|progress| progress.waiting = waiting);
+            return Next::After(self.retry_pause());
+        }
+        job.update(|progress| progress.waiting.clone_from(&waiting));
+        let nodes: Vec<NodeId> = self.learned.keys().copied().collect();
+        let settled_at = self.learned.values().max().map_or(Duration::ZERO, |last| *last + CALL_DEADLINE);
+        let began = job.env.now();
+        let found = round::run(job, &layout, &nodes).await;
+        let took = job.env.now().saturating_sub(began);
+        self.record(&found, &mut waiting);
+        if job.cluster.layout().epoch != layout.epoch && !waiting.contains(&Wait::LayoutChange) {
+            waiting.push(Wait::LayoutChange);
+        }
+        let mut pause = self.retry_pause();
+        if job.goal.stage == Stage::Rows && began < settled_at {
+            waiting.push(Wait::WritesInFlight);
+            pause = pause.max(settled_at.saturating_sub(job.env.now()));
+        } else if self.was_empty {
+            pause = pause.max(took * IDLE_FACTOR);
+        }
+        if !self.was_empty || !waiting.is_empty() {
+            job.update(|progress| progress.waiting = waiting);
+            return Next::After(pause.min(RECHECK.longest));
+        }
+        if job.goal.stage == Stage::Rows { Next::Done } else { self.finish_blocks(&found, &nodes).await }
+    }
+
+    fn retry_pause(&self) -> Duration {
+        if self.job.stage() == Stage::Cleanup { RECHECK.wait(self.steps) } else { RETRY.wait(self.steps) }
+    }
+
+    /// Makes the nodes of the layout save the roster, after which they refuse earlier generations. Returns those that did not.
+    async fn announce(&mut self, layout: &ActiveLayout) -> Vec<Wait> {
+        let (cluster, mut nodes) = (self.job.cluster, layout.storage_nodes());
+        self.learned.retain(|node, _| nodes.contains(node));
+        nodes.retain(|node| !self.learned.contains_key(node));
+        let calls: Vec<_> = nodes.iter().map(|node| cluster.sync_roster(*node)).collect();
+        let results = join_all(calls).await;
+        let mut waiting = Vec::new();
+        for (node, result) in nodes.into_iter().zip(results) {
+            match result {
+                Ok(()) => {
+                    self.learned.insert(node, self.job.env.now());
+                }
+                Err(error) => waiting.push(round::wait_for(node, &error)),
+            }
+        }
+        waiting
+    }
+
+    /// Adds a round's result to the progress, and its missing nodes to `waiting`.
+    fn record(&mut self, found: &Findings, waiting: &mut Vec<Wait>) {
+        for (node, reason) in &found.unscanned {
+            // It may have been restored from a copy, with an older roster.
+            self.learned.remove(node);
+            waiting.push(round::wait_for(*node, reason));
+        }
+        // A late replica explains a second round, but not more.
+        if self.steps > 2 && !self.was_empty {
+            let reason = "it reports old rows in one round after another; check its log and its free space";
+            let nodes = found.reporting.iter().filter(|_| found.error.is_none());
+            waiting.extend(nodes.map(|node| round::wait_for(*node, &reason)));
+        }
+        self.was_empty = found.reporting.is_empty() && found.error.is_none();
+        self.has_skipped |= found.skipped.count > 0;
+        let is_complete = found.error.is_none() && found.unscanned.is_empty();
+        self.job.update(|progress| {
+            progress.last_error.clone_from(&found.error);
+            if self.has_skipped {
+                progress.skipped.clone_from(&found.skipped);
+            }
+            if is_complete {
+                progress.remaining = Some(found.failed);
+            }
+            if !found.reporting.is_empty() {
+                progress.stage = self.job.goal.stage;
+            }
+        });
+    }
+
+    /// Continues after a complete round that had no version to encrypt.
+    async fn finish_blocks(&mut self, found: &Findings, nodes: &[NodeId]) -> Next {
+        let mut waiting = Vec::new();
+        if found.parts != Amount::default() {
+            let examples = found.uploads.values().cloned().collect();
+            waiting.push(Wait::Uploads { parts: found.parts, examples });
+        }
+        if found.failed.count > 0 {
+            waiting.push(Wait::Objects { count: found.failed.count });
+        }
+        if !waiting.is_empty() {
+            self.rechecks = self.rechecks.saturating_add(1);
+            self.job.update(|progress| (progress.stage, progress.waiting) = (Stage::Blocks, waiting));
+            return Next::After(RECHECK.wait(self.rechecks));
+        }
+        if self.job.stage() != Stage::Cleanup {
+            self.job.log_event(
+                "All objects are encrypted. The storage nodes are erasing their plaintext.".to_owned(),
+            );
+            self.job.update(|progress| progress.stage = Stage::Cleanup);
+            return Next::After(RELEASE_TIME);
+        }
+        let compact = LaunchRepair { repair: Repair::Compact };
+        for node in nodes {
+            if let Err(error) = self.job.cluster.call(*node, &compact, Body::empty(), CALL_DEADLINE).await {
+                waiting.push(round::wait_for(*node, &error));
+            }
+        }
+        if waiting.is_empty() {
+            return Next::Done;
+        }
+        self.job.update(|progress| progress.waiting = waiting);
+        Next::After(self.retry_pause())
+    }
+}

@@ -1,0 +1,224 @@
+//! Compares a version in the origin with its local copy: metadata, tags, lock and ACL, and on request the content.
+//!
+//! Both sides are read anew. Nothing that the fill concluded is taken as evidence that something arrived.
+
+use super::probe::ACL_DENIED;
+use crate::api::s3::headers::DEFAULT_TYPE;
+use crate::data::{Bucket, Content, DomainError, Gateway, Origin, VersionEntry};
+use crate::remote::s3_client::SOURCE;
+use futures::TryStreamExt as _;
+use hayloft_common::schema::ObjectMetadata;
+use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeSet;
+
+pub(super) const CONTENTS_DIFFER: &str = "the contents differ";
+
+/// How much of each version is compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth {
+    /// Only what listings show: that it exists, its size and its ETag.
+    Listings,
+    Attributes,
+    Contents,
+}
+
+/// The result for one version in the origin.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Same,
+    /// A client has overwritten, changed or deleted it here.
+    ChangedHere,
+    Missing,
+    Different(String),
+}
+
+pub(super) struct Comparer<'a> {
+    pub(super) gateway: &'a Gateway,
+    pub(super) bucket: &'a Bucket,
+    pub(super) origin: &'a Origin,
+    pub(super) depth: Depth,
+    pub(super) now_ms: u64,
+    pub(super) warnings: Mutex<BTreeSet<String>>,
+}
+
+/// The headers that clients get back with an object.
+pub(super) fn user_headers(metadata: &ObjectMetadata) -> BTreeSet<(&str, &str)> {
+    metadata.headers().filter(|pair| pair.0 != SOURCE && *pair != ("content-type", DEFAULT_TYPE)).collect()
+}
+
+pub(super) fn tags(metadata: &ObjectMetadata) -> BTreeSet<(String, String)> {
+    metadata.tags().tags.into_iter().map(|tag| (tag.key, tag.value)).collect()
+}
+
+/// What differs. A lock here may be stronger, because the bucket's default retention applies to imported versions.
+fn differences(ours: &ObjectMetadata, theirs: &ObjectMetadata, now_ms: u64) -> Vec<String> {
+    let (here, there) = (user_headers(ours), user_headers(theirs));
+    let names: BTreeSet<&str> = here.symmetric_difference(&there).map(|(name, _)| *name).collect();
+    let mut found: Vec<String> = names.into_iter().map(|name| format!("the header {name} differs")).collect();
+    if tags(ours) != tags(theirs) {
+        found.push("the tags differ".into());
+    }
+    let (here, there) = (ours.lock(), theirs.lock());
+    if !there.allows_retention(here.retention, now_ms, false) {
+        found.push("its retention here is missing, shorter or of another mode".into());
+    }
+    if there.legal_hold == Some(true) && here.legal_hold != Some(true) {
+        found.push("its legal hold is missing here".into());
+    }
+    let (here, there) = (ours.acl(), theirs.acl());
+    if here != there {
+        found.push(format!("its ACL is {here} here and {there} there"));
+    }
+    found
+}
+
+pub(super) async fn digest(mut content: Content) -> Result<[u8; 32], DomainError> {
+    let mut hash = Sha256::new();
+    while let Some(piece) = content.try_next().await? {
+        hash.update(&piece);
+    }
+    Ok(hash.finalize().into())
+}
+
+impl Comparer<'_> {
+    /// The metadata of a local version. `None`: it was deleted after it was listed.
+    async fn local_metadata(&self, entry: &VersionEntry) -> Result<Option<ObjectMetadata>, DomainError> {
+        match self.gateway.objects.head_version(self.bucket, &entry.key, Some(entry.name), None).await {
+            Ok(head) => Ok((head.version.id == entry.version.id).then(|| head.metadata().clone())),
+            Err(DomainError::NoSuchVersion { .. } | DomainError::DeleteMarker { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether a local version was copied from this origin, and not written by a client.
+    pub(super) async fn is_imported(&self, entry: &VersionEntry) -> Result<bool, DomainError> {
+        Ok(self.local_metadata(entry).await?.is_some_and(|here| self.origin.mark_in(&here).is_some()))
+    }
+
+    /// Whether a client wrote `ours` after the origin's version.
+    pub(super) fn is_later(&self, ours: &VersionEntry, their_date_ms: u64) -> bool {
+        !self.gateway.overlay.is_later_there(their_date_ms, ours.version.modified_ms)
+    }
+
+    /// Compares a version there with a local one that has the same size and ETag.
+    pub(super) async fn compare(
+        &self,
+        ours: &VersionEntry,
+        version: Option<&str>,
+    ) -> Result<Verdict, DomainError> {
+        if self.depth == Depth::Listings {
+            return Ok(Verdict::Same);
+        }
+        let (key, remote) = (&ours.key, &self.origin.remote);
+        let Some(here) = self.local_metadata(ours).await? else { return Ok(Verdict::ChangedHere) };
+        let Some(about) = remote.head(key, version).await? else {
+            return Ok(Verdict::Different("the old store lists it, but says that it does not exist".into()));
+        };
+        let mut there = about.head.metadata().clone();
+        if about.has_tags {
+            there.set_tags(&remote.tags(key, version).await?);
+        }
+        let acl = remote.acl(key, version).await?;
+        let mut found = Vec::new();
+        if let Some(acl) = &acl {
+            there.set_acl(&acl.list);
+            found.extend(
+                acl.untranslated.iter().map(|grant| format!("the ACL grant {grant} has no counterpart here")),
+            );
+        } else {
+            self.warnings.lock().insert(ACL_DENIED.to_owned());
+        }
+        let changed_here = match self.origin.mark_in(&here) {
+            // If the origin still has what arrived, any difference was made here afterwards.
+            Some(mark) => mark == self.origin.mark(&there),
+            None => self.is_later(ours, about.head.version.modified_ms),
+        };
+        if acl.is_none() {
+            there.set_acl(&here.acl());
+        }
+        let attributes = differences(&here, &there, self.now_ms);
+        let verdict = if attributes.is_empty() { Verdict::Same } else { Verdict::ChangedHere };
+        if !changed_here {
+            found.extend(attributes);
+        }
+        if self.depth == Depth::Contents && !self.has_same_content(ours, version).await? {
+            found.push(CONTENTS_DIFFER.into());
+        }
+        Ok(if found.is_empty() { verdict } else { Verdict::Different(found.join(", ")) })
+    }
+
+    /// True also if the local version has been replaced since it was listed.
+    async fn has_same_content(
+        &self,
+        ours: &VersionEntry,
+        version: Option<&str>,
+    ) -> Result<bool, DomainError> {
+        let here = match self.gateway.objects.open_version(self.bucket, &ours.key, ours.name, None).await {
+            Ok(here) if here.head.version.id == ours.version.id => here,
+            Ok(_) | Err(DomainError::NoSuchVersion { .. } | DomainError::DeleteMarker { .. }) => {
+                return Ok(true);
+            }
+            Err(error) => return Err(error),
+        };
+        let Some(there) = self.origin.remote.open(&ours.key, version, None).await? else { return Ok(false) };
+        let (here, there) = tokio::try_join!(digest(here.read(0..u64::MAX)), digest(there.body))?;
+        Ok(here == there)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::schema::setting::{AccessList, CannedAcl, TagSet};
+    use hayloft_common::schema::{Lock, Retention, RetentionMode};
+
+    fn tagged(tags: &str) -> ObjectMetadata {
+        let mut metadata = ObjectMetadata::default();
+        metadata.set_tags(&TagSet::from_header(tags).unwrap());
+        metadata
+    }
+
+    #[test]
+    fn every_lost_attribute_is_a_difference() {
+        let mut all = tagged("a=1&b=2");
+        all.set_header("content-type", Some("text/plain".into()));
+        all.set_header("x-amz-meta-a", Some("1".into()));
+        all.set_acl(&AccessList::Canned(CannedAcl::PublicRead));
+        all.set_lock(Lock { retention: None, legal_hold: Some(true) });
+        assert!(differences(&all, &all, 0).is_empty());
+        let losses: [fn(&mut ObjectMetadata); 5] = [
+            |ours| ours.set_header("content-type", None),
+            |ours| ours.set_header("x-amz-meta-a", None),
+            |ours| ours.set_tags(&TagSet::default()),
+            |ours| ours.set_acl(&AccessList::PRIVATE),
+            |ours| ours.set_lock(Lock::default()),
+        ];
+        for lose in losses {
+            let mut ours = all.clone();
+            lose(&mut ours);
+            assert_eq!(differences(&ours, &all, 0).len(), 1, "{ours:?}");
+        }
+        assert!(differences(&tagged("b=2&a=1"), &tagged("a=1&b=2"), 0).is_empty());
+    }
+
+    #[test]
+    fn a_retention_may_be_longer_here_but_not_shorter() {
+        let until = |until_ms| {
+            let mut metadata = ObjectMetadata::default();
+            let retention = Some(Retention { mode: RetentionMode::Compliance, until_ms });
+            metadata.set_lock(Lock { retention, legal_hold: None });
+            metadata
+        };
+        let (short, long) = (until(1_900_000_000_000), until(2_200_000_000_000));
+        assert!(
+            differences(&long, &short, 0).is_empty()
+                && differences(&long, ObjectMetadata::EMPTY, 0).is_empty()
+        );
+        assert!(
+            !differences(&short, &long, 0).is_empty()
+                && !differences(ObjectMetadata::EMPTY, &short, 0).is_empty()
+        );
+        assert!(differences(ObjectMetadata::EMPTY, &short, u64::MAX).is_empty(), "it has expired");
+    }
+}

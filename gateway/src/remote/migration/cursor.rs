@@ -1,0 +1,36 @@
+//! The position of a verification or an export between two calls: the `next` and `after` fields of the admin API.
+
+use crate::data::{DomainError, ListStart};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Cursor<S> {
+    /// The whole run covers the keys after this one.
+    pub(super) from: String,
+    #[serde(rename = "phase")]
+    pub(super) state: S,
+}
+
+impl<S: Default + Serialize + DeserializeOwned> Cursor<S> {
+    /// Callers may also pass an object key, to begin after it.
+    pub(super) fn read(after: Option<String>) -> Self {
+        let after = after.unwrap_or_default();
+        serde_json::from_str(&after).unwrap_or_else(|_| Self { from: after, state: S::default() })
+    }
+
+    pub(super) fn write(from: String, state: Option<S>) -> Result<Option<String>, DomainError> {
+        let text = state.map(|state| serde_json::to_string(&Self { from, state }));
+        text.transpose().map_err(|e| DomainError::Internal(e.to_string()))
+    }
+}
+
+/// Where a listing continues: at its token, or else after a key.
+pub(super) fn start(token: Option<String>, after: &str) -> ListStart {
+    match token {
+        Some(token) => ListStart::Token(token),
+        None if after.is_empty() => ListStart::Beginning,
+        None => ListStart::After(after.to_owned()),
+    }
+}

@@ -1,0 +1,320 @@
+//! The background copy of everything that a bucket's origin has.
+//!
+//! Gateways divide the keys by hash among those that have sent a heartbeat lately. None remembers how far it came: each round lists the
+//! origin again and fetches what is missing. A bucket is filled when every gateway's last round found nothing to do under the same
+//! division.
+
+use super::origin;
+use super::progress::{self, Progress};
+use crate::data::overlay::history::{History, histories, is_complete, sole_version};
+use crate::data::overlay::local::versions_of;
+use crate::data::overlay::remote::{Tokens, unexpected};
+use crate::data::{
+    Bucket, DomainError, Fetched, Gateway, Lease, LeaseRecord as _, ListStart, Origin, VersioningMode,
+};
+use futures::stream::{self, StreamExt as _};
+use hayloft_common::env::Env;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::BucketId;
+use hayloft_common::limits::MAX_LIST_PAGE;
+use hayloft_common::schema::SettingsRow;
+use hayloft_common::schema::setting::{self, Setting as _};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// Between two looks for buckets that are to be filled.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The shortest pause between two rounds. Otherwise it is as long as the last round took.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+/// The pause doubles up to this while rounds only fail, since each lists the whole origin.
+const MAX_BACKOFF: Duration = Duration::from_mins(10);
+/// Objects that a gateway fetches at once. Memory for uploads is claimed for each, so that clients come first when it gets scarce.
+const CONCURRENT_FETCHES: usize = 32;
+/// Failures that a gateway's progress names.
+const NAMED_FAILURES: usize = 20;
+
+/// When a bucket whose rounds only fail is tried again.
+struct Backoff {
+    /// Any change of these ends the backoff: it may be the operator's remedy.
+    settings: Vec<Option<Vec<u8>>>,
+    pause: Duration,
+    until: Duration,
+}
+
+/// The settings that decide whether an object can be fetched.
+fn relevant(settings: &SettingsRow) -> Vec<Option<Vec<u8>>> {
+    let numbers = [
+        setting::Origin::NUMBER,
+        setting::Versioning::NUMBER,
+        setting::ObjectLock::NUMBER,
+        progress::FINDINGS,
+    ];
+    numbers.iter().map(|number| settings.document(*number).map(<[u8]>::to_vec)).collect()
+}
+
+/// Runs for as long as the gateway exists. `name` stays the same across restarts, so that a restarted gateway continues with its share.
+pub async fn watch(gateway: Weak<Gateway>, env: Env, name: String) {
+    let mut filler = Filler { env, me: progress::number_of(&name), backoffs: BTreeMap::new() };
+    let mut pause = POLL_INTERVAL;
+    while let Some(gateway) = Gateway::next_work(&gateway, pause).await {
+        let began = filler.env.now();
+        pause = if filler.visit_all(&gateway).await {
+            filler.env.now().saturating_sub(began).clamp(MIN_PAUSE, POLL_INTERVAL)
+        } else {
+            POLL_INTERVAL
+        };
+    }
+}
+
+struct Filler {
+    env: Env,
+    me: u16,
+    backoffs: BTreeMap<BucketId, Backoff>,
+}
+
+impl Filler {
+    /// One round for each bucket. Returns whether one of them should have its next round soon.
+    async fn visit_all(&mut self, gateway: &Gateway) -> bool {
+        let all = gateway.control.all_settings().await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "migrations are paused: the buckets' settings cannot be read");
+            Vec::new()
+        });
+        let mut is_busy = false;
+        for settings in all.iter().filter(|settings| settings.document(setting::Origin::NUMBER).is_some()) {
+            match self.visit(gateway, settings.bucket).await {
+                Ok(continues) => is_busy |= continues,
+                Err(error) => {
+                    tracing::warn!(bucket = %settings.bucket, %error, "a migration step failed and will be retried");
+                }
+            }
+        }
+        is_busy
+    }
+
+    async fn visit(&mut self, gateway: &Gateway, id: BucketId) -> Result<bool, DomainError> {
+        let bucket = match gateway.control.bucket_row(id).await {
+            Err(DomainError::NoSuchBucket { .. }) => {
+                return origin::forget(gateway, id).await.map(|()| false);
+            }
+            row => Arc::new(Bucket { name: id.to_string(), row: row? }),
+        };
+        let settings = gateway.control.read_settings(id).await?;
+        let Some(setting) = settings.get::<setting::Origin>()? else { return Ok(false) };
+        let backoff = self.backoffs.remove(&id).filter(|backoff| backoff.settings == relevant(&settings.row));
+        let Some(origin) = gateway.overlay.origin_in(&settings)? else {
+            return origin::clean_up(gateway, &bucket).await.map(|()| false);
+        };
+        if origin.is_filled {
+            return Ok(false);
+        }
+        if let Some(backoff) = backoff.as_ref().filter(|backoff| self.env.now() < backoff.until) {
+            self.backoffs.insert(id, Backoff { settings: relevant(&settings.row), ..*backoff });
+            return Ok(false);
+        }
+        let progress = progress::of_gateways(&settings.row).remove(&self.me).unwrap_or_default();
+        let state = Mutex::new(State { progress, ..State::default() });
+        let is_versioned = settings.versioning_mode()? == VersioningMode::Enabled;
+        let round =
+            Round { gateway, env: &self.env, bucket, origin, setting, is_versioned, me: self.me, state };
+        match round.run().await? {
+            Outcome::Done => Ok(false),
+            Outcome::Continues => Ok(true),
+            Outcome::Stuck => {
+                let pause = backoff.map_or(POLL_INTERVAL / 2, |last| (last.pause * 2).min(MAX_BACKOFF));
+                let until = self.env.now() + pause;
+                self.backoffs.insert(id, Backoff { settings: relevant(&settings.row), pause, until });
+                Ok(false)
+            }
+        }
+    }
+}
+
+enum Outcome {
+    /// The bucket is filled, or its origin was changed or removed.
+    Done,
+    Continues,
+    /// Nothing was stored, and some gateway has failures.
+    Stuck,
+}
+
+#[derive(Default)]
+struct State {
+    progress: Progress,
+    /// The gateways among which the keys are divided.
+    members: Vec<u16>,
+    members_changed: bool,
+    stored: u64,
+    /// Keys that need another round.
+    unfinished: u64,
+    failures: Vec<String>,
+}
+
+struct Round<'a> {
+    gateway: &'a Gateway,
+    env: &'a Env,
+    bucket: Arc<Bucket>,
+    origin: Origin,
+    setting: setting::Origin,
+    is_versioned: bool,
+    me: u16,
+    state: Mutex<State>,
+}
+
+impl Round<'_> {
+    async fn run(&self) -> Result<Outcome, DomainError> {
+        if self.heartbeat().await?.is_none() {
+            return Ok(Outcome::Done);
+        }
+        self.state.lock().members_changed = false;
+        tokio::select! { biased;
+            copied = self.copy_all() => {
+                if let Err(error) = copied {
+                    self.fail("listing", &error);
+                }
+            }
+            () = self.beat_while_current() => return Ok(Outcome::Done),
+        }
+        let stored = {
+            let state = &mut *self.state.lock();
+            let is_idle = state.stored + state.unfinished == 0 && !state.members_changed;
+            state.progress.idle_with = is_idle.then(|| state.members.clone());
+            state.progress.failures.clone_from(&state.failures);
+            state.stored
+        };
+        let Some(alive) = self.heartbeat().await? else { return Ok(Outcome::Done) };
+        if alive.values().all(|done| done.idle_with.as_ref().is_some_and(|with| with.iter().eq(alive.keys())))
+        {
+            let filled = setting::Origin { is_filled: true, ..self.setting.clone() };
+            progress::write(self.gateway, self.bucket.id(), setting::Origin::NUMBER, &filled).await?;
+            tracing::info!(bucket = %self.bucket.id(), "all objects have been copied from the origin");
+            return Ok(Outcome::Done);
+        }
+        let has_failures = alive.values().any(|done| !done.failures.is_empty());
+        Ok(if stored == 0 && has_failures { Outcome::Stuck } else { Outcome::Continues })
+    }
+
+    /// Sends heartbeats however long a page takes. Ends when the round is no longer for the current settings.
+    async fn beat_while_current(&self) {
+        loop {
+            tokio::time::sleep(Progress::RENEW_INTERVAL).await;
+            match self.heartbeat().await {
+                Ok(Some(_)) => {}
+                Ok(None) => return,
+                Err(error) => {
+                    tracing::warn!(bucket = %self.bucket.id(), %error, "cannot save the progress of the migration");
+                }
+            }
+        }
+    }
+
+    /// Saves this gateway's progress, and returns that of all live gateways. `None`: the origin or the versioning has changed.
+    async fn heartbeat(&self) -> Result<Option<BTreeMap<u16, Progress>>, DomainError> {
+        let current = async || {
+            let settings = self.gateway.control.read_settings(self.bucket.id()).await?;
+            let is_same = settings.get::<setting::Origin>()?.as_ref() == Some(&self.setting)
+                && (settings.versioning_mode()? == VersioningMode::Enabled) == self.is_versioned;
+            Ok::<_, DomainError>(is_same.then_some(settings))
+        };
+        if current().await?.is_none() {
+            return Ok(None);
+        }
+        let now_ms = self.env.wall_millis();
+        let mut mine = Lease::new(self.bucket.id(), self.me, self.state.lock().progress.clone());
+        mine.renew(&self.gateway.control, now_ms).await?;
+        let Some(settings) = current().await? else { return Ok(None) };
+        let mut alive = progress::of_live_gateways(&settings.row, now_ms);
+        alive.insert(self.me, mine.record);
+        let state = &mut *self.state.lock();
+        state.members_changed |= !state.members.iter().eq(alive.keys());
+        state.members = alive.keys().copied().collect();
+        Ok(Some(alive))
+    }
+
+    /// Whether a key is in this gateway's share now.
+    fn is_mine(&self, key: &str) -> bool {
+        let members = &self.state.lock().members;
+        let index = usize::from(Hash::of(key.as_bytes()).as_bytes()[0]) % members.len().max(1);
+        members.get(index) == Some(&self.me)
+    }
+
+    /// Current objects first, since clients may be waiting for those.
+    async fn copy_all(&self) -> Result<(), DomainError> {
+        let remote = &*self.origin.remote;
+        let has_versions = if self.is_versioned { remote.keeps_versions().await } else { Ok(false) };
+        // A bucket with versioning promises that an overwrite or deletion can be undone, also if the object had not arrived yet.
+        let keeps_superseded = self.is_versioned && matches!(has_versions, Ok(false));
+        let (mut start, mut tokens) = (ListStart::Beginning, Tokens::new());
+        loop {
+            let page = remote.page("", &start, MAX_LIST_PAGE).await?;
+            let objects = page
+                .items()
+                .map(|entry| (entry.key.clone(), sole_version(&entry.key, entry.version.clone())));
+            self.copy_page(objects.collect(), keeps_superseded).await?;
+            let Some(token) = page.next else { break };
+            start = ListStart::Token(tokens.follow(token)?);
+        }
+        if has_versions? {
+            let (mut cursor, mut cursors) = (None, Tokens::new());
+            loop {
+                let (page, next) = histories(remote, cursor).await?;
+                self.copy_page(page, true).await?;
+                let Some(next) = next else { break };
+                cursor = Some(cursors.follow(next)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies what is missing of these keys: their whole histories, or only the objects of keys that have nothing here.
+    async fn copy_page(&self, mut page: BTreeMap<String, History>, whole: bool) -> Result<(), DomainError> {
+        let keys = page.keys().cloned().collect();
+        let local = versions_of(&self.gateway.objects, &self.bucket, keys).await?;
+        page.retain(|key, history| local.get(key).is_none_or(|local| whole && !is_complete(history, local)));
+        // The share is looked at when a key's turn comes, so that a gateway that joins takes over at once.
+        let work = page.into_iter().filter(|(key, _)| self.is_mine(key));
+        let work = work.map(|(key, history)| self.copy_key(key, whole.then_some(history)));
+        stream::iter(work).boxed().buffer_unordered(CONCURRENT_FETCHES).collect::<()>().await;
+        Ok(())
+    }
+
+    async fn copy_key(&self, key: String, history: Option<History>) {
+        let (overlay, stored) = (&self.gateway.overlay, |bytes| self.count(bytes));
+        let done = match history {
+            Some(history) => overlay.import_history(&self.bucket, &self.origin, &key, history, &stored).await,
+            None => overlay.fetch(&self.bucket, &self.origin, &key).await,
+        };
+        match done {
+            Ok(Fetched::Stored(bytes)) => self.count(bytes),
+            Ok(Fetched::Shadowed) => {}
+            Ok(Fetched::Conflict) => self.state.lock().unfinished += 1,
+            // Only a later listing without the key shows that it is really gone.
+            Ok(Fetched::NotFound) => {
+                self.fail(
+                    &key,
+                    &unexpected("it lists the object, but answers that the object does not exist"),
+                );
+            }
+            Err(error) => self.fail(&key, &error),
+        }
+    }
+
+    fn count(&self, bytes: u64) {
+        let state = &mut *self.state.lock();
+        state.stored += 1;
+        state.progress.objects += 1;
+        state.progress.bytes += bytes;
+        state.progress.idle_with = None;
+    }
+
+    fn fail(&self, what: &str, error: &DomainError) {
+        let state = &mut *self.state.lock();
+        state.unfinished += 1;
+        state.progress.idle_with = None;
+        if state.failures.len() < NAMED_FAILURES {
+            state.failures.push(format!("{what}: {error}"));
+            state.progress.failures.clone_from(&state.failures);
+        }
+    }
+}

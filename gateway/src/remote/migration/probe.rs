@@ -1,0 +1,80 @@
+//! Finds out, from the bucket's settings and one sample object, what a migration will not be able to copy.
+
+use crate::data::{Bucket, DomainError, Gateway, ListStart, ObjectPermission, RemoteBucket, VersioningMode};
+use hayloft_common::schema::setting::ObjectLock;
+
+/// Empty pages that are followed in search of a sample.
+const SAMPLE_PAGES: usize = 8;
+
+/// Returns a sentence for each finding. Fails if the bucket cannot even be listed.
+pub(super) async fn warnings(
+    gateway: &Gateway,
+    bucket: &Bucket,
+    remote: &dyn RemoteBucket,
+) -> Result<Vec<String>, DomainError> {
+    let sample = sample(remote).await?;
+    let settings = gateway.control.read_settings(bucket.id()).await?;
+    let (is_versioned, has_lock) =
+        (settings.versioning_mode()? == VersioningMode::Enabled, settings.get::<ObjectLock>()?.is_some());
+    let denies = async |permission| match &sample {
+        Some(key) => remote.denies(permission, key).await,
+        None => Ok(false),
+    };
+    let when_denied = async |permission, text: &'static str| Ok(denies(permission).await?.then_some(text));
+    let versions = async {
+        if !remote.keeps_versions().await? {
+            return Ok(None);
+        }
+        if !is_versioned {
+            return Ok(Some(
+                "Earlier versions are not copied, because this bucket has no versioning. Enable it, then set the origin again.",
+            ));
+        }
+        remote.versions("", None, 1).await.map(|_| None)
+    };
+    let locks = async {
+        let has_lock_there = remote.has_object_lock().await?;
+        if has_lock_there == Some(false) {
+            return Ok(None);
+        }
+        if denies(ObjectPermission::Retention).await? || denies(ObjectPermission::LegalHold).await? {
+            return Ok(Some(
+                "Retention and legal holds, if there are any, are neither copied nor compared: the key needs s3:GetObjectRetention and s3:GetObjectLegalHold.",
+            ));
+        }
+        let text = "Locked objects cannot be copied, because this bucket has no Object Lock. Enable it.";
+        Ok((has_lock_there == Some(true) && !has_lock).then_some(text))
+    };
+    let (content, versions, tags, acls, locks) = tokio::join!(
+        when_denied(ObjectPermission::Content, "Objects cannot be copied: the key needs s3:GetObject."),
+        versions,
+        when_denied(
+            ObjectPermission::Tags,
+            "Tags cannot be read. Objects known to have tags are not copied, and others arrive without: the key needs s3:GetObjectTagging."
+        ),
+        when_denied(ObjectPermission::Acl, ACL_DENIED),
+        locks,
+    );
+    let findings =
+        [("objects", content), ("versions", versions), ("tags", tags), ("ACLs", acls), ("locks", locks)];
+    let sentence = |(what, found): (&str, Result<Option<&str>, DomainError>)| match found {
+        Ok(text) => text.map(str::to_owned),
+        Err(error) => Some(format!("It is unknown whether {what} can be copied: {error}.")),
+    };
+    Ok(findings.into_iter().filter_map(sentence).collect())
+}
+
+pub(super) const ACL_DENIED: &str = "Object ACLs, if there are any, are neither copied nor compared, so objects arrive private: the key needs s3:GetObjectAcl.";
+
+async fn sample(remote: &dyn RemoteBucket) -> Result<Option<String>, DomainError> {
+    let mut start = ListStart::Beginning;
+    for _ in 0..SAMPLE_PAGES {
+        let page = remote.page("", &start, 1).await?;
+        if let Some(entry) = page.items().next() {
+            return Ok(Some(entry.key.clone()));
+        }
+        let Some(token) = page.next else { break };
+        start = ListStart::Token(token);
+    }
+    Ok(None)
+}

@@ -1,0 +1,329 @@
+//! Verifies that everything in the origin is here, or was changed or deleted here.
+//!
+//! It follows the origin's listings and looks each key up, so key order does not matter. It runs one page for each call, and records its
+//! verdict after the last, for [`super::origin::remove`].
+
+use super::compare::{CONTENTS_DIFFER, Comparer, Depth, Verdict};
+use super::cursor::{Cursor, start};
+use super::error::MigrationError;
+use super::probe;
+use super::progress::{self, FINDINGS, Findings};
+use crate::data::overlay::history::{History, HistoryCursor, fits_as_noncurrent, histories, history_of};
+use crate::data::overlay::local::{current, versions_of};
+use crate::data::overlay::remote::Tokens;
+use crate::data::overlay::whiteouts::Fingerprint;
+use crate::data::{
+    Bucket, DomainError, Gateway, ListRequest, ListStart, ObjectEntry, RemoteVersion, VersionEntry,
+    VersioningMode,
+};
+use crate::limits::FAN_OUT;
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use hayloft_common::limits::MAX_LIST_PAGE;
+use hayloft_common::schema::ObjectVersion;
+use hayloft_proto::admin::Comparison;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// Objects that one call compares. Each takes up to three requests to the origin.
+const PAGE: usize = 250;
+
+/// `shared` counts the keys that have an object on both sides: all other local objects are here only.
+#[derive(Serialize, Deserialize)]
+enum Phase {
+    Objects { token: Option<String>, shared: u64 },
+    Local { after: Option<String>, shared: u64 },
+    Versions { cursor: Option<HistoryCursor> },
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct State {
+    /// `None` before the first page.
+    phase: Option<Phase>,
+    has_failed: bool,
+    warnings: BTreeSet<String>,
+}
+
+/// Compares one page. `after` is the `next` of the previous page.
+pub async fn step(
+    gateway: &Gateway,
+    bucket: &Bucket,
+    depth: Depth,
+    after: Option<String>,
+) -> Result<Comparison, MigrationError> {
+    let settings = gateway.control.read_settings(bucket.id()).await?;
+    let origin = gateway.overlay.origin_in(&settings)?.ok_or(MigrationError::NoOrigin)?;
+    let Cursor { from, state: State { phase, has_failed, warnings } } = Cursor::read(after);
+    let is_whole = from.is_empty();
+    let mut recorded = progress::findings(&settings.row);
+    let depth = if recorded.contents_differed { Depth::Contents } else { depth };
+    let now_ms = gateway.overlay.env.wall_millis();
+    let comparer = Comparer { gateway, bucket, origin: &origin, depth, now_ms, warnings: warnings.into() };
+    if phase.is_none() {
+        let warnings = probe::warnings(gateway, bucket, &*origin.remote).await?;
+        comparer.warnings.lock().extend(warnings.clone());
+        // A verification that is cut short by an error must not leave an earlier pass in force.
+        recorded = Findings { warnings, verified_ms: None, ..recorded };
+        progress::write(gateway, bucket.id(), FINDINGS, &recorded).await?;
+    }
+    let phase = phase.unwrap_or(Phase::Objects { token: None, shared: 0 });
+    let page =
+        Page { comparer, from: &from, is_versioned: settings.versioning_mode()? == VersioningMode::Enabled };
+    let mut found = Comparison::default();
+    let next = page.run(phase, &mut found).await?;
+    let has_failed = has_failed || !found.missing.is_empty() || !found.different.is_empty();
+    let warnings = page.comparer.warnings.into_inner();
+    found.warnings = warnings.iter().cloned().collect();
+    found.passed = next.is_none().then_some(!has_failed);
+    let has_passed = is_whole && found.passed == Some(true);
+    let contents_differ = found.different.iter().any(|how| how.ends_with(CONTENTS_DIFFER));
+    if next.is_none() || contents_differ {
+        let findings = Findings {
+            warnings: found.warnings.clone(),
+            verified_ms: has_passed.then(|| gateway.overlay.env.wall_millis()),
+            contents_differed: contents_differ || (recorded.contents_differed && !has_passed),
+        };
+        progress::write(gateway, bucket.id(), FINDINGS, &findings).await?;
+    }
+    found.next = Cursor::write(from, next.map(|phase| State { phase: Some(phase), has_failed, warnings }))?;
+    Ok(found)
+}
+
+/// Runs all pages.
+pub async fn run(gateway: &Gateway, bucket: &Bucket, depth: Depth) -> Result<Comparison, MigrationError> {
+    let (mut all, mut after, mut cursors) = (Comparison::default(), None, Tokens::new());
+    loop {
+        all.add(step(gateway, bucket, depth, after).await?);
+        let Some(next) = all.next.take() else { return Ok(all) };
+        after = Some(cursors.follow(next)?);
+    }
+}
+
+fn has_content(ours: &VersionEntry, theirs: &ObjectVersion) -> bool {
+    (ours.version.size, Fingerprint::of(&ours.version)) == (theirs.size, Fingerprint::of(theirs))
+}
+
+/// Takes the local version that has the content of `theirs`. Among several, the date only chooses which one is compared.
+fn take_copy<'a>(unmatched: &mut Vec<&'a VersionEntry>, theirs: &ObjectVersion) -> Option<&'a VersionEntry> {
+    let candidates = unmatched.iter().enumerate().filter(|(_, ours)| has_content(ours, theirs));
+    let nearest = candidates
+        .min_by_key(|(_, ours)| (ours.version.modified_ms / 1000).abs_diff(theirs.modified_ms / 1000));
+    nearest.map(|(index, _)| index).map(|index| unmatched.remove(index))
+}
+
+/// An object that the origin refuses is a finding about that object, and does not end the verification.
+fn unless_refused(verdict: Result<Verdict, DomainError>) -> Result<Verdict, DomainError> {
+    match verdict {
+        Err(error @ (DomainError::Origin { .. } | DomainError::Archived { .. })) => {
+            Ok(Verdict::Different(format!("it could not be compared: {error}")))
+        }
+        verdict => verdict,
+    }
+}
+
+fn note_failure(found: &mut Comparison, name: String, verdict: Verdict) {
+    match verdict {
+        Verdict::Missing => found.missing.push(name),
+        Verdict::Different(how) => found.different.push(format!("{name}: {how}")),
+        Verdict::Same | Verdict::ChangedHere => {}
+    }
+}
+
+struct Page<'a> {
+    comparer: Comparer<'a>,
+    /// Only keys after this one are compared.
+    from: &'a str,
+    is_versioned: bool,
+}
+
+impl Page<'_> {
+    /// Returns the phase of the next page.
+    async fn run(&self, phase: Phase, found: &mut Comparison) -> Result<Option<Phase>, DomainError> {
+        let Comparer { gateway, bucket, origin, .. } = &self.comparer;
+        Ok(match phase {
+            Phase::Objects { token, shared } => {
+                let page = origin.remote.page("", &start(token, self.from), PAGE).await?;
+                let shared = shared.saturating_add(self.objects(page.items().collect(), found).await?);
+                Some(match page.next {
+                    None => Phase::Local { after: None, shared },
+                    token => Phase::Objects { token, shared },
+                })
+            }
+            Phase::Local { after, shared } => {
+                let start = start(None, after.as_deref().unwrap_or(self.from));
+                let list = ListRequest { start: start.clone(), max: MAX_LIST_PAGE, ..ListRequest::default() };
+                let page = gateway.objects.list(bucket, list).await?;
+                let count = page.entries.len() as u64;
+                found.only_here = count.saturating_sub(shared);
+                self.vanished(&start, page.items().map(|entry| entry.key.clone()).collect(), found).await?;
+                match page.last_name(|entry| &entry.key).filter(|_| page.next.is_some()) {
+                    None if self.is_versioned && origin.remote.keeps_versions().await? => {
+                        Some(Phase::Versions { cursor: None })
+                    }
+                    None => None,
+                    after => Some(Phase::Local { after, shared: shared.saturating_sub(count) }),
+                }
+            }
+            Phase::Versions { cursor } => {
+                let (mut page, cursor) = histories(&*origin.remote, cursor).await?;
+                page.retain(|key, _| key.as_str() > self.from);
+                let local = versions_of(&gateway.objects, bucket, page.keys().cloned().collect()).await?;
+                let mut work = Vec::new();
+                for (key, history) in &page {
+                    work.push(self.history(history, local.get(key).map_or(&[][..], Vec::as_slice)));
+                }
+                for (name, verdict) in stream::iter(work).buffered(FAN_OUT).try_concat().await? {
+                    note_failure(found, name, verdict);
+                }
+                cursor.is_some().then_some(Phase::Versions { cursor })
+            }
+        })
+    }
+
+    async fn has_whiteout(&self, key: &str) -> Result<bool, DomainError> {
+        self.comparer.gateway.overlay.whiteouts.contains(self.comparer.bucket.id(), key).await
+    }
+
+    /// Whether `ours` is an earlier version in the origin that became current here, because a client deleted what was above it.
+    async fn is_uncovered(&self, ours: &VersionEntry) -> Result<bool, DomainError> {
+        if !self.is_versioned || !self.has_whiteout(&ours.key).await? {
+            return Ok(false);
+        }
+        let history = history_of(&*self.comparer.origin.remote, &ours.key).await?;
+        Ok(history.iter().any(|theirs| has_content(ours, &theirs.version)))
+    }
+
+    /// Compares current objects of the origin with their keys here. Returns how many of those keys have an object.
+    async fn objects(&self, there: Vec<&ObjectEntry>, found: &mut Comparison) -> Result<u64, DomainError> {
+        let keys = there.iter().map(|entry| entry.key.clone()).collect();
+        let local = versions_of(&self.comparer.gateway.objects, self.comparer.bucket, keys).await?;
+        let (mut shared, mut work) = (0, Vec::new());
+        for theirs in &there {
+            let versions = local.get(&theirs.key).map_or(&[][..], Vec::as_slice);
+            shared += u64::from(current(versions).is_some());
+            work.push(async move { unless_refused(self.object(theirs, versions).await) });
+        }
+        let verdicts: Vec<Verdict> = stream::iter(work).buffered(FAN_OUT).try_collect().await?;
+        for (theirs, verdict) in there.into_iter().zip(verdicts) {
+            found.same += u64::from(verdict == Verdict::Same);
+            found.newer += u64::from(verdict == Verdict::ChangedHere);
+            note_failure(found, theirs.key.clone(), verdict);
+        }
+        Ok(shared)
+    }
+
+    async fn object(&self, entry: &ObjectEntry, versions: &[VersionEntry]) -> Result<Verdict, DomainError> {
+        let (ObjectEntry { key, version: theirs }, comparer) = (entry, &self.comparer);
+        if let Some(ours) = current(versions) {
+            if has_content(ours, theirs) {
+                return comparer.compare(ours, None).await;
+            }
+            let is_exported = ours.version.size == theirs.size
+                && comparer.origin.remote.is_copy_of(key, &ours.version.etag).await?;
+            if is_exported {
+                return comparer.compare(ours, None).await;
+            }
+            // With versioning nothing is lost by a local write, whichever side wrote last.
+            let hides_theirs = !self.is_versioned && !comparer.is_later(ours, theirs.modified_ms);
+            if hides_theirs || (comparer.is_imported(ours).await? && !self.is_uncovered(ours).await?) {
+                let (
+                    ObjectVersion { size, etag, .. },
+                    ObjectVersion { size: their_size, etag: their_etag, .. },
+                ) = (&ours.version, theirs);
+                let how = format!(
+                    "{size} bytes with ETag {etag} here, {their_size} bytes with ETag {their_etag} there"
+                );
+                return Ok(Verdict::Different(how));
+            }
+        }
+        // With versioning, an object that was overwritten or deleted must still be here as an earlier version.
+        if self.is_versioned
+            && let Some(copy) = take_copy(&mut versions.iter().collect(), theirs)
+        {
+            let verdict = comparer.compare(copy, None).await?;
+            return Ok(if verdict == Verdict::Same { Verdict::ChangedHere } else { verdict });
+        }
+        if self.is_versioned {
+            return Ok(if self.was_deleted(key, theirs).await? {
+                Verdict::ChangedHere
+            } else {
+                Verdict::Missing
+            });
+        }
+        if current(versions).is_some() {
+            return Ok(Verdict::ChangedHere);
+        }
+        let overlay = &comparer.gateway.overlay;
+        Ok(match overlay.deletion_date(comparer.bucket, key).await? {
+            Some(date) if overlay.is_later_there(theirs.modified_ms, date) => {
+                Verdict::Different("it was written in the old store after it was deleted here".into())
+            }
+            Some(_) => Verdict::ChangedHere,
+            None => Verdict::Missing,
+        })
+    }
+
+    /// Whether a version that has no copy was deleted here: that is recorded, and it is older than the key's whiteout.
+    async fn was_deleted(&self, key: &str, theirs: &ObjectVersion) -> Result<bool, DomainError> {
+        let overlay = &self.comparer.gateway.overlay;
+        let date = overlay.whiteouts.date(self.comparer.bucket.id(), key).await?;
+        Ok(date.is_some_and(|date| !overlay.is_later_there(theirs.modified_ms, date))
+            && overlay
+                .whiteouts
+                .has_version(self.comparer.bucket.id(), key, &Fingerprint::of(theirs))
+                .await?)
+    }
+
+    /// Finds imported objects that the origin no longer has: something still writes there, or the store has lost data.
+    async fn vanished(
+        &self,
+        start: &ListStart,
+        mut keys: BTreeSet<String>,
+        found: &mut Comparison,
+    ) -> Result<(), DomainError> {
+        let Comparer { gateway, bucket, origin, .. } = &self.comparer;
+        // This page usually holds the same keys, and saves their lookups.
+        for listed in origin.remote.page("", start, MAX_LIST_PAGE).await?.items() {
+            keys.remove(&listed.key);
+        }
+        let local = versions_of(&gateway.objects, bucket, keys).await?;
+        let mut work = Vec::new();
+        for ours in local.values().filter_map(|versions| current(versions)) {
+            work.push(async move {
+                let is_gone = self.comparer.is_imported(ours).await?
+                    && origin.remote.head(&ours.key, None).await?.is_none()
+                    && !self.is_uncovered(ours).await?;
+                Ok::<_, DomainError>(
+                    is_gone.then(|| {
+                        format!("{}: it was deleted in the old store after it was copied", ours.key)
+                    }),
+                )
+            });
+        }
+        let gone: Vec<Option<String>> = stream::iter(work).buffered(FAN_OUT).try_collect().await?;
+        found.different.extend(gone.into_iter().flatten());
+        Ok(())
+    }
+
+    /// Compares the noncurrent versions and delete markers of a key. Each needs a copy of its own.
+    async fn history(
+        &self,
+        history: &History,
+        local: &[VersionEntry],
+    ) -> Result<Vec<(String, Verdict)>, DomainError> {
+        let (mut unmatched, mut verdicts) = (local.iter().collect(), Vec::new());
+        for RemoteVersion { key, id, is_latest, version } in history {
+            let copy = take_copy(&mut unmatched, version);
+            let verdict = match copy {
+                // Current objects were compared before.
+                _ if *is_latest && !version.is_marker() => continue,
+                Some(_) if version.is_marker() => continue,
+                Some(copy) => unless_refused(self.comparer.compare(copy, id.as_deref()).await)?,
+                None if fits_as_noncurrent(version) && self.was_deleted(key, version).await? => continue,
+                None => Verdict::Missing,
+            };
+            let kind = if version.is_marker() { "delete marker" } else { "version" };
+            verdicts.push((format!("{key} ({kind} {})", id.as_deref().unwrap_or("null")), verdict));
+        }
+        Ok(verdicts)
+    }
+}

@@ -1,0 +1,364 @@
+//! The client for other S3 stores, used by migration, export and replication.
+//!
+//! It trusts only what S3 specifies: an object is missing if the error code says so, and a listing ends when `IsTruncated` says so.
+//! Anything else that is not a success is an error.
+
+mod listing;
+mod reply;
+mod transport;
+mod upload;
+
+use crate::api::auth::outgoing::Signer;
+use crate::api::auth::sigv4::SigningKeys;
+use crate::api::s3::headers::BUCKET_ID;
+use crate::data::overlay::remote::{repeated_token, unexpected};
+use crate::data::{
+    Connector, DomainError, Download, ListStart, Listed, Listing, ObjectEntry, ObjectPermission, RemoteAcl,
+    RemoteBucket, RemoteHead, RemoteVersion, Upload, VersionMarker,
+};
+use crate::http::client::{Client, Received, Remote};
+use async_trait::async_trait;
+use futures::StreamExt as _;
+use hayloft_common::env::Env;
+use hayloft_common::schema::setting::{self, TagSet};
+use http::{HeaderMap, Method, Response, StatusCode};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use transport::{Call, Learned, Reply, Transport};
+pub(crate) use upload::SOURCE;
+
+/// Larger objects are uploaded in parts of this size, so that a retry repeats little.
+const PART_SIZE: u64 = 128 << 20;
+
+type Buckets = BTreeMap<(Remote, String), Arc<Mutex<Learned>>>;
+
+/// Connects to other stores over HTTP.
+pub struct S3Connector {
+    env: Env,
+    keys: SigningKeys,
+    part_size: u64,
+    /// By the certificates that they trust; `None` for the machine's.
+    clients: Mutex<BTreeMap<Option<String>, Client>>,
+    learned: Mutex<Buckets>,
+}
+
+impl S3Connector {
+    /// `env`: with the cluster's time, since signatures hold for minutes.
+    pub fn new(env: Env) -> Self {
+        Self::with_part_size(env, PART_SIZE)
+    }
+
+    pub fn with_part_size(env: Env, part_size: u64) -> Self {
+        Self {
+            env,
+            keys: SigningKeys::default(),
+            part_size,
+            clients: Mutex::default(),
+            learned: Mutex::default(),
+        }
+    }
+
+    fn client(&self, certificates: Option<&String>) -> Result<Client, DomainError> {
+        let mut clients = self.clients.lock();
+        let key = certificates.cloned();
+        if let Some(client) = clients.get(&key) {
+            return Ok(client.clone());
+        }
+        let client = match certificates {
+            None => Client::new(self.env.clone()),
+            Some(pem) => Client::trusting(self.env.clone(), pem)
+                .map_err(|error| DomainError::InvalidArgument { reason: error.to_string() })?,
+        };
+        Ok(clients.entry(key).or_insert(client).clone())
+    }
+
+    fn transport(&self, to: &setting::Origin) -> Result<Transport, DomainError> {
+        let invalid = |reason| DomainError::InvalidArgument { reason };
+        let endpoint = Remote::parse(&to.endpoint)
+            .ok_or_else(|| invalid(format!("`{}` is not an HTTP(S) URL", to.endpoint)))?;
+        if to.virtual_host
+            && !to.bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
+        {
+            return Err(invalid(format!("the bucket name `{}` cannot be part of a host name", to.bucket)));
+        }
+        let learned = self.learned.lock().entry((endpoint.clone(), to.bucket.clone())).or_default().clone();
+        Ok(Transport {
+            client: self.client(to.ca_certificates.as_ref())?,
+            env: self.env.clone(),
+            endpoint,
+            bucket: to.bucket.clone(),
+            virtual_host: to.virtual_host,
+            signer: Signer {
+                access_key: to.access_key_id.clone(),
+                secret: to.secret_access_key.clone(),
+                region: to.region.clone(),
+                keys: self.keys.clone(),
+            },
+            session_token: to.session_token.clone(),
+            is_replica: false,
+            learned,
+        })
+    }
+}
+
+impl Connector for S3Connector {
+    fn connect(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+        Ok(Arc::new(S3Bucket { http: self.transport(to)?, part_size: self.part_size }))
+    }
+
+    fn connect_replica(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+        let http = Transport { is_replica: true, ..self.transport(to)? };
+        Ok(Arc::new(S3Bucket { http, part_size: self.part_size }))
+    }
+}
+
+/// A bucket of another store.
+struct S3Bucket {
+    http: Transport,
+    part_size: u64,
+}
+
+/// The query for an object, a version, or a subresource of either.
+fn query<'a>(subresource: Option<&'a str>, version: Option<&'a str>) -> Vec<(&'a str, &'a str)> {
+    subresource.map(|name| (name, "")).into_iter().chain(version.map(|id| ("versionId", id))).collect()
+}
+
+impl S3Bucket {
+    /// Requests an object as it is stored.
+    ///
+    /// Some stores decompress an object that has a `Content-Encoding` unless the request accepts it, and some proxies compress whatever
+    /// it accepts. So encodings are accepted only after a response has turned out to be transformed.
+    async fn request_object(&self, call: Call<'_>) -> Result<Result<Response<Received>, Reply>, DomainError> {
+        let first = self.http.stream(&call).await?;
+        if !first.as_ref().is_ok_and(|response| reply::is_transformed(response.headers())) {
+            return Ok(first);
+        }
+        drop(first);
+        let headers = [call.headers, &[("accept-encoding", "gzip, br")]].concat();
+        self.http.stream(&Call { headers: &headers, ..call }).await
+    }
+
+    /// `None` for S3's own "not found", an error for any other refusal of an object.
+    fn missing<T>(&self, key: &str, reply: &Reply) -> Result<Option<T>, DomainError> {
+        if reply.has_code("InvalidObjectState") {
+            return Err(DomainError::Archived { key: key.to_owned() });
+        }
+        // Replication looks up keys that the store has never accepted. A migration reads keys that the store has listed, and
+        // must not take a refusal for a deletion.
+        if self.http.is_replica && reply.status == StatusCode::BAD_REQUEST && reply.is_about_object() {
+            return if reply.is_invalid_name() { Ok(None) } else { Err(self.http.object_refusal(reply)) };
+        }
+        if reply.is_missing() { Ok(None) } else { Err(self.http.refusal(reply)) }
+    }
+
+    /// The response headers of an object.
+    async fn headers(&self, key: &str, version: Option<&str>) -> Result<Option<HeaderMap>, DomainError> {
+        let query = query(None, version);
+        let get = Call::get(key, &query);
+        let response = match self.request_object(Call { method: Method::HEAD, ..get.clone() }).await? {
+            // A response to HEAD has no error code, so only a GET tells a missing key from a missing bucket or a proxy's 404,
+            // and says why a request is bad: for example, because the object needs a customer-provided key.
+            Err(reply) if [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST].contains(&reply.status) => {
+                self.request_object(Call { headers: &[("range", "bytes=0-0")], ..get }).await?
+            }
+            response => response,
+        };
+        match response {
+            Ok(response) => Ok(Some(response.into_parts().0.headers)),
+            Err(reply) => self.missing(key, &reply),
+        }
+    }
+
+    /// Whether the store has ACLs, judged by the bucket's. A store without them refuses the subresource, or ignores it.
+    async fn has_acls(&self) -> Result<bool, DomainError> {
+        if let Some(known) = self.http.learned.lock().has_acls {
+            return Ok(known);
+        }
+        let reply = self.http.ask(&Call::get("", &[("acl", "")])).await?;
+        let has_acls = if reply.is_not_implemented() || reply.is_missing() {
+            false
+        } else {
+            reply.is_denied() || reply::is_acl(&self.http.success(reply)?.body)?
+        };
+        Ok(*self.http.learned.lock().has_acls.insert(has_acls))
+    }
+}
+
+#[async_trait]
+impl RemoteBucket for S3Bucket {
+    async fn open(
+        &self,
+        key: &str,
+        version: Option<&str>,
+        range: Option<Range<u64>>,
+    ) -> Result<Option<Download>, DomainError> {
+        let range = range.map(|range| match range.end {
+            u64::MAX => format!("bytes={}-", range.start),
+            end => format!("bytes={}-{}", range.start, end.saturating_sub(1)),
+        });
+        let headers: Vec<(&str, &str)> = range.iter().map(|range| ("range", range.as_str())).collect();
+        let query = query(None, version);
+        match self.request_object(Call { headers: &headers, ..Call::get(key, &query) }).await? {
+            Ok(response) if range.is_none() && response.status() != StatusCode::OK => {
+                Err(unexpected(format!("it sent a part of {key} when asked for all of it")))
+            }
+            Ok(response) => {
+                let (parts, body) = response.into_parts();
+                let (about, range) = reply::head(&parts.headers)?;
+                Ok(Some(Download { about, range, body: body.map(|piece| piece.map_err(unexpected)).boxed() }))
+            }
+            // The client's own 416 needs the object's size.
+            Err(reply) if range.is_some() && reply.status == StatusCode::RANGE_NOT_SATISFIABLE => {
+                let empty = |about| Download { about, range: 0..0, body: futures::stream::empty().boxed() };
+                Ok(self.head(key, version).await?.map(empty))
+            }
+            Err(reply) => self.missing(key, &reply),
+        }
+    }
+
+    async fn head(&self, key: &str, version: Option<&str>) -> Result<Option<RemoteHead>, DomainError> {
+        self.headers(key, version).await?.map(|headers| Ok(reply::head(&headers)?.0)).transpose()
+    }
+
+    async fn tags(&self, key: &str, version: Option<&str>) -> Result<TagSet, DomainError> {
+        let reply = self.http.ask(&Call::get(key, &query(Some("tagging"), version))).await?;
+        if reply.is_denied() {
+            let action = if version.is_some() { "s3:GetObjectVersionTagging" } else { "s3:GetObjectTagging" };
+            return Err(unexpected(format!(
+                "the object has tags that the key may not read: it needs {action}"
+            )));
+        }
+        reply::tags(&self.http.success(reply)?.body)
+    }
+
+    async fn acl(&self, key: &str, version: Option<&str>) -> Result<Option<RemoteAcl>, DomainError> {
+        if !self.has_acls().await? {
+            return Ok(Some(RemoteAcl::default()));
+        }
+        let reply = self.http.ask(&Call::get(key, &query(Some("acl"), version))).await?;
+        // MinIO ignores the version here, and so finds no key whose latest version is a delete marker.
+        if reply.is_not_implemented() || (version.is_some() && reply.has_code("NoSuchKey")) {
+            return Ok(Some(RemoteAcl::default()));
+        }
+        if reply.is_denied() { Ok(None) } else { reply::acl(&self.http.success(reply)?.body).map(Some) }
+    }
+
+    async fn denies(&self, permission: ObjectPermission, key: &str) -> Result<bool, DomainError> {
+        let subresource = match permission {
+            ObjectPermission::Acl => return Ok(self.acl(key, None).await?.is_none()),
+            ObjectPermission::Content => {
+                let reply = self.http.ask(&Call { method: Method::HEAD, ..Call::get(key, &[]) }).await?;
+                return if reply.status == StatusCode::FORBIDDEN {
+                    Ok(true)
+                } else {
+                    self.http.success(reply).map(|_| false)
+                };
+            }
+            ObjectPermission::Tags => "tagging",
+            ObjectPermission::Retention => "retention",
+            ObjectPermission::LegalHold => "legal-hold",
+        };
+        // The range keeps the response short, also from a store that ignores the subresource.
+        let query = query(Some(subresource), None);
+        match self.http.stream(&Call { headers: &[("range", "bytes=0-0")], ..Call::get(key, &query) }).await?
+        {
+            Err(reply) if reply.is_transient() || reply.code.is_none() => Err(self.http.refusal(&reply)),
+            response => Ok(response.is_err_and(|reply| reply.is_denied())),
+        }
+    }
+
+    async fn hayloft_bucket_id(&self) -> Result<Option<String>, DomainError> {
+        let reply = self.http.ask(&Call { method: Method::HEAD, ..Call::get("", &[]) }).await?;
+        Ok(reply.headers.get(BUCKET_ID).and_then(|id| id.to_str().ok()).map(str::to_owned))
+    }
+
+    async fn has_object_lock(&self) -> Result<Option<bool>, DomainError> {
+        let reply = self.http.ask(&Call::get("", &[("object-lock", "")])).await?;
+        if reply.is_denied() {
+            return Ok(None);
+        }
+        if reply.is_not_implemented()
+            || reply.is_missing()
+            || reply.has_code("ObjectLockConfigurationNotFoundError")
+        {
+            return Ok(Some(false));
+        }
+        reply::has_object_lock(&self.http.success(reply)?.body).map(Some)
+    }
+
+    async fn keeps_versions(&self) -> Result<bool, DomainError> {
+        let reply = self.http.ask(&Call::get("", &[("versioning", "")])).await?;
+        // A store without versioning keeps no versions. Any other refusal leaves the question open.
+        if reply.is_not_implemented() {
+            return Ok(false);
+        }
+        if reply.is_denied() {
+            return Err(unexpected(
+                "the key may not read the bucket's versioning state: it needs s3:GetBucketVersioning",
+            ));
+        }
+        reply::keeps_versions(&self.http.success(reply)?.body)
+    }
+
+    async fn versions(
+        &self,
+        prefix: &str,
+        start: Option<&VersionMarker>,
+        max: usize,
+    ) -> Result<(Vec<RemoteVersion>, Option<VersionMarker>), DomainError> {
+        let max = max.to_string();
+        let mut query =
+            vec![("versions", ""), ("encoding-type", "url"), ("max-keys", &max), ("prefix", prefix)];
+        if let Some(VersionMarker { key, version }) = start {
+            query.push(("key-marker", key));
+            query.extend(version.as_deref().map(|version| ("version-id-marker", version)));
+        }
+        let reply = self.http.ask(&Call::get("", &query)).await?;
+        if reply.is_denied() {
+            return Err(unexpected("the key may not list versions: it needs s3:ListBucketVersions"));
+        }
+        let (versions, next) = reply::versions(&self.http.success(reply)?.body)?;
+        if next.is_some() && next.as_ref() == start {
+            return Err(repeated_token());
+        }
+        Ok((versions, next))
+    }
+
+    async fn page(
+        &self,
+        prefix: &str,
+        start: &ListStart,
+        max: usize,
+    ) -> Result<Listing<ObjectEntry>, DomainError> {
+        self.list_page(prefix, None, start, max).await
+    }
+
+    async fn list(
+        &self,
+        prefix: &str,
+        delimiter: Option<&str>,
+        after: &str,
+        max: usize,
+    ) -> Result<(Vec<Listed<ObjectEntry>>, bool), DomainError> {
+        self.list_sorted(prefix, delimiter, after, max).await
+    }
+
+    async fn put(&self, key: &str, object: Upload<'_>) -> Result<(), DomainError> {
+        self.upload(key, object).await
+    }
+
+    async fn is_copy_of(&self, key: &str, etag: &str) -> Result<bool, DomainError> {
+        self.has_source(key, etag).await
+    }
+
+    async fn set_tags(&self, key: &str, tags: &TagSet) -> Result<(), DomainError> {
+        self.upload_tags(key, tags).await
+    }
+
+    async fn delete(&self, key: &str) -> Result<(), DomainError> {
+        let reply = self.http.ask(&Call { method: Method::DELETE, ..Call::get(key, &[]) }).await?;
+        if reply.is_missing() { Ok(()) } else { self.http.written(reply).map(drop) }
+    }
+}

@@ -1,0 +1,297 @@
+//! Requests to one bucket of another store: addressing, signatures, retries and region redirects.
+
+use super::reply;
+use crate::api::auth::outgoing::Signer;
+use crate::data::DomainError;
+use crate::data::overlay::remote::unexpected;
+use crate::http::body::ResponseBody;
+use crate::http::client::{Client, Received, Remote, read_all};
+use crate::http::percent;
+use hayloft_common::env::Env;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Longest listing or other document that is read.
+const MAX_DOCUMENT: usize = 16 << 20;
+/// Attempts for a read. A client may be waiting, and retries by itself.
+const READ_ATTEMPTS: u32 = 4;
+/// Attempts for a write, whose failure ends an export.
+const WRITE_ATTEMPTS: u32 = 6;
+/// The longest pause before the first retry. It doubles with each attempt.
+const BACKOFF: Duration = Duration::from_millis(400);
+/// Error codes that are worth a retry whatever their status. S3 may send them with status 200.
+const TRANSIENT_CODES: [&str; 4] = ["InternalError", "SlowDown", "ServiceUnavailable", "RequestTimeout"];
+/// Error codes by which a store says that no object can have a key.
+const NAME_CODES: [&str; 5] = [
+    "InvalidObjectName",
+    "InvalidURI",
+    "KeyTooLongError",
+    "XMinioInvalidObjectName",
+    "XMinioInvalidResourceName",
+];
+/// Other error codes by which a store refuses one object, while it may accept others.
+const OBJECT_CODES: [&str; 11] = [
+    "AccessDenied",
+    "EntityTooLarge",
+    "EntityTooSmall",
+    "InvalidArgument",
+    "InvalidPart",
+    "InvalidRequest",
+    "InvalidTag",
+    "MetadataTooLarge",
+    "NotImplemented",
+    "XMinioObjectExistsAsDirectory",
+    "XMinioParentIsObject",
+];
+/// Marks a write as made by replication.
+const REPLICA: (&str, &str) = ("x-hayloft-replica", "true");
+
+pub(super) type Pairs<'a> = &'a [(&'a str, &'a str)];
+
+/// A request without its body.
+#[derive(Clone)]
+pub(super) struct Call<'a> {
+    pub(super) method: Method,
+    /// Empty for a request to the bucket itself.
+    pub(super) key: &'a str,
+    pub(super) query: Pairs<'a>,
+    pub(super) headers: Pairs<'a>,
+}
+
+impl<'a> Call<'a> {
+    pub(super) fn get(key: &'a str, query: Pairs<'a>) -> Self {
+        Self { method: Method::GET, key, query, headers: &[] }
+    }
+}
+
+/// A response that was read to its end.
+pub(super) struct Reply {
+    pub(super) status: StatusCode,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Vec<u8>,
+    /// The code, if the body is an S3 error document.
+    pub(super) code: Option<String>,
+}
+
+impl Reply {
+    async fn read(response: Response<Received>) -> Result<Self, DomainError> {
+        let (parts, body) = response.into_parts();
+        let body = read_all(body, MAX_DOCUMENT).await.map_err(unexpected)?;
+        Ok(Self { status: parts.status, headers: parts.headers, code: reply::error_code(&body), body })
+    }
+
+    pub(super) fn has_code(&self, code: &str) -> bool {
+        self.code.as_deref() == Some(code)
+    }
+
+    /// Only S3's own error counts. A proxy answers 404 too while the store behind it is down.
+    pub(super) fn is_missing(&self) -> bool {
+        self.status == StatusCode::NOT_FOUND && (self.has_code("NoSuchKey") || self.has_code("NoSuchVersion"))
+    }
+
+    pub(super) fn is_invalid_name(&self) -> bool {
+        NAME_CODES.iter().any(|code| self.has_code(code))
+    }
+
+    pub(super) fn is_about_object(&self) -> bool {
+        self.status == StatusCode::PAYLOAD_TOO_LARGE
+            || self.is_invalid_name()
+            || OBJECT_CODES.iter().any(|code| self.has_code(code))
+    }
+
+    /// The key lacks a permission. Other 403s are about the credentials themselves, or about an archived object.
+    pub(super) fn is_denied(&self) -> bool {
+        self.status == StatusCode::FORBIDDEN && self.has_code("AccessDenied")
+    }
+
+    pub(super) fn is_not_implemented(&self) -> bool {
+        self.has_code("NotImplemented") || self.has_code("MethodNotAllowed")
+    }
+
+    pub(super) fn is_transient(&self) -> bool {
+        (self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED)
+            || self.status == StatusCode::TOO_MANY_REQUESTS
+            || TRANSIENT_CODES.iter().any(|code| self.has_code(code))
+    }
+}
+
+/// What a store's responses have shown about a bucket. It is shared by all connections to that bucket.
+#[derive(Default)]
+pub(super) struct Learned {
+    /// The region that a redirect named.
+    region: Option<String>,
+    /// Keys are listed in another order than by bytes.
+    pub(super) is_unordered: bool,
+    /// An upload got an ETag that is not its MD5, as with SSE-KMS.
+    pub(super) has_opaque_etags: bool,
+    /// A multipart upload got another ETag than S3 computes from its parts.
+    pub(super) has_own_multipart_etags: bool,
+    pub(super) has_acls: Option<bool>,
+}
+
+pub(super) struct Transport {
+    pub(super) client: Client,
+    pub(super) env: Env,
+    pub(super) endpoint: Remote,
+    pub(super) bucket: String,
+    pub(super) virtual_host: bool,
+    pub(super) signer: Signer,
+    pub(super) session_token: Option<String>,
+    pub(super) is_replica: bool,
+    pub(super) learned: Arc<Mutex<Learned>>,
+}
+
+/// The host that serves `region`. It is derived from the configured host, never taken from a response: a store must not be able to
+/// direct the gateway's requests to other machines. Only AWS has a host for each region.
+fn host_in_region(host: &str, region: &str) -> String {
+    match host.strip_suffix(".amazonaws.com") {
+        Some(name) if name.starts_with("s3.dualstack.") => format!("s3.dualstack.{region}.amazonaws.com"),
+        Some(name) if name == "s3" || name.starts_with("s3.") => format!("s3.{region}.amazonaws.com"),
+        _ => host.to_owned(),
+    }
+}
+
+impl Transport {
+    async fn send_once(
+        &self,
+        call: &Call<'_>,
+        body: ResponseBody,
+    ) -> Result<Response<Received>, DomainError> {
+        let (mut remote, mut signer) = (self.endpoint.clone(), self.signer.clone());
+        if let Some(region) = self.learned.lock().region.clone() {
+            remote.host = host_in_region(&remote.host, &region);
+            signer.region = region;
+        }
+        let mut uri = format!("{}/", remote.path);
+        if self.virtual_host {
+            remote.host = format!("{}.{}", self.bucket, remote.host);
+        } else {
+            uri = format!("{uri}{}/", percent::encode(&self.bucket, true));
+        }
+        uri += &percent::encode(call.key, false);
+        for (n, (name, value)) in call.query.iter().enumerate() {
+            let separator = if n == 0 { '?' } else { '&' };
+            uri = format!("{uri}{separator}{name}={}", percent::encode(value, true));
+        }
+        let mut request = Request::new(body);
+        *request.method_mut() = call.method.clone();
+        *request.uri_mut() = uri.parse().map_err(unexpected)?;
+        let token = self.session_token.as_deref().map(|token| ("x-amz-security-token", token));
+        let replica = (self.is_replica && !call.method.is_safe()).then_some(REPLICA);
+        for (name, value) in call.headers.iter().copied().chain(token).chain(replica) {
+            let name = HeaderName::try_from(name).map_err(unexpected)?;
+            request
+                .headers_mut()
+                .append(name, HeaderValue::from_bytes(value.as_bytes()).map_err(unexpected)?);
+        }
+        signer.sign(&mut request, &remote.host, self.env.wall_millis() / 1000);
+        self.client.send(&remote, request).await.map_err(unexpected)
+    }
+
+    /// Notes the region that a refusal names. Returns whether it differs from the one in use.
+    fn follow_redirect(&self, reply: &Reply) -> bool {
+        let is_redirect = reply.status.is_redirection() || reply.status == StatusCode::BAD_REQUEST;
+        let Some(region) = reply::region(&reply.headers, &reply.body).filter(|_| is_redirect) else {
+            return false;
+        };
+        let mut learned = self.learned.lock();
+        learned.region.replace(region.clone()).unwrap_or_else(|| self.signer.region.clone()) != region
+    }
+
+    /// Sends a request, and repeats it with backoff after a connection failure or a transient error. A response for which `streams`
+    /// holds is returned with its body unread; any other is `Err` inside.
+    async fn send(
+        &self,
+        call: &Call<'_>,
+        body: impl Fn() -> ResponseBody,
+        streams: impl Fn(StatusCode) -> bool,
+    ) -> Result<Result<Response<Received>, Reply>, DomainError> {
+        let attempts = if call.method.is_safe() { READ_ATTEMPTS } else { WRITE_ATTEMPTS };
+        let (mut attempt, mut pause) = (1, BACKOFF);
+        loop {
+            let reply = match self.send_once(call, body()).await {
+                Ok(response) if streams(response.status()) => return Ok(Ok(response)),
+                Ok(response) => Reply::read(response).await,
+                Err(error) => Err(error),
+            };
+            let is_redirected = reply.as_ref().is_ok_and(|reply| self.follow_redirect(reply));
+            let is_final = reply.as_ref().is_ok_and(|reply| !reply.is_transient() && !is_redirected);
+            if is_final || attempt == attempts {
+                return reply.map(Err);
+            }
+            if !is_redirected {
+                // Jitter keeps parallel requests that were throttled together from returning together.
+                let percent = 50 + (self.env.random_u64() % 51) as u32;
+                tokio::time::sleep(pause * percent / 100).await;
+                pause *= 2;
+            }
+            attempt += 1;
+        }
+    }
+
+    /// Sends a request whose successful response may be an object.
+    pub(super) async fn stream(
+        &self,
+        call: &Call<'_>,
+    ) -> Result<Result<Response<Received>, Reply>, DomainError> {
+        let is_object = |status| matches!(status, StatusCode::OK | StatusCode::PARTIAL_CONTENT);
+        self.send(call, || ResponseBody::Empty, is_object).await
+    }
+
+    /// Sends a request whose response is a document, or empty.
+    pub(super) async fn exchange(
+        &self,
+        call: &Call<'_>,
+        body: impl Fn() -> ResponseBody,
+    ) -> Result<Reply, DomainError> {
+        match self.send(call, body, |_| false).await? {
+            Ok(response) => Reply::read(response).await,
+            Err(reply) => Ok(reply),
+        }
+    }
+
+    pub(super) async fn ask(&self, call: &Call<'_>) -> Result<Reply, DomainError> {
+        self.exchange(call, || ResponseBody::Empty).await
+    }
+
+    /// The reply, if it is a success. An error document may come with status 200.
+    pub(super) fn success(&self, reply: Reply) -> Result<Reply, DomainError> {
+        if reply.status.is_success() && reply.code.is_none() { Ok(reply) } else { Err(self.refusal(&reply)) }
+    }
+
+    /// As [`Transport::success`] for a write, with the errors that [`crate::data::RemoteBucket::put`] specifies.
+    pub(super) fn written(&self, reply: Reply) -> Result<Reply, DomainError> {
+        if reply.is_about_object() { Err(self.object_refusal(&reply)) } else { self.success(reply) }
+    }
+
+    pub(super) fn object_refusal(&self, reply: &Reply) -> DomainError {
+        DomainError::InvalidArgument { reason: self.describe(reply) }
+    }
+
+    pub(super) fn refusal(&self, reply: &Reply) -> DomainError {
+        unexpected(self.describe(reply))
+    }
+
+    fn describe(&self, reply: &Reply) -> String {
+        format!("{} answers {}: {}", self.endpoint.host, reply.status, reply::message(&reply.body))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_redirect_changes_the_host_only_within_aws() {
+        for (host, expected) in [
+            ("s3.amazonaws.com", "s3.eu-west-3.amazonaws.com"),
+            ("s3.us-east-1.amazonaws.com", "s3.eu-west-3.amazonaws.com"),
+            ("s3.dualstack.us-east-1.amazonaws.com", "s3.dualstack.eu-west-3.amazonaws.com"),
+            ("s3.us-east-1.example.org:9000", "s3.us-east-1.example.org:9000"),
+        ] {
+            assert_eq!(host_in_region(host, "eu-west-3"), expected);
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! Whether a member follows a forced layout (`common/docs/data-safety.md`, "Forced layouts").
+
+use crate::transport::pool::Pool;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Partition, read_quorum};
+
+/// Whether a storage node is a member, and the last attempt to connect to it has not failed.
+pub(crate) fn may_be_up(pool: &Pool, node: NodeId) -> bool {
+    pool.trust().role_of(node).is_ok() && pool.dial_error(node).is_none() && !pool.addresses(node).is_empty()
+        || pool.peer_stats(node).connected
+}
+
+/// Whether the cluster of `layout`, which `forced` abandons, still works: it has a quorum, or the node `beside` this gateway belongs to it.
+pub(crate) fn is_contested(
+    pool: &Pool,
+    beside: Option<NodeId>,
+    layout: &ActiveLayout,
+    forced: &ActiveLayout,
+) -> bool {
+    let remains = |node: &NodeId| !forced.has_role(*node) && may_be_up(pool, *node);
+    let has_quorum = |partition: usize| {
+        let nodes = layout.read_set(Partition(partition as u16)).unwrap_or_default();
+        nodes.iter().filter(|node| remains(node)).count()
+            >= read_quorum(ConsistencyMode::Consistent, nodes.len())
+    };
+    beside.is_some_and(|node| layout.has_role(node) && remains(&node))
+        || (0..layout.current.partitions()).any(has_quorum)
+}

@@ -1,0 +1,559 @@
+//! The cluster as one node sees it: the layout in force, and how to call and order the others.
+//!
+//! Every data call carries the epoch of the layout held here. A newer layout, wherever it comes from, is first
+//! given to the [`LayoutStore`] (a storage node makes it durable) and only then acted upon.
+//!
+//! In an encrypted cluster, a gateway's calls seal the rows of each request and open those of each reply. A reply with a row that fails
+//! authentication is a failed call, like any other error of that node.
+
+mod call_metrics;
+pub(crate) mod forced_layout;
+pub mod releases;
+
+use crate::cluster::call_metrics::Calls;
+use crate::cluster::releases::Releases;
+use crate::error::{RemoteCode, RpcError};
+use crate::message::block::TRANSFERS;
+use crate::message::membership::{LearnLayout, SyncRoster};
+use crate::message::{self, Class, Message};
+use crate::roster::row_keys::{OpenedReply, Rejections, Sealer};
+use crate::transport::body::Body;
+use crate::transport::handshake::hello::Role;
+use crate::transport::peer_stats::PeerStats;
+use crate::transport::pool::{CallOptions, Pool};
+use crate::transport::trace;
+use arc_swap::ArcSwap;
+use async_trait::async_trait;
+use bytes::Bytes;
+use hayloft_common::capability::{Capability, OldMember, UpgradeRequired};
+use hayloft_common::codec;
+use hayloft_common::crypt::{KeyState, Keys, Rejection};
+use hayloft_common::env::Env;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode, is_forced_since, read_quorum, write_quorum};
+use hayloft_common::planted::{PlantedBug, PlantedBugs};
+use hayloft_common::schema::TableId;
+use hayloft_common::sealing::{Opener, RejectedRow};
+use hayloft_common::telemetry::metric::RpcMetrics;
+use hayloft_common::watch;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tracing::Instrument as _;
+
+/// Is given the destination, the method and the head of a call.
+pub type CallHook = Box<dyn Fn(NodeId, u16, &[u8]) + Send + Sync>;
+
+/// For telling a node our layout, and the shortest time between two such tellings.
+const TEACH_DEADLINE: Duration = Duration::from_secs(5);
+const TEACH_INTERVAL: Duration = Duration::from_millis(500);
+/// The timeout of an exchange of rosters.
+const ROSTER_DEADLINE: Duration = Duration::from_secs(5);
+/// Longest and shortest wait for a slow replica before another one is asked too.
+const HEDGE_MIN: Duration = Duration::from_millis(10);
+const HEDGE_MAX: Duration = Duration::from_millis(500);
+
+/// How long a node that kept a call waiting is asked last, if it is heard of but answers no call: its disk may hang.
+const SUSPECT_FOR: Duration = Duration::from_secs(1);
+
+/// Differences of round trips below this say nothing.
+pub(crate) const NEAR: Duration = Duration::from_millis(3);
+
+/// What a block may take longer than a small call: a seek on a busy disk, a megabyte on a line of 50 Mbit/s.
+const BULK_HEDGE_MARGIN: Duration = Duration::from_millis(200);
+
+/// Where a newly learnt layout is kept.
+#[async_trait]
+pub trait LayoutStore: Send + Sync + 'static {
+    /// Makes the layout durable, if this node keeps any. An error means that it must not be acted upon.
+    async fn keep(&self, layout: &ActiveLayout) -> Result<(), String>;
+
+    /// Whether this member has rows, which a forced layout would make it drop.
+    fn has_partitions(&self) -> bool {
+        false
+    }
+}
+
+/// Keeps nothing: a gateway learns the layout anew at each start.
+pub struct NoLayoutStore;
+
+#[async_trait]
+impl LayoutStore for NoLayoutStore {
+    async fn keep(&self, _layout: &ActiveLayout) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// The sort key for choosing which node to ask: lower is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Preference {
+    /// Not connected, or it kept a call waiting lately.
+    pub(crate) down: bool,
+    /// Not in this node's zone.
+    pub(crate) elsewhere: bool,
+    pub(crate) round_trip: Duration,
+}
+
+/// See the module's head.
+pub struct Cluster {
+    env: Env,
+    pool: Arc<Pool>,
+    /// This node's zone, for a gateway; a storage node's stands in the layout.
+    zone: Option<String>,
+    mode: ConsistencyMode,
+    layout: ArcSwap<ActiveLayout>,
+    store: Arc<dyn LayoutStore>,
+    /// Nodes that let a call wait beyond the hedge delay, and when; until they are heard of again.
+    suspects: Mutex<BTreeMap<NodeId, Duration>>,
+    /// Nodes that seemed to be behind, and the epoch they were told of when.
+    taught: Mutex<BTreeMap<NodeId, (u64, Duration)>>,
+    /// The last forced epoch that was refused and logged.
+    refused: AtomicU64,
+    releases: Releases,
+    /// The epoch in force.
+    epochs: watch::Sender<u64>,
+    planted: OnceLock<PlantedBugs>,
+    call_hook: OnceLock<CallHook>,
+    calls: OnceLock<Calls>,
+    sealer: Sealer,
+}
+
+impl Cluster {
+    pub fn new(
+        env: Env,
+        pool: Arc<Pool>,
+        zone: Option<String>,
+        mode: ConsistencyMode,
+        layout: ActiveLayout,
+        store: Arc<dyn LayoutStore>,
+    ) -> Arc<Self> {
+        let cluster = Arc::new(Self {
+            env,
+            pool,
+            zone,
+            mode,
+            epochs: watch::Sender::new(layout.epoch),
+            layout: ArcSwap::from_pointee(layout),
+            store,
+            suspects: Mutex::default(),
+            taught: Mutex::default(),
+            refused: AtomicU64::new(0),
+            releases: Releases::default(),
+            planted: OnceLock::new(),
+            call_hook: OnceLock::new(),
+            calls: OnceLock::new(),
+            sealer: Sealer::default(),
+        });
+        cluster.update_zones();
+        cluster
+    }
+
+    fn update_zones(&self) {
+        let layout = self.layout.load();
+        self.pool.flow().set_zones(self.own_zone(&layout), &layout);
+    }
+
+    fn own_zone<'a>(&'a self, layout: &'a ActiveLayout) -> Option<&'a str> {
+        self.zone.as_deref().or_else(|| Some(layout.current.roles.get(&self.pool.local_id())?.zone.as_str()))
+    }
+
+    /// The storage node on this gateway's machine, which also accounts for the gateway's traffic.
+    pub(crate) fn node_beside(&self) -> Option<NodeId> {
+        let is_beside =
+            |node: &NodeId| matches!(self.pool.peer_stats(*node), stats if stats.beside && stats.connected);
+        self.pool.peers().into_iter().find(is_beside)
+    }
+
+    /// Whether a storage node on this machine counts this gateway's traffic.
+    pub fn is_beside_node(&self) -> bool {
+        self.node_beside().is_some()
+    }
+
+    /// Counts calls from now on. Once.
+    pub fn observe(&self, metrics: RpcMetrics) {
+        let _ = self.calls.set(Calls::new(metrics, self.pool.local_id()));
+    }
+
+    /// For the simulator. Only the first call has an effect.
+    pub fn plant_bugs(&self, bugs: PlantedBugs) {
+        let _ = self.planted.set(bugs);
+    }
+
+    /// For the simulator: calls `hook` whenever a call is issued, before it waits in any queue. Only the first hook is kept.
+    pub fn on_call(&self, hook: CallHook) {
+        let _ = self.call_hook.set(hook);
+    }
+
+    pub fn has_bug(&self, bug: PlantedBug) -> bool {
+        self.planted.get().is_some_and(|bugs| bugs.has(bug))
+    }
+
+    pub fn env(&self) -> &Env {
+        &self.env
+    }
+
+    pub fn pool(&self) -> &Arc<Pool> {
+        &self.pool
+    }
+
+    /// The layout in force, as far as this node knows.
+    pub fn layout(&self) -> Arc<ActiveLayout> {
+        self.layout.load_full()
+    }
+
+    /// Tells of every epoch that is adopted here (the latest one at least).
+    pub fn epochs(&self) -> watch::Receiver<u64> {
+        self.epochs.subscribe()
+    }
+
+    pub fn releases(&self) -> &Releases {
+        &self.releases
+    }
+
+    /// Whether a capability may be used now, or which members must be upgraded first. It sends no message, and a member whose
+    /// release is unknown does not block.
+    pub fn require(&self, capability: Capability) -> Result<(), UpgradeRequired> {
+        let has_role = |node| self.layout.load().has_role(node);
+        let members = self.releases.lacking(capability, self.pool.local_id(), has_role);
+        if members.is_empty() {
+            Ok(())
+        } else {
+            Err(UpgradeRequired { requirement: capability.into(), members })
+        }
+    }
+
+    /// Whether messages to storage nodes may name this table.
+    pub fn all_know(&self, table: TableId) -> bool {
+        let refusal = table.capability().and_then(|capability| self.require(capability).err());
+        let is_gateway = |member: &OldMember| matches!(member, OldMember::Gateway { .. });
+        refusal.is_none_or(|refusal| refusal.members.iter().all(is_gateway))
+    }
+
+    pub fn consistency_mode(&self) -> ConsistencyMode {
+        self.mode
+    }
+
+    /// Answers that make a write to a set of that many nodes. The sets of two layouts may differ in size.
+    pub fn write_quorum(&self, set: usize) -> usize {
+        write_quorum(self.mode, set)
+    }
+
+    /// Answers that make a read of a set of that many nodes.
+    pub fn read_quorum(&self, set: usize) -> usize {
+        read_quorum(self.mode, set)
+    }
+
+    /// Adopts `layout` if it is newer than the one in force. True if the one in force is now at least as new.
+    pub async fn learn(&self, layout: ActiveLayout) -> bool {
+        if layout.epoch <= self.layout.load().epoch {
+            return true;
+        }
+        if is_forced_since(self.layout.load().epoch, layout.epoch)
+            && !self.pool.trust().has_bug(PlantedBug::FollowsForcedLayout)
+            && (self.store.has_partitions()
+                || forced_layout::is_contested(&self.pool, self.node_beside(), &self.layout(), &layout))
+        {
+            if self.refused.swap(layout.epoch, Ordering::Relaxed) != layout.epoch {
+                tracing::error!(
+                    epoch = layout.epoch,
+                    "refusing a layout that was forced with `force-new-cluster` on another machine; no data is dropped here. See \
+                     `hayloft status`"
+                );
+            }
+            return false;
+        }
+        if let Err(error) = self.store.keep(&layout).await {
+            tracing::error!(epoch = layout.epoch, %error, "cannot store a newer layout, so it is not used; check the metadata disk");
+            return false;
+        }
+        let new = Arc::new(layout);
+        self.layout.rcu(|old| if old.epoch < new.epoch { new.clone() } else { old.clone() });
+        self.update_zones();
+        self.epochs.send_if_modified(|epoch| {
+            let newer = *epoch < new.epoch;
+            *epoch = new.epoch.max(*epoch);
+            newer
+        });
+        tracing::info!(
+            epoch = new.epoch, version = new.current.version, phase = ?new.phase, "layout adopted"
+        );
+        true
+    }
+
+    /// As [`Cluster::learn`], from the encoded form that a refusal carries.
+    pub async fn learn_encoded(&self, layout: &[u8]) -> bool {
+        match codec::decode::<ActiveLayout>(layout) {
+            Ok(layout) => self.learn(layout).await,
+            Err(error) => {
+                tracing::warn!(%error, "cannot decode a layout sent by a peer");
+                false
+            }
+        }
+    }
+
+    /// Tells `node`, which seems to be behind, the layout in force here; in the background, and not more often than
+    /// it can have an effect.
+    pub fn teach(self: &Arc<Self>, node: NodeId) {
+        let (layout, now) = (self.layout(), self.env.now());
+        let mut taught = self.taught.lock();
+        let lately = |(epoch, when): &(u64, Duration)| {
+            *epoch == layout.epoch && now.saturating_sub(*when) < TEACH_INTERVAL
+        };
+        if layout.is_empty() || taught.get(&node).is_some_and(lately) {
+            return;
+        }
+        taught.insert(node, (layout.epoch, now));
+        drop(taught);
+        let this = self.clone();
+        self.env.spawn("teach the layout", async move {
+            let learn = LearnLayout { layout: (*layout).clone() };
+            if let Err(error) = this.call(node, &learn, Body::empty(), TEACH_DEADLINE).await {
+                tracing::debug!(node = %node.short(), %error, "cannot send the layout to an outdated node");
+            }
+        });
+    }
+
+    /// Calls one node, under the layout in force here.
+    pub async fn call<M: Message>(
+        &self,
+        node: NodeId,
+        request: &M,
+        body: Body,
+        deadline: Duration,
+    ) -> Result<(M::Reply, Body), RpcError> {
+        let epoch = self.layout.load().epoch;
+        self.call_at(epoch, node, request, body, deadline).await
+    }
+
+    /// Calls one node under the layout of `epoch`: the one by which the node was chosen, and its answer is counted.
+    /// A later one would let the node take for a call of its own epoch what counts by an older one's sets.
+    pub async fn call_at<M: Message>(
+        &self,
+        epoch: u64,
+        node: NodeId,
+        request: &M,
+        body: Body,
+        deadline: Duration,
+    ) -> Result<(M::Reply, Body), RpcError> {
+        self.call_encoded(node, request, self.encode(epoch, request)?, body, deadline, None).await
+    }
+
+    /// The head of a request, with its rows sealed. It can be sent to several nodes.
+    pub(crate) fn encode<M: Message>(&self, epoch: u64, request: &M) -> Result<Bytes, RpcError> {
+        Ok(message::encode_request(epoch, self.sealed(request)?.as_ref().unwrap_or(request)))
+    }
+
+    /// `request` with its rows sealed. `None` if it is sent as it is.
+    pub(crate) fn sealed<M: Message>(&self, request: &M) -> Result<Option<M>, RpcError> {
+        let keys = self.keys_for::<M>()?.filter(|keys| keys.state().is_encrypted());
+        let sealed = keys.map_or(Ok(None), |keys| request.sealed(&keys));
+        sealed.map_err(|error| RpcError::bad_request(error.to_string()))
+    }
+
+    /// As [`Cluster::call_at`], with the `head` that [`Cluster::encode`] made of `request`.
+    pub(crate) async fn call_encoded<M: Message>(
+        &self,
+        node: NodeId,
+        request: &M,
+        head: Bytes,
+        body: Body,
+        deadline: Duration,
+        opened: Option<&OpenedReply>,
+    ) -> Result<(M::Reply, Body), RpcError> {
+        if let Some(hook) = self.call_hook.get() {
+            hook(node, M::METHOD, &head);
+        }
+        let span = tracing::debug_span!("call", message = M::NAME, node = %node.short());
+        let trace = if span.is_disabled() { None } else { span.in_scope(trace::current) };
+        let (options, began) = (CallOptions { class: M::CLASS, deadline, trace }, self.env.now());
+        let call = self.pool.call(node, options, M::METHOD, head, body).instrument(span);
+        // Garbage collection relies on a fixed deadline for everything but blocks.
+        let answer = if M::CLASS == Class::Bulk && !TRANSFERS.contains(&M::METHOD) {
+            Box::pin(tokio::time::timeout(deadline, call)).await.unwrap_or(Err(RpcError::Timeout))
+        } else {
+            call.await
+        };
+        let result = match answer {
+            Ok((head, body)) => self.decode(node, request, &head, opened).await.map(|reply| (reply, body)),
+            Err(error @ RpcError::StaleKeys { .. }) if self.pool.role() == Role::Gateway => {
+                Box::pin(self.update_keys(node)).await;
+                Err(error)
+            }
+            Err(error @ RpcError::Remote { code: RemoteCode::NoSpace, .. }) => {
+                self.pool.meter(node).full.note();
+                Err(error)
+            }
+            Err(error) => Err(error),
+        };
+        if let Some(calls) = self.calls.get() {
+            let took = self.env.now().saturating_sub(began);
+            calls.note(node, || self.metric_label(node), M::NAME, took, result.as_ref().err());
+        }
+        result
+    }
+
+    /// A large cluster counts calls by zone, because a series for each pair of members is too many.
+    fn metric_label(&self, node: NodeId) -> String {
+        let layout = self.layout.load();
+        if layout.current.nodes.len() > self.pool.sparse().above {
+            format!("zone:{}", layout.current.zone_of(node).unwrap_or_default())
+        } else {
+            node.to_string()
+        }
+    }
+
+    /// Decodes a reply and opens its rows. A row of an unknown key generation counts against the node only if its roster does not
+    /// explain it.
+    async fn decode<M: Message>(
+        &self,
+        node: NodeId,
+        request: &M,
+        head: &Bytes,
+        opened: Option<&OpenedReply>,
+    ) -> Result<M::Reply, RpcError> {
+        if let Some(open) = opened.and_then(|opened| opened.get(head)) {
+            return Ok(message::decode(M::NAME, open)?);
+        }
+        let mut is_updated = false;
+        loop {
+            let mut reply = message::decode(M::NAME, head)?;
+            let Some(keys) = self.keys_for::<M>()? else { return Ok(reply) };
+            let mut opener = Opener::new(&keys);
+            let failed = request.open(&mut reply, &mut opener).err();
+            let rejected = || opener.skipped.iter().chain(&failed);
+            let is_unknown = |row: &RejectedRow| matches!(row.reason, Rejection::UnknownGeneration(_));
+            if !is_updated && rejected().any(is_unknown) {
+                if !Box::pin(self.update_keys(node)).await {
+                    return Err(RpcError::StaleKeys {
+                        reason: "the node has rows of an unknown key generation".into(),
+                    });
+                }
+                is_updated = true;
+                continue;
+            }
+            if let Some(opened) = opened.filter(|_| rejected().next().is_none()) {
+                opened.set(head, || message::encode(&reply));
+            }
+            rejected().for_each(|row| self.sealer.reject(node, row, self.env.now()));
+            return failed.map_or(Ok(reply), |row| Err(RpcError::RejectedRow { reason: row.to_string() }));
+        }
+    }
+
+    /// Exchanges rosters with a node that may know another key generation. Returns whether that succeeded.
+    async fn update_keys(&self, node: NodeId) -> bool {
+        let synced = self.sync_roster(node).await;
+        synced
+            .inspect_err(|error| tracing::debug!(node = %node.short(), %error, "cannot exchange rosters"))
+            .is_ok()
+    }
+
+    /// Exchanges rosters with a storage node. On success, that node has saved all that this member knew.
+    pub async fn sync_roster(&self, node: NodeId) -> Result<(), RpcError> {
+        let trust = self.pool.trust();
+        let request = SyncRoster { roster: trust.roster().map(|roster| roster.encode().into()) };
+        let options = CallOptions { class: SyncRoster::CLASS, deadline: ROSTER_DEADLINE, trace: None };
+        let head = message::encode_request(self.layout.load().epoch, &request);
+        let (head, _) = self.pool.call(node, options, SyncRoster::METHOD, head, Body::empty()).await?;
+        if let Some(theirs) = message::decode::<<SyncRoster as Message>::Reply>(SyncRoster::NAME, &head)? {
+            trust.learn(&theirs)?;
+        }
+        Ok(())
+    }
+
+    fn keys_for<M: Message>(&self) -> Result<Option<Arc<Keys>>, RpcError> {
+        if M::HAS_ROWS { self.keys() } else { Ok(None) }
+    }
+
+    /// The keys with which this member seals and opens rows. `None` on a storage node, and without a roster.
+    pub fn keys(&self) -> Result<Option<Arc<Keys>>, RpcError> {
+        if self.pool.role() != Role::Gateway {
+            return Ok(None);
+        }
+        self.sealer.keys(self.pool.trust(), self.planted.get().copied().unwrap_or_default())
+    }
+
+    /// Completes when [`Cluster::keys`] succeeds. A gateway that has just joined waits for another to share them.
+    pub async fn keys_received(&self) {
+        let trust = self.pool.trust();
+        loop {
+            let digest = trust.digest();
+            if self.keys().is_ok() {
+                return;
+            }
+            trust.roster_changed(digest).await;
+        }
+    }
+
+    pub fn key_state(&self) -> KeyState {
+        self.pool.trust().key_state()
+    }
+
+    /// The storage nodes that have sent this gateway rows which failed authentication.
+    pub fn rejections(&self) -> BTreeMap<NodeId, Rejections> {
+        self.sealer.rejections()
+    }
+
+    /// Sorts nodes by preference: this zone's first, then by round-trip time; silent and disconnected ones last.
+    pub fn order(&self, nodes: &mut [NodeId]) {
+        nodes.sort_by_cached_key(|node| (self.preference(*node), *node));
+    }
+
+    /// As [`Cluster::order`], to read the block at `place`: of nodes that are about equally near always the same one
+    /// comes first, and another one for other places. So all disks read, and each block is held in memory once.
+    pub fn order_for(&self, place: &Hash, nodes: &mut [NodeId]) {
+        nodes.sort_by_cached_key(|node| {
+            let mut preference = self.preference(*node);
+            if *node != self.pool.local_id() {
+                preference.round_trip = preference.round_trip.max(NEAR);
+            }
+            (preference, Hash::of(&[node.0, place.0].concat()))
+        });
+    }
+
+    pub(crate) fn preference(&self, node: NodeId) -> Preference {
+        let layout = self.layout.load();
+        let zone_of = |node: &NodeId| layout.current.roles.get(node).map(|role| role.zone.as_str());
+        let own_zone = self.own_zone(&layout);
+        let stats = self.pool.peer_stats(node);
+        Preference {
+            down: !stats.connected || self.is_suspect(node, &stats),
+            elsewhere: own_zone.is_none() || zone_of(&node) != own_zone,
+            round_trip: stats.srtt.unwrap_or(Duration::MAX),
+        }
+    }
+
+    /// How long to wait for `node` before another one is asked as well: about its 95th percentile.
+    /// The percentile is that of small calls; a block also takes its time on a disk and on the line.
+    pub fn hedge_delay(&self, node: NodeId, class: Class) -> Duration {
+        let stats = self.pool.peer_stats(node);
+        let usual = match stats.p95 {
+            Some(p95) => (p95 + p95 / 2).clamp(HEDGE_MIN, HEDGE_MAX),
+            None => HEDGE_MAX / 5,
+        };
+        match class {
+            Class::Small => usual,
+            Class::Bulk => usual + BULK_HEDGE_MARGIN,
+        }
+    }
+
+    /// Notes that `node` keeps a call waiting: it is asked last until it answers one, or for a while from when it is
+    /// heard of again. (A node that is heard of at once has a line that works, and a disk that may hang.)
+    pub fn suspect(&self, node: NodeId) {
+        self.suspects.lock().insert(node, self.env.now());
+    }
+
+    fn is_suspect(&self, node: NodeId, stats: &PeerStats) -> bool {
+        let mut suspects = self.suspects.lock();
+        let Some(since) = suspects.get(&node).copied() else { return false };
+        let after = |event: Option<Duration>| event.is_some_and(|event| event > since);
+        let enough = self.env.now().saturating_sub(since) > SUSPECT_FOR;
+        if after(stats.last_answer) || after(stats.last_heard) && enough {
+            suspects.remove(&node);
+            return false;
+        }
+        true
+    }
+}

@@ -1,0 +1,36 @@
+//! A gateway reports its traffic to the storage node on its machine, so that both share one rate limit and repair yields to its clients.
+//!
+//! The gateway keeps the limit by itself too. Without a node, or when a report fails, it merely has all of the limit.
+
+use crate::cluster::Cluster;
+use crate::message::flow::ReportUsage;
+use crate::transport::body::Body;
+use crate::transport::flow_control::RateLimits;
+use std::sync::Arc;
+use std::time::Duration;
+
+const LIMITED_INTERVAL: Duration = Duration::from_millis(100);
+const INTERVAL: Duration = Duration::from_millis(500);
+const DEADLINE: Duration = Duration::from_secs(1);
+
+/// Runs for as long as the gateway does.
+pub async fn run(cluster: Arc<Cluster>) {
+    let flow = cluster.pool().flow();
+    loop {
+        let is_limited = flow.limits() != RateLimits::default();
+        tokio::time::sleep(if is_limited { LIMITED_INTERVAL } else { INTERVAL }).await;
+        let [upload, download] = flow.take_usage();
+        if upload.bytes + download.bytes == 0 {
+            continue;
+        }
+        let Some(node) = cluster.node_beside() else { continue };
+        match cluster.call(node, &ReportUsage { upload, download }, Body::empty(), DEADLINE).await {
+            Ok((pause, _)) => {
+                flow.pause([pause.upload_micros, pause.download_micros].map(Duration::from_micros));
+            }
+            Err(error) => {
+                tracing::debug!(node = %node.short(), %error, "cannot report this gateway's traffic");
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Plain writes of rows that also support conditional writes. They track which nodes may have stored each row, so that a refused write
+//! can be retried without being applied twice.
+
+use super::Tried;
+use super::with_block::{self, AfterBlock, RowsOfBlock};
+use crate::cluster::Cluster;
+use crate::message::block::PutBlock;
+use crate::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
+use crate::quorum::driver::{Driver, Wait};
+use crate::quorum::error::QuorumError;
+use crate::quorum::feed::Receipt;
+use crate::quorum::relay::Relay;
+use bytes::Bytes;
+use hayloft_common::cas::{Sets, Try};
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::QuorumState;
+use hayloft_common::stamp::Stamp;
+use std::sync::Arc;
+
+/// The outcome of a plain write.
+#[derive(Clone, Debug)]
+pub enum Put {
+    /// Durable on a write quorum of each replica set.
+    Done(Receipt),
+    /// Refused: a retry must be stamped above `newest`.
+    ///
+    /// If `tried` is `None`, no node stored the write, and it can simply be sent again. Otherwise another writer may have built on it.
+    /// The caller must then pass `tried` to an [`Operation`](super::Operation) whose condition always holds, which applies the write
+    /// only once.
+    Outdated { newest: Stamp, tried: Option<Tried> },
+}
+
+/// Tracks which nodes may have stored each row of a plain write.
+struct Account {
+    stamp: Stamp,
+    /// One entry per row.
+    rows: Vec<Try>,
+    /// Nodes that may have stored a row in an earlier round. A refusal in this round does not rule that out.
+    before: Vec<NodeId>,
+}
+
+impl Account {
+    /// Records the start of a round in which the rows are sent to all nodes of `sets`.
+    fn send(&mut self, sets: &Sets, nodes: &[NodeId], rows: usize) {
+        let seen = |node: &NodeId| self.rows.iter().any(|row| row.may_be_at(*node));
+        self.before = nodes.iter().copied().filter(seen).collect();
+        if self.rows.is_empty() {
+            self.rows = vec![Try::new(self.stamp, sets.clone()); rows];
+        }
+        self.rows.iter_mut().for_each(|row| row.sent(nodes));
+    }
+
+    /// Records that `node` refused a row, unless it may have stored the write in an earlier round.
+    fn refused(&mut self, row: usize, node: NodeId) {
+        if !self.before.contains(&node)
+            && let Some(row) = self.rows.get_mut(row)
+        {
+            row.refused(node);
+        }
+    }
+}
+
+/// Writes rows of one partition as [`crate::quorum::write`] does in mode `Put`, and tracks which nodes may have stored them. All rows that have
+/// a stamp must carry `stamp`.
+pub async fn put(
+    cluster: &Arc<Cluster>,
+    place: Hash,
+    stamp: Stamp,
+    rows: Vec<RowBytes>,
+    events: Vec<RowBytes>,
+) -> Result<Put, QuorumError> {
+    put_rounds(cluster, place, stamp, WriteRows { mode: WriteMode::Put, rows, events }, None).await
+}
+
+/// As [`Relay::put`] followed by [`put`], but overlapped. `put.write` is set here.
+///
+/// A node may store the rows after a crash even if it has refused them, so a retry needs a new version id.
+pub async fn put_with_block(
+    relay: &Relay,
+    rows: RowsOfBlock,
+    put: PutBlock,
+    envelope: Bytes,
+) -> Result<Put, QuorumError> {
+    let admission = relay.admit(&put.block, envelope.len()).await;
+    let (store_block, after) = with_block::begin(relay, admission, &rows, put, envelope)?;
+    let RowsOfBlock { place, stamp, write, .. } = rows;
+    let ((), put) =
+        tokio::try_join!(store_block, put_rounds(relay.cluster(), place, stamp, write, Some(after)))?;
+    Ok(put)
+}
+
+/// `after` holds the rows back until their block is stored.
+async fn put_rounds(
+    cluster: &Arc<Cluster>,
+    place: Hash,
+    stamp: Stamp,
+    write: WriteRows,
+    after: Option<AfterBlock>,
+) -> Result<Put, QuorumError> {
+    let message = Arc::new(write);
+    let all = message.rows.len();
+    let mut account = Account { stamp, rows: Vec::new(), before: Vec::new() };
+    let mut driver = Driver::for_write(cluster);
+    loop {
+        let mut attempt = driver.attempt();
+        let (sets, epoch) = (attempt.write_sets(&place)?, attempt.layout().epoch);
+        let mut tracker = attempt.write_tracker(&sets);
+        let nodes: Vec<NodeId> = tracker.nodes().collect();
+        account.send(&Sets { sets, version: attempt.layout().current.version }, &nodes, all);
+        if let Some(after) = &after {
+            for node in nodes {
+                attempt.add(node, after.start(epoch, node, &message));
+            }
+        } else {
+            attempt.call_all(nodes, &message, &Bytes::new());
+        }
+        let (mut newest, mut receipt) = (None::<Stamp>, Receipt::default());
+        // A refusal does not end the loop. The remaining nodes get a short time to reply, to show whether any stored the write.
+        while let Some((node, result)) = attempt.next(Wait::fully_if(newest.is_none())).await {
+            if after.as_ref().is_some_and(|after| after.may_be_at(node)) {
+                account.before.push(node);
+            }
+            match result {
+                Ok(reply) => {
+                    let mut outdated = None;
+                    for (row, outcome) in reply.outcomes.iter().enumerate() {
+                        if let RowOutcome::Outdated(newer) = outcome {
+                            outdated = outdated.max(Some(*newer));
+                            account.refused(row, node);
+                        }
+                    }
+                    newest = newest.max(outdated);
+                    if outdated.is_some() {
+                        tracker.fail(node);
+                    } else {
+                        tracker.ok(node);
+                        receipt.add(reply.feed);
+                    }
+                }
+                Err(error) => {
+                    tracker.fail(node);
+                    if !error.maybe_done() {
+                        (0..all).for_each(|row| account.refused(row, node));
+                    }
+                    if tracker.state() == QuorumState::Impossible && newest.is_none() {
+                        break;
+                    }
+                }
+            }
+            if tracker.state() == QuorumState::Reached {
+                attempt.detach();
+                return Ok(Put::Done(receipt));
+            }
+        }
+        if let Some(newest) = newest.filter(|_| !attempt.is_obsolete()) {
+            return Ok(Put::Outdated {
+                newest,
+                tried: Tried::new(account.stamp, account.rows, &message.rows),
+            });
+        }
+        // No node stores the rows before their block, which may take minutes.
+        if let Some(stored_at) = after.as_ref().and_then(AfterBlock::stored_at) {
+            driver.count_from(stored_at);
+        }
+        driver.retry(attempt, tracker.wanted()).await?;
+    }
+}

@@ -1,0 +1,138 @@
+//! How far away a block is: whether its read or write crosses the link, the round trip to the farthest node that it waits for, and which
+//! nodes have the shortest queue.
+
+use crate::cluster::{Cluster, NEAR};
+use crate::message::Class;
+use crate::transport::flow_control::Direction;
+use crate::transport::flow_control::window::InFlight;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::schema::place_of_block;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A shorter queue is no reason to leave the nearest node, or the one that has the block in its page cache.
+const NEGLIGIBLE_QUEUE: Duration = Duration::from_millis(250);
+/// Bytes per second of a peer that has not been measured: about 5 Mbit/s.
+const ASSUMED_RATE: f64 = 600_000.0;
+/// While clients queue for this site's link, its router adds delay and drops packets, whichever peer they are for.
+const SATURATION_MARGIN: Duration = Duration::from_secs(2);
+/// A node that still delivers is outrun by a site that is this many times as fast.
+const SLOWNESS: u32 = 4;
+/// No node is outrun sooner than this. Callers check at this interval.
+pub(crate) const OUTRUN_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The round trip for `block`, without queues; zero while it is unknown. `None` if nearby nodes of this zone are enough.
+pub fn round_trip(cluster: &Cluster, block: &Hash, direction: Direction) -> Option<Duration> {
+    round_trip_to(cluster, &place_of_block(block), direction)
+}
+
+fn round_trip_to(cluster: &Cluster, place: &Hash, direction: Direction) -> Option<Duration> {
+    let layout = cluster.layout();
+    let partition = layout.partition_of(place);
+    match direction {
+        Direction::Download => {
+            // The nearest node may have only a fragment, or nothing.
+            let needed = if layout.has_shares(partition) { 2 } else { 1 };
+            reach(cluster, &layout.read_set(partition).ok()?, needed)
+        }
+        Direction::Upload => {
+            let sets = layout.write_sets(partition).ok()?;
+            sets.iter().filter_map(|set| reach(cluster, set, cluster.write_quorum(set.len()))).max()
+        }
+    }
+}
+
+/// The round trip within which `needed` of the other `nodes` are, or all that are connected.
+fn reach(cluster: &Cluster, nodes: &[NodeId], needed: usize) -> Option<Duration> {
+    let pool = cluster.pool();
+    let distance = |node: &NodeId| {
+        let stats =
+            Some(pool.peer_stats(*node)).filter(|stats| stats.connected && *node != pool.local_id())?;
+        let round_trip = stats.min_rtt.unwrap_or_default();
+        let is_far = !stats.beside && (round_trip >= NEAR || pool.flow().is_remote(*node));
+        Some(is_far.then_some(round_trip))
+    };
+    let mut round_trips: Vec<Option<Duration>> = nodes.iter().filter_map(distance).collect();
+    round_trips.sort_unstable();
+    round_trips.truncate(needed);
+    round_trips.pop()?
+}
+
+/// Waits for room in the link's window, if the block at `place` crosses the link.
+pub async fn admit<'a>(
+    cluster: &'a Cluster,
+    place: &Hash,
+    direction: Direction,
+    bytes: usize,
+) -> Option<InFlight<'a>> {
+    let round_trip = round_trip_to(cluster, place, direction)?;
+    Some(cluster.pool().flow().window(direction).admit(bytes, round_trip).await)
+}
+
+/// A sort key that puts the site first with which a block would be done soonest. It is the default if nothing speaks against a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Cost {
+    overdue_at: Option<Instant>,
+    is_detour: bool,
+    queue: Duration,
+}
+
+/// The cost of moving `bytes` to or from `node`, which is one of `choices`.
+pub(crate) fn cost(
+    cluster: &Cluster,
+    node: NodeId,
+    choices: &[NodeId],
+    direction: Direction,
+    bytes: usize,
+) -> Cost {
+    let meter = cluster.pool().meter(node);
+    let backlog = meter.backlog(direction);
+    let cost = Cost { overdue_at: backlog.overdue_at(), ..Cost::default() };
+    if !cluster.pool().flow().is_remote(node) {
+        return cost;
+    }
+    let queue = backlog.wait_for(bytes).saturating_sub(NEGLIGIBLE_QUEUE);
+    Cost { is_detour: is_detour(cluster, node, choices), queue, ..cost }
+}
+
+/// Whether `node` is reached through a bridge that is itself one of `choices`. The bridge's link carries the block either way.
+pub(crate) fn is_detour(cluster: &Cluster, node: NodeId, choices: &[NodeId]) -> bool {
+    cluster.pool().bridge_to(node).is_some_and(|bridge| choices.contains(&bridge))
+}
+
+/// Whether a site of `others` has shown since `began` that it needs a fraction of the time that `node` is taking for a block of `bytes`.
+/// Then the bottleneck is not this link, which both share.
+pub(crate) fn is_outrun(
+    cluster: &Cluster,
+    node: NodeId,
+    others: &[NodeId],
+    direction: Direction,
+    bytes: usize,
+    began: Instant,
+) -> bool {
+    if began.elapsed() < OUTRUN_INTERVAL {
+        return false;
+    }
+    let pool = cluster.pool();
+    let bytes = pool.meter(node).backlog(direction).ahead_of(began, bytes);
+    let sites = others.iter().filter(|other| **other != node && pool.flow().is_remote(**other));
+    let times = sites.filter_map(|other| pool.meter(*other).backlog(direction).time_since(began, bytes));
+    times.min().is_some_and(|time| began.elapsed() > time * SLOWNESS + saturation_margin(cluster))
+}
+
+fn saturation_margin(cluster: &Cluster) -> Duration {
+    if cluster.pool().flow().is_saturated() { SATURATION_MARGIN } else { Duration::ZERO }
+}
+
+/// How long `node` may show no progress with a block of `bytes` before another node is asked as well.
+pub(crate) fn stall_timeout(cluster: &Cluster, node: NodeId, direction: Direction, bytes: usize) -> Duration {
+    let pool = cluster.pool();
+    let transfer = pool.meter(node).backlog(direction).time_for(bytes).unwrap_or_else(|| match direction {
+        Direction::Upload => Duration::from_secs_f64(bytes as f64 / ASSUMED_RATE),
+        // The head of the answer does not depend on the rate.
+        Direction::Download => Duration::ZERO,
+    });
+    let margin = if pool.flow().is_remote(node) { saturation_margin(cluster) } else { Duration::ZERO };
+    cluster.hedge_delay(node, Class::Bulk) + 2 * transfer + margin
+}

@@ -1,0 +1,38 @@
+//! Why a quorum operation failed.
+
+use crate::error::RpcError;
+use hayloft_common::id::NodeId;
+
+#[derive(Debug, thiserror::Error)]
+pub enum QuorumError<R = ()> {
+    /// No layout has been applied: nothing can be stored yet.
+    #[error("the cluster has no layout yet: assign roles with `hayloft layout assign` and apply them")]
+    NoLayout,
+    /// Too many nodes refused; their replies say why.
+    #[error("rejected by {} of the nodes contacted", replies.len())]
+    Rejected { replies: Vec<R> },
+    /// Too many nodes failed or could not be reached.
+    #[error("no quorum: {} (wanted {wanted}, {answered} answered)", reasons(errors))]
+    NoQuorum { wanted: usize, answered: usize, errors: Vec<(NodeId, RpcError)> },
+    /// The layout changed during every attempt.
+    #[error("the layout kept changing during the operation; try again")]
+    LayoutMoving,
+}
+
+impl<R> QuorumError<R> {
+    pub(crate) fn without_replies(self) -> QuorumError {
+        match self {
+            Self::NoLayout => QuorumError::NoLayout,
+            Self::Rejected { .. } => QuorumError::Rejected { replies: Vec::new() },
+            Self::NoQuorum { wanted, answered, errors } => QuorumError::NoQuorum { wanted, answered, errors },
+            Self::LayoutMoving => QuorumError::LayoutMoving,
+        }
+    }
+}
+
+fn reasons(errors: &[(NodeId, RpcError)]) -> String {
+    if errors.is_empty() {
+        return "no node answered".into();
+    }
+    errors.iter().map(|(node, e)| format!("{}: {e}", node.short())).collect::<Vec<_>>().join("; ")
+}

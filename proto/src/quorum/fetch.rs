@@ -1,0 +1,318 @@
+//! Reads that need one good answer: a block from the nearest copy, or rebuilt from two fragments.
+//!
+//! The nearest replica is called first, and the next one when it fails, returns corrupt data, has only a fragment, or is slow.
+//!
+//! A block that crosses the link first waits for room in its window, and is then fetched from the site with the shortest queue. A node that
+//! is delivering counts as slow only if another site has proved far faster. Otherwise a duplicate would only take bandwidth from it.
+
+use crate::cluster::Cluster;
+use crate::error::{RemoteCode, RpcError};
+use crate::message::Message;
+use crate::message::block::GetBlock;
+use crate::quorum::calls::{self, Call};
+use crate::quorum::distance::{self, Cost, OUTRUN_INTERVAL, is_outrun, stall_timeout};
+use crate::quorum::driver::{Driver, has_reconnected};
+use crate::quorum::error::QuorumError;
+use crate::transport::body::Body;
+use crate::transport::flow_control::Direction::Download;
+use crate::transport::flow_control::progress::{Progress, while_moving};
+use bytes::Bytes;
+use hayloft_common::fragment;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{ActiveLayout, Share};
+use hayloft_common::schema::place_of_block;
+use hayloft_common::times::CALL_DEADLINE;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The least pause of a node that has begun to send a block before another one is asked. TCP needs this long to recover from several losses.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+const ONLY_A_FRAGMENT: &str = "it has only one fragment of the block";
+
+/// A valid reply, and the nodes that reported or returned a bad copy. The caller should notify those nodes.
+pub struct GoodReply<T> {
+    pub value: T,
+    pub bad: Vec<NodeId>,
+}
+
+/// The length of a block's envelope.
+#[derive(Clone, Copy, Debug)]
+pub struct Length {
+    /// For flow control.
+    pub expected: usize,
+    /// A longer one is an error.
+    pub max: usize,
+}
+
+impl From<usize> for Length {
+    fn from(max: usize) -> Self {
+        Self { expected: max, max }
+    }
+}
+
+/// Calls the other replicas of `place` until `check` accepts a reply. `check` receives the reply and its whole body (at most `max_body`
+/// bytes).
+pub async fn any<M: Message, T>(
+    cluster: &Arc<Cluster>,
+    place: Hash,
+    message: M,
+    max_body: usize,
+    check: impl Fn(&M::Reply, Bytes) -> Result<T, RpcError>,
+) -> Result<GoodReply<T>, QuorumError> {
+    gather(cluster, (place, &[]), message, max_body.into(), |reply, body| check(reply, body).map(Some)).await
+}
+
+/// Fetches a block from the other replicas. `open` checks its envelope. `own` is a fragment that the
+/// caller already has.
+pub async fn block<T, E: Display>(
+    cluster: &Arc<Cluster>,
+    block: Hash,
+    length: impl Into<Length>,
+    own: Option<Bytes>,
+    open: impl Fn(Bytes) -> Result<T, E>,
+) -> Result<GoodReply<T>, QuorumError> {
+    block_also_from(cluster, (block, &[]), length, own, open).await
+}
+
+/// As [`block()`], and finally asks the nodes in `also`, which are not replicas.
+pub async fn block_also_from<T, E: Display>(
+    cluster: &Arc<Cluster>,
+    (block, also): (Hash, &[NodeId]),
+    length: impl Into<Length>,
+    own: Option<Bytes>,
+    open: impl Fn(Bytes) -> Result<T, E>,
+) -> Result<GoodReply<T>, QuorumError> {
+    let mut fragments: Vec<Bytes> = own.into_iter().collect();
+    let check = |(): &(), body: Bytes| {
+        if fragment::index_of(&body).is_none() {
+            return open(body).map(Some).map_err(corrupt);
+        }
+        let rebuilt = fragments.iter().find_map(|other| fragment::rebuild(other, &body, &block).ok());
+        if let Some(envelope) = rebuilt {
+            return open(envelope).map(Some).map_err(corrupt);
+        }
+        fragment::check(&body, &block).map_err(corrupt)?;
+        if !fragments.contains(&body) {
+            fragments.push(body);
+        }
+        Ok(None)
+    };
+    gather(cluster, (place_of_block(&block), also), GetBlock { block }, length.into(), check).await
+}
+
+fn corrupt(error: impl Display) -> RpcError {
+    RpcError::remote(RemoteCode::Corrupt, error.to_string())
+}
+
+/// Calls replicas until `check` returns a value. It returns `None` for a reply that is good, but not enough.
+async fn gather<M: Message, T>(
+    cluster: &Arc<Cluster>,
+    (place, also): (Hash, &[NodeId]),
+    message: M,
+    length: Length,
+    mut check: impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
+) -> Result<GoodReply<T>, QuorumError> {
+    let (message, began, mut received) = (Arc::new(message), Instant::now(), 0);
+    let in_flight = distance::admit(cluster, &place, Download, length.expected).await;
+    let mut check = |reply: &M::Reply, body: Bytes| {
+        received += body.len();
+        check(reply, body)
+    };
+    let found = loop {
+        match ask_replicas(cluster, (place, also), &message, length, &mut check).await {
+            Err(error) if has_reconnected(cluster, &error, began).await => {}
+            found => break found?,
+        }
+    };
+    if let Some(in_flight) = in_flight {
+        in_flight.delivered(received);
+    }
+    Ok(found)
+}
+
+async fn ask_replicas<M: Message, T>(
+    cluster: &Arc<Cluster>,
+    (place, also): (Hash, &[NodeId]),
+    message: &Arc<M>,
+    length: Length,
+    check: &mut impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
+) -> Result<GoodReply<T>, QuorumError> {
+    let mut driver = Driver::for_read(cluster);
+    loop {
+        let mut attempt = driver.attempt();
+        let layout = attempt.layout().clone();
+        let mut waiting = candidates(cluster, &layout, place).ok_or(QuorumError::NoLayout)?;
+        waiting.splice(..0, also.iter().copied());
+        waiting.retain(|node| *node != cluster.pool().local_id());
+        let (mut asked, mut bad, mut needs_another) = (Vec::<Asked>::new(), Vec::new(), true);
+        while !attempt.is_obsolete() {
+            if (std::mem::take(&mut needs_another) || asked.is_empty())
+                && let Some(node) = take_best(cluster, &layout, &place, &mut waiting, length.expected)
+            {
+                let request = Asked { node, at: Instant::now(), answered: Arc::default() };
+                let call = calls::unicast(cluster, layout.epoch, node, message, None);
+                attempt.add(node, with_body(cluster, &request, call, length));
+                asked.push(request);
+            }
+            if asked.is_empty() {
+                break;
+            }
+            let overdue = until_overdue(cluster, &asked, &waiting, length.expected);
+            let Some((node, result)) = attempt.next_before(overdue).await else {
+                attempt.pending().for_each(|node| cluster.suspect(node));
+                needs_another = true;
+                continue;
+            };
+            asked.retain(|request| request.node != node);
+            match result.map(|(reply, body)| check(&reply, body)) {
+                Ok(Ok(Some(value))) => return Ok(GoodReply { value, bad }),
+                Ok(Ok(None)) => {
+                    attempt.reject(node, RpcError::remote(RemoteCode::NotFound, ONLY_A_FRAGMENT));
+                    spread(cluster, &place, &mut waiting);
+                    // A slow node that was asked earlier must not be the only hope for the second fragment.
+                    needs_another = asked.iter().all(|request| request.answered.last().is_none());
+                }
+                Ok(Err(invalid)) => {
+                    bad.extend(needs_repair(&layout, &place, node, &invalid).then_some(node));
+                    attempt.reject(node, invalid);
+                }
+                Err(error) => bad.extend(needs_repair(&layout, &place, node, error).then_some(node)),
+            }
+        }
+        driver.retry(attempt, 1).await?;
+    }
+}
+
+/// Takes the last of `waiting`, unless a node that is as likely to have the block has a shorter queue.
+fn take_best(
+    cluster: &Cluster,
+    layout: &ActiveLayout,
+    place: &Hash,
+    waiting: &mut Vec<NodeId>,
+    bytes: usize,
+) -> Option<NodeId> {
+    let cost = |node: &NodeId, choices: &[NodeId]| distance::cost(cluster, *node, choices, Download, bytes);
+    if cost(waiting.last()?, waiting) != Cost::default() {
+        let choices = waiting.clone();
+        let readers = layout.read_set(layout.partition_of(place)).unwrap_or_default();
+        waiting.sort_by_cached_key(|node| {
+            let is_doubtful = !readers.contains(node) || layout.read_layout().is_witness(*node);
+            std::cmp::Reverse((is_doubtful, cluster.preference(*node).down, cost(node, &choices)))
+        });
+    }
+    waiting.pop()
+}
+
+/// Whether `error` shows that `node` has a bad copy, or lacks one that it should have.
+fn needs_repair(layout: &ActiveLayout, place: &Hash, node: NodeId, error: &RpcError) -> bool {
+    let may_lack = layout.minimum_share(node, layout.partition_of(place)) == Share::Nothing
+        && matches!(error, RpcError::Remote { code: RemoteCode::NotFound, .. });
+    error.is_bad_copy() && !may_lack
+}
+
+/// A call that has not ended.
+struct Asked {
+    node: NodeId,
+    at: Instant,
+    /// When the head of its answer came.
+    answered: Arc<Progress>,
+}
+
+impl Asked {
+    /// Until the head comes, the node's progress with other blocks does not count: this one may hang on one of its disks. A head waits only
+    /// for the socket's queue, which the stall timeout covers.
+    fn overdue_at(&self, cluster: &Cluster, bytes: usize) -> Instant {
+        let pool = cluster.pool();
+        let meter = pool.meter(self.node);
+        let timeout = stall_timeout(cluster, self.node, Download, bytes);
+        if let Some(answered) = self.answered.last() {
+            return meter.progress.last().unwrap_or(answered) + timeout.max(PAUSE_TIMEOUT);
+        }
+        let is_unmeasured = meter.backlog(Download).time_for(bytes).is_none();
+        let progress = meter.progress.last().filter(|_| is_unmeasured && pool.flow().is_remote(self.node));
+        progress.map_or(self.at, |at| at.clamp(self.at, self.at + CALL_DEADLINE)) + timeout
+    }
+
+    fn is_outrun(&self, cluster: &Cluster, others: &[NodeId], bytes: usize) -> bool {
+        cluster.pool().flow().is_remote(self.node)
+            && is_outrun(cluster, self.node, others, Download, bytes, self.at)
+    }
+}
+
+/// Completes when each call is overdue, or outrun by one of `others`. A site that is outrun is then asked last for a while.
+async fn until_overdue(cluster: &Cluster, asked: &[Asked], others: &[NodeId], bytes: usize) {
+    if others.is_empty() {
+        return std::future::pending().await;
+    }
+    let is_outrun = |request: &&Asked| request.is_outrun(cluster, others, bytes);
+    let in_time = || asked.iter().filter(|request| !is_outrun(request));
+    while let Some(at) = in_time().map(|request| request.overdue_at(cluster, bytes)).max()
+        && at > Instant::now()
+    {
+        tokio::time::sleep_until(at.min(Instant::now() + OUTRUN_INTERVAL)).await;
+    }
+    for request in asked.iter().filter(is_outrun) {
+        cluster.pool().meter(request.node).backlog(Download).mark_overdue();
+    }
+}
+
+/// Orders the nodes that are up by the block instead of by distance, best last, so that a download uses all their uplinks.
+fn spread(cluster: &Cluster, place: &Hash, nodes: &mut [NodeId]) {
+    nodes.sort_by_cached_key(|node| (!cluster.preference(*node).down, Hash::of(&[node.0, place.0].concat())));
+}
+
+/// Awaits a call and then its reply's whole body, and counts it in the node's backlog meanwhile.
+fn with_body<R: Send + 'static>(
+    cluster: &Cluster,
+    request: &Asked,
+    call: impl Future<Output = Result<(R, Body), RpcError>> + Send + 'static,
+    length: Length,
+) -> Call<(R, Bytes)> {
+    let node = request.node;
+    let (meter, answered) = (cluster.pool().meter(node), request.answered.clone());
+    let queued = meter.backlog(Download).add(length.expected);
+    Box::pin(async move {
+        let result = call.await;
+        let receive = async {
+            let (reply, body) = result?;
+            answered.note();
+            let body = while_moving(CALL_DEADLINE, || meter.progress.last(), body.collect(length.max)).await;
+            let body = body.ok_or(RpcError::Timeout)??;
+            queued.arrived(body.len());
+            Ok((reply, body))
+        };
+        (node, receive.await)
+    })
+}
+
+/// The node that is asked first for the block at `place`.
+pub fn first_asked(cluster: &Cluster, place: Hash) -> Option<NodeId> {
+    candidates(cluster, &cluster.layout(), place)?.pop()
+}
+
+/// As [`first_asked`], on a storage node that repairs its own copy.
+pub fn first_other(cluster: &Cluster, place: Hash) -> Option<NodeId> {
+    candidates(cluster, &cluster.layout(), place)?
+        .into_iter()
+        .rfind(|node| *node != cluster.pool().local_id())
+}
+
+/// The nodes that may hold a copy, best last: the read set, then the nodes that a layout change adds, then a witness. `None` while
+/// there is no layout.
+fn candidates(cluster: &Cluster, layout: &ActiveLayout, place: Hash) -> Option<Vec<NodeId>> {
+    let partition = layout.partition_of(&place);
+    let mut nodes = layout.read_set(partition).ok()?;
+    cluster.order_for(&place, &mut nodes);
+    let others = layout.write_sets(partition).ok()?.into_iter().flatten();
+    let mut more: Vec<NodeId> = others.filter(|node| !nodes.contains(node)).collect();
+    more.sort();
+    more.dedup();
+    cluster.order_for(&place, &mut more);
+    nodes.extend(more);
+    nodes.sort_by_key(|node| layout.read_layout().is_witness(*node));
+    nodes.reverse();
+    Some(nodes)
+}

@@ -1,0 +1,174 @@
+//! Reading items by key from a read quorum: merged, repaired in the background where replicas differ, and written back
+//! before the answer where reads must never go back.
+
+use super::spread::{SpreadRow, spread};
+use super::types::{K2vError, MAX_PAGE_BYTES};
+use crate::cluster::Cluster;
+use crate::message::Message;
+use crate::message::k2v::{MAX_K2V_INSERTS, ReadK2vItems};
+use crate::message::table::{RowBytes, WriteMode};
+use crate::quorum;
+use crate::quorum::stragglers::Stragglers;
+use crate::transport::body::Body;
+use hayloft_common::codec;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::{BucketId, NodeId};
+use hayloft_common::k2v::Item;
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode, write_quorum};
+use hayloft_common::schema::{K2vItemRow, Row as _, TableId, place_of};
+use hayloft_common::times::{CALL_DEADLINE, REPAIR_MAX_AGE};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Where and how to read.
+#[derive(Clone)]
+pub(super) struct Reader {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) late: Arc<Stragglers>,
+    pub(super) bucket: BucketId,
+    pub(super) partition_key: String,
+    /// What one read has shown, every later one shows.
+    pub(super) monotonic: bool,
+    /// A node whose answer is wanted besides those of the quorum.
+    pub(super) besides: Option<NodeId>,
+}
+
+/// A quorum's replies.
+pub(super) struct Replies<T> {
+    pub(super) all: Vec<(NodeId, T)>,
+    /// What all of them agree on will be met by every later read.
+    pub(super) lasting: bool,
+    pub(super) began: Duration,
+}
+
+pub(super) fn decode(bytes: &[u8]) -> Result<K2vItemRow, K2vError> {
+    codec::decode(bytes).map_err(|e| K2vError::Damaged(e.to_string()))
+}
+
+/// Merges what replicas sent of one row; and whether all sent the same.
+pub(super) fn merge_rows<'a>(
+    rows: impl IntoIterator<Item = Option<&'a [u8]>>,
+) -> Result<(Option<K2vItemRow>, bool), K2vError> {
+    let mut rows = rows.into_iter();
+    let first = rows.next().flatten();
+    let mut merged = first.map(decode).transpose()?;
+    let mut agree = true;
+    for row in rows {
+        if row == first {
+            continue;
+        }
+        agree = false;
+        if let Some(row) = row.map(decode).transpose()? {
+            match &mut merged {
+                Some(merged) => merged.merge(&row),
+                None => merged = Some(row),
+            }
+        }
+    }
+    Ok((merged, agree))
+}
+
+impl Reader {
+    pub(super) fn place(&self) -> Hash {
+        place_of(&K2vItemRow::partition_key_of(&self.bucket, &self.partition_key))
+    }
+
+    /// The replies of a read quorum to `message`.
+    pub(super) async fn ask<M: Message + Clone>(&self, message: M) -> Result<Replies<M::Reply>, K2vError> {
+        let (before, began) = (self.cluster.layout(), self.cluster.env().now());
+        let besides = self.besides.map(|node| {
+            let (cluster, message, epoch) = (self.cluster.clone(), message.clone(), before.epoch);
+            async move { (node, cluster.call_at(epoch, node, &message, Body::empty(), CALL_DEADLINE).await) }
+        });
+        let quorum = quorum::read(&self.cluster, self.place(), message);
+        let (mut all, besides) = match besides {
+            None => (quorum.await?, None),
+            Some(besides) => {
+                let (quorum, besides) = futures::join!(quorum, besides);
+                (quorum?, Some(besides))
+            }
+        };
+        let lasting = self.is_lasting(&before, all.len());
+        if let Some((node, Ok((reply, _)))) = besides
+            && all.iter().all(|(other, _)| *other != node)
+            && self.cluster.layout().epoch == before.epoch
+        {
+            all.push((node, reply));
+        }
+        Ok(Replies { all, lasting, began })
+    }
+
+    /// With `n` copies, replies that agree are proof for odd `n`: they are those of a write quorum. While the layout changes
+    /// nothing is.
+    fn is_lasting(&self, before: &ActiveLayout, replies: usize) -> bool {
+        let layout = self.cluster.layout();
+        let sets = layout.write_sets(layout.partition_of(&self.place())).unwrap_or_default();
+        let [set] = &sets[..] else { return false };
+        layout.epoch == before.epoch && replies >= write_quorum(ConsistencyMode::Consistent, set.len())
+    }
+
+    /// Items by key, in order; also who answered. Ends early when they have many bytes ([`MAX_PAGE_BYTES`]), but not before
+    /// the first.
+    pub(super) async fn items(
+        &self,
+        sort_keys: &[String],
+    ) -> Result<(Vec<Option<Item>>, Vec<NodeId>), K2vError> {
+        let (mut items, mut nodes): (Vec<Option<Item>>, Vec<NodeId>) = (Vec::new(), Vec::new());
+        let mut bytes = 0;
+        while items.len() < sort_keys.len() && bytes < MAX_PAGE_BYTES {
+            let rest = &sort_keys[items.len()..];
+            let sort_keys = rest[..rest.len().min(MAX_K2V_INSERTS)].to_vec();
+            let (bucket, partition_key) = (self.bucket, self.partition_key.clone());
+            let replies = self.ask(ReadK2vItems { bucket, partition_key, sort_keys }).await?;
+            let given = replies.all.iter().map(|(_, reply)| reply.rows.len()).min().unwrap_or(0);
+            if given == 0 {
+                return Err(K2vError::Damaged("a page contains no items".into()));
+            }
+            let mut differing = Vec::new();
+            for index in 0..given.min(rest.len()) {
+                let row = |reply: &crate::message::k2v::ReadK2vItemsReply| reply.rows[index].clone();
+                let rows: Vec<_> = replies.all.iter().map(|(_, reply)| row(reply)).collect();
+                let (merged, agree) = merge_rows(rows.iter().map(|row| row.as_ref().map(|r| &r[..])))?;
+                if let Some(row) = merged.as_ref().filter(|_| !agree || (self.monotonic && !replies.lasting))
+                {
+                    differing.push(row.clone());
+                }
+                bytes += merged.as_ref().map_or(0, |row| row.item.value_bytes());
+                items.push(merged.map(|row| row.item));
+            }
+            self.repair(differing, replies.began).await?;
+            nodes = replies.all.into_iter().map(|(node, _)| node).collect();
+        }
+        Ok((items, nodes))
+    }
+
+    /// Writes merged rows back to the replicas: before the answer if reads must never go back, else in the background.
+    pub(super) async fn repair(&self, rows: Vec<K2vItemRow>, began: Duration) -> Result<(), K2vError> {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let row = |row: &K2vItemRow| SpreadRow {
+            place: self.place(),
+            row: RowBytes { table: TableId::K2vItem, bytes: codec::encode(row) },
+        };
+        let rows: Vec<SpreadRow> = rows.iter().map(row).collect();
+        let (cluster, late) = (self.cluster.clone(), self.late.clone());
+        let is_late = cluster.env().now().saturating_sub(began) > REPAIR_MAX_AGE;
+        if self.monotonic {
+            if is_late {
+                return Err(quorum::QuorumError::LayoutMoving.into());
+            }
+            spread(&cluster, rows, WriteMode::Merge, None, &late).await?;
+            return Ok(());
+        }
+        if !is_late {
+            let env = cluster.env().clone();
+            env.spawn("K2V read repair", async move {
+                if let Err(error) = spread(&cluster, rows, WriteMode::Merge, None, &late).await {
+                    tracing::debug!(%error, "read repair of K2V items failed");
+                }
+            });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,167 @@
+//! Writes rows of many partitions to their write quorums, with one call for each node, or a few if the rows are large.
+
+use crate::cluster::Cluster;
+use crate::error::RpcError;
+use crate::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
+use crate::quorum::calls::Call;
+use crate::quorum::driver::{Driver, Wait};
+use crate::quorum::error::QuorumError;
+use crate::quorum::stragglers::Stragglers;
+use crate::transport::body::Body;
+use futures::StreamExt as _;
+use futures::stream;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{ActiveLayout, QuorumState, Tracker};
+use hayloft_common::times::CALL_DEADLINE;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Bytes of rows in one call; a row may exceed it alone.
+pub(super) const CALL_BYTES: usize = 1 << 20;
+
+/// A row and the place of its partition key.
+#[derive(Clone, Debug)]
+pub struct SpreadRow {
+    pub place: Hash,
+    pub row: RowBytes,
+}
+
+/// Calls to one node at a time, for many rows.
+const PARALLEL: usize = 4;
+
+/// The nodes that get each row under one layout.
+struct Plan {
+    /// The rows of each node, by index.
+    rows: BTreeMap<NodeId, Vec<usize>>,
+    /// One for each group of rows with the same write sets.
+    trackers: Vec<Tracker>,
+}
+
+impl Plan {
+    fn new(cluster: &Cluster, layout: &ActiveLayout, rows: &[SpreadRow]) -> Option<Self> {
+        let mut of_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+        let mut sets: BTreeSet<Vec<Vec<NodeId>>> = BTreeSet::new();
+        for (index, row) in rows.iter().enumerate() {
+            let own = layout.write_sets(layout.partition_of(&row.place)).ok()?;
+            let mut nodes: Vec<NodeId> = own.iter().flatten().copied().collect();
+            nodes.sort_unstable();
+            nodes.dedup();
+            for node in nodes {
+                of_node.entry(node).or_default().push(index);
+            }
+            sets.insert(own);
+        }
+        let tracker = |sets: &Vec<Vec<NodeId>>| Tracker::new(sets, |size| cluster.write_quorum(size));
+        let trackers = sets.iter().map(tracker).collect();
+        Some(Self { rows: of_node, trackers })
+    }
+
+    fn note(&mut self, node: NodeId, ok: bool) {
+        for tracker in &mut self.trackers {
+            if ok {
+                tracker.ok(node)
+            } else {
+                tracker.fail(node)
+            };
+        }
+    }
+}
+
+/// Returns when each row is on a write quorum of each of its write sets, with the indexes of those that were refused instead. In mode `Put`,
+/// a node refuses what would make a row too large.
+///
+/// `held` names this node and the epoch at which it stored the rows durably. It is not called at that epoch.
+pub async fn spread(
+    cluster: &Arc<Cluster>,
+    rows: Vec<SpreadRow>,
+    mode: WriteMode,
+    held: Option<(NodeId, u64)>,
+    stragglers: &Arc<Stragglers>,
+) -> Result<BTreeSet<usize>, QuorumError> {
+    let mut refused = BTreeSet::new();
+    if rows.is_empty() {
+        return Ok(refused);
+    }
+    let (rows, mut driver) = (Arc::new(rows), Driver::for_write(cluster));
+    loop {
+        let mut attempt = driver.attempt();
+        let epoch = attempt.layout().epoch;
+        let mut plan = Plan::new(cluster, attempt.layout(), &rows).ok_or(QuorumError::NoLayout)?;
+        if let Some((node, _)) = held.filter(|(_, held_at)| *held_at == epoch) {
+            plan.note(node, true);
+            plan.rows.remove(&node);
+        }
+        for (node, indexes) in std::mem::take(&mut plan.rows) {
+            attempt.add(node, deliver(cluster, epoch, node, mode, &rows, indexes));
+        }
+        while QuorumState::of_all(&plan.trackers) == QuorumState::Pending
+            && let Some((node, result)) = attempt.next(Wait::Fully).await
+        {
+            plan.note(node, result.is_ok());
+            refused.extend(result.unwrap_or_default());
+        }
+        if QuorumState::of_all(&plan.trackers) == QuorumState::Reached {
+            attempt.detach_within(stragglers, rows.iter().map(|row| row.row.bytes.len()).sum(), None);
+            return Ok(refused);
+        }
+        driver.retry(attempt, plan.trackers.iter().map(Tracker::wanted).max().unwrap_or(0)).await?;
+    }
+}
+
+/// The calls to one node. Returns the rows that it refused.
+fn deliver(
+    cluster: &Arc<Cluster>,
+    epoch: u64,
+    node: NodeId,
+    mode: WriteMode,
+    rows: &Arc<Vec<SpreadRow>>,
+    indexes: Vec<usize>,
+) -> Call<Vec<usize>> {
+    let (mut chunks, mut bytes) = (vec![Vec::new()], 0);
+    for index in indexes {
+        if bytes >= CALL_BYTES {
+            chunks.push(Vec::new());
+            bytes = 0;
+        }
+        bytes += rows[index].row.bytes.len();
+        chunks.last_mut().into_iter().for_each(|chunk| chunk.push(index));
+    }
+    let (cluster, rows) = (cluster.clone(), rows.clone());
+    Box::pin(async move {
+        let calls = chunks.into_iter().map(|chunk| write(&cluster, epoch, node, mode, &rows, chunk));
+        let mut calls = stream::iter(calls).buffer_unordered(PARALLEL);
+        let mut refused = Vec::new();
+        while let Some(done) = calls.next().await {
+            match done {
+                Ok(of_chunk) => refused.extend(of_chunk),
+                Err(error) => return (node, Err(error)),
+            }
+        }
+        (node, Ok(refused))
+    })
+}
+
+/// Writes rows to a node, without those that it refuses.
+async fn write(
+    cluster: &Cluster,
+    epoch: u64,
+    node: NodeId,
+    mode: WriteMode,
+    rows: &[SpreadRow],
+    mut indexes: Vec<usize>,
+) -> Result<Vec<usize>, RpcError> {
+    let mut refused = Vec::new();
+    loop {
+        let write = WriteRows::new(mode, indexes.iter().map(|index| rows[*index].row.clone()).collect());
+        let (reply, _) = cluster.call_at(epoch, node, &write, Body::empty(), CALL_DEADLINE).await?;
+        let known = refused.len();
+        for (index, outcome) in std::mem::take(&mut indexes).into_iter().zip(reply.outcomes) {
+            if outcome == RowOutcome::Written { &mut indexes } else { &mut refused }.push(index);
+        }
+        // If one is refused, none of the call's rows is written.
+        if refused.len() == known || indexes.is_empty() {
+            return Ok(refused);
+        }
+    }
+}

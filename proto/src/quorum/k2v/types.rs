@@ -1,0 +1,86 @@
+//! What a gateway asks and gets.
+
+use crate::message::k2v::{K2vCounts, K2vRefusal};
+use crate::quorum::QuorumError;
+use bytes::Bytes;
+use hayloft_common::k2v::{Context, Item, KeyRange, Marker, MarkerError};
+
+/// One write; `value: None` deletes.
+pub type Insert = crate::message::k2v::K2vInsert;
+
+/// A page of a range of items.
+#[derive(Clone, Debug)]
+pub struct RangeQuery {
+    pub partition_key: String,
+    /// [`KeyRange::new`] of `prefix`, `start`, `end`, `reverse`; [`KeyRange::one`] for a single item.
+    pub range: KeyRange,
+    /// Most items; `None`: as many as fit in [`MAX_PAGE_BYTES`].
+    pub limit: Option<usize>,
+    /// Only items with several distinct values.
+    pub conflicts_only: bool,
+    /// Deleted items too.
+    pub tombstones: bool,
+}
+
+/// Items of a page together, in bytes: beyond it a page ends, with `next`.
+pub const MAX_PAGE_BYTES: usize = 8 << 20;
+
+/// Sort keys with their items, in order.
+pub type Items = Vec<(String, Item)>;
+
+#[derive(Clone, Debug, Default)]
+pub struct RangePage {
+    pub items: Items,
+    /// The first key left out; `None` when the range is exhausted.
+    pub next: Option<String>,
+}
+
+#[derive(Clone, Debug)]
+pub struct IndexQuery {
+    pub range: KeyRange,
+    pub limit: usize,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct IndexPage {
+    /// Partition keys with at least one item that is not deleted.
+    pub entries: Vec<(String, K2vCounts)>,
+    /// The first left out; `None` when the range is exhausted.
+    pub next: Option<String>,
+}
+
+/// What a poll of a range brought.
+#[derive(Clone, Debug)]
+pub struct RangeNews {
+    /// For the next poll.
+    pub marker: Marker,
+    /// Items that changed, deleted ones included (with [`Item::values`] `[None]`).
+    pub items: Items,
+}
+
+/// Why an operation failed.
+#[derive(Debug, thiserror::Error)]
+pub enum K2vError {
+    /// Too few nodes answered. A write may have reached some, and spread later.
+    #[error(transparent)]
+    Unavailable(#[from] QuorumError),
+    /// These items (by their index in the request) were not written; all others are.
+    #[error("{} of the items were not written", .0.len())]
+    Refused(Vec<(usize, K2vRefusal)>),
+    #[error(transparent)]
+    Marker(#[from] MarkerError),
+    /// A node sent what can't be read.
+    #[error("cannot decode a storage node's response: {0}")]
+    Damaged(String),
+    /// What a poll of a range would answer with.
+    #[error("the range has more than {max} bytes of changes: poll a smaller range")]
+    RangeTooLarge { max: usize },
+    /// More pollers than this gateway takes.
+    #[error("too many polls are waiting at this gateway; try again later")]
+    TooManyPolls,
+}
+
+/// A write of one item.
+pub fn insert_of(partition_key: &str, sort_key: &str, seen: Context, value: Option<Bytes>) -> Insert {
+    Insert { partition_key: partition_key.into(), sort_key: sort_key.into(), seen, value }
+}

@@ -1,0 +1,22 @@
+//! Operations on several replicas (`common/docs/design.md`, "Consistency").
+//!
+//! `driver` handles layout epochs, retries and stragglers for all of them. Each operation only chooses its calls and counts the replies.
+
+mod calls;
+pub mod cas;
+pub mod distance;
+mod driver;
+mod error;
+pub mod feed;
+pub mod fetch;
+pub mod k2v;
+pub mod reachable;
+mod reads;
+pub mod references;
+pub mod relay;
+pub mod stragglers;
+mod writes;
+
+pub use error::QuorumError;
+pub use reads::{EarlyRead, read, read_early};
+pub use writes::{Verdict, write, write_block};

@@ -1,0 +1,139 @@
+//! Reads from whichever replicas can be reached, and tells which partitions have no quorum (`deploy/docs/offline-reads.md`).
+//!
+//! Fewer replies than a read quorum may lack acknowledged writes. Nothing may be written, repaired or deleted because of them.
+
+use crate::cluster::Cluster;
+use crate::error::{RemoteCode, RpcError};
+use crate::message::Message;
+use crate::quorum::QuorumError;
+use crate::transport::body::Body;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::Partition;
+use hayloft_common::times::CALL_DEADLINE;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A node counts as unreachable when nothing has arrived from it for this long after a ping, plus [`SILENT_ROUND_TRIPS`]. Its
+/// connection is given up much later.
+const SILENCE: Duration = Duration::from_secs(3);
+/// The allowance for a link with long queues.
+const SILENT_ROUND_TRIPS: u32 = 4;
+/// How long a read that has one reply waits for each further one.
+const FURTHER_REPLY_TIMEOUT: Duration = Duration::from_millis(500);
+/// The first attempt may only learn of a newer layout.
+const ATTEMPTS: usize = 2;
+
+/// How many partitions lack a quorum of reachable nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Outage {
+    pub partitions: usize,
+    pub without_read_quorum: usize,
+    pub without_write_quorum: usize,
+}
+
+impl Outage {
+    /// Judges by the state of the connections, without a call. Unreachable nodes are dialled again at once, so that the end of an
+    /// outage shows without waiting for their back-off.
+    pub fn of(cluster: &Cluster) -> Self {
+        let layout = cluster.layout();
+        let layout = layout.read_layout();
+        let unreachable = unreachable(cluster, layout.storage_nodes());
+        let mut outage = Self { partitions: layout.partitions(), ..Self::default() };
+        if unreachable.is_empty() {
+            return outage;
+        }
+        for node in &unreachable {
+            cluster.pool().probe(*node);
+        }
+        for nodes in (0..outage.partitions).filter_map(|p| layout.nodes_of(Partition(p as u16)).ok()) {
+            let reachable = nodes.iter().filter(|node| !unreachable.contains(node)).count();
+            outage.without_read_quorum += usize::from(reachable < cluster.read_quorum(nodes.len()));
+            outage.without_write_quorum += usize::from(reachable < cluster.write_quorum(nodes.len()));
+        }
+        outage
+    }
+
+    pub fn stops_some_reads(self) -> bool {
+        self.without_read_quorum > 0
+    }
+
+    pub fn stops_some_writes(self) -> bool {
+        self.without_write_quorum > 0
+    }
+
+    pub fn stops_all_writes(self) -> bool {
+        self.stops_some_writes() && self.without_write_quorum == self.partitions
+    }
+}
+
+/// Those of `nodes` that are known to be unreachable. One that is being dialled for the first time is not.
+fn unreachable(cluster: &Cluster, nodes: &[NodeId]) -> BTreeSet<NodeId> {
+    let (pool, now) = (cluster.pool(), cluster.env().now());
+    let known = pool.peers();
+    let is_unreachable = |node: &NodeId| {
+        let stats = pool.peer_stats(*node);
+        let allowed = SILENCE + stats.srtt.unwrap_or_default() * SILENT_ROUND_TRIPS;
+        let is_silent = stats.silent_since.is_some_and(|since| now.saturating_sub(since) > allowed);
+        is_silent || known.binary_search(node).is_err() || pool.dial_error(*node).is_some()
+    };
+    nodes.iter().copied().filter(is_unreachable).collect()
+}
+
+/// The replies of the reachable replicas of `place`: at least one, and at most a read quorum.
+///
+/// A node that is not ready for `message` is sent `stale` instead. Nodes of release 0.3 know only the former.
+pub async fn read<M: Message, S: Message<Reply = M::Reply>>(
+    cluster: &Cluster,
+    place: Hash,
+    message: &M,
+    stale: &S,
+) -> Result<Vec<M::Reply>, QuorumError> {
+    for _ in 0..ATTEMPTS {
+        let layout = cluster.layout();
+        let nodes = layout.read_set(layout.partition_of(&place)).map_err(|_| QuorumError::NoLayout)?;
+        let (unreachable, wanted) = (unreachable(cluster, &nodes), cluster.read_quorum(nodes.len()));
+        let reachable = nodes.into_iter().filter(|node| !unreachable.contains(node));
+        let mut calls: FuturesUnordered<_> =
+            reachable.map(|node| call(cluster, layout.epoch, node, message, stale)).collect();
+        let (mut replies, mut errors) = (Vec::new(), Vec::new());
+        while replies.len() < wanted {
+            let next = if replies.is_empty() {
+                calls.next().await
+            } else {
+                tokio::time::timeout(FURTHER_REPLY_TIMEOUT, calls.next()).await.ok().flatten()
+            };
+            match next {
+                Some(Ok(reply)) => replies.push(reply),
+                Some(Err(error)) => errors.push(error),
+                None => break,
+            }
+        }
+        if !replies.is_empty() {
+            return Ok(replies);
+        }
+        if cluster.layout().epoch == layout.epoch {
+            return Err(QuorumError::NoQuorum { wanted: 1, answered: 0, errors });
+        }
+    }
+    Err(QuorumError::LayoutMoving)
+}
+
+async fn call<M: Message, S: Message<Reply = M::Reply>>(
+    cluster: &Cluster,
+    epoch: u64,
+    node: NodeId,
+    message: &M,
+    stale: &S,
+) -> Result<M::Reply, (NodeId, RpcError)> {
+    let mut result = cluster.call_at(epoch, node, message, Body::empty(), CALL_DEADLINE).await;
+    if let Err(refusal @ RpcError::Remote { code: RemoteCode::NotReady, .. }) = result {
+        result = cluster.call_at(epoch, node, stale, Body::empty(), CALL_DEADLINE).await.or(Err(refusal));
+    }
+    if let Err(RpcError::StaleEpoch { layout }) = &result {
+        cluster.learn_encoded(layout).await;
+    }
+    result.map(|(reply, _)| reply).map_err(|error| (node, error))
+}

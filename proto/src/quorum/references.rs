@@ -1,0 +1,198 @@
+//! Writes references to blocks that the nodes should hold already, and finds the blocks that must be put again.
+//!
+//! Where every node keeps whole blocks, a write quorum takes the references, and one copy among its nodes is enough. In a partition with
+//! shares, a new reference must satisfy invariant P3 (`common/docs/shares.md`): a node that missed it may release its fragment at any time,
+//! and the other two would have no spare.
+
+use crate::cluster::Cluster;
+use crate::message::block::{ReferBlocks, ReferBlocksReply};
+use crate::message::table::RowBytes;
+use crate::quorum::driver::{Driver, Wait};
+use crate::quorum::error::QuorumError;
+use crate::quorum::writes::{self, Verdict};
+use bytes::Bytes;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{ActiveLayout, Layout, Partition, QuorumState, Share};
+use hayloft_common::planted::PlantedBug;
+use hayloft_common::schema::StorageClass;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the last node is waited for after a quorum has answered. Without its answer, coded blocks are downloaded and uploaded again.
+const LAST_NODE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why references are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refer {
+    /// They are new, and have this class.
+    New(StorageClass),
+    /// They have been acknowledged before.
+    Renewal,
+}
+
+/// The nodes that have taken the references, each with the blocks that it does not hold whole.
+type Answers = BTreeMap<NodeId, BTreeMap<Hash, Share>>;
+
+/// Writes references of one partition. Returns the blocks that must be put again before anything relies on the references.
+pub async fn write(
+    cluster: &Arc<Cluster>,
+    place: Hash,
+    references: Vec<RowBytes>,
+    refer: Refer,
+) -> Result<Vec<Hash>, QuorumError> {
+    let message = ReferBlocks { references };
+    let has_shares = || {
+        let layout = cluster.layout();
+        layout.has_shares(layout.partition_of(&place))
+    };
+    let Refer::New(class) = refer else { return on_quorum(cluster, place, message, refer).await };
+    if cluster.has_bug(PlantedBug::ReferOnQuorum) {
+        return on_quorum(cluster, place, message, Refer::Renewal).await;
+    }
+    if !has_shares() {
+        let missing = on_quorum(cluster, place, message.clone(), refer).await?;
+        // The write may have been retried under a newer layout.
+        if !has_shares() {
+            return Ok(missing);
+        }
+    }
+    with_shares(cluster, place, message, class).await
+}
+
+/// Returns the blocks that no node of the quorum holds. For a renewal a fragment counts.
+async fn on_quorum(
+    cluster: &Arc<Cluster>,
+    place: Hash,
+    message: ReferBlocks,
+    refer: Refer,
+) -> Result<Vec<Hash>, QuorumError> {
+    let replies = writes::write(cluster, place, message, Bytes::new(), |_| Verdict::Accept).await;
+    let lacking = |reply: ReferBlocksReply| -> Vec<Hash> {
+        let fragments = reply.fragments.into_iter().filter(|_| refer != Refer::Renewal);
+        reply.missing.into_iter().chain(fragments.map(|(block, _)| block)).collect()
+    };
+    let mut replies = replies.map_err(QuorumError::without_replies)?.into_iter().map(lacking);
+    let mut missing = replies.next().unwrap_or_default();
+    for reply in replies {
+        missing.retain(|block| reply.contains(block));
+    }
+    Ok(missing)
+}
+
+async fn with_shares(
+    cluster: &Arc<Cluster>,
+    place: Hash,
+    message: ReferBlocks,
+    class: StorageClass,
+) -> Result<Vec<Hash>, QuorumError> {
+    let (message, mut driver) = (Arc::new(message), Driver::for_write(cluster));
+    loop {
+        let mut attempt = driver.attempt();
+        let mut tracker = attempt.write_tracker(&attempt.write_sets(&place)?);
+        attempt.call_all(tracker.nodes(), &message, &Bytes::new());
+        let (layout, mut answers) = (attempt.layout().clone(), Answers::new());
+        let at_risk = |answers: &Answers| {
+            at_risk(&layout, layout.partition_of(&place), class, answers, |size| cluster.write_quorum(size))
+        };
+        loop {
+            let wait = match tracker.state() {
+                QuorumState::Pending => Wait::Fully,
+                QuorumState::Reached if !at_risk(&answers).is_empty() => Wait::For(LAST_NODE_TIMEOUT),
+                QuorumState::Reached | QuorumState::Impossible => break,
+            };
+            match attempt.next(wait).await {
+                None => break,
+                Some((node, Ok(reply))) => {
+                    tracker.ok(node);
+                    answers.insert(node, reply.shares());
+                }
+                Some((_, Err(error))) if error.is_conflict() => {
+                    return Err(attempt.no_quorum(tracker.wanted()));
+                }
+                Some((node, Err(_))) => _ = tracker.fail(node),
+            }
+        }
+        if tracker.state() == QuorumState::Reached && !attempt.is_obsolete() {
+            attempt.detach();
+            return Ok(at_risk(&answers));
+        }
+        driver.retry(attempt, tracker.wanted()).await?;
+    }
+}
+
+/// The blocks for which, in some live layout, neither a write quorum holds the whole nor every node its share. A write quorum of each must
+/// have answered.
+fn at_risk(
+    active: &ActiveLayout,
+    partition: Partition,
+    class: StorageClass,
+    answers: &Answers,
+    write_quorum: impl Fn(usize) -> usize,
+) -> Vec<Hash> {
+    let is_safe = |layout: &Layout, block: &Hash| {
+        let set = layout.nodes_of(partition).unwrap_or_default();
+        let held = |node: &NodeId| Some(answers.get(node)?.get(block).copied().unwrap_or(Share::Whole));
+        let has_share =
+            |node: &NodeId| held(node).is_some_and(|held| held.covers(layout.share(*node, partition, class)));
+        let whole = set.iter().filter(|node| held(node) == Some(Share::Whole)).count();
+        whole >= write_quorum(set.len()) || set.iter().all(has_share)
+    };
+    let doubtful: BTreeSet<Hash> = answers.values().flat_map(BTreeMap::keys).copied().collect();
+    doubtful.into_iter().filter(|block| !active.live().all(|layout| is_safe(layout, block))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use StorageClass::{Coded, Standard};
+    use hayloft_common::layout::{Parameters, Role, ZoneRedundancy, compute};
+
+    const PARTITION: Partition = Partition(0);
+    const BLOCK: Hash = Hash([7; 32]);
+    const NODES: [NodeId; 3] = [NodeId([0; 32]), NodeId([1; 32]), NodeId([2; 32])];
+
+    /// Three equal zones with coding, or two and a witness, which is the last node.
+    fn layout(coding: bool) -> ActiveLayout {
+        let parameters =
+            Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum, coding };
+        let role = |node: NodeId| {
+            let witness = !coding && node == NODES[2];
+            (node, Role { zone: node.short(), capacity: 1 << 40, tags: vec![], witness })
+        };
+        let first = compute(None, &NODES.map(role).into(), &parameters, 0).unwrap().0;
+        ActiveLayout::empty(parameters, 0).apply(first).unwrap()
+    }
+
+    fn is_safe(layout: &ActiveLayout, class: StorageClass, held: [Option<Share>; 3]) -> bool {
+        let answer = |(node, held): (NodeId, Option<Share>)| {
+            Some((node, [(BLOCK, held?)].into_iter().filter(|(_, held)| *held != Share::Whole).collect()))
+        };
+        let answers = NODES.into_iter().zip(held).filter_map(answer).collect();
+        at_risk(layout, PARTITION, class, &answers, |_| 2).is_empty()
+    }
+
+    #[test]
+    fn a_reference_to_fragments_needs_every_node_and_the_coded_class() {
+        let layout = layout(true);
+        let [a, b, c] = NODES.map(|node| Some(layout.minimum_share(node, PARTITION)));
+        let whole = Some(Share::Whole);
+        assert!(is_safe(&layout, Coded, [a, b, c]) && is_safe(&layout, Coded, [whole, b, c]));
+        assert!(!is_safe(&layout, Coded, [a, b, None]) && !is_safe(&layout, Coded, [whole, b, None]));
+        assert!(
+            !is_safe(&layout, Coded, [a, b, Some(Share::Nothing)]) && !is_safe(&layout, Coded, [a, b, b])
+        );
+        assert!(!is_safe(&layout, Standard, [whole, b, c]));
+        assert!(is_safe(&layout, Standard, [whole, None, whole]));
+    }
+
+    #[test]
+    fn an_empty_witness_is_no_second_copy() {
+        let (layout, whole, nothing) = (layout(false), Some(Share::Whole), Some(Share::Nothing));
+        assert!(is_safe(&layout, Standard, [whole, whole, None]));
+        assert!(is_safe(&layout, Standard, [whole, None, whole]));
+        assert!(!is_safe(&layout, Standard, [whole, None, nothing]));
+        assert!(!is_safe(&layout, Standard, [whole, nothing, nothing]));
+    }
+}

@@ -1,0 +1,333 @@
+//! Block writes on slow uplinks: only the copies that a write quorum needs cross the sender's link.
+//!
+//! The nodes of a write quorum get a block directly from the sender. One of them, in another zone, *relays* it to the remaining nodes after
+//! its reply. An acknowledgement therefore means the same as without relaying: each node of a quorum has said that the block is durable
+//! there. If relaying fails, the remaining node fetches its copy later, as after an outage.
+//!
+//! The block first waits for space in the link's window, and then goes through the site with the shortest queue, so that the uplinks of all
+//! other sites share the relaying. If that site cannot keep up and this link is full, the remaining nodes get only the reference.
+//!
+//! If a node fails, stalls, or does not support relaying, the remaining nodes are sent their copies directly. Without a quorum in the end, or
+//! while the layout changes, the ordinary [`write_block`] decides. A node that has stalled is chosen last for a while, because the round-trip
+//! time of an idle link does not show that it is slow.
+//!
+//! A node that is to keep nothing of a block, such as a witness, is a *standby*: it gets only the reference, unless another node fails or
+//! is overdue.
+
+use crate::cluster::{Cluster, NEAR};
+use crate::error::{RemoteCode, RpcError};
+use crate::message::block::{PassBlock, PutBlock, ReferBlocks};
+use crate::message::table::RowBytes;
+use crate::quorum::calls::{self, Call};
+use crate::quorum::distance::{self, OUTRUN_INTERVAL, is_detour, is_outrun, stall_timeout};
+use crate::quorum::driver::has_reconnected;
+use crate::quorum::error::QuorumError;
+use crate::quorum::fetch;
+use crate::quorum::stragglers::{self, Stragglers};
+use crate::quorum::writes::write_block;
+use crate::transport::body::Body;
+use crate::transport::flow_control::Direction::Upload;
+use crate::transport::flow_control::window::InFlight;
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use hayloft_common::codec;
+use hayloft_common::config::BlockRelay;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::Share;
+use hayloft_common::schema::{BlockRefRow, place_of_block};
+use hayloft_common::times::CALL_DEADLINE;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// With `auto`, smaller blocks are not relayed.
+const MIN_PLANNED_BYTES: usize = 64 << 10;
+/// With `auto`, a single block is relayed if the link needs longer than this for it.
+const SLOW_BLOCK: Duration = Duration::from_millis(100);
+/// The least time that the other nodes get before a standby is sent the block. Its space is scarce.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long it is remembered that a node has declined to relay.
+const DECLINED_FOR: Duration = Duration::from_mins(1);
+
+/// Writes blocks, directly or through a relaying node.
+pub struct Relay {
+    cluster: Arc<Cluster>,
+    when: BlockRelay,
+    stragglers: Arc<Stragglers>,
+    /// Bytes of the blocks that are being put.
+    in_progress: AtomicUsize,
+    /// When nodes last declined to relay a block.
+    declined: Mutex<BTreeMap<NodeId, Instant>>,
+}
+
+/// How a block reaches each replica.
+struct Plan {
+    epoch: u64,
+    /// A write quorum.
+    direct: Vec<NodeId>,
+    /// The one of them that relays the block. `None`: the others are standbys.
+    relayer: Option<NodeId>,
+    others: Vec<NodeId>,
+}
+
+/// Its reply says whether the node relays the block.
+type BlockCall = Call<bool>;
+
+/// A block's space in the link's window, if it needs any.
+pub struct Admission<'a> {
+    began: Instant,
+    in_flight: Option<InFlight<'a>>,
+}
+
+impl Admission<'_> {
+    /// The block has been stored.
+    pub fn delivered(self, bytes: usize) {
+        if let Some(in_flight) = self.in_flight {
+            in_flight.delivered(bytes);
+        }
+    }
+}
+
+struct InProgress<'a>(&'a AtomicUsize, usize);
+
+impl Drop for InProgress<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+impl Relay {
+    /// `stragglers` limits the memory of copies beyond the quorum.
+    pub fn new(cluster: Arc<Cluster>, when: BlockRelay, stragglers: Arc<Stragglers>) -> Self {
+        Self { cluster, when, stragglers, in_progress: AtomicUsize::new(0), declined: Mutex::default() }
+    }
+
+    pub(crate) fn cluster(&self) -> &Arc<Cluster> {
+        &self.cluster
+    }
+
+    /// Stores a block with its reference on a write quorum. Stragglers may still hold the envelope afterwards. `put.reader` is set here.
+    pub async fn put(&self, put: PutBlock, envelope: Bytes) -> Result<(), QuorumError<()>> {
+        let admission = self.admit(&put.block, envelope.len()).await;
+        self.put_admitted(admission, put, envelope).await
+    }
+
+    /// Waits until the link has space for a block.
+    pub async fn admit(&self, block: &Hash, bytes: usize) -> Admission<'_> {
+        let began = Instant::now();
+        Admission {
+            began,
+            in_flight: distance::admit(&self.cluster, &place_of_block(block), Upload, bytes).await,
+        }
+    }
+
+    pub(crate) async fn put_admitted(
+        &self,
+        admission: Admission<'_>,
+        put: PutBlock,
+        envelope: Bytes,
+    ) -> Result<(), QuorumError<()>> {
+        let bytes = envelope.len();
+        self.in_progress.fetch_add(bytes, Ordering::Relaxed);
+        let _counted = InProgress(&self.in_progress, bytes);
+        let place = place_of_block(&put.block);
+        let put = PutBlock { reader: fetch::first_asked(&self.cluster, place), ..put };
+        loop {
+            if let Some(plan) = self.plan(&put, bytes)
+                && self.execute(plan, &put, &envelope).await
+            {
+                break;
+            }
+            let (message, body) = (put.clone(), envelope.clone());
+            match write_block(&self.cluster, place, message, body, &self.stragglers, &put.reference).await {
+                Ok(()) => break,
+                Err(error) if has_reconnected(&self.cluster, &error, admission.began).await => {}
+                Err(error) => return Err(error),
+            }
+        }
+        admission.delivered(bytes);
+        Ok(())
+    }
+
+    /// `None` if every node should get the block directly.
+    fn plan(&self, put: &PutBlock, bytes: usize) -> Option<Plan> {
+        let layout = self.cluster.layout();
+        let partition = layout.partition_of(&place_of_block(&put.block));
+        let sets = layout.write_sets(partition).ok()?;
+        // While the layout changes there are two quorums to reach: rare, and not worth a plan.
+        let [set] = &sets[..] else { return None };
+        if layout.has_shares(partition) {
+            let class = codec::decode::<BlockRefRow>(&put.reference.bytes).ok()?.class;
+            let is_standby = |node: &NodeId| layout.target_share(*node, partition, class) == Share::Nothing;
+            let (others, direct): (Vec<NodeId>, Vec<NodeId>) = set.iter().copied().partition(is_standby);
+            if !others.is_empty() {
+                let is_prompt = |node: &NodeId| {
+                    let pool = self.cluster.pool();
+                    pool.peer_stats(*node).connected
+                        && pool.meter(*node).backlog(Upload).overdue_at().is_none()
+                };
+                let is_quorum = direct.len() >= self.cluster.write_quorum(set.len());
+                let is_usable = is_quorum && direct.iter().all(is_prompt);
+                return is_usable.then_some(Plan { epoch: layout.epoch, direct, relayer: None, others });
+            }
+        }
+        self.plan_relay(layout.epoch, set, bytes)
+    }
+
+    fn plan_relay(&self, epoch: u64, set: &[NodeId], bytes: usize) -> Option<Plan> {
+        let always = match self.when {
+            BlockRelay::Never => return None,
+            BlockRelay::Always => true,
+            BlockRelay::Auto => false,
+        };
+        let flow = self.cluster.pool().flow();
+        let is_thin =
+            flow.limits().upload.is_some() || flow.window(Upload).time_for(bytes) > Some(SLOW_BLOCK);
+        // One block alone does not fill a fast link, and two remote nodes of which the quicker counts answer sooner than one.
+        let is_alone = self.in_progress.load(Ordering::Relaxed) <= bytes;
+        if !always && (bytes < MIN_PLANNED_BYTES || is_alone && !is_thin) {
+            return None;
+        }
+        let mut direct = set.to_vec();
+        self.cluster.order(&mut direct);
+        direct.sort_by_cached_key(|node| {
+            let cost = distance::cost(&self.cluster, *node, set, Upload, bytes + self.handicap(*node));
+            (self.cluster.preference(*node).down, cost)
+        });
+        let others = direct.split_off(self.cluster.write_quorum(set.len()).min(set.len()));
+        let standings: Vec<_> = direct.iter().map(|node| self.cluster.preference(*node)).collect();
+        if others.is_empty() || standings.iter().any(|preference| preference.down) {
+            return None;
+        }
+        // A node behind a bridge would relay the block back to it, or through this site's link.
+        let far = standings.iter().zip(&direct).position(|(s, node)| {
+            s.elsewhere
+                && (always || is_thin || s.round_trip >= NEAR)
+                && !is_detour(&self.cluster, *node, set)
+                && self.cluster.pool().bridge_to(*node).is_none_or(|bridge| flow.is_remote(bridge))
+        })?;
+        Some(Plan { epoch, relayer: Some(direct[far]), direct, others })
+    }
+
+    /// The bytes that count as queued at `node` if it has declined to relay. Its uplink may be thin, and then another site should relay. But
+    /// that site may be the one that it cannot keep up with, so the other site gets only what it takes without delaying the client.
+    fn handicap(&self, node: NodeId) -> usize {
+        let has_declined = self.declined.lock().get(&node).is_some_and(|at| at.elapsed() < DECLINED_FOR);
+        if has_declined { self.in_progress.load(Ordering::Relaxed) } else { 0 }
+    }
+
+    /// Whether `node` has stalled with a block of `bytes` that it was sent at `began`, or is far slower than another of `all`.
+    fn is_overdue(&self, node: NodeId, all: &[NodeId], bytes: usize, began: Instant) -> bool {
+        let moved_at = self.cluster.pool().meter(node).progress.last().map_or(began, |at| at.max(began));
+        moved_at.elapsed() >= stall_timeout(&self.cluster, node, Upload, bytes)
+            || is_outrun(&self.cluster, node, all, Upload, bytes, began)
+    }
+
+    /// Whether a write quorum has the block.
+    async fn execute(&self, plan: Plan, put: &PutBlock, envelope: &Bytes) -> bool {
+        let Plan { epoch, direct, relayer, mut others } = plan;
+        let began = Instant::now();
+        let send = |node: NodeId| self.send(epoch, node, put.clone(), envelope.clone());
+        let first = |node: &NodeId| {
+            if Some(*node) == relayer {
+                self.send_for_relay(epoch, *node, put.clone(), others.clone(), envelope.clone())
+            } else {
+                send(*node)
+            }
+        };
+        let mut calls: FuturesUnordered<BlockCall> = direct.iter().map(first).collect();
+        let (mut wanted, mut passed) = (direct.len(), false);
+        let all = [&direct[..], &others[..]].concat();
+        let mut silent = direct;
+        let mut check_at = began + if relayer.is_none() { STANDBY_TIMEOUT } else { OUTRUN_INTERVAL };
+        while wanted > 0 {
+            // Biased, so that a ready reply wins over the timer. The timer cannot starve, because each call ends once.
+            let next = tokio::select! { biased;
+                next = calls.next() => next,
+                () = tokio::time::sleep_until(check_at), if !others.is_empty() => {
+                    check_at = Instant::now() + OUTRUN_INTERVAL;
+                    if !silent.iter().any(|node| self.is_overdue(*node, &all, envelope.len(), began)) {
+                        continue;
+                    }
+                    for node in &silent {
+                        self.cluster.suspect(*node);
+                        self.cluster.pool().meter(*node).backlog(Upload).mark_overdue();
+                    }
+                    silent.extend(&others);
+                    calls.extend(others.drain(..).map(send));
+                    continue;
+                }
+            };
+            let Some((node, answer)) = next else { return false };
+            silent.retain(|other| *other != node);
+            match answer {
+                Ok(passes) => {
+                    wanted -= 1;
+                    passed |= passes;
+                }
+                // The ordinary write reports the conflict.
+                Err(error) if error.is_conflict() => return false,
+                Err(error) => {
+                    tracing::debug!(node = %node.short(), %error, "cannot relay a block");
+                    if matches!(error, RpcError::Remote { code: RemoteCode::Unsupported, .. }) {
+                        // A node of an earlier release stores blocks, but cannot relay them.
+                        silent.push(node);
+                        calls.push(send(node));
+                    }
+                    silent.extend(&others);
+                    calls.extend(others.drain(..).map(send));
+                }
+            }
+        }
+        match relayer {
+            Some(_) if passed || others.is_empty() => {}
+            // Clients go first. The others fetch the block as a repair.
+            Some(relayer) if self.cluster.pool().flow().is_saturated() => {
+                self.declined.lock().insert(relayer, Instant::now());
+                self.send_reference(epoch, others, &put.reference);
+            }
+            Some(_) => {
+                silent.extend(&others);
+                calls.extend(others.drain(..).map(send));
+            }
+            None => self.send_reference(epoch, others, &put.reference),
+        }
+        self.stragglers.detach(&self.cluster, calls, silent, envelope.len(), Some(&put.reference));
+        true
+    }
+
+    /// Sends nodes the reference in the background. One that misses it gets it by table sync.
+    fn send_reference(&self, epoch: u64, nodes: Vec<NodeId>, reference: &RowBytes) {
+        let refer = Arc::new(ReferBlocks { references: vec![reference.clone()] });
+        let call = calls::broadcast(&self.cluster, epoch, &refer, &Bytes::new());
+        stragglers::detach(&self.cluster, nodes.into_iter().map(call).collect());
+    }
+
+    fn send(&self, epoch: u64, node: NodeId, put: PutBlock, envelope: Bytes) -> BlockCall {
+        let cluster = self.cluster.clone();
+        Box::pin(async move {
+            let done = cluster.call_at(epoch, node, &put, Body::from(envelope), CALL_DEADLINE).await;
+            (node, done.map(|_| false))
+        })
+    }
+
+    fn send_for_relay(
+        &self,
+        epoch: u64,
+        node: NodeId,
+        put: PutBlock,
+        others: Vec<NodeId>,
+        envelope: Bytes,
+    ) -> BlockCall {
+        let (cluster, pass) = (self.cluster.clone(), PassBlock { put, others });
+        Box::pin(async move {
+            let done = cluster.call_at(epoch, node, &pass, Body::from(envelope), CALL_DEADLINE).await;
+            (node, done.map(|(reply, _)| reply.passes))
+        })
+    }
+}

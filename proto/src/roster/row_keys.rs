@@ -1,0 +1,97 @@
+//! A gateway's keys, and the record of the rows that it has rejected (`common/docs/encryption.md`).
+//!
+//! [`crate::cluster::Cluster`] uses them in every call, so no code above it handles a sealed row, and none can send an open one.
+
+use crate::error::RpcError;
+use crate::roster::trust::Trust;
+use bytes::Bytes;
+use hayloft_common::crypt::Keys;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::planted::PlantedBugs;
+use hayloft_common::sealing::RejectedRow;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// The rows of one storage node that this gateway has rejected since it started.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rejections {
+    pub count: u64,
+    pub last: RejectedRow,
+    /// By `Env::now`.
+    pub last_at: Duration,
+    /// When the rejections began, or began again after a pause of [`Rejections::RECENT`].
+    pub first_at: Duration,
+}
+
+impl Rejections {
+    /// How long a rejection counts as a present problem.
+    pub const RECENT: Duration = Duration::from_hours(1);
+}
+
+/// Shared by the calls of one quorum read. Replicas normally send the same bytes, so a long reply such as a listing is opened once.
+#[derive(Default)]
+pub(crate) struct OpenedReply(OnceLock<(Bytes, Bytes)>);
+
+impl OpenedReply {
+    /// A shorter reply is opened faster than it is remembered.
+    const MIN_LEN: usize = 4 << 10;
+
+    /// The open form of an encoded reply, if another node has sent the same.
+    pub(crate) fn get(&self, sealed: &Bytes) -> Option<&Bytes> {
+        self.0.get().filter(|(known, _)| known == sealed).map(|(_, open)| open)
+    }
+
+    /// Remembers a reply of which no row was rejected.
+    pub(crate) fn set(&self, sealed: &Bytes, open: impl FnOnce() -> Bytes) {
+        if sealed.len() >= Self::MIN_LEN {
+            self.0.get_or_init(|| (sealed.clone(), open()));
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Sealer {
+    /// The keys for the roster with this digest. `None` if it has no share for this gateway.
+    keys: Mutex<Option<(Hash, Option<Arc<Keys>>)>>,
+    rejections: Mutex<BTreeMap<NodeId, Rejections>>,
+}
+
+impl Sealer {
+    /// `None` without a roster. With one, there are keys even if nothing is encrypted yet: they recognize the first sealed row.
+    pub(crate) fn keys(&self, trust: &Trust, planted: PlantedBugs) -> Result<Option<Arc<Keys>>, RpcError> {
+        let Some(roster) = trust.roster() else { return Ok(None) };
+        let mut cached = self.keys.lock();
+        cached.take_if(|(digest, _)| *digest != roster.digest());
+        let (_, keys) = cached.get_or_insert_with(|| {
+            let state = roster.key_state();
+            let keys = if state.is_encrypted() {
+                trust.key().and_then(|key| roster.ring_for(key)).map(|ring| Keys::new(&ring, state.oldest))
+            } else {
+                Some(Keys::default())
+            };
+            (roster.digest(), keys.map(|keys| Arc::new(keys.with_bugs(planted))))
+        });
+        keys.clone().map(Some).ok_or_else(|| RpcError::StaleKeys {
+            reason: "this gateway has not received the cluster's keys: start another gateway, or run `hayloft rotate`".into(),
+        })
+    }
+
+    pub(crate) fn reject(&self, node: NodeId, row: &RejectedRow, now: Duration) {
+        let mut all = self.rejections.lock();
+        let count = all.get(&node).map_or(0, |rejections| rejections.count) + 1;
+        let recent = all.get(&node).filter(|known| now.saturating_sub(known.last_at) < Rejections::RECENT);
+        let first_at = recent.map_or(now, |known| known.first_at);
+        all.insert(node, Rejections { count, last: row.clone(), last_at: now, first_at });
+        // A node can send any number of them.
+        if count.is_power_of_two() {
+            tracing::warn!(node = %node.short(), count, error = %row, "a storage node sent a row that failed authentication");
+        }
+    }
+
+    pub(crate) fn rejections(&self) -> BTreeMap<NodeId, Rejections> {
+        self.rejections.lock().clone()
+    }
+}

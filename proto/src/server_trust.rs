@@ -1,0 +1,111 @@
+//! The certificate verifier for HTTPS servers, shared by the gateway and the CLI. Cluster members verify each other by their keys instead
+//! ([`crate::transport::secure`]).
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use std::sync::Arc;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the CA certificates cannot be used: {reason}. Provide a PEM file that contains -----BEGIN CERTIFICATE-----"
+)]
+pub struct InvalidCertificates {
+    pub reason: String,
+}
+
+/// What is checked when a server presents one of the operator's certificates itself, as one with a self-signed certificate does. The
+/// handshake always proves that the server holds its private key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExactMatch {
+    /// Nothing else. For unattended connections: the default certificate of a NAS seldom has its name, and its expiry must not stop backups.
+    Pinned,
+    /// The host name and the validity period, as for any certificate.
+    NameAndDates,
+}
+
+/// Returns a configuration that trusts the CAs in `system`, and the certificates in `pem` as CAs or as a server's own.
+pub fn client_config(
+    system: Vec<CertificateDer<'static>>,
+    pem: Option<&[u8]>,
+    exact_match: ExactMatch,
+) -> Result<ClientConfig, InvalidCertificates> {
+    let invalid = |error: &dyn std::error::Error| InvalidCertificates { reason: error.to_string() };
+    let given: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.unwrap_or_default()).collect();
+    let given = given.map_err(|error| invalid(&error))?;
+    if pem.is_some() && given.is_empty() {
+        return Err(InvalidCertificates { reason: "it contains no certificate".into() });
+    }
+    let mut roots = RootCertStore::empty();
+    // System certificates that cannot be parsed stay untrusted.
+    roots.add_parsable_certificates(system);
+    for certificate in &given {
+        roots.add(certificate.clone()).map_err(|error| invalid(&error))?;
+    }
+    let builder = ClientConfig::builder();
+    let algorithms = builder.crypto_provider().signature_verification_algorithms;
+    let verifier = Verifier { roots, given, exact_match, algorithms };
+    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
+}
+
+/// `openssl req -x509` marks a self-signed certificate as a CA, and rustls's own verifier rejects a CA as a server certificate.
+#[derive(Debug)]
+struct Verifier {
+    roots: RootCertStore,
+    given: Vec<CertificateDer<'static>>,
+    exact_match: ExactMatch,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let is_given = self.given.iter().any(|given| given == end_entity);
+        if is_given && self.exact_match == ExactMatch::Pinned {
+            return Ok(ServerCertVerified::assertion());
+        }
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        let algorithms = self.algorithms.all;
+        match verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)
+        {
+            // "CA used as a server certificate" arrives as `Other`. The validity period is checked before both.
+            Err(Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer))
+                if is_given => {}
+            result => result?,
+        }
+        verify_server_name(&parsed, server_name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,224 @@
+//! The bridge in every storage node: it joins two incoming TCP connections, so that a member can call a node that accepts none
+//! (`common/docs/membership.md`, "Bridges").
+//!
+//! Tickets are only handed out over authenticated calls, so only members are served. The two ends run their own TLS and
+//! handshake through the joined connections: a bridge can delay or end them, but not read or change them. What it carries to and from other
+//! zones counts against this node's rate limits.
+
+use crate::error::{RemoteCode, RpcError};
+use crate::limits::Limits;
+use crate::message::bridge::{Callback, OpenBridge, Ticket};
+use crate::roster::trust::Trust;
+use crate::transport::concurrency_limit::Gate;
+use crate::transport::flow_control::paced::Traffic;
+use crate::transport::flow_control::{Direction, Flow};
+use crate::transport::handshake::hello::{Kind, Role};
+use crate::transport::secure::Way;
+use hayloft_common::env::{Accepted, BoxStream, Env};
+use hayloft_common::id::NodeId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// After this time a poll is answered without callers, and the node polls again.
+pub(crate) const POLL_TIME: Duration = Duration::from_mins(5);
+/// Callbacks that wait for one node's next poll.
+const MAX_QUEUED: usize = 256;
+/// Bytes in memory for each direction of a connection.
+const SMALL_BUFFER: usize = 16 << 10;
+const BULK_BUFFER: usize = 128 << 10;
+
+/// See the module's head.
+pub struct Bridge {
+    env: Env,
+    trust: Arc<Trust>,
+    limits: Arc<Limits>,
+    flow: Arc<Flow>,
+    connections: Arc<Gate>,
+    nodes: Mutex<BTreeMap<NodeId, Polling>>,
+    tickets: Mutex<BTreeMap<Ticket, oneshot::Sender<(Accepted, Way)>>>,
+}
+
+/// A node that can be called back.
+#[derive(Default)]
+struct Polling {
+    /// Wakes its newest poll. An older one may be on a connection whose NAT mapping is gone.
+    wake: Option<oneshot::Sender<()>>,
+    /// When its last poll was answered. It stays reachable while the next one is on its way.
+    answered: Option<Duration>,
+    queue: Vec<Callback>,
+}
+
+/// A connection that is expected with a ticket. Dropping it invalidates the ticket.
+pub(crate) struct Expected {
+    bridge: Arc<Bridge>,
+    ticket: Ticket,
+    bulk: bool,
+    arrival: oneshot::Receiver<(Accepted, Way)>,
+}
+
+impl Expected {
+    pub(crate) async fn arrive(mut self) -> io::Result<(Accepted, Way)> {
+        let Ok(Ok((accepted, way))) = timeout(self.bridge.limits.connect_timeout, &mut self.arrival).await
+        else {
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "the node did not call back"));
+        };
+        if self.bulk {
+            accepted.socket.tune_for_bulk();
+        }
+        Ok((accepted, way))
+    }
+}
+
+impl Drop for Expected {
+    fn drop(&mut self) {
+        self.bridge.tickets.lock().remove(&self.ticket);
+    }
+}
+
+impl Bridge {
+    pub(crate) fn new(env: Env, trust: Arc<Trust>, limits: Arc<Limits>, flow: Arc<Flow>) -> Arc<Self> {
+        let connections = Gate::new(limits.max_bridged);
+        Arc::new(Self {
+            env,
+            trust,
+            limits,
+            flow,
+            connections,
+            nodes: Mutex::default(),
+            tickets: Mutex::default(),
+        })
+    }
+
+    /// The node's flow control, which its server shares.
+    pub(crate) fn flow(&self) -> &Arc<Flow> {
+        &self.flow
+    }
+
+    /// Answers a poll of `node`.
+    pub async fn await_callers(&self, node: NodeId) -> Vec<Callback> {
+        let (wake, woken) = oneshot::channel();
+        let is_idle = {
+            let mut nodes = self.nodes.lock();
+            let polling = nodes.entry(node).or_default();
+            polling.wake = Some(wake);
+            polling.queue.is_empty()
+        };
+        if is_idle && matches!(timeout(POLL_TIME, woken).await, Ok(Err(_))) {
+            // A newer poll has taken its place.
+            return Vec::new();
+        }
+        let mut nodes = self.nodes.lock();
+        let polling = nodes.entry(node).or_default();
+        polling.answered = Some(self.env.now());
+        std::mem::take(&mut polling.queue)
+    }
+
+    /// Asks `target` to dial this node.
+    pub(crate) fn call_back(self: &Arc<Self>, target: NodeId, bulk: bool) -> Result<Expected, RpcError> {
+        let mut nodes = self.nodes.lock();
+        let is_recent = |at: Duration| self.env.now().saturating_sub(at) < self.limits.connect_timeout;
+        let polling = nodes.get_mut(&target).filter(|polling| {
+            polling.wake.as_ref().is_some_and(|wake| !wake.is_closed())
+                || polling.answered.is_some_and(is_recent)
+        });
+        let Some(polling) = polling else {
+            nodes.remove(&target);
+            return Err(RpcError::remote(RemoteCode::NotFound, "that node is not connected to this bridge"));
+        };
+        if polling.queue.len() >= MAX_QUEUED {
+            return Err(RpcError::Overloaded { what: format!("{MAX_QUEUED} callers wait for that node") });
+        }
+        let expected = self.expect(bulk);
+        polling.queue.push(Callback { ticket: expected.ticket, bulk });
+        if polling.wake.take().is_some_and(|wake| wake.send(()).is_ok()) {
+            polling.answered = Some(self.env.now());
+        }
+        Ok(expected)
+    }
+
+    fn expect(self: &Arc<Self>, bulk: bool) -> Expected {
+        let ticket = Ticket(self.env.random_bytes().into());
+        let (arrived, arrival) = oneshot::channel();
+        self.tickets.lock().insert(ticket, arrived);
+        Expected { bridge: self.clone(), ticket, bulk, arrival }
+    }
+
+    /// Answers `caller`'s request for a connection, and carries that connection until either end closes it or is removed.
+    pub fn open(self: &Arc<Self>, caller: NodeId, request: &OpenBridge) -> Result<Ticket, RpcError> {
+        let OpenBridge { target, bulk } = *request;
+        let permit = self.connections.enter().ok_or_else(|| match self.limits.max_bridged {
+            0 => RpcError::remote(RemoteCode::NotFound, "this node is not a bridge (rpc_bridge = false)"),
+            limit => RpcError::Overloaded { what: format!("{limit} connections are bridged already") },
+        })?;
+        let (far, near) = (self.call_back(target, bulk)?, self.expect(bulk));
+        let (ticket, this) = (near.ticket, self.clone());
+        self.env.spawn("bridged connection", async move {
+            let _permit = permit;
+            let carry = async {
+                let (near, far) = futures::future::try_join(near.arrive(), far.arrive()).await?;
+                let kind = if bulk { Kind::Bulk } else { Kind::Small };
+                let role = if this.flow.is_storage_node(caller) { Role::Storage } else { Role::Gateway };
+                let near = this.pace(near, Traffic { hop: caller, kind, caller: role, answers: Direction::Upload });
+                let far = this.pace(far, Traffic { hop: target, kind, caller: role, answers: Direction::Download });
+                this.splice(near, far, if bulk { BULK_BUFFER } else { SMALL_BUFFER }).await
+            };
+            let result = tokio::select! { biased;
+                result = carry => result,
+                () = this.trust.revoked(caller) => Ok(()),
+                () = this.trust.revoked(target) => Ok(()),
+            };
+            tracing::debug!(caller = %caller.short(), target = %target.short(), ?result, "a bridged connection ended");
+        });
+        Ok(ticket)
+    }
+
+    /// Takes a connection that presented a ticket. False if the ticket is unknown, used or expired.
+    pub(crate) fn accept(&self, ticket: Ticket, accepted: Accepted, way: Way) -> bool {
+        let expected = self.tickets.lock().remove(&ticket);
+        expected.is_some_and(|expected| expected.send((accepted, way)).is_ok())
+    }
+
+    fn pace(&self, (accepted, way): (Accepted, Way), traffic: Traffic) -> BoxStream {
+        match way {
+            Way::Network => self.flow.pace(accepted.stream, accepted.socket, traffic),
+            Way::LocalSocket => accepted.stream,
+        }
+    }
+
+    async fn splice(&self, near: BoxStream, far: BoxStream, buffer: usize) -> io::Result<()> {
+        // Both ends send pings, and give up at about this time. This only frees a connection whose ends have both vanished.
+        let stall = self.limits.dead_after * 3;
+        let ((near_in, near_out), (far_in, far_out)) = (tokio::io::split(near), tokio::io::split(far));
+        let both = futures::future::try_join(
+            copy(near_in, far_out, buffer, stall),
+            copy(far_in, near_out, buffer, stall),
+        );
+        both.await.map(|_| ())
+    }
+}
+
+async fn copy(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    buffer: usize,
+    stall: Duration,
+) -> io::Result<()> {
+    let mut bytes = Vec::with_capacity(buffer);
+    while timeout(stall, from.read_buf(&mut bytes)).await?? > 0 {
+        let mut rest = &bytes[..];
+        while !rest.is_empty() {
+            if timeout(stall, to.write_buf(&mut rest)).await?? == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+        }
+        timeout(stall, to.flush()).await??;
+        bytes.clear();
+    }
+    timeout(stall, to.shutdown()).await?
+}

@@ -1,0 +1,81 @@
+//! When a connection is pinged, and when its silence means that it is dead. Pure.
+//!
+//! Whatever arrives shows that the peer is alive, so only a quiet connection is pinged. The calling end goes first, which spares the
+//! answering end its own pings. An idle bulk connection is pinged rarely: the small connection to the same peer notices an outage.
+
+use crate::limits::Limits;
+use crate::transport::multiplex::End;
+use std::time::Duration;
+
+/// The quiet time before a ping, in ping intervals. A bridge closes a connection after ten.
+const QUIET_INTERVALS: u32 = 2;
+const IDLE_BULK_INTERVALS: u32 = 8;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Alive,
+    Ping,
+    Dead,
+}
+
+/// How a connection is being used.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Activity {
+    Small,
+    Bulk,
+    IdleBulk,
+}
+
+/// `unanswered` is the age of the oldest ping since anything was heard.
+pub(crate) fn check(
+    limits: &Limits,
+    end: End,
+    activity: Activity,
+    silence: Duration,
+    unanswered: Option<Duration>,
+) -> Verdict {
+    let intervals = match activity {
+        Activity::Small => QUIET_INTERVALS,
+        Activity::Bulk => 1,
+        Activity::IdleBulk => IDLE_BULK_INTERVALS,
+    };
+    let quiet = limits.ping_interval * (intervals + u32::from(end == End::Answerer));
+    match unanswered {
+        Some(age) if silence >= limits.dead_after && age + limits.ping_interval >= limits.dead_after => {
+            Verdict::Dead
+        }
+        // This process was paused. What waits in its socket may be too old to be acted on.
+        None if silence >= limits.ping_interval * IDLE_BULK_INTERVALS + limits.dead_after => Verdict::Dead,
+        None if silence >= quiet => Verdict::Ping,
+        _ => Verdict::Alive,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds of silence after which a connection is pinged, and after which it is dead.
+    fn times(end: End, activity: Activity) -> (u64, u64) {
+        let (limits, secs) = (Limits::default(), Duration::from_secs);
+        let ping =
+            (0..99).find(|at| check(&limits, end, activity, secs(*at), None) == Verdict::Ping).unwrap();
+        let is_dead =
+            |at: &u64| check(&limits, end, activity, secs(*at), Some(secs(at - ping))) == Verdict::Dead;
+        (ping, (ping..99).find(is_dead).unwrap())
+    }
+
+    #[test]
+    fn a_ping_always_has_seven_seconds() {
+        assert_eq!(times(End::Caller, Activity::Bulk), (3, 10));
+        assert_eq!(times(End::Caller, Activity::Small), (6, 13));
+        assert_eq!(times(End::Answerer, Activity::Small), (9, 16));
+        assert_eq!(times(End::Caller, Activity::IdleBulk), (24, 31));
+    }
+
+    #[test]
+    fn a_paused_process_gives_up_its_connections() {
+        let pause = Duration::from_secs(34);
+        assert_eq!(check(&Limits::default(), End::Answerer, Activity::Small, pause, None), Verdict::Dead);
+    }
+}

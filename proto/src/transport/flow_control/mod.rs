@@ -1,0 +1,123 @@
+//! Flow control of a process's link to other zones (`common/docs/flow-control.md`). Uploads, downloads, relaying, repair and bridging all
+//! share one [`Flow`].
+//!
+//! - [`window`] bounds the blocks in flight. What does not fit waits before its call starts, which slows the clients.
+//! - `budget` and `paced` keep the host's rate limits, and put clients before repair.
+//! - `backlog` estimates how long each peer needs for what it was given, so that blocks go where the queue is shortest.
+//! - `progress` replaces fixed deadlines: a transfer fails only when its connection stops moving.
+
+pub(crate) mod backlog;
+mod budget;
+pub(crate) mod paced;
+pub(crate) mod progress;
+pub mod window;
+mod zones;
+
+pub use crate::message::flow::Usage;
+pub use budget::MIN_LIMIT;
+
+use budget::Budget;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::ActiveLayout;
+use parking_lot::RwLock;
+use std::sync::Arc;
+use std::time::Duration;
+use window::Window;
+use zones::Zones;
+
+/// A direction of the link, as this process sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    Upload,
+    Download,
+}
+
+/// Limits for traffic to and from other zones, in bytes per second on the wire.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RateLimits {
+    pub upload: Option<u64>,
+    pub download: Option<u64>,
+}
+
+/// Traffic to and from other zones over the last ten seconds, in bytes per second on the wire.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rates {
+    pub upload: u64,
+    pub download: u64,
+}
+
+/// See the module's head. Arrays hold the upload, then the download.
+#[derive(Debug, Default)]
+pub struct Flow {
+    windows: [Arc<Window>; 2],
+    budgets: [Budget; 2],
+    zones: RwLock<Zones>,
+}
+
+impl Flow {
+    pub fn window(&self, direction: Direction) -> &Arc<Window> {
+        &self.windows[direction as usize]
+    }
+
+    fn budget(&self, direction: Direction) -> &Budget {
+        &self.budgets[direction as usize]
+    }
+
+    /// Takes effect at once, on open connections too. A limit below [`MIN_LIMIT`] counts as that.
+    pub fn set_limits(&self, limits: RateLimits) {
+        for (budget, limit) in self.budgets.iter().zip([limits.upload, limits.download]) {
+            budget.set_limit(limit.map(|limit| limit.max(MIN_LIMIT)));
+        }
+    }
+
+    pub fn limits(&self) -> RateLimits {
+        let [upload, download] = self.budgets.each_ref().map(Budget::limit);
+        RateLimits { upload, download }
+    }
+
+    /// On a storage node, these include the gateways on its machine.
+    pub fn rates(&self) -> Rates {
+        let [upload, download] = self.budgets.each_ref().map(Budget::rate);
+        Rates { upload, download }
+    }
+
+    /// Whether clients are queueing for the link in either direction.
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.budgets.iter().any(Budget::is_saturated)
+    }
+
+    /// On a gateway: its usage since the last call, for the node on its machine.
+    pub(crate) fn take_usage(&self) -> [Usage; 2] {
+        self.budgets.each_ref().map(Budget::take_usage)
+    }
+
+    /// On a storage node: charges the usage of a gateway on its machine. Returns how long the machine must pause to stay within its limits.
+    pub fn add_usage(&self, usage: [Usage; 2]) -> [Duration; 2] {
+        std::array::from_fn(|index| self.budgets[index].add_usage(usage[index]))
+    }
+
+    /// On a gateway: obeys the answer of [`Flow::add_usage`].
+    pub(crate) fn pause(&self, pauses: [Duration; 2]) {
+        self.budgets.iter().zip(pauses).for_each(|(budget, pause)| budget.pause(pause));
+    }
+
+    /// Takes the zones of the storage nodes from a layout. `own` is this process's zone, if it has one.
+    pub(crate) fn set_zones(&self, own: Option<&str>, layout: &ActiveLayout) {
+        let nodes = layout.current.roles.iter().map(|(node, role)| (*node, role.zone.clone()));
+        self.zones.write().set_nodes(own, nodes.collect());
+    }
+
+    /// Records the zone that a gateway has announced.
+    pub fn set_gateway_zone(&self, gateway: NodeId, zone: String) {
+        self.zones.write().set_gateway(gateway, zone);
+    }
+
+    pub(crate) fn is_storage_node(&self, peer: NodeId) -> bool {
+        self.zones.read().is_storage_node(peer)
+    }
+
+    /// Whether traffic with `peer` crosses the link.
+    pub(crate) fn is_remote(&self, peer: NodeId) -> bool {
+        self.zones.read().is_remote(peer)
+    }
+}

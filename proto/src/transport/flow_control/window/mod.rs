@@ -1,0 +1,209 @@
+//! The window of one direction of the link: how many bytes of blocks are in flight, for all transfers together.
+//!
+//! It holds what the link delivers in `QUEUE_TIME`. Blocks that do not fit wait in order, before their calls start. A [`Transfer`] decides
+//! how many blocks one upload or download offers: twice the bandwidth-delay product beyond its minimum, but only one while the window is full.
+//! The delay is the round trip of pings, so queued blocks cannot enlarge their own window.
+
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+/// The window holds what the link delivers in this time, within the bounds below.
+const QUEUE_TIME: Duration = Duration::from_secs(1);
+/// Four blocks of the default size, with their envelopes: two for each of two peers.
+const MIN_BYTES: usize = (4 << 20) + (64 << 10);
+const MAX_BYTES: usize = 256 << 20;
+/// Blocks up to this size have a queue of their own, so that a thumbnail does not wait behind a backup.
+const SMALL_BYTES: usize = 128 << 10;
+/// The most that one transfer has in flight. It fills 1 Gbit/s up to a round trip of about 150 ms.
+const MAX_TRANSFER_BYTES: usize = 20 << 20;
+/// The most blocks of one transfer, however small they are. Each is a call to a node.
+const MAX_TRANSFER_BLOCKS: usize = 32;
+/// Multiples of the bandwidth-delay product for a transfer. One that limits the rate doubles with each round trip.
+const GAIN: f64 = 2.0;
+/// Below this round trip, a transfer keeps its minimum.
+const MIN_ROUND_TRIP: Duration = Duration::from_millis(3);
+/// A longer round trip is mostly a router's queue, which more blocks would only lengthen.
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(400);
+/// A block that takes more round trips than this has waited at a bottleneck, so its rate is all that the path carries.
+const QUEUED_ROUND_TRIPS: u32 = 3;
+/// Each such block leaves at least this part of the estimate, so that one straggler does not close the window.
+const DECAY: f64 = 0.75;
+/// An estimate is forgotten after this long without a delivery.
+const ESTIMATE_LIFETIME: Duration = Duration::from_mins(10);
+
+/// The bytes that a transfer has beyond its minimum, at `rate` bytes per second.
+fn allowance(rate: f64, round_trip: Duration) -> usize {
+    if round_trip < MIN_ROUND_TRIP {
+        return 0;
+    }
+    ((GAIN * rate * round_trip.min(MAX_ROUND_TRIP).as_secs_f64()) as usize).min(MAX_TRANSFER_BYTES)
+}
+
+/// The queue that a block takes, and its permits there. Two blocks always fit, whatever their size.
+fn queue_and_permits(bytes: usize) -> (usize, usize) {
+    (usize::from(bytes > SMALL_BYTES), bytes.min(MIN_BYTES / 2))
+}
+
+/// See the module's head. It outlives transfers, so a new one starts at the rate of the last.
+#[derive(Debug)]
+pub struct Window {
+    /// For small blocks and for large ones. A permit is a byte.
+    queues: [Semaphore; 2],
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// The permits that exist in each queue, taken or not.
+    sizes: [usize; 2],
+    /// Bytes per second.
+    rate: f64,
+    /// All bytes delivered so far, and when the last were.
+    delivered: u64,
+    delivered_at: Instant,
+}
+
+impl State {
+    fn rate(&self) -> f64 {
+        if self.delivered_at.elapsed() > ESTIMATE_LIFETIME { 0.0 } else { self.rate }
+    }
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        let state = State { sizes: [MIN_BYTES; 2], rate: 0.0, delivered: 0, delivered_at: Instant::now() };
+        Self { queues: [MIN_BYTES; 2].map(Semaphore::new), state: Mutex::new(state) }
+    }
+}
+
+impl Window {
+    /// Waits until a block of about `bytes` fits. `round_trip` is that of the nodes that it waits for.
+    pub async fn admit(&self, bytes: usize, round_trip: Duration) -> InFlight<'_> {
+        let (queue, permits) = queue_and_permits(bytes);
+        self.resize(queue, 0);
+        // The semaphores are never closed.
+        if let Ok(permit) = self.queues[queue].acquire_many(permits as u32).await {
+            permit.forget();
+        }
+        let delivered_before = self.state.lock().delivered;
+        InFlight { window: self, queue, permits, round_trip, began: Instant::now(), delivered_before }
+    }
+
+    /// Whether a block of `bytes` would be admitted at once.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        let (queue, permits) = queue_and_permits(bytes);
+        self.queues[queue].available_permits() >= permits
+    }
+
+    /// How long the link needs for `bytes`. `None` if its rate is unknown.
+    pub(crate) fn time_for(&self, bytes: usize) -> Option<Duration> {
+        Duration::try_from_secs_f64(bytes as f64 / self.state.lock().rate()).ok()
+    }
+
+    /// The bytes beyond its minimum that a transfer needs to fill the link over `round_trip`.
+    pub fn allowance(&self, round_trip: Duration) -> usize {
+        allowance(self.state.lock().rate(), round_trip)
+    }
+
+    /// Takes back `returned` permits, and brings a queue as close to the size for the current rate as its free permits allow.
+    fn resize(&self, queue: usize, returned: usize) {
+        let mut state = self.state.lock();
+        let wanted = ((state.rate() * QUEUE_TIME.as_secs_f64()) as usize).clamp(MIN_BYTES, MAX_BYTES);
+        let size = state.sizes[queue] - returned;
+        state.sizes[queue] = if wanted >= size {
+            self.queues[queue].add_permits(wanted - size);
+            wanted
+        } else {
+            size - self.queues[queue].forget_permits(size - wanted)
+        };
+    }
+}
+
+/// A block that takes room in a window until it is dropped.
+pub struct InFlight<'a> {
+    window: &'a Window,
+    queue: usize,
+    permits: usize,
+    round_trip: Duration,
+    began: Instant,
+    delivered_before: u64,
+}
+
+impl InFlight<'_> {
+    /// The block has arrived, and had `bytes`. All that arrived while it was in flight is a sample of the rate.
+    pub fn delivered(self, bytes: usize) {
+        let took = self.began.elapsed();
+        if took < self.round_trip / 2 {
+            // A nearer node had it, so it says nothing about the distant path.
+            return;
+        }
+        let mut state = self.window.state.lock();
+        state.delivered += bytes as u64;
+        let sample = (state.delivered - self.delivered_before) as f64 / took.as_secs_f64().max(1e-6);
+        // Without a queue, a low sample only shows that there was little to send.
+        let has_queued = took > self.round_trip.min(MAX_ROUND_TRIP) * QUEUED_ROUND_TRIPS;
+        state.rate = sample.max(state.rate() * if has_queued { DECAY } else { 1.0 });
+        state.delivered_at = Instant::now();
+    }
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.window.resize(self.queue, self.permits);
+    }
+}
+
+/// How many blocks one upload or download offers to a [`Window`]. One that is refused has blocks in flight, and asks again when one has
+/// arrived.
+pub struct Transfer {
+    window: Arc<Window>,
+    min_blocks: usize,
+    /// The longest round trip of its blocks so far. `None` while none has crossed the link.
+    round_trip: Option<Duration>,
+}
+
+impl Transfer {
+    /// A transfer that has `min_blocks` blocks in flight unless the window is full.
+    pub fn new(window: &Arc<Window>, min_blocks: usize) -> Self {
+        Self { window: window.clone(), min_blocks, round_trip: None }
+    }
+
+    /// Records the round trip of a block that starts, as [`crate::quorum::distance::round_trip`] gives it.
+    pub fn note_round_trip(&mut self, round_trip: Option<Duration>) {
+        self.round_trip = self.round_trip.max(round_trip);
+    }
+
+    /// Whether a block of `bytes` may start while the transfer has `held` others.
+    pub fn admits(&self, held: usize, bytes: usize) -> bool {
+        let Some(round_trip) = self.round_trip.filter(|_| held > 0) else { return held < self.min_blocks };
+        let size = (self.min_blocks * bytes + self.window.allowance(round_trip)).min(MAX_TRANSFER_BYTES);
+        let fits = held < MAX_TRANSFER_BLOCKS && (held + 1) * bytes <= size;
+        (held < self.min_blocks || fits) && self.window.has_room(bytes)
+    }
+}
+
+/// The bytes beyond its minimum that a download's reader has use for. Fetched blocks stay in memory until they are read, so a slow
+/// reader must not get the window of a fast link.
+#[derive(Default)]
+pub struct ReadAhead {
+    bytes: usize,
+}
+
+impl ReadAhead {
+    /// The reader needed `took` to consume `bytes`. Growth is limited to what was read, because socket buffers make any reader look
+    /// fast at first.
+    pub fn consumed(&mut self, transfer: &Transfer, bytes: usize, took: Duration) {
+        let rate = bytes as f64 / took.as_secs_f64().max(1e-6);
+        self.bytes = (self.bytes + bytes).min(allowance(rate, transfer.round_trip.unwrap_or_default()));
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,155 @@
+//! The side of the machine that joins.
+
+use super::wire::{self, JOIN_TIMEOUT, JoinRefusal, Probe, Reply, Request};
+use crate::limits::MAX_HEAD;
+use crate::message::membership::PeerInfo;
+use crate::roster::file::SavedRoster;
+use crate::roster::{
+    Authority, Entry, Invitation, InvitationState, MachineKeys, Roster, SigningKey, Statement, Token,
+};
+use crate::transport::preamble;
+use crate::transport::secure::{Secure, Way};
+use hayloft_common::env::Env;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a machine has not joined.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// The request may have been carried out.
+    #[error(
+        "cannot reach the cluster at {address}: {reason}. Check that its storage node runs there and that its router forwards \
+         that TCP port to it, then run this command again"
+    )]
+    Unreachable { address: String, reason: io::Error },
+    #[error(transparent)]
+    Refused(#[from] JoinRefusal),
+    #[error(
+        "the machine at {address} does not belong to the cluster that made this token: ask for a new token"
+    )]
+    Impostor { address: String },
+}
+
+/// What a token is good for.
+#[derive(Clone, Debug)]
+pub struct Offer {
+    pub authority: Authority,
+    pub invitation: Invitation,
+    /// The keys that have used the token. If they are this machine's, an interrupted join can be repeated with them.
+    pub used_by: Option<MachineKeys>,
+    /// The address at which the registrar answered.
+    pub address: String,
+    /// This machine's `ip:port` as the registrar saw it.
+    pub observed: String,
+}
+
+/// What a machine joins with. Its keys must be durable before they are sent, or a crash would waste the token.
+#[derive(Clone, Debug, Default)]
+pub struct Application {
+    pub node: Option<SigningKey>,
+    pub gateway: Option<SigningKey>,
+    /// Bytes for which the registrar stages a role in the layout.
+    pub capacity: Option<u64>,
+    pub probe: Option<Probe>,
+}
+
+/// The result of an admission.
+#[derive(Clone, Debug)]
+pub struct Joined {
+    /// For the roster files of the machine's daemons.
+    pub saved: SavedRoster,
+    /// The storage nodes that the registrar knows.
+    pub peers: Vec<PeerInfo>,
+}
+
+/// A machine that has a token.
+pub struct Applicant {
+    pub env: Env,
+    /// With any key: the signatures in the requests identify the machine.
+    pub secure: Arc<dyn Secure>,
+    pub token: Token,
+}
+
+impl Applicant {
+    /// Asks the registrar about the token, at each of its addresses until one answers. It changes nothing.
+    pub async fn inspect(&self) -> Result<Offer, JoinError> {
+        let mut best = None;
+        for address in &self.token.addresses {
+            match self.inspect_at(address).await {
+                Ok(offer) => return Ok(offer),
+                Err(error @ JoinError::Unreachable { .. }) => _ = best.get_or_insert(error),
+                // A private address may lead to another cluster's node, so the other addresses are still tried.
+                Err(
+                    error @ (JoinError::Refused(JoinRefusal::Unknown | JoinRefusal::WrongRegistrar)
+                    | JoinError::Impostor { .. }),
+                ) => best = Some(error),
+                Err(error) => return Err(error),
+            }
+        }
+        Err(best.unwrap_or(JoinRefusal::Unknown.into()))
+    }
+
+    async fn inspect_at(&self, address: &str) -> Result<Offer, JoinError> {
+        let (roster, reply) = self.request(address, None).await?;
+        let impostor = || JoinError::Impostor { address: address.to_owned() };
+        let invited = roster.invitation(self.token.key().id()).ok_or_else(impostor)?;
+        let used_by = match invited.state {
+            InvitationState::Used(keys) => Some(keys),
+            _ => None,
+        };
+        let (authority, invitation) = (roster.authority(), invited.invitation.clone());
+        Ok(Offer { authority, invitation, used_by, address: address.to_owned(), observed: reply.observed })
+    }
+
+    /// Uses the token.
+    pub async fn join(&self, offer: &Offer, application: Application) -> Result<Joined, JoinError> {
+        let Application { node, gateway, capacity, probe } = application;
+        let keys = MachineKeys {
+            node: node.as_ref().map(SigningKey::id),
+            gateway: gateway.as_ref().map(SigningKey::id),
+        };
+        let statement = Statement::Admit { invitation: offer.invitation.key, keys };
+        let admission = Entry::new(offer.authority, &statement, &self.token.key());
+        let admission = node
+            .iter()
+            .chain(&gateway)
+            .fold(admission, |entry, key| entry.countersigned(offer.authority, key));
+        let application = wire::Application { admission, capacity, probe };
+        let (roster, Reply { peers, .. }) = self.request(&offer.address, Some(application)).await?;
+        if !keys.iter().all(|key| roster.member(key).is_some()) {
+            return Err(JoinError::Impostor { address: offer.address.clone() });
+        }
+        let addresses = peers.iter().map(|peer| (peer.id, peer.addresses.clone())).collect();
+        Ok(Joined { saved: SavedRoster { roster, addresses }, peers })
+    }
+
+    async fn request(
+        &self,
+        address: &str,
+        application: Option<wire::Application>,
+    ) -> Result<(Roster, Reply), JoinError> {
+        let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "no answer");
+        let exchange = async {
+            let mut stream =
+                timeout(CONNECT_TIMEOUT, self.env.net.dial(address)).await.map_err(timed_out)??;
+            preamble::write_join(&mut stream).await?;
+            let mut secured =
+                self.secure.client(stream, Way::Network, None).await.map_err(io::Error::other)?;
+            let key = self.token.key();
+            let proof = key.sign(&wire::proof_bytes(&secured.binding)).into();
+            wire::send(&mut secured.stream, &Request { invitation: key.id(), proof, application }).await?;
+            wire::receive::<Result<Reply, JoinRefusal>>(&mut secured.stream, MAX_HEAD).await
+        };
+        let reply = timeout(CONNECT_TIMEOUT + JOIN_TIMEOUT, exchange).await.map_err(timed_out).flatten();
+        let reply =
+            reply.map_err(|reason| JoinError::Unreachable { address: address.to_owned(), reason })??;
+        match Roster::decode(&reply.roster) {
+            Ok(roster) if self.token.is_for(roster.authority().root) => Ok((roster, reply)),
+            _ => Err(JoinError::Impostor { address: address.to_owned() }),
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Makes one connection to a peer: directly if possible, otherwise through a bridge.
+
+use super::peer::{Endpoint, Peer, Route, State};
+use super::shared::Inner;
+use crate::error::{Refusal, RemoteCode, RpcError};
+use crate::message::bridge::{OpenBridge, Ticket};
+use crate::message::{self, Message};
+use crate::transport::body::Body;
+use crate::transport::client::Line;
+use crate::transport::flow_control::Direction;
+use crate::transport::flow_control::paced::Traffic;
+use crate::transport::frame::Request;
+use crate::transport::handshake::hello::Kind;
+use crate::transport::handshake::{self, GreetError, Greeted};
+use crate::transport::preamble;
+use crate::transport::secure::{Way, local_socket_name};
+use futures::FutureExt as _;
+use hayloft_common::env::{BoxStream, Socket};
+use hayloft_common::id::NodeId;
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Direct attempts run alone for this long, and bridges are asked again at this interval while those attempts hang.
+const DIRECT_HEAD_START: Duration = Duration::from_secs(1);
+/// For a bridge's answer, on a connection that is already open.
+const OPEN_DEADLINE: Duration = Duration::from_secs(2);
+/// Bridges asked per attempt.
+const MAX_BRIDGES: usize = 4;
+/// The first protocol version with bridges.
+pub(super) const BRIDGE_PROTOCOL: u16 = 2;
+
+pub(super) type Connected = (Greeted, Route);
+
+/// A node with an open, direct connection, which may serve as a bridge.
+struct Candidate {
+    id: NodeId,
+    line: Line,
+    endpoint: Endpoint,
+}
+
+impl Inner {
+    /// `on_lost` is called as soon as the kind of route that worked last has failed, so that calls need not wait for the other.
+    pub(super) async fn connect(
+        &self,
+        peer: &Peer,
+        kind: Kind,
+        on_lost: impl Fn(&GreetError),
+    ) -> Result<Connected, GreetError> {
+        if self.member.trust.role_of(peer.id) == Err(Refusal::Removed) {
+            return Err(GreetError::WeRefused { peer: peer.id, reason: Refusal::Removed });
+        }
+        let was_bridged = peer.route.lock().as_ref().map(|route| route.bridge().is_some());
+        let mut direct = pin!(self.connect_direct(peer, kind));
+        let mut delay = if was_bridged == Some(true) { Duration::ZERO } else { DIRECT_HEAD_START };
+        let (error, bridged) = loop {
+            if let Ok(result) = timeout(delay, &mut direct).await {
+                match result {
+                    Ok(connected) => return Ok(connected),
+                    Err(error) => break (error, self.connect_bridged(peer, kind).boxed()),
+                }
+            }
+            let mut bridged = self.connect_bridged(peer, kind).boxed();
+            let result = tokio::select! { biased;
+                result = &mut direct => match result {
+                    Ok(connected) => return Ok(connected),
+                    Err(error) => break (error, bridged),
+                },
+                result = &mut bridged => result,
+            };
+            match result {
+                Ok(connected) => return Ok(connected),
+                Err(Some(error)) if error.is_refusal() => return Err(error),
+                Err(error) if was_bridged == Some(true) => on_lost(&error.unwrap_or(GreetError::NoBridge)),
+                Err(_) => {}
+            }
+            delay = DIRECT_HEAD_START;
+        };
+        if error.is_refusal() {
+            return Err(error);
+        }
+        if was_bridged == Some(false) {
+            on_lost(&error);
+        }
+        bridged.await.map_err(|bridge_error| match bridge_error {
+            Some(refusal) if refusal.is_refusal() => refusal,
+            None if was_bridged != Some(true) => error,
+            other => GreetError::NoRoute {
+                direct: error.into(),
+                bridged: other.unwrap_or(GreetError::NoBridge).into(),
+            },
+        })
+    }
+
+    /// A connection with fewer hops than one through `bridge`. A bridge on this machine is no hop.
+    pub(super) async fn connect_shorter(&self, peer: &Peer, kind: Kind, bridge: NodeId) -> Option<Connected> {
+        if let Ok(connected) = self.connect_direct(peer, kind).await {
+            return Some(connected);
+        }
+        if bridge == self.secure.local_id() {
+            return None;
+        }
+        if let Ok(connected) = self.connect_reversed(peer, kind).await {
+            return Some(connected);
+        }
+        let mut beside = self.candidates(peer);
+        beside.retain(|candidate| matches!(candidate.endpoint, Endpoint::LocalSocket(_)));
+        let candidate = beside.first().filter(|_| beside.iter().all(|candidate| candidate.id != bridge))?;
+        self.connect_via(candidate, peer, kind).await.ok()
+    }
+
+    /// Tries a peer's socket on this machine, if it has one, then its addresses, each some time after the one before; the
+    /// first success wins.
+    async fn connect_direct(&self, peer: &Peer, kind: Kind) -> Result<Connected, GreetError> {
+        let addresses = peer.addresses.lock().clone();
+        let mut attempts = Vec::with_capacity(addresses.len() + 1);
+        if let Some(stream) = self.env.net.dial_local(&local_socket_name(peer.id)) {
+            let attempt = async move {
+                let greeted = self.greet(stream, Way::LocalSocket, Some(peer.id), kind).await?;
+                Ok((greeted, Route::Direct(Endpoint::LocalSocket(peer.id))))
+            };
+            attempts.push(attempt.boxed());
+        }
+        for address in addresses {
+            let delay = self.limits.address_stagger * attempts.len() as u32;
+            let attempt = async move {
+                tokio::time::sleep(delay).await;
+                let greeted = self.connect_address(&address, Some(peer.id), kind).await?;
+                Ok((greeted, Route::Direct(Endpoint::Address(address))))
+            };
+            attempts.push(attempt.boxed());
+        }
+        if attempts.is_empty() {
+            return Err(GreetError::NoAddress);
+        }
+        futures::future::select_ok(attempts).await.map(|(connected, _)| connected)
+    }
+
+    pub(super) async fn connect_address(
+        &self,
+        address: &str,
+        expect: Option<NodeId>,
+        kind: Kind,
+    ) -> Result<Greeted, GreetError> {
+        let (stream, socket) = self.dial(address, kind).await?;
+        let greeted = self.greet(stream, Way::Network, expect, kind).await?;
+        Ok(self.pace(greeted.peer, greeted, socket))
+    }
+
+    /// Charges a connection to the link. `hop` is the node at the other end of its socket.
+    fn pace(&self, hop: NodeId, greeted: Greeted, socket: Socket) -> Greeted {
+        let traffic = Traffic {
+            hop,
+            kind: greeted.agreed.kind,
+            caller: self.member.role,
+            answers: Direction::Download,
+        };
+        Greeted { stream: self.flow.pace(greeted.stream, socket, traffic), ..greeted }
+    }
+
+    /// The error is `None` if the peer waits at none of the bridges.
+    async fn connect_bridged(&self, peer: &Peer, kind: Kind) -> Result<Connected, Option<GreetError>> {
+        let mut failure = match self.connect_reversed(peer, kind).await {
+            Ok(connected) => return Ok(connected),
+            Err(failure) => failure,
+        };
+        for candidate in self.candidates(peer) {
+            if failure.as_ref().is_some_and(GreetError::is_refusal) {
+                break;
+            }
+            match self.connect_via(&candidate, peer, kind).await {
+                Ok(connected) => return Ok(connected),
+                Err(error) => failure = error.or(failure),
+            }
+        }
+        Err(failure)
+    }
+
+    /// Has the peer dial this node.
+    async fn connect_reversed(&self, peer: &Peer, kind: Kind) -> Result<Connected, Option<GreetError>> {
+        let expected = self.bridge.call_back(peer.id, kind == Kind::Bulk).map_err(|_| None)?;
+        let (accepted, _) = expected.arrive().await.map_err(GreetError::Connect)?;
+        let greeted = self.greet(accepted.stream, Way::Network, Some(peer.id), kind).await?;
+        Ok((self.pace(peer.id, greeted, accepted.socket), Route::Via(self.secure.local_id())))
+    }
+
+    async fn connect_via(
+        &self,
+        bridge: &Candidate,
+        peer: &Peer,
+        kind: Kind,
+    ) -> Result<Connected, Option<GreetError>> {
+        let request = OpenBridge { target: peer.id, bulk: kind == Kind::Bulk };
+        let ticket = call(&bridge.line, &request, OPEN_DEADLINE).await.map_err(|reason| match reason {
+            RpcError::Remote { code: RemoteCode::NotFound, .. } => None,
+            reason => Some(GreetError::Bridge { bridge: bridge.id, reason }),
+        })?;
+        let (stream, socket) = self.dial_with_ticket(&bridge.endpoint, ticket, kind).await?;
+        let greeted = self.greet(stream, Way::Network, Some(peer.id), kind).await?;
+        let greeted = match bridge.endpoint {
+            Endpoint::Address(_) => self.pace(bridge.id, greeted, socket),
+            // The bridge charges these bytes to this machine's link.
+            Endpoint::LocalSocket(_) => greeted,
+        };
+        Ok((greeted, Route::Via(bridge.id)))
+    }
+
+    /// The bridge that worked last, then the nearest. In a large cluster the last one is random, so that all get a turn.
+    fn candidates(&self, target: &Peer) -> Vec<Candidate> {
+        let last = target.route.lock().as_ref().and_then(Route::bridge);
+        let now = self.env.now();
+        let mut ranked = Vec::new();
+        for peer in self.peers.read().values().filter(|peer| peer.id != target.id) {
+            if let (State::Up(line), Some(Route::Direct(endpoint))) =
+                (peer.slot(Kind::Small).state.get(), peer.route.lock().clone())
+                && line.is_open()
+                && line.protocol() >= BRIDGE_PROTOCOL
+            {
+                let stats = peer.meter.stats();
+                let is_silent =
+                    stats.silent_since.is_some_and(|since| now.saturating_sub(since) > OPEN_DEADLINE);
+                let rank =
+                    (is_silent, Some(peer.id) != last, !stats.beside, stats.srtt.unwrap_or(Duration::MAX));
+                ranked.push((rank, Candidate { id: peer.id, line, endpoint }));
+            }
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        if let Some(spare @ 1..) = ranked.len().checked_sub(MAX_BRIDGES) {
+            let chosen = MAX_BRIDGES - 1 + self.env.random_u64() as usize % (spare + 1);
+            ranked.swap(MAX_BRIDGES - 1, chosen);
+        }
+        ranked.into_iter().take(MAX_BRIDGES).map(|(_, candidate)| candidate).collect()
+    }
+
+    /// Opens one end of a bridged connection.
+    pub(super) async fn dial_with_ticket(
+        &self,
+        bridge: &Endpoint,
+        ticket: Ticket,
+        kind: Kind,
+    ) -> Result<(BoxStream, Socket), GreetError> {
+        let (mut stream, socket) = match bridge {
+            Endpoint::Address(address) => self.dial(address, kind).await?,
+            Endpoint::LocalSocket(node) => {
+                let stream = self.env.net.dial_local(&local_socket_name(*node));
+                let refused = || GreetError::Connect(io::ErrorKind::ConnectionRefused.into());
+                (stream.ok_or_else(refused)?, Socket::default())
+            }
+        };
+        let limit = self.limits.connect_timeout;
+        let written = timeout(limit, preamble::write_ticket(&mut stream, ticket)).await;
+        written.map_err(|_| GreetError::Timeout(limit))?.map_err(GreetError::Connect)?;
+        Ok((stream, socket))
+    }
+
+    async fn dial(&self, address: &str, kind: Kind) -> Result<(BoxStream, Socket), GreetError> {
+        let limit = self.limits.connect_timeout;
+        let dialled = timeout(limit, self.env.net.dial_socket(address)).await;
+        let (stream, socket) =
+            dialled.map_err(|_| GreetError::Timeout(limit))?.map_err(GreetError::Connect)?;
+        if kind == Kind::Bulk {
+            socket.tune_for_bulk();
+        }
+        Ok((stream, socket))
+    }
+
+    async fn greet(
+        &self,
+        stream: BoxStream,
+        way: Way,
+        expect: Option<NodeId>,
+        kind: Kind,
+    ) -> Result<Greeted, GreetError> {
+        handshake::dialled((stream, way), &*self.secure, &self.member, expect, kind, &self.limits).await
+    }
+}
+
+/// Sends a message that does not depend on the layout over one particular connection.
+pub(super) async fn call<M: Message>(
+    line: &Line,
+    message: &M,
+    deadline: Duration,
+) -> Result<M::Reply, RpcError> {
+    let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
+    let head = message::encode_request(0, message);
+    let request = Request { method: M::METHOD, deadline_ms, trace: None, body: None, head };
+    let answer = timeout(deadline, line.call(request, Body::empty(), false)).await;
+    let (head, _) = answer.unwrap_or(Err(RpcError::Timeout))?;
+    Ok(message::decode(M::NAME, &head)?)
+}

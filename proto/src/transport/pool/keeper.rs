@@ -1,0 +1,231 @@
+//! Keeps one connection of one peer alive, on the shortest route that works, until the peer is removed from the pool or an
+//! on-demand connection is idle. A peer that is down is dialled until it is back, so that calls to it keep failing at once.
+
+use super::callbacks::await_callers;
+use super::dial::{BRIDGE_PROTOCOL, Connected};
+use super::peer::{Peer, Route, State};
+use super::shared::Inner;
+use crate::error::{Refusal, RpcError};
+use crate::transport::client::{self, Line};
+use crate::transport::handshake::GreetError;
+use crate::transport::handshake::hello::Kind;
+use crate::transport::pool::warm_up;
+use crate::transport::secure::Way;
+use crate::transport::socket::LinkError;
+use crate::watched::Watched;
+use hayloft_common::env::BackOff;
+use std::future::pending;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// Between attempts to replace a bridged connection by a shorter one.
+const SHORTEN: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_mins(2) };
+/// A bridged peer first has to find its bridge again, so the two waits add up. This one is kept short.
+const LONGEST_WAIT_IF_BRIDGED: Duration = Duration::from_secs(2);
+
+pub(super) struct Keeper {
+    pub(super) pool: Weak<Inner>,
+    pub(super) peer: Arc<Peer>,
+    pub(super) kind: Kind,
+}
+
+/// What follows a connection.
+enum Next {
+    Stop,
+    Reconnect,
+    Switch(Box<Connected>),
+}
+
+impl Keeper {
+    pub(super) async fn run(self) {
+        let mut failures = 0u32;
+        loop {
+            let Some(pool) = self.pool.upgrade() else { return };
+            // Made before the attempt, so that news during a long attempt is not missed.
+            let retry = self.peer.retry.notified();
+            let on_lost = |error: &GreetError| _ = self.set(State::Down(error.to_rpc()));
+            match pool.connect(&self.peer, self.kind, on_lost).await {
+                Ok(mut connected) => {
+                    drop(pool);
+                    if failures > 0 {
+                        tracing::info!(peer = %self.peer.id, kind = ?self.kind, "peer is reachable again");
+                    }
+                    failures = 0;
+                    loop {
+                        match self.use_connection(connected).await {
+                            Next::Stop => return,
+                            Next::Reconnect => break,
+                            Next::Switch(shorter) => connected = *shorter,
+                        }
+                    }
+                }
+                Err(error) => {
+                    // Said once per outage; the pool keeps trying.
+                    if failures == 0 {
+                        tracing::warn!(peer = %self.peer.id, kind = ?self.kind, %error, "peer is down");
+                    } else {
+                        tracing::debug!(peer = %self.peer.id, kind = ?self.kind, %error, "peer is still down");
+                    }
+                    failures += 1;
+                    if self.kind == Kind::Bulk && !error.is_outage() {
+                        *self.peer.lost_at.lock() = None;
+                    }
+                    if !self.set(State::Down(error.to_rpc())) {
+                        return;
+                    }
+                    let mut back_off = pool.limits.back_off;
+                    if self.peer.bridge().is_some() {
+                        back_off.longest = back_off.longest.min(LONGEST_WAIT_IF_BRIDGED);
+                    }
+                    let wait = back_off.spread(failures, pool.env.random_u64());
+                    let least = back_off.first.min(wait);
+                    drop(pool);
+                    // However many want it: not more often.
+                    tokio::time::sleep(least).await;
+                    // Whichever comes first; both lead to the next attempt.
+                    let _ = tokio::time::timeout(wait.saturating_sub(least), retry).await;
+                }
+            }
+        }
+    }
+
+    /// Offers a connection for calls until it ends or there is a shorter one. Calls that run on a replaced connection finish.
+    async fn use_connection(&self, (greeted, route): Connected) -> Next {
+        let Some(pool) = self.pool.upgrade() else { return Next::Stop };
+        self.peer.meter.lies_beside(greeted.way == Way::LocalSocket);
+        let (line, end) =
+            client::start(&pool.env, greeted, pool.limits.clone(), Some(self.peer.meter.clone()));
+        if self.kind == Kind::Bulk && pool.widens() {
+            pool.env.spawn("rpc widen", warm_up::widen(pool.env.clone(), line.clone(), pool.padding.clone()));
+        }
+        if self.kind == Kind::Small {
+            self.note_route(&route);
+        }
+        if !self.set(State::Up(line.clone())) {
+            return Next::Stop;
+        }
+        let trust = pool.member.trust.clone();
+        let polls =
+            self.kind == Kind::Small && pool.callbacks.get().is_some() && line.protocol() >= BRIDGE_PROTOCOL;
+        let bridge = route.bridge().filter(|bridge| *bridge != pool.secure.local_id());
+        let (on_demand, idle) = (pool.on_demand.clone(), pool.limits.sparse.idle);
+        drop(pool);
+        let bridge_revoked = async {
+            let Some(bridge) = bridge else { return pending().await };
+            trust.revoked(bridge).await;
+        };
+        let removed = self.peer.slot(self.kind).state.wait_for(|state| matches!(state, State::Removed));
+        tokio::select! { biased;
+            // First, because a revoked peer is also removed from the pool, which lets its calls finish.
+            () = trust.revoked(self.peer.id) => {
+                line.cut();
+                self.then(State::Down(RpcError::Refused(Refusal::Removed)))
+            }
+            _ = removed => Next::Stop,
+            // A removed bridge is not told, and would go on carrying the connection.
+            () = bridge_revoked => {
+                line.cut();
+                self.then(State::Connecting)
+            }
+            why = end => self.after_end(why),
+            shorter = self.maintain(&line, &route, polls) => Next::Switch(shorter.into()),
+            () = self.release_when_idle(&on_demand, idle) => Next::Stop,
+        }
+    }
+
+    /// Returns once it has marked the connection as unused. Calls that still run keep it open until they finish.
+    async fn release_when_idle(&self, on_demand: &Watched<bool>, idle: Duration) {
+        let slot = self.peer.slot(self.kind);
+        loop {
+            on_demand.wait_for(|is_on| *is_on).await;
+            tokio::time::sleep(idle).await;
+            // A caller sets `used` before it reads the state. So it either prevents this, or starts a new keeper.
+            let released = slot.state.modify(|state| {
+                let is_idle = !slot.used.swap(false, Ordering::SeqCst)
+                    && on_demand.get()
+                    && matches!(state, State::Up(_));
+                if is_idle {
+                    *state = State::Unused;
+                    self.peer.untried.fetch_or(self.kind == Kind::Small, Ordering::SeqCst);
+                }
+                is_idle
+            });
+            if released {
+                return;
+            }
+        }
+    }
+
+    fn note_route(&self, route: &Route) {
+        let before = self.peer.route.lock().replace(route.clone());
+        if before.as_ref().and_then(Route::bridge) != route.bridge() {
+            let via = route.bridge().map_or_else(|| "none".to_owned(), |bridge| bridge.short());
+            tracing::info!(peer = %self.peer.id, bridge = via, "the route to a peer has changed");
+        }
+        // The bulk connection may be waiting for its next attempt.
+        self.peer.retry.notify_waiters();
+    }
+
+    /// Polls for callers on a direct connection. On a bridged one, looks for a shorter route and returns it.
+    async fn maintain(&self, line: &Line, route: &Route, polls: bool) -> Connected {
+        match route {
+            Route::Direct(endpoint) if polls => {
+                match await_callers(&self.pool, self.peer.id, line, endpoint).await {}
+            }
+            Route::Direct(_) => {}
+            Route::Via(bridge) => {
+                for attempt in 1..u32::MAX {
+                    tokio::time::sleep(SHORTEN.wait(attempt)).await;
+                    let Some(pool) = self.pool.upgrade() else { break };
+                    if let Some(shorter) = pool.connect_shorter(&self.peer, self.kind, *bridge).await {
+                        return shorter;
+                    }
+                }
+            }
+        }
+        pending().await
+    }
+
+    fn after_end(&self, why: Result<LinkError, oneshot::error::RecvError>) -> Next {
+        match (self.kind, self.peer.slot(Kind::Bulk).state.get()) {
+            (Kind::Bulk, _) => *self.peer.lost_at.lock() = Some(Instant::now()),
+            // An idle bulk connection would need much longer to notice the same failure.
+            (Kind::Small, State::Up(bulk)) => bulk.cut_if_idle(),
+            (Kind::Small, _) => {}
+        }
+        match why {
+            // Silence: whoever calls meanwhile must not wait for a line that may be dead for long.
+            Ok(why @ LinkError::Silent(_)) => {
+                tracing::warn!(peer = %self.peer.id, kind = ?self.kind, reason = %why, "connection lost");
+                self.then(State::Down(RpcError::Unreachable { sent: false, reason: why.to_string() }))
+            }
+            Ok(why) => {
+                tracing::debug!(peer = %self.peer.id, kind = ?self.kind, reason = %why, "connection ended");
+                self.then(State::Connecting)
+            }
+            // The connection's task was dropped: this node is being stopped.
+            Err(_) => Next::Stop,
+        }
+    }
+
+    fn then(&self, state: State) -> Next {
+        if self.set(state) { Next::Reconnect } else { Next::Stop }
+    }
+
+    /// False if the peer was removed.
+    fn set(&self, next: State) -> bool {
+        if self.kind == Kind::Small {
+            self.peer.untried.store(false, Ordering::SeqCst);
+        }
+        self.peer.slot(self.kind).state.modify(|state| {
+            let removed = matches!(state, State::Removed);
+            if !removed {
+                *state = next;
+            }
+            !removed
+        })
+    }
+}

@@ -1,0 +1,110 @@
+//! What a pool knows of one peer: its addresses, its route and the state of its two connections.
+
+use crate::error::RpcError;
+use crate::transport::client::Line;
+use crate::transport::handshake::hello::Kind;
+use crate::transport::peer_stats::PeerMeter;
+use crate::watched::Watched;
+use hayloft_common::id::NodeId;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// How a connection reaches its peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    Direct(Endpoint),
+    /// Through this node's bridge. If that is the local node, the peer has dialled it and no third node is involved.
+    Via(NodeId),
+}
+
+/// Where a node accepts this member's connections.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Endpoint {
+    LocalSocket(NodeId),
+    Address(String),
+}
+
+impl Route {
+    pub(super) fn bridge(&self) -> Option<NodeId> {
+        match self {
+            Self::Direct(_) => None,
+            Self::Via(bridge) => Some(*bridge),
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(super) enum State {
+    /// Never used, or closed because it was idle: nothing is being done.
+    Unused,
+    /// An attempt runs that is worth waiting for.
+    Connecting,
+    Up(Line),
+    /// Attempts go on in the background.
+    Down(RpcError),
+    /// The peer was removed.
+    Removed,
+}
+
+/// One of a peer's two connections.
+pub(super) struct Slot {
+    pub(super) state: Watched<State>,
+    /// Whether the connection was asked for since its keeper last checked.
+    pub(super) used: AtomicBool,
+}
+
+pub(super) struct Peer {
+    pub(super) id: NodeId,
+    pub(super) addresses: Mutex<Vec<String>>,
+    /// Of the small connection, or of the last one while there is none.
+    pub(super) route: Mutex<Option<Route>>,
+    pub(super) slots: [Slot; 2],
+    pub(super) meter: Arc<PeerMeter>,
+    /// Wakes attempts that wait: a new address, or somebody who wants it tried now.
+    pub(super) retry: Notify,
+    /// No attempt to make the small connection has ended since it was last unused.
+    pub(super) untried: AtomicBool,
+    /// When the small connection was last dialled on demand.
+    pub(super) dialled_at: Mutex<Option<Duration>>,
+    /// When the bulk connection was lost. `None` once the peer's host has refused a new one.
+    pub(super) lost_at: Mutex<Option<Instant>>,
+}
+
+impl Peer {
+    pub(super) fn new(id: NodeId) -> Arc<Self> {
+        let slot = || Slot { state: Watched::new(State::Unused), used: AtomicBool::new(false) };
+        Arc::new(Self {
+            id,
+            addresses: Mutex::new(Vec::new()),
+            route: Mutex::new(None),
+            slots: [slot(), slot()],
+            meter: Arc::new(PeerMeter::default()),
+            retry: Notify::new(),
+            untried: AtomicBool::new(true),
+            dialled_at: Mutex::new(None),
+            lost_at: Mutex::new(None),
+        })
+    }
+
+    pub(super) fn slot(&self, kind: Kind) -> &Slot {
+        match kind {
+            Kind::Small => &self.slots[0],
+            Kind::Bulk => &self.slots[1],
+        }
+    }
+
+    pub(super) fn bridge(&self) -> Option<NodeId> {
+        self.route.lock().as_ref().and_then(Route::bridge)
+    }
+
+    pub(super) fn retire(&self) {
+        for slot in &self.slots {
+            slot.state.set(State::Removed);
+        }
+        self.retry.notify_waiters();
+    }
+}

@@ -1,0 +1,234 @@
+//! The answering side: accepts connections, greets, and hands each call to a [`Handler`].
+//!
+//! Every call runs in a task of its own, which is dropped when the caller cancels, the connection breaks
+//! or the deadline passes. More calls than allowed are told [`RpcError::Overloaded`](crate::error::RpcError::Overloaded) at once.
+
+mod connection;
+mod registry;
+
+pub use crate::transport::handler::{Connection, Handler, Incoming};
+
+use crate::error::Refusal;
+use crate::limits::Limits;
+use crate::transport::body::Command;
+use crate::transport::concurrency_limit::Gate;
+use crate::transport::flow_control::Direction;
+use crate::transport::flow_control::paced::Traffic;
+use crate::transport::handshake::hello::{Agreed, Kind, Member};
+use crate::transport::handshake::{self, GreetError};
+use crate::transport::join::{self, JOIN_TIMEOUT};
+use crate::transport::preamble::{self, Purpose};
+use crate::transport::secure::{Secure, SecureError, Way};
+use crate::transport::server::registry::Shared;
+use hayloft_common::env::{Accepted, BoxStream, Env, Listener, TaskHandle};
+use hayloft_common::watch;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// A running server. Dropping it changes nothing; see [`Server::stop`] and [`Server::abort`].
+pub struct Server {
+    shared: Arc<Shared>,
+    accept: Vec<TaskHandle>,
+    addr: String,
+}
+
+/// Starts to accept connections on `listener`, and from processes on this machine on `local` ([`Way::LocalSocket`]).
+pub fn serve(
+    env: Env,
+    listener: Box<dyn Listener>,
+    local: Option<Box<dyn Listener>>,
+    secure: Arc<dyn Secure>,
+    member: Member,
+    handler: Arc<dyn Handler>,
+    limits: Limits,
+) -> Server {
+    let addr = listener.local_addr();
+    let shared = Arc::new(Shared {
+        env: env.clone(),
+        handler,
+        secure,
+        member,
+        stopping: AtomicBool::new(false),
+        calls: Gate::new(limits.max_calls),
+        connections: Gate::new(limits.max_connections),
+        greetings: Arc::default(),
+        limits: Arc::new(limits),
+        peers: Mutex::new(BTreeMap::new()),
+        accepted: AtomicU64::new(0),
+        links: Mutex::new(BTreeMap::new()),
+        open: watch::Sender::new(0),
+    });
+    let listeners = [Some((listener, Way::Network)), local.map(|local| (local, Way::LocalSocket))];
+    let accept = |(listener, way)| env.spawn("rpc accept", accept_loop(shared.clone(), listener, way));
+    let accept = listeners.into_iter().flatten().map(accept).collect();
+    Server { shared, accept, addr }
+}
+
+async fn accept_loop(shared: Arc<Shared>, listener: Box<dyn Listener>, way: Way) {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => {
+                let connection = connection(shared.clone(), accepted, way);
+                shared.env.spawn("rpc connection", connection);
+            }
+            Err(error) => {
+                // Out of file descriptors, most likely: give others time to close some.
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        }
+    }
+}
+
+/// Takes the connection off the list also when its task is dropped.
+struct Listed {
+    shared: Arc<Shared>,
+    number: u64,
+    /// Cuts the connection when its peer is removed from the roster.
+    revocation: TaskHandle,
+}
+
+impl Drop for Listed {
+    fn drop(&mut self) {
+        self.revocation.abort();
+        self.shared.handler.disconnected(self.number);
+        self.shared.delist(self.number);
+    }
+}
+
+async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
+    let Accepted { stream, from, socket } = accepted;
+    let number = shared.accepted.fetch_add(1, Ordering::Relaxed);
+    let failed = |reason: &dyn std::fmt::Display| {
+        if let Some(others) = shared.greetings.failed(shared.env.now()) {
+            tracing::warn!(from, error = %reason, others, "an incoming peer connection failed (logged at most once a minute)");
+        }
+    };
+    let Some(greeting) = shared.greetings.begin(&from) else {
+        return failed(&"too many concurrent handshakes");
+    };
+    let stream = match tokio::time::timeout(shared.limits.hello_timeout, preamble::read(stream)).await {
+        Ok(Ok((Purpose::Calls, stream))) => stream,
+        Ok(Ok((Purpose::Bridge(ticket), stream))) => {
+            let accepted = Accepted { stream, from: from.clone(), socket };
+            if !shared.handler.bridge().is_some_and(|bridge| bridge.accept(ticket, accepted, way)) {
+                failed(&"its bridge ticket is unknown or has expired");
+            }
+            return;
+        }
+        Ok(Ok((Purpose::Join, stream))) => {
+            return answer_applicant(&shared, stream, &from).await.unwrap_or_else(|reason| failed(&reason));
+        }
+        Ok(Err(error)) => return failed(&format_args!("it ended before the handshake: {error}")),
+        Err(_) => return failed(&"it sent no handshake in time"),
+    };
+    let mut permit = None;
+    let mut admit = || {
+        if shared.stopping.load(Ordering::Acquire) {
+            return Err(Refusal::ShuttingDown);
+        }
+        permit = shared.connections.enter();
+        permit.as_ref().map(|_| ()).ok_or(Refusal::TooManyConnections)
+    };
+    let greeted =
+        handshake::accepted((stream, way), &*shared.secure, &shared.member, &shared.limits, &mut admit).await;
+    drop(greeting);
+    let mut greeted = match greeted {
+        Ok(greeted) => greeted,
+        // Normal where homes use the same private addresses. The peer reports it if no other route works.
+        Err(error @ GreetError::Secure(SecureError::NotExpected)) => {
+            return tracing::debug!(from, %error, "a handshake failed");
+        }
+        Err(error) => return failed(&error),
+    };
+    if greeted.agreed.kind == Kind::Bulk {
+        socket.tune_for_bulk();
+    }
+    let peer = greeted.peer;
+    if let Some(bridge) = shared.handler.bridge().filter(|_| way == Way::Network) {
+        let Agreed { kind, role: caller, .. } = greeted.agreed;
+        let traffic = Traffic { hop: peer, kind, caller, answers: Direction::Upload };
+        greeted.stream = bridge.flow().pace(greeted.stream, socket, traffic);
+    }
+    tracing::debug!(%peer, from, kind = ?greeted.agreed.kind, "peer connected");
+    let (commands, inbox) = mpsc::unbounded_channel();
+    shared.enlist(number, commands.clone());
+    let (trust, cut) = (shared.member.trust.clone(), commands.clone());
+    let revocation = shared.env.spawn("rpc revocation", async move {
+        trust.revoked(peer).await;
+        // The connection may be closing already.
+        let _ = cut.send(Command::Cut);
+    });
+    let _listed = Listed { shared: shared.clone(), number, revocation };
+    let (peer_role, protocol) = (greeted.agreed.role, greeted.agreed.protocol);
+    shared.handler.connected(&Connection { number, peer, peer_role, protocol, from: &from });
+    let gates = shared.gates(peer);
+    let why = connection::run(&shared, greeted, gates, commands, inbox).await;
+    if why.is_violation() {
+        tracing::warn!(%peer, from, error = %why, "closed a connection: protocol violation by the peer");
+    } else {
+        tracing::debug!(%peer, from, reason = %why, "peer disconnected");
+    }
+    drop(permit);
+}
+
+/// The error is for the log.
+async fn answer_applicant(shared: &Shared, stream: BoxStream, from: &str) -> Result<(), String> {
+    let registrar = shared.handler.registrar().ok_or("this node admits no machines")?;
+    let answer = async {
+        let secured = shared.secure.server(stream, Way::Network).await.map_err(|error| error.to_string())?;
+        let answered = join::answer(&shared.env, &shared.member.trust, registrar, secured, from).await;
+        answered.map_err(|error| error.to_string())?.map_err(|refusal| refusal.to_string())
+    };
+    let result =
+        tokio::time::timeout(JOIN_TIMEOUT, answer).await.unwrap_or_else(|_| Err("it timed out".into()));
+    result.map_err(|reason| format!("a request to join failed: {reason}"))
+}
+
+impl Server {
+    /// Also serves the connections of another listener.
+    pub fn add_listener(&mut self, listener: Box<dyn Listener>) {
+        let accept = accept_loop(self.shared.clone(), listener, Way::Network);
+        self.accept.push(self.shared.env.spawn("rpc accept", accept));
+    }
+
+    /// The address listened on, with the real port.
+    pub fn local_addr(&self) -> &str {
+        &self.addr
+    }
+
+    /// Connections open now.
+    pub fn connections(&self) -> usize {
+        *self.shared.open.borrow()
+    }
+
+    /// Takes no new connections and calls, lets what runs finish for up to `grace`, then cuts the rest.
+    pub async fn stop(&self, grace: Duration) {
+        self.abort();
+        {
+            let links = self.shared.links.lock();
+            self.shared.stopping.store(true, Ordering::Release);
+            for commands in links.values() {
+                // A connection that is closing needs no telling.
+                let _ = commands.send(Command::Stop);
+            }
+        }
+        let mut open = self.shared.open.subscribe();
+        let idle = async { open.wait_for(|count| *count == 0).await.is_ok() };
+        if tokio::time::timeout(grace, idle).await.is_err() {
+            tracing::info!(connections = self.connections(), "closing connections that are still busy");
+        }
+        for commands in self.shared.links.lock().values() {
+            let _ = commands.send(Command::Cut);
+        }
+    }
+
+    /// Stops accepting at once; open connections live on until their peers leave.
+    pub fn abort(&self) {
+        self.accept.iter().for_each(TaskHandle::abort);
+    }
+}

@@ -1,0 +1,476 @@
+//! Quorum operations against nodes that refuse, lag behind, are ahead, or say nothing; blocks that nodes pass on.
+
+use crate::support::{MemoryNet, Plaintext, quick_limits, secret};
+use async_trait::async_trait;
+use bytes::Bytes;
+use hayloft_common::codec;
+use hayloft_common::config::BlockRelay;
+use hayloft_common::env::Env;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{
+    ActiveLayout, ConsistencyMode, Parameters, Role as Place, ZoneRedundancy, compute,
+};
+use hayloft_common::schema::TableId;
+use hayloft_common::stamp::Stamp;
+use hayloft_common::times::CALL_DEADLINE;
+use hayloft_proto::cluster::{Cluster, NoLayoutStore};
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::message::block::{PassBlock, PassBlockReply, PutBlock, ReferBlocks, ReferBlocksReply};
+use hayloft_proto::message::membership::LearnLayout;
+use hayloft_proto::message::table::{
+    ReadRow, ReadRowReply, RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply,
+};
+use hayloft_proto::message::{Message as _, decode_request, encode};
+use hayloft_proto::quorum::relay::Relay;
+use hayloft_proto::quorum::stragglers::Stragglers;
+use hayloft_proto::quorum::{self, QuorumError, Verdict, cas};
+use hayloft_proto::transport::body::Body;
+use hayloft_proto::transport::handshake::hello::{Member, Role};
+use hayloft_proto::transport::pool::Pool;
+use hayloft_proto::transport::server::{Handler, Incoming, serve};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+const REFUSAL_DELAY: Duration = Duration::from_secs(8);
+
+/// How a node answers.
+#[derive(Clone)]
+enum Manner {
+    Well,
+    Outdated,
+    Silent,
+    Conflict,
+    /// Refuses older epochs.
+    At(Box<ActiveLayout>),
+    /// Is not ready so many times.
+    Behind(usize),
+    /// Says that it is not ready, after [`REFUSAL_DELAY`].
+    SlowToRefuse,
+    /// Behind a thin line: blocks take long, nothing else does.
+    Thin,
+    /// Knows no relaying of blocks yet.
+    Earlier,
+    /// Has no room to pass blocks on.
+    Full,
+    /// Lets the caller's cluster adopt a layout, then is not ready, once.
+    Overtaken(Arc<Cluster>, Box<ActiveLayout>),
+}
+
+struct Node {
+    manner: Mutex<Manner>,
+    /// Epochs of the calls that came.
+    epochs: Mutex<Vec<u64>>,
+    /// Blocks that came, and whether they were to be passed on.
+    blocks: Mutex<Vec<bool>>,
+    /// The nodes that are to keep these blocks at hand.
+    readers: Mutex<Vec<NodeId>>,
+    /// Blocks that it was told to fetch.
+    referred: Mutex<usize>,
+    /// Epochs of the layouts that it was taught.
+    taught: Mutex<Vec<u64>>,
+}
+
+impl Node {
+    fn set(&self, manner: Manner) {
+        *self.manner.lock().unwrap() = manner;
+    }
+}
+
+impl Node {
+    async fn block(&self, pass: bool) -> Result<(Bytes, Body), RpcError> {
+        let manner = self.manner.lock().unwrap().clone();
+        if matches!(manner, Manner::Earlier) && pass {
+            return Err(RpcError::remote(RemoteCode::Unsupported, "what?"));
+        }
+        self.blocks.lock().unwrap().push(pass);
+        if matches!(manner, Manner::Thin) {
+            tokio::time::sleep(Duration::from_secs(8)).await;
+        }
+        match manner {
+            Manner::Silent => std::future::pending().await,
+            Manner::Conflict => Err(RpcError::remote(RemoteCode::Conflict, "no")),
+            _ if pass => {
+                Ok((encode(&PassBlockReply { passes: !matches!(manner, Manner::Full) }), Body::empty()))
+            }
+            _ => Ok((encode(&()), Body::empty())),
+        }
+    }
+}
+
+fn not_ready() -> RpcError {
+    RpcError::remote(RemoteCode::NotReady, "behind")
+}
+
+#[async_trait]
+impl Handler for Node {
+    async fn handle(&self, call: Incoming) -> Result<(Bytes, Body), RpcError> {
+        let (write, epoch) = match call.method {
+            LearnLayout::METHOD => {
+                let learn = decode_request::<LearnLayout>(&call.head).unwrap().message;
+                self.taught.lock().unwrap().push(learn.layout.epoch);
+                return Ok((encode(&()), Body::empty()));
+            }
+            PutBlock::METHOD => {
+                let put = decode_request::<PutBlock>(&call.head).unwrap().message;
+                self.readers.lock().unwrap().extend(put.reader);
+                return self.block(false).await;
+            }
+            PassBlock::METHOD => return self.block(true).await,
+            ReferBlocks::METHOD => {
+                *self.referred.lock().unwrap() += 1;
+                return Ok((encode(&ReferBlocksReply::default()), Body::empty()));
+            }
+            WriteRows::METHOD => (true, decode_request::<WriteRows>(&call.head).unwrap().epoch),
+            _ => (false, decode_request::<ReadRow>(&call.head).unwrap().epoch),
+        };
+        self.epochs.lock().unwrap().push(epoch);
+        let manner = self.manner.lock().unwrap().clone();
+        let mut outcome = RowOutcome::Written;
+        match manner {
+            Manner::Outdated => outcome = RowOutcome::Outdated(Stamp { micros: 9, writer: 9 }),
+            Manner::Silent => std::future::pending().await,
+            Manner::Conflict => return Err(RpcError::remote(RemoteCode::Conflict, "no")),
+            Manner::SlowToRefuse => {
+                tokio::time::sleep(REFUSAL_DELAY).await;
+                return Err(not_ready());
+            }
+            Manner::At(layout) if epoch < layout.epoch => {
+                return Err(RpcError::StaleEpoch { layout: codec::encode(&*layout).into() });
+            }
+            Manner::Well
+            | Manner::At(_)
+            | Manner::Behind(0)
+            | Manner::Earlier
+            | Manner::Full
+            | Manner::Thin => {}
+            Manner::Behind(left) => {
+                self.set(Manner::Behind(left - 1));
+                return Err(not_ready());
+            }
+            Manner::Overtaken(caller, layout) => {
+                assert!(caller.learn(*layout).await);
+                self.set(Manner::Well);
+                return Err(not_ready());
+            }
+        }
+        let reply = if write {
+            encode(&WriteRowsReply {
+                outcomes: vec![outcome],
+                feed: hayloft_common::schema::feed::Marks::default(),
+            })
+        } else {
+            encode(&ReadRowReply { row: None })
+        };
+        Ok((reply, Body::empty()))
+    }
+}
+
+fn layouts() -> (ActiveLayout, ActiveLayout) {
+    let parameters =
+        Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
+    let role = |n: u8| {
+        (
+            NodeId([n; 32]),
+            Place { zone: format!("z{n}"), capacity: 1 << 30, tags: Vec::new(), witness: false },
+        )
+    };
+    let roles: BTreeMap<NodeId, Place> = (1..=3).map(role).collect();
+    let empty = ActiveLayout::empty(parameters, 4);
+    let first = empty.replace(compute(None, &roles, &parameters, 4).unwrap().0).unwrap();
+    let (second, _) = compute(Some(&first.current), &roles, &parameters, 4).unwrap();
+    let second = first.introduce(second).unwrap();
+    (first, second)
+}
+
+/// Three nodes, and a gateway's view of them under the first layout.
+async fn cluster() -> (Arc<Cluster>, Vec<Arc<Node>>) {
+    let env = Env { net: Arc::new(MemoryNet::default()), ..Env::real() };
+    cluster_with(env, None).await
+}
+
+/// The third node is at `third`, if given.
+async fn cluster_with(env: Env, third: Option<&str>) -> (Arc<Cluster>, Vec<Arc<Node>>) {
+    let pool = Pool::new(
+        env.clone(),
+        Arc::new(Plaintext(NodeId([9; 32]))),
+        Member::new(secret(1), Role::Gateway),
+        quick_limits(),
+    );
+    let mut nodes = Vec::new();
+    for n in 1..=3u8 {
+        let node = Arc::new(Node {
+            manner: Mutex::new(Manner::Well),
+            epochs: Mutex::default(),
+            blocks: Mutex::default(),
+            readers: Mutex::default(),
+            referred: Mutex::default(),
+            taught: Mutex::default(),
+        });
+        let (id, addr) = (NodeId([n; 32]), format!("n{n}"));
+        let listener = env.net.listen(&addr).await.unwrap();
+        let member = Member::new(secret(1), Role::Storage);
+        serve(env.clone(), listener, None, Arc::new(Plaintext(id)), member, node.clone(), quick_limits());
+        pool.set_addresses(id, vec![third.filter(|_| n == 3).map_or(addr, str::to_owned)]);
+        nodes.push(node);
+    }
+    let (mode, store) = (ConsistencyMode::Consistent, Arc::new(NoLayoutStore));
+    (Cluster::new(env, Arc::new(pool), None, mode, layouts().0, store), nodes)
+}
+
+fn judge(reply: &WriteRowsReply) -> Verdict {
+    if reply.outcomes.contains(&RowOutcome::Written) { Verdict::Accept } else { Verdict::Reject }
+}
+
+async fn write(cluster: &Arc<Cluster>) -> Result<usize, QuorumError<WriteRowsReply>> {
+    let message = WriteRows::new(WriteMode::Put, Vec::new());
+    let done = quorum::write(cluster, Hash([0; 32]), message, Bytes::new(), judge).await;
+    done.map(|replies| replies.len())
+}
+
+async fn read(cluster: &Arc<Cluster>) -> Result<usize, QuorumError> {
+    let message = ReadRow { table: TableId::Object, partition_key: vec![1], sort_key: vec![] };
+    quorum::read(cluster, Hash([0; 32]), message).await.map(|replies| replies.len())
+}
+
+/// Far below the deadline of a call. The clock is paused: it leaps when all wait.
+async fn soon<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(8), work).await.expect("it waited for a silent node")
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_write_does_not_wait_for_a_silent_node() {
+    let (cluster, nodes) = cluster().await;
+    nodes[0].set(Manner::Outdated);
+    nodes[1].set(Manner::Silent);
+    assert!(matches!(soon(write(&cluster)).await, Err(QuorumError::Rejected { .. })));
+}
+
+/// Of two nodes that restart one after the other, the first is back, and nobody has noticed yet.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_back_counts_at_once() {
+    let env = Env { net: Arc::new(MemoryNet::default()), ..Env::real() };
+    let (cluster, nodes) = cluster_with(env.clone(), Some("later")).await;
+    cluster.pool().set_addresses(NodeId([2; 32]), vec!["nowhere".into()]);
+    assert!(matches!(soon(write(&cluster)).await, Err(QuorumError::NoQuorum { .. })));
+    let (listener, id) = (env.net.listen("later").await.unwrap(), Arc::new(Plaintext(NodeId([3; 32]))));
+    let member = Member::new(secret(1), Role::Storage);
+    serve(env, listener, None, id, member, nodes[2].clone(), quick_limits());
+    assert_eq!(soon(write(&cluster)).await.unwrap(), 2);
+    assert_eq!(soon(read(&cluster)).await.unwrap(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_refusal_does_not_stop_a_write_that_the_others_take() {
+    let (cluster, nodes) = cluster().await;
+    nodes[2].set(Manner::Outdated);
+    assert_eq!(soon(write(&cluster)).await.unwrap(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_conflict_of_one_node_is_one_of_all() {
+    let (cluster, nodes) = cluster().await;
+    nodes[0].set(Manner::Conflict);
+    // The others would do for a quorum, were they heard first.
+    nodes[1].set(Manner::Silent);
+    let Err(QuorumError::NoQuorum { errors, .. }) = soon(write(&cluster)).await else {
+        panic!("no conflict")
+    };
+    assert!(errors.iter().any(|(_, error)| error.is_conflict()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_so_much_is_on_its_way_to_a_slow_node_and_of_the_rest_it_is_told() {
+    let (cluster, nodes) = cluster().await;
+    nodes[2].set(Manner::Silent);
+    let late = Arc::new(Stragglers::new(2500));
+    let reference = RowBytes { table: TableId::BlockRef, bytes: vec![1] };
+    for n in 1..=5 {
+        let message = WriteRows::new(WriteMode::Put, Vec::new());
+        let body = Bytes::from(vec![0; 1000]);
+        soon(quorum::write_block(&cluster, Hash([0; 32]), message, body, &late, &reference)).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        assert_eq!(late.held(), 1000 * n.min(2));
+    }
+    assert_eq!(*nodes[2].referred.lock().unwrap(), 3);
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert_eq!(late.held(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_newer_layout_starts_an_operation_over_though_a_node_is_silent() {
+    for silent in 0..3 {
+        let (cluster, nodes) = cluster().await;
+        let second = layouts().1;
+        for (i, node) in nodes.iter().enumerate() {
+            node.set(if i == silent { Manner::Silent } else { Manner::At(Box::new(second.clone())) });
+        }
+        assert_eq!(soon(read(&cluster)).await.unwrap(), 2);
+        assert_eq!(cluster.layout().epoch, 2);
+        assert_eq!(soon(write(&cluster)).await.unwrap(), 2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_are_behind_are_given_a_moment() {
+    let (cluster, nodes) = cluster().await;
+    let all = |manner: &Manner| nodes.iter().for_each(|node| node.set(manner.clone()));
+    all(&Manner::Behind(3));
+    assert!(soon(write(&cluster)).await.is_ok());
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    for node in &nodes {
+        // In three tries within 70 ms, once.
+        assert_eq!(*node.taught.lock().unwrap(), [1]);
+    }
+    all(&Manner::Behind(3));
+    assert_eq!(soon(read(&cluster)).await.unwrap(), 2);
+    all(&Manner::Behind(usize::MAX));
+    assert!(matches!(soon(write(&cluster)).await, Err(QuorumError::NoQuorum { .. })));
+    assert!(matches!(soon(read(&cluster)).await, Err(QuorumError::NoQuorum { .. })));
+}
+
+/// A node that gets partitions back is not ready until it has dropped its old rows of them.
+#[tokio::test(start_paused = true)]
+async fn a_write_waits_seconds_for_a_node_that_is_not_ready_while_another_is_down() {
+    const NOT_READY: Duration = Duration::from_secs(4);
+    let env = Env { net: Arc::new(MemoryNet::default()), ..Env::real() };
+    let (cluster, nodes) = cluster_with(env, Some("down")).await;
+    nodes[0].set(Manner::Behind(usize::MAX));
+    let mut write = std::pin::pin!(write(&cluster));
+    assert!(tokio::time::timeout(NOT_READY, &mut write).await.is_err(), "the write is still waiting");
+    assert!(nodes[0].epochs.lock().unwrap().len() > 1, "the node has refused it");
+    nodes[0].set(Manner::Well);
+    assert_eq!(write.await.unwrap(), 2);
+    assert!(nodes[2].epochs.lock().unwrap().is_empty());
+}
+
+/// Garbage collection of tombstones relies on this.
+#[tokio::test(start_paused = true)]
+async fn no_write_of_rows_begins_an_attempt_after_the_call_deadline() {
+    for is_plain_put in [false, true] {
+        let (cluster, nodes) = cluster().await;
+        for node in &nodes {
+            node.set(Manner::SlowToRefuse);
+        }
+        let began = tokio::time::Instant::now();
+        let has_failed = if is_plain_put {
+            cas::put(&cluster, Hash([0; 32]), Stamp::ZERO, Vec::new(), Vec::new()).await.is_err()
+        } else {
+            write(&cluster).await.is_err()
+        };
+        assert!(has_failed && began.elapsed() < CALL_DEADLINE + 2 * REFUSAL_DELAY, "{:?}", began.elapsed());
+        assert_eq!(nodes[0].epochs.lock().unwrap().len(), 3);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_call_of_a_try_carries_the_epoch_of_the_sets_it_counts_by() {
+    let (cluster, nodes) = cluster().await;
+    // The first to be asked: because of its error a third node is asked, after the change.
+    nodes[0].set(Manner::Overtaken(cluster.clone(), Box::new(layouts().1)));
+    assert_eq!(soon(read(&cluster)).await.unwrap(), 2);
+    let first: Vec<u64> = nodes.iter().filter_map(|n| n.epochs.lock().unwrap().first().copied()).collect();
+    assert_eq!(first, [1, 1, 1], "a call after the change went out under the new epoch, by the old sets");
+    assert_eq!(cluster.layout().epoch, 2);
+}
+
+/// In real time: the line must carry a ping.
+#[tokio::test]
+async fn a_node_that_answers_pings_but_no_calls_is_passed_over() {
+    let (cluster, nodes) = cluster().await;
+    read(&cluster).await.unwrap();
+    let asked = |node: usize| nodes[node].epochs.lock().unwrap().len();
+    let hung = (0..3).find(|node| asked(*node) > 0).unwrap();
+    nodes[hung].set(Manner::Silent);
+    // Costs a hedge delay.
+    read(&cluster).await.unwrap();
+    // After such a pause a call comes with a ping.
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    write(&cluster).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    let before = asked(hung);
+    read(&cluster).await.unwrap();
+    assert_eq!(asked(hung), before, "a pong made up for a call without an answer");
+}
+
+/// Puts a block; returns what each node got of it soon after: nothing, a block, or a block to pass on.
+async fn put_block(relay: &Relay, nodes: &[Arc<Node>]) -> Vec<Vec<bool>> {
+    let reference = RowBytes { table: TableId::BlockRef, bytes: vec![] };
+    soon(relay.put(PutBlock::new(Hash([1; 32]), reference), Bytes::from(vec![0; 1000]))).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    nodes.iter().map(|node| std::mem::take(&mut *node.blocks.lock().unwrap())).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_thin_line_is_waited_for_once() {
+    for thin in 0..3 {
+        let (cluster, nodes) = cluster().await;
+        write(&cluster).await.unwrap();
+        let relay = Relay::new(cluster.clone(), BlockRelay::Always, Arc::new(Stragglers::new(1 << 20)));
+        put_block(&relay, &nodes).await;
+        nodes[thin].set(Manner::Thin);
+        let began = tokio::time::Instant::now();
+        for _ in 0..20 {
+            put_block(&relay, &nodes).await;
+            write(&cluster).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        assert!(began.elapsed() < Duration::from_millis(700), "node {thin}: {:?}", began.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_block_leaves_as_often_as_a_quorum_needs() {
+    let (cluster, nodes) = cluster().await;
+    read(&cluster).await.unwrap();
+    write(&cluster).await.unwrap();
+    let relay = |when| Relay::new(cluster.clone(), when, Arc::new(Stragglers::new(1 << 20)));
+    let always = relay(BlockRelay::Always);
+    let mut got = put_block(&always, &nodes).await;
+    let passer = got.iter().position(|blocks| blocks == &[true]).expect("a node passes it on");
+    got.sort();
+    assert_eq!(got, [vec![], vec![false], vec![true]]);
+    let mut small = put_block(&relay(BlockRelay::Auto), &nodes).await;
+    small.dedup();
+    assert_eq!(small, [[false]], "one small block does not fill a line");
+    // Whatever is wrong with the one that should pass it on, all get the block.
+    let all = |manner: &Manner| nodes.iter().for_each(|node| node.set(manner.clone()));
+    for manner in [Manner::Full, Manner::Earlier, Manner::Silent] {
+        if matches!(manner, Manner::Silent) {
+            all(&Manner::Well);
+            nodes[passer].set(manner);
+        } else {
+            all(&manner);
+        }
+        let got = put_block(&always, &nodes).await;
+        assert!(got.iter().all(|blocks| !blocks.is_empty()), "{got:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_node_that_keeps_a_block_at_hand_is_asked_for_it_and_each_has_its_share() {
+    let (cluster, nodes) = cluster().await;
+    let relay = Relay::new(cluster.clone(), BlockRelay::Never, Arc::new(Stragglers::new(1 << 20)));
+    let mut shares = [0; 3];
+    for n in 0..30 {
+        let block = Hash([n; 32]);
+        let reference = RowBytes { table: TableId::BlockRef, bytes: vec![] };
+        soon(relay.put(PutBlock::new(block, reference), Bytes::from(vec![0; 1000]))).await.unwrap();
+        let reader = *nodes[0].readers.lock().unwrap().last().unwrap();
+        let message = ReadRow { table: TableId::Object, partition_key: vec![1], sort_key: vec![] };
+        let any = hayloft_proto::quorum::fetch::any(
+            &cluster,
+            Hash::of(block.as_bytes()),
+            message,
+            0,
+            |_, _| Ok(()),
+        );
+        soon(any).await.unwrap();
+        let asked =
+            nodes.iter().position(|node| !std::mem::take(&mut *node.epochs.lock().unwrap()).is_empty());
+        assert_eq!(NodeId([asked.unwrap() as u8 + 1; 32]), reader);
+        shares[asked.unwrap()] += 1;
+    }
+    assert!(shares.iter().all(|share| *share > 3), "{shares:?}");
+}

@@ -1,0 +1,220 @@
+//! State shared by the block workers: resumable rounds, blocks with resync errors, and bytes left behind by failed puts.
+//!
+//! Requesting, cancelling and advancing a round all update one record under one lock, so that none of them overwrites another.
+
+use crate::blocks::Location;
+use crate::commit::Job;
+use crate::meta::{Batch, Space};
+use crate::node::Node;
+use crate::rounds::{Round, round_key};
+use crate::workers::WorkerError;
+use crate::workers::state::resync_progress::Fetched;
+use hayloft_common::codec;
+use hayloft_common::env::{BackOff, Env};
+use hayloft_common::hash::Hash;
+use hayloft_common::map::HashMap;
+use hayloft_proto::message::block::ShareStats;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Blocks in trouble that are remembered one by one; of more only the worker's last error tells.
+const MAX_TROUBLES: usize = 100_000;
+/// Puts that came to nothing, remembered until somebody has tidied up; of more the next scan of the disks finds the bytes.
+const MAX_STRAYS: usize = 10_000;
+/// Before a block is tried again; up to half of it less, so that they spread out.
+const BACK_OFF: BackOff = BackOff { first: Duration::from_secs(2), longest: Duration::from_mins(10) };
+
+/// See the module's head.
+#[derive(Default)]
+pub struct BlockWork {
+    rounds: tokio::sync::Mutex<BTreeMap<&'static str, Round>>,
+    troubles: Mutex<HashMap<Hash, Trouble>>,
+    strays: Mutex<Vec<StrayBytes>>,
+    pub fetched: Fetched,
+    /// What the last pass over the trim queue left. Only the fields about trimming are set.
+    pub trims: Mutex<ShareStats>,
+}
+
+impl BlockWork {
+    /// The record of a kind of round.
+    pub async fn round(&self, node: &Arc<Node>, name: &'static str) -> Result<Round, WorkerError> {
+        let mut rounds = self.rounds.lock().await;
+        Self::load(&mut rounds, node, name).await.cloned()
+    }
+
+    /// Changes it, durably.
+    pub async fn change_round<T>(
+        &self,
+        node: &Arc<Node>,
+        name: &'static str,
+        change: impl FnOnce(&mut Round) -> T,
+    ) -> Result<T, WorkerError> {
+        let mut rounds = self.rounds.lock().await;
+        let round = Self::load(&mut rounds, node, name).await?;
+        let mut changed = round.clone();
+        let result = change(&mut changed);
+        if changed != *round {
+            let mut batch = Batch::new();
+            batch.put(Space::Node, round_key(name), codec::encode(&changed));
+            node.rows.plane()?.commit.submit(Job::entries(batch)).await?;
+            *round = changed;
+        }
+        Ok(result)
+    }
+
+    /// As [`BlockWork::change_round`], unless the round `number` is over or was cancelled: then it does nothing.
+    pub async fn go_on(
+        &self,
+        node: &Arc<Node>,
+        name: &'static str,
+        number: u64,
+        change: impl FnOnce(&mut Round),
+    ) -> Result<(), WorkerError> {
+        self.change_round(node, name, |round| {
+            if round.number == number && round.began_ms.is_some() {
+                change(round);
+            }
+        })
+        .await
+    }
+
+    async fn load<'a>(
+        rounds: &'a mut BTreeMap<&'static str, Round>,
+        node: &Arc<Node>,
+        name: &'static str,
+    ) -> Result<&'a mut Round, WorkerError> {
+        if !rounds.contains_key(name) {
+            let engine = node.rows.engine.clone();
+            let read = node.env.run_blocking(move || engine.get(Space::Node, &round_key(name))).await;
+            let kept = read.map_err(|e| WorkerError::Other(e.to_string()))??;
+            let round = kept.map(|bytes| codec::decode(&bytes)).transpose().unwrap_or_else(|error| {
+                tracing::error!(name, %error, "a worker's progress record is corrupt; restarting its round");
+                None
+            });
+            rounds.insert(name, round.unwrap_or_default());
+        }
+        rounds
+            .get_mut(name)
+            .ok_or_else(|| WorkerError::Other("the record of a newly started round is missing".into()))
+    }
+}
+
+/// A block that could not be fetched, checked or released.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Trouble {
+    /// Failures in a row.
+    pub errors: u32,
+    pub last_error: String,
+    /// By the node's monotonic clock.
+    pub last_try: Duration,
+    pub next_try: Duration,
+    /// Every other node that should hold the block says that it does not.
+    pub lost: bool,
+}
+
+impl BlockWork {
+    /// Notes a failure. `random` spreads the next tries.
+    pub fn fail(&self, block: Hash, error: &impl ToString, lost: bool, now: Duration, random: u64) {
+        let mut troubles = self.troubles.lock();
+        if troubles.len() >= MAX_TROUBLES && !troubles.contains_key(&block) {
+            return;
+        }
+        let errors = troubles.get(&block).map_or(0, |trouble| trouble.errors).saturating_add(1);
+        let wait = BACK_OFF.wait(errors);
+        let wait = wait / 2 + wait.mul_f64((random % 1000) as f64 / 1000.0) / 2;
+        let last_error = error.to_string();
+        troubles.insert(block, Trouble { errors, last_error, last_try: now, next_try: now + wait, lost });
+    }
+
+    pub fn clear(&self, block: &Hash) {
+        self.troubles.lock().remove(block);
+    }
+
+    /// When a block may be tried again, if it failed before.
+    pub fn not_before(&self, block: &Hash) -> Option<Duration> {
+        self.troubles.lock().get(block).map(|trouble| trouble.next_try)
+    }
+
+    /// Blocks that failed when they were tried last, in order.
+    pub fn troubles(&self) -> BTreeMap<Hash, Trouble> {
+        self.troubles.lock().iter().map(|(block, trouble)| (*block, trouble.clone())).collect()
+    }
+
+    /// Blocks of which no other node had a good copy when they were tried last.
+    pub fn lost(&self) -> BTreeSet<Hash> {
+        self.troubles.lock().iter().filter(|(_, trouble)| trouble.lost).map(|(block, _)| *block).collect()
+    }
+
+    /// Lets blocks be tried at once.
+    pub fn retry(&self, blocks: &BTreeSet<Hash>) {
+        for (block, trouble) in self.troubles.lock().iter_mut() {
+            if blocks.contains(block) {
+                trouble.next_try = Duration::ZERO;
+            }
+        }
+    }
+}
+
+/// Bytes on a disk that perhaps no index entry names.
+#[derive(Clone, Copy, Debug)]
+pub struct StrayBytes {
+    pub block: Hash,
+    /// `None`: the put was given up before it was answered; it may be anywhere, or come yet.
+    pub location: Option<Location>,
+    /// By the node's monotonic clock.
+    pub since: Duration,
+}
+
+impl BlockWork {
+    fn stray(&self, stray: StrayBytes) {
+        let mut strays = self.strays.lock();
+        if strays.len() < MAX_STRAYS {
+            strays.push(stray);
+        }
+    }
+
+    /// Takes the stray bytes that have been lying since before `until`.
+    pub fn take_strays(&self, until: Duration) -> Vec<StrayBytes> {
+        let mut strays = self.strays.lock();
+        let (old, young) = strays.drain(..).partition(|stray| stray.since <= until);
+        *strays = young;
+        old
+    }
+}
+
+/// Watches over a put until its index entry is committed: if it is dropped before (the put or the commit failed, the
+/// caller gave up), the bytes are looked at later.
+pub struct Stray<'a> {
+    work: &'a BlockWork,
+    env: &'a Env,
+    bytes: Option<StrayBytes>,
+}
+
+impl BlockWork {
+    /// To be called before the block is written.
+    pub fn watch_put<'a>(&'a self, env: &'a Env, block: Hash) -> Stray<'a> {
+        Stray { work: self, env, bytes: Some(StrayBytes { block, location: None, since: env.now() }) }
+    }
+}
+
+impl Stray<'_> {
+    pub fn lies_at(&mut self, location: Location) {
+        if let Some(bytes) = &mut self.bytes {
+            bytes.location = Some(location);
+        }
+    }
+
+    pub fn committed(mut self) {
+        self.bytes = None;
+    }
+}
+
+impl Drop for Stray<'_> {
+    fn drop(&mut self) {
+        if let Some(bytes) = self.bytes.take() {
+            self.work.stray(StrayBytes { since: self.env.now(), ..bytes });
+        }
+    }
+}

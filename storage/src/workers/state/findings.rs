@@ -1,0 +1,266 @@
+//! The findings and the progress of a verification.
+
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::Partition;
+use hayloft_proto::message::operate::Findings;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Findings named in full.
+const SAMPLES: usize = 20;
+/// Objects to restore are listed apart from the other findings, in this many bytes: about 25,000 of them.
+const MAX_LOST_BYTES: usize = 4 << 20;
+pub(crate) const LOST_BLOCK: &str = "block without a good copy on any node";
+/// No node keeps a block without a reference, so the object is lost too.
+pub(crate) const LOST_REFERENCE: &str = "version without its reference";
+pub(crate) const NEEDS_ABSENT: &str = "block that needs an unreachable node";
+const ACKNOWLEDGED: &str = "acknowledged loss";
+const ACKNOWLEDGED_UNLISTED: &str = "further acknowledged losses do not fit in the list";
+const UNLISTED: &str = "block whose object does not fit in the list";
+const UNREACHABLE: &str = "replica unreachable";
+
+/// What the last verification found, and where the present one is.
+#[derive(Default)]
+pub struct Verification(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    findings: Findings,
+    cursor: Option<Cursor>,
+    lost: ObjectList,
+    acknowledged: ObjectList,
+    /// Those of the last round that was finished.
+    problems: u64,
+    acknowledged_losses: u64,
+    requirement: Requirement,
+}
+
+/// Whether a recovery command has required a verification.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Requirement {
+    #[default]
+    None,
+    /// A round that is running does not count, because it began too early.
+    Waiting,
+    /// The latest round fulfils it.
+    Begun,
+}
+
+/// A sample for each object that cannot be read, by the text that names the object.
+#[derive(Default)]
+struct ObjectList {
+    samples: BTreeMap<String, String>,
+    bytes: usize,
+    unlisted: u64,
+}
+
+impl ObjectList {
+    /// `text` names a block and its object.
+    fn add(&mut self, kind: &str, text: &str) {
+        let object = text.split_once(", of ").map_or(text, |(_, object)| object);
+        if self.samples.contains_key(object) {
+            return;
+        }
+        if self.bytes < MAX_LOST_BYTES {
+            let sample = format!("{kind}: {text}");
+            self.bytes += sample.len();
+            self.samples.insert(object.to_owned(), sample);
+        } else {
+            self.unlisted += 1;
+        }
+    }
+}
+
+/// Where a verification is.
+#[derive(Clone)]
+pub(crate) struct Cursor {
+    pub(crate) round: u64,
+    pub(crate) partitions: Vec<Partition>,
+    /// Index into `partitions`; beyond the last one the disks come.
+    pub(crate) at: usize,
+    /// Index into [`TableId::ALL`].
+    pub(crate) table: usize,
+    /// The stored key to go on from, within partition and table.
+    pub(crate) from: Option<Vec<u8>>,
+    /// The peers that were reported as unreachable in this round.
+    pub(crate) silent: BTreeSet<NodeId>,
+}
+
+impl Verification {
+    /// The objects to restore are included only at the end, because a running verification is polled.
+    pub fn findings(&self) -> Findings {
+        let state = self.0.lock();
+        let mut findings = state.findings.clone();
+        if !findings.running {
+            findings
+                .samples
+                .extend(state.lost.samples.values().chain(state.acknowledged.samples.values()).cloned());
+            findings
+                .samples
+                .extend((state.acknowledged.unlisted > 0).then(|| ACKNOWLEDGED_UNLISTED.to_owned()));
+        }
+        findings
+    }
+
+    /// What the last finished verification found, apart from what ends when an unreachable node returns.
+    pub fn problems(&self) -> u64 {
+        self.0.lock().problems
+    }
+
+    /// The unreadable versions of the last finished verification that count as no problem.
+    pub fn acknowledged_losses(&self) -> u64 {
+        self.0.lock().acknowledged_losses
+    }
+
+    /// Whether a recovery command has left this node's data in doubt, until a verification ends. No other node takes part in that one.
+    pub fn is_required(&self) -> bool {
+        self.0.lock().requirement != Requirement::None
+    }
+
+    pub(crate) fn set_required(&self, is_required: bool) {
+        self.0.lock().requirement = if is_required { Requirement::Waiting } else { Requirement::None };
+    }
+
+    /// Whether a whole round has run since it was required.
+    pub(crate) fn is_fulfilled(&self) -> bool {
+        let state = self.0.lock();
+        state.requirement == Requirement::Begun && state.cursor.is_none()
+    }
+
+    /// Takes the result of a verification from before this process started.
+    pub(crate) fn remember(&self, problems: u64, acknowledged_losses: u64) {
+        let mut state = self.0.lock();
+        (state.problems, state.acknowledged_losses) = (problems, acknowledged_losses);
+    }
+
+    /// `is_synced`: the node has copied what the others have.
+    pub(crate) fn begin(&self, partitions: Vec<Partition>, is_synced: bool) {
+        let mut state = self.0.lock();
+        if state.requirement != Requirement::None {
+            state.requirement = if is_synced { Requirement::Begun } else { Requirement::Waiting };
+        }
+        let round = state.findings.round + 1;
+        let progress = (0, partitions.len() as u64 + 1);
+        state.findings = Findings { round, running: true, progress, ..Findings::default() };
+        (state.lost, state.acknowledged) = (ObjectList::default(), ObjectList::default());
+        state.cursor =
+            Some(Cursor { round, partitions, at: 0, table: 0, from: None, silent: BTreeSet::new() });
+    }
+
+    pub(crate) fn cursor(&self) -> Option<Cursor> {
+        self.0.lock().cursor.clone()
+    }
+
+    /// Adds what a step found and goes on at `next` (none: the round is over), unless another round was begun meanwhile.
+    pub(crate) fn add(&self, round: u64, found: StepFindings, next: Option<Cursor>) {
+        let state = &mut *self.0.lock();
+        if state.findings.round != round {
+            return;
+        }
+        let findings = &mut state.findings;
+        findings.rows += found.rows;
+        findings.references += found.references;
+        findings.blocks += found.blocks;
+        findings.block_bytes += found.block_bytes;
+        for (kind, text) in found.wrong {
+            *findings.wrong.entry(kind.into()).or_default() += 1;
+            if [LOST_BLOCK, LOST_REFERENCE, NEEDS_ABSENT].contains(&kind) {
+                state.lost.add(kind, &text);
+            } else if findings.samples.len() < SAMPLES {
+                findings.samples.push(format!("{kind}: {text}"));
+            }
+        }
+        if state.lost.unlisted > 0 {
+            findings.wrong.insert(UNLISTED.into(), state.lost.unlisted);
+        }
+        for text in found.acknowledged {
+            state.acknowledged.add(ACKNOWLEDGED, &text);
+        }
+        for (kind, count) in found.pending {
+            *findings.pending.entry(kind.into()).or_default() += count;
+        }
+        findings.running = next.is_some();
+        if next.is_none() {
+            state.acknowledged_losses = state.acknowledged.samples.len() as u64;
+            let lasts = |kind: &str| ![UNREACHABLE, NEEDS_ABSENT, UNLISTED].contains(&kind);
+            state.problems =
+                findings.wrong.iter().filter(|(kind, _)| lasts(kind)).map(|(_, count)| count).sum();
+        }
+        findings.progress.0 = next.as_ref().map_or(findings.progress.1, |next| next.at as u64);
+        state.cursor = next.map(|next| Cursor { silent: found.silent, ..next });
+    }
+}
+
+/// What one step found.
+#[derive(Default)]
+pub(crate) struct StepFindings {
+    pub(crate) rows: u64,
+    pub(crate) references: u64,
+    pub(crate) blocks: u64,
+    pub(crate) block_bytes: u64,
+    pub(crate) wrong: Vec<(&'static str, String)>,
+    /// Lost blocks that count as no problem, because an operator has acknowledged them.
+    pub(crate) acknowledged: Vec<String>,
+    pub(crate) pending: BTreeMap<&'static str, u64>,
+    /// [`Cursor::silent`], and the peers that this step adds.
+    pub(crate) silent: BTreeSet<NodeId>,
+}
+
+impl StepFindings {
+    pub(crate) fn wrong(&mut self, kind: &'static str, what: impl Into<String>) {
+        self.wrong.push((kind, what.into()));
+    }
+
+    pub(crate) fn unreachable(&mut self, peer: NodeId, partition: Partition, error: &str) {
+        self.silent.insert(peer);
+        self.wrong(UNREACHABLE, format!("partition {} on {}: {error}", partition.0, peer.short()));
+    }
+
+    pub(crate) fn pending(&mut self, kind: &'static str) {
+        *self.pending.entry(kind).or_default() += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_round_on_a_synced_node_fulfils_a_requirement() {
+        let verification = Verification::default();
+        let is_fulfilled_after = |round| {
+            verification.add(round, StepFindings::default(), None);
+            verification.is_fulfilled()
+        };
+        verification.begin(Vec::new(), true);
+        verification.set_required(true);
+        assert!(!is_fulfilled_after(1), "it began before the requirement");
+        verification.begin(Vec::new(), false);
+        assert!(!is_fulfilled_after(2), "the node was not synced");
+        verification.begin(Vec::new(), true);
+        verification.begin(Vec::new(), true);
+        assert!(!is_fulfilled_after(3), "its findings were discarded");
+        assert!(is_fulfilled_after(4));
+    }
+
+    #[test]
+    fn each_lost_object_is_named_once_and_a_cut_list_says_so() {
+        for (objects, is_cut) in [(500, false), (100_000, true)] {
+            let (verification, mut found) = (Verification::default(), StepFindings::default());
+            verification.begin(Vec::new(), true);
+            for kind in ["missing block", LOST_BLOCK] {
+                (0..2 * objects).for_each(|n| found.wrong(kind, format!("{n}, of object {}", n / 2)));
+            }
+            found.acknowledged = (0..2 * objects).map(|n| format!("{n}, of object {n}")).collect();
+            found.unreachable(NodeId([1; 32]), Partition(0), "down");
+            verification.add(1, found, None);
+            let findings = verification.findings();
+            let named =
+                findings.samples.iter().filter(|sample| sample.starts_with(LOST_BLOCK)).count() as u64;
+            let unlisted = findings.wrong.get(UNLISTED).copied().unwrap_or(0);
+            assert_eq!((named + unlisted / 2, unlisted > 0), (objects, is_cut));
+            assert_eq!(findings.samples.last().unwrap() == ACKNOWLEDGED_UNLISTED, is_cut);
+            assert_eq!(verification.problems(), 4 * objects);
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! The parts of [`super::Background`]: state that several workers, or workers and request handlers, share.
+
+pub(super) mod block_state;
+pub(super) mod clock_monitor;
+pub(super) mod findings;
+pub(super) mod resync_progress;
+pub(super) mod sync_state;

@@ -1,0 +1,109 @@
+//! The number of blocks that this node still has to fetch, and the current rate, for `hayloft status`.
+
+use crate::meta::{Direction, Space, Step, View};
+use crate::tables::TablesError;
+use crate::tables::queue::Kind;
+use hayloft_common::hash::Hash;
+use hayloft_proto::message::membership::ToFetch;
+use parking_lot::Mutex;
+use std::time::Duration;
+
+/// Entries of the queue that are looked at; the others are taken to be like them.
+const SAMPLE: u64 = 10_000;
+/// More are not counted: who asks for a node's status waits three seconds, and would take it for down.
+const MAX_COUNTED: u64 = 300_000;
+/// The rate is that of the present slot and the one before.
+const SLOT_SECONDS: u64 = 30;
+
+/// Blocks that were fetched lately: by slot of time, the present one first.
+#[derive(Debug, Default)]
+pub struct Fetched(Mutex<[Slot; 2]>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Slot {
+    /// When its first block came.
+    first: Duration,
+    count: u64,
+}
+
+fn slot_of(time: Duration) -> u64 {
+    time.as_secs() / SLOT_SECONDS
+}
+
+impl Fetched {
+    /// One came at `now` (monotonic).
+    pub fn note(&self, now: Duration) {
+        let mut slots = self.0.lock();
+        if slots[0].count == 0 || slot_of(slots[0].first) != slot_of(now) {
+            *slots = [Slot { first: now, count: 0 }, slots[0]];
+        }
+        slots[0].count += 1;
+    }
+
+    /// How long `blocks` take at the present rate; `None` if too few came lately. The rate counts from the first of them, because the
+    /// time before a refill began says nothing about it.
+    fn time_for(&self, blocks: u64, now: Duration) -> Option<Duration> {
+        let slots = *self.0.lock();
+        let lately = || slots.iter().filter(|slot| slot.count > 0 && slot_of(slot.first) + 1 >= slot_of(now));
+        let passed = now.saturating_sub(lately().map(|slot| slot.first).min()?).as_secs_f64();
+        let since_first = lately().map(|slot| slot.count).sum::<u64>() - 1;
+        (since_first > 0).then(|| Duration::from_secs_f64(passed * blocks as f64 / since_first as f64))
+    }
+
+    /// Estimates how many of the queued blocks are missing; `None` if none is.
+    pub(crate) fn left(
+        &self,
+        view: &dyn View,
+        now: Duration,
+        is_missing: impl Fn(&Hash) -> Result<bool, TablesError>,
+    ) -> Result<Option<ToFetch>, TablesError> {
+        let (mut queued, mut sample) = (0, Vec::new());
+        view.scan(Space::Queue, &Kind::CheckBlock.range(), Direction::Forward, &mut |key, _| {
+            if queued < SAMPLE {
+                sample.extend(key.last_chunk::<32>().copied().map(Hash));
+            }
+            queued += 1;
+            if queued < MAX_COUNTED { Step::Next } else { Step::Stop }
+        })?;
+        let mut missing = 0;
+        for block in &sample {
+            missing += u64::from(is_missing(block)?);
+        }
+        let blocks = missing * queued / queued.clamp(1, SAMPLE);
+        let secs = self.time_for(blocks, now).map(|time| time.as_secs());
+        Ok((blocks > 0).then_some(ToFetch { blocks, secs, stuck: None }))
+    }
+}
+
+pub(crate) fn is_indexed(view: &dyn View, block: &Hash) -> Result<bool, TablesError> {
+    Ok(view.get(Space::BlockIndex, block.as_bytes())?.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::meta::Engine as _;
+    use crate::meta::memory::MemoryDisk;
+    use crate::tables::queue::{self, Work};
+
+    #[test]
+    fn what_is_missing_is_counted_and_timed_by_what_came_lately() {
+        let engine = MemoryDisk::new().open().unwrap();
+        let (fetched, now) = (Fetched::default(), Duration::from_secs(95));
+        let left = || fetched.left(&engine, now, |block| Ok(!is_indexed(&engine, block)?)).unwrap();
+        assert_eq!(left(), None);
+        let blocks = (0..20u8).map(|n| Hash([n; 32]));
+        let mut batch = queue::entries(blocks.clone().map(|block| (7, Work::CheckBlock { block })), 1);
+        for here in blocks.take(5) {
+            batch.put(Space::BlockIndex, here.as_bytes().to_vec(), vec![1]);
+        }
+        engine.commit(batch, true).unwrap();
+        assert_eq!(left(), Some(ToFetch { blocks: 15, secs: None, stuck: None }));
+        assert_eq!(fetched.left(&engine, now, |_| Ok(false)).unwrap(), None, "queued, but not needed");
+        // One in five seconds; what came long ago does not count, nor does the pause since.
+        for second in [2, 3, 4, 75, 80, 85, 90, 95] {
+            fetched.note(Duration::from_secs(second));
+        }
+        assert_eq!(left(), Some(ToFetch { blocks: 15, secs: Some(75), stuck: None }));
+    }
+}

@@ -1,0 +1,86 @@
+//! State shared by the workers that synchronize rows: which partitions are being worked on, and which syncs were requested.
+
+use hayloft_common::layout::Partition;
+use hayloft_common::schema::TableId;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::MutexGuard;
+
+/// See the module's head.
+#[derive(Default)]
+pub struct SyncState {
+    partitions: PartitionLocks,
+    /// Somebody wants all rows compared now, however short ago that was done.
+    compare_now: AtomicBool,
+    /// Somebody wants fingerprints and counters counted anew.
+    recount: AtomicBool,
+    /// The first comparison with a peer since it connected has not ended.
+    is_catching_up: AtomicBool,
+    /// The leaf indexes that wait for a rebuild, or are being rebuilt.
+    stale_indexes: parking_lot::Mutex<BTreeSet<(Partition, TableId)>>,
+}
+
+impl SyncState {
+    /// Asks for a comparison of everything with everybody.
+    pub(crate) fn ask_to_compare(&self) {
+        self.compare_now.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether that was asked for since the last time.
+    pub(crate) fn was_asked_to_compare(&self) -> bool {
+        self.compare_now.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether rows from the time of an outage may still arrive, and with them more blocks to fetch.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.is_catching_up.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_catching_up(&self, is_catching_up: bool) {
+        self.is_catching_up.store(is_catching_up, Ordering::Relaxed);
+    }
+
+    /// Asks for a recount of everything.
+    pub(crate) fn ask_to_recount(&self) {
+        self.recount.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether that was asked for since the last time.
+    pub(crate) fn was_asked_to_recount(&self) -> bool {
+        self.recount.swap(false, Ordering::Relaxed)
+    }
+
+    /// Queues the rebuild of a leaf index. Returns false if it was already queued.
+    pub(crate) fn queue_rebuild(&self, partition: Partition, table: TableId) -> bool {
+        self.stale_indexes.lock().insert((partition, table))
+    }
+
+    /// The next leaf index to rebuild. It stays queued until it is finished, so that pulls during the rebuild do not request another.
+    pub(crate) fn next_rebuild(&self) -> Option<(Partition, TableId)> {
+        self.stale_indexes.lock().first().copied()
+    }
+
+    pub(crate) fn finish_rebuild(&self, partition: Partition, table: TableId) {
+        self.stale_indexes.lock().remove(&(partition, table));
+    }
+
+    /// Keeps everybody else from pulling, forgetting or recounting a partition.
+    pub(crate) async fn lock(&self, partition: Partition) -> MutexGuard<'_, ()> {
+        self.partitions.of(partition).lock().await
+    }
+}
+
+/// A lock for each of many groups of partitions.
+struct PartitionLocks(Vec<tokio::sync::Mutex<()>>);
+
+impl Default for PartitionLocks {
+    fn default() -> Self {
+        Self((0..256).map(|_| tokio::sync::Mutex::new(())).collect())
+    }
+}
+
+impl PartitionLocks {
+    fn of(&self, partition: Partition) -> &tokio::sync::Mutex<()> {
+        &self.0[usize::from(partition.0) % self.0.len()]
+    }
+}

@@ -1,0 +1,404 @@
+//! Operations on this node's copy of one block: store, move, trim, discard as corrupt, and release.
+//!
+//! Invariant B8: a task that removes or replaces a copy holds the block's lock exclusively, from reading the index to its last change
+//! on disk. A put holds the lock shared, from its first byte to its commit. An index entry therefore never points to removed bytes.
+
+use super::block_fragments;
+use crate::blocks::{BlockError, DiskAddress, DiskId, Location, Purpose};
+use crate::commit::Job;
+use crate::meta::{Direction, KeyRange, Space, Step};
+use crate::node::{Node, index_entry};
+use crate::tables::queue::Work;
+use crate::workers::state::block_state::StrayBytes;
+use crate::workers::support::pull::reading;
+use crate::workers::{Background, WorkerError};
+use bytes::Bytes;
+use hayloft_common::hash::Hash;
+use hayloft_common::layout::Share;
+use hayloft_common::planted::PlantedBug;
+use hayloft_common::schema::{StorageClass, place_of_block};
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{RwLockWriteGuard, SemaphorePermit};
+
+/// How long to wait for puts of the same group of blocks; while somebody waits, no new one begins.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a disk may take to store a block before it is left alone. The bytes may come later: see [`Stray`].
+const PUT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Corrupt whole copies that are remembered. Of further ones, the node's share is restored.
+const MAX_LOST_WHOLE: usize = 100_000;
+/// Index entries read at once.
+const INDEX_PAGE: usize = 65_536;
+
+/// Keeps all puts of a block out.
+pub(crate) async fn lock<'a>(
+    node: &'a Arc<Node>,
+    block: &Hash,
+) -> Result<RwLockWriteGuard<'a, ()>, WorkerError> {
+    let lock = node.blocks.locks.of(block).write();
+    tokio::time::timeout(LOCK_TIMEOUT, lock)
+        .await
+        .map_err(|_| WorkerError::Other("timed out waiting for puts that hold the block's lock".into()))
+}
+
+/// Waits until every put that was under way has had its index entry committed, or has failed.
+pub(crate) async fn wait_for_puts(node: &Arc<Node>) -> Result<(), WorkerError> {
+    for lock in node.blocks.locks.all() {
+        let waited = tokio::time::timeout(LOCK_TIMEOUT, lock.write()).await;
+        drop(waited.map_err(|_| WorkerError::Other("timed out waiting for puts in flight".into()))?);
+    }
+    // A put whose caller went away has left its lock, but perhaps a job in the queue.
+    Ok(node.rows.plane()?.commit.barrier().await?)
+}
+
+async fn in_time<T>(put: impl Future<Output = Result<T, BlockError>>) -> Result<T, WorkerError> {
+    match tokio::time::timeout(PUT_TIMEOUT, put).await {
+        Ok(done) => Ok(done?),
+        Err(_) => Err(WorkerError::Other("timed out writing the block to disk".into())),
+    }
+}
+
+/// Stores what this node wants of a block that was fetched and checked, unless by now it has a readable copy of that other than
+/// `unreadable`. Returns the bytes written. `memory` is held as long as the envelope is.
+pub(crate) async fn store(
+    background: &Arc<Background>,
+    block: Hash,
+    envelope: Bytes,
+    unreadable: Option<Location>,
+    memory: Option<SemaphorePermit<'_>>,
+) -> Result<u64, WorkerError> {
+    let node = &background.node;
+    let _alone = lock(node, &block).await?;
+    let (old, wanted) = wanted(node, block).await?;
+    if node.blocks.held(old.filter(|old| Some(*old) != unreadable)).covers(wanted) {
+        return Ok(0);
+    }
+    let fragment = match wanted {
+        Share::Fragment(index) => block_fragments::cut(node, block, &envelope, index).await?,
+        Share::Nothing | Share::Whole => None,
+    };
+    let mut stray = background.block_work.watch_put(&node.env, block);
+    let stored = fragment.clone().unwrap_or_else(|| envelope.clone());
+    let whole = fragment.map(|_| envelope);
+    let new = in_time(node.blocks.store.put_verified(Purpose::Keep, block, stored)).await?;
+    stray.lies_at(new);
+    if let Some(whole) = whole {
+        block_fragments::verify(node, block, &new, whole).await?;
+    }
+    drop(memory);
+    node.rows.plane()?.commit.submit(Job::entries(index_entry(block, &new))).await?;
+    stray.committed();
+    if let Some(old) = old.filter(|old| !old.same_place(&new)) {
+        free(node, &block, &old).await;
+    }
+    Ok(u64::from(new.len))
+}
+
+/// A block's index entry, and the share that a repair must store.
+async fn wanted(node: &Arc<Node>, block: Hash) -> Result<(Option<Location>, Share), WorkerError> {
+    let layout = node.control.cluster.layout();
+    let partition = layout.partition_of(&place_of_block(&block));
+    if !layout.has_shares(partition) {
+        return Ok((node.blocks.locate(block).await?, Share::Whole));
+    }
+    let new_share = layout.current.share(node.id, partition, StorageClass::Coded);
+    let holding =
+        reading(node, move |node| node.holding(&layout, &*node.rows.engine.snapshot(), &block)).await?;
+    if node.control.planted.has(PlantedBug::FetchReplacesFragment) && !holding.held.covers(new_share) {
+        return Ok((holding.location, new_share));
+    }
+    Ok((holding.location, holding.wanted))
+}
+
+/// What became of a copy that was to be trimmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trimmed {
+    /// So many bytes were freed: none if a fragment would be no smaller.
+    Freed(u64),
+    /// The copy or its references changed after the other nodes confirmed.
+    Outdated,
+}
+
+/// Reduces the copy at `from` to `target`. Every other node must have confirmed its share at `epoch`, for these references.
+pub(crate) async fn trim(
+    background: &Arc<Background>,
+    block: Hash,
+    from: &Location,
+    target: Share,
+    (epoch, references): (u64, Hash),
+) -> Result<Trimmed, WorkerError> {
+    let node = &background.node;
+    let _alone = lock(node, &block).await?;
+    if node.blocks.locate(block).await?.as_ref() != Some(from) {
+        return Ok(Trimmed::Outdated);
+    }
+    let (mut new, mut stray) = (None, None);
+    if let Share::Fragment(index) = target {
+        let whole = node.blocks.store.get(&block, from).await?;
+        let Some(fragment) = block_fragments::cut(node, block, &whole, index).await? else {
+            return Ok(Trimmed::Freed(0));
+        };
+        let stray = stray.insert(background.block_work.watch_put(&node.env, block));
+        let location =
+            match in_time(node.blocks.store.put_verified(Purpose::Keep, block, fragment.clone())).await {
+                // Trimming is how a full disk gets space back, so it may use the reserve.
+                Err(WorkerError::Block(BlockError::NoSpace)) => {
+                    in_time(node.blocks.store.put_to(from.disk, Purpose::Upkeep, block, fragment)).await?
+                }
+                written => written?,
+            };
+        stray.lies_at(location);
+        block_fragments::verify(node, block, &location, whole).await?;
+        new = Some(location);
+    }
+    let (old_entry, new_entry) = (from.encode().into(), new.map(|new| new.encode().into()));
+    let job = if node.control.planted.has(PlantedBug::TrimStaleAnswer) {
+        Job::relocate(block, old_entry, new_entry)
+    } else {
+        Job::trim(block, old_entry, new_entry, references)
+    };
+    if node.rows.plane()?.commit.submit(job.at_epoch(epoch)).await?.done.first() != Some(&true) {
+        return Ok(Trimmed::Outdated);
+    }
+    if let Some(stray) = stray {
+        stray.committed();
+    }
+    free(node, &block, from).await;
+    Ok(Trimmed::Freed(u64::from(from.len.saturating_sub(new.map_or(0, |new| new.len)))))
+}
+
+/// Frees bytes that no index entry names any more. A disk that can't do it now keeps them until it is scrubbed.
+pub(crate) async fn free(node: &Arc<Node>, block: &Hash, location: &Location) {
+    if let Err(error) = node.blocks.store.delete(block, location).await {
+        tracing::debug!(%block, %error, "cannot delete a block's data yet");
+    }
+}
+
+/// What became of a block that was to be moved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Moved {
+    /// So many bytes lie elsewhere now.
+    Bytes(u64),
+    /// The index names another place by now: nothing to do.
+    NotThere,
+    /// Its bytes are bad: the entry is gone, and the block is queued to be fetched.
+    Lost,
+}
+
+/// Copies a block from `from` to the disk `to`, which may be its own, and frees it at `from`.
+pub(crate) async fn relocate(
+    background: &Arc<Background>,
+    block: Hash,
+    from: &Location,
+    to: DiskId,
+) -> Result<Moved, WorkerError> {
+    let node = &background.node;
+    let _alone = lock(node, &block).await?;
+    if node.blocks.locate(block).await?.as_ref() != Some(from) {
+        return Ok(Moved::NotThere);
+    }
+    let envelope = match node.blocks.store.get(&block, from).await {
+        Err(error) if error.is_lost_copy() => {
+            node.blocks.store.refresh().await?;
+            if !node.blocks.store.is_readable(from) {
+                return Err(error.into());
+            }
+            give_up_locked(background, block, from, &error).await?;
+            return Ok(Moved::Lost);
+        }
+        read => read?,
+    };
+    let len = envelope.len() as u64;
+    let mut stray = background.block_work.watch_put(&node.env, block);
+    let purpose = if to == from.disk { Purpose::Upkeep } else { Purpose::Keep };
+    let new = in_time(node.blocks.store.put_to(to, purpose, block, envelope)).await?;
+    if new.same_place(from) {
+        stray.committed();
+        return Ok(Moved::NotThere);
+    }
+    stray.lies_at(new);
+    let job = Job::relocate(block, from.encode().into(), Some(new.encode().into()));
+    let done = node.rows.plane()?.commit.submit(job).await?;
+    if done.done.first() != Some(&true) {
+        return Ok(Moved::NotThere);
+    }
+    stray.committed();
+    // A packed block that stays on its disk is being compacted, and its whole segment is about to go.
+    if to != from.disk || from.place == DiskAddress::Plain {
+        free(node, &block, from).await;
+    }
+    Ok(Moved::Bytes(len))
+}
+
+/// Gives up a copy whose bytes are bad or gone: queues the block to be fetched, removes its index entry, frees what is
+/// left. Nothing happens if the index names another place by now.
+pub(crate) async fn give_up(
+    background: &Arc<Background>,
+    block: Hash,
+    location: &Location,
+    why: &BlockError,
+) -> Result<bool, WorkerError> {
+    let node = &background.node;
+    let _alone = lock(node, &block).await?;
+    if node.blocks.locate(block).await?.as_ref() != Some(location) {
+        return Ok(false);
+    }
+    // Once more: what a bad cable garbled is good the next time.
+    match node.blocks.store.get(&block, location).await {
+        Err(error) if error.is_lost_copy() => {}
+        _ => return Ok(false),
+    }
+    // Nor is a block lost whose disk was unmounted a second ago.
+    node.blocks.store.refresh().await?;
+    if !node.blocks.store.is_readable(location) {
+        return Ok(false);
+    }
+    give_up_locked(background, block, location, why).await?;
+    Ok(true)
+}
+
+/// Reads a copy; gives it up if it is bad, and queues the block if it can't be read. Says whether all was not well.
+pub(crate) async fn verify(
+    background: &Arc<Background>,
+    block: Hash,
+    location: &Location,
+) -> Result<bool, WorkerError> {
+    let node = &background.node;
+    match node.blocks.store.get(&block, location).await {
+        Err(error) if error.is_lost_copy() => give_up(background, block, location, &error).await,
+        Err(BlockError::Io { .. }) => {
+            background.check_blocks(&not_queued(node, vec![block]).await?).await?;
+            Ok(true)
+        }
+        _ => Ok(false),
+    }
+}
+
+/// The blocks whose index entries name a place in one segment. Reads the whole index, a page at a time.
+pub(crate) async fn entries_in_segment(
+    node: &Arc<Node>,
+    disk: DiskId,
+    segment: u32,
+) -> Result<Vec<(Hash, Location)>, WorkerError> {
+    let mut found = Vec::new();
+    let mut from = Some(Vec::new());
+    while let Some(start) = from {
+        let read = reading(node, move |node| {
+            let (mut page, mut seen, mut next) = (Vec::new(), 0, None);
+            let range = KeyRange { from: start, to: None };
+            node.rows.engine.scan(Space::BlockIndex, &range, Direction::Forward, &mut |key, value| {
+                if seen >= INDEX_PAGE {
+                    next = Some(key.to_vec());
+                    return Step::Stop;
+                }
+                seen += 1;
+                if let (Ok(hash), Ok(location)) = (<[u8; 32]>::try_from(&key[..]), Location::decode(value))
+                    && lies_in(&location, disk, segment)
+                {
+                    page.push((Hash(hash), location));
+                }
+                Step::Next
+            })?;
+            Ok((page, next))
+        });
+        let (page, next) = read.await?;
+        found.extend(page);
+        from = next;
+    }
+    Ok(found)
+}
+
+/// Whether a location is in a segment.
+pub(crate) fn lies_in(location: &Location, disk: DiskId, segment: u32) -> bool {
+    location.disk == disk
+        && matches!(location.place, DiskAddress::Packed { segment: at, .. } if at == segment)
+}
+
+async fn give_up_locked(
+    background: &Arc<Background>,
+    block: Hash,
+    location: &Location,
+    why: &BlockError,
+) -> Result<(), WorkerError> {
+    let node = &background.node;
+    tracing::warn!(%block, error = %why, "this node's copy of a block is lost; fetching it from another node");
+    let layout = node.control.cluster.layout();
+    if location.fragment.is_none() && layout.has_shares(layout.partition_of(&place_of_block(&block))) {
+        let mut lost = node.blocks.lost_whole.lock();
+        if lost.len() < MAX_LOST_WHOLE {
+            lost.insert(block);
+        }
+    }
+    background.check_blocks(&[block]).await?;
+    let job = Job::relocate(block, location.encode().into(), None);
+    let done = node.rows.plane()?.commit.submit(job).await?;
+    if done.done.first() == Some(&true) {
+        free(node, &block, location).await;
+    }
+    Ok(())
+}
+
+/// Removes the index entry of a block that no live reference names, and its bytes. Says whether the block is gone;
+/// if not, it is referred to again.
+pub(crate) async fn release(node: &Arc<Node>, block: Hash, regardless: bool) -> Result<bool, WorkerError> {
+    let _alone = lock(node, &block).await?;
+    let had = node.blocks.has_entry(block).await?;
+    let job = if regardless { Job::release_regardless(block) } else { Job::release(block) };
+    let Some(entry) = node.rows.plane()?.commit.submit(job).await?.released else { return Ok(!had) };
+    match Location::decode(&entry) {
+        Ok(location) => free(node, &block, &location).await,
+        Err(error) => tracing::error!(%block, %error, "cannot decode the location of a released block"),
+    }
+    Ok(true)
+}
+
+/// Frees the bytes of a put that came to nothing, if no index entry names them.
+pub(crate) async fn tidy(node: &Arc<Node>, stray: &StrayBytes) -> Result<(), WorkerError> {
+    let block = stray.block;
+    let _alone = lock(node, &block).await?;
+    node.rows.plane()?.commit.barrier().await?;
+    let entry = node.blocks.locate(block).await?;
+    match stray.location {
+        Some(location) if entry.is_some_and(|entry| entry.same_place(&location)) => {}
+        Some(location) => free(node, &block, &location).await,
+        None => {
+            for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
+                let named = entry.is_some_and(|at| at.disk == disk.disk && at.place == DiskAddress::Plain);
+                if !named {
+                    node.blocks.store.remove_orphan(disk.disk, block).await?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Removes the file of a block on a disk if no index entry names it; for files found on a disk. Says whether.
+pub(crate) async fn remove_unnamed(node: &Arc<Node>, block: Hash, disk: DiskId) -> Result<bool, WorkerError> {
+    let _alone = lock(node, &block).await?;
+    node.rows.plane()?.commit.barrier().await?;
+    let entry = node.blocks.locate(block).await?;
+    if entry.is_some_and(|at| at.disk == disk && at.place == DiskAddress::Plain) {
+        return Ok(false);
+    }
+    Ok(node.blocks.store.remove_orphan(disk, block).await?)
+}
+
+/// Those of the blocks that are not queued to be looked at: queuing the others again would put off their release.
+pub(crate) async fn not_queued(node: &Arc<Node>, blocks: Vec<Hash>) -> Result<Vec<Hash>, WorkerError> {
+    let tables = node.rows.plane()?.tables;
+    reading(node, move |node| {
+        let view = node.rows.engine.snapshot();
+        let mut wanted = Vec::new();
+        for block in blocks {
+            let key = Work::CheckBlock { block }.key(tables.partition(block.as_bytes()));
+            if view.get(Space::Queue, &key)?.is_none() {
+                wanted.push(block);
+            }
+        }
+        Ok(wanted)
+    })
+    .await
+}

@@ -1,0 +1,53 @@
+//! Makes this node's fragment of a block, and checks it on the disk before anything relies on it (invariant P4).
+//!
+//! A record's checksum is computed after the coding, so it would cover a bit that flipped in memory. Only a rebuild finds that.
+
+use crate::blocks::Location;
+use crate::node::Node;
+use crate::workers::WorkerError;
+use bytes::Bytes;
+use hayloft_common::block;
+use hayloft_common::fragment::{self, PARITY};
+use hayloft_common::hash::Hash;
+use hayloft_common::planted::PlantedBug;
+
+/// The fragment `index` of the block in `whole`; `None` if the block should stay whole.
+pub(crate) async fn cut(
+    node: &Node,
+    block: Hash,
+    whole: &Bytes,
+    index: u8,
+) -> Result<Option<Bytes>, WorkerError> {
+    let planted = node.control.planted;
+    let (block, whole) = if planted.has(PlantedBug::CodeTheEnvelope) && whole.first() == Some(&block::ZSTD) {
+        (Hash::of(whole), block::seal(whole, None))
+    } else {
+        (block, whole.clone())
+    };
+    let cut = node.rows.blocking(move |_| Ok(fragment::cut(&whole, &block, index))).await??;
+    if planted.has(PlantedBug::FlipFragmentBits) && index == PARITY && node.env.random_u64().is_multiple_of(3)
+    {
+        let flip = |cut: Bytes| {
+            cut.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at == cut.len() / 4)).collect()
+        };
+        return Ok(cut.map(flip));
+    }
+    Ok(cut)
+}
+
+/// Reads back the fragment at `location`, and checks it with the help of the whole block.
+pub(crate) async fn verify(
+    node: &Node,
+    block: Hash,
+    location: &Location,
+    whole: Bytes,
+) -> Result<(), WorkerError> {
+    if [PlantedBug::ParityUnchecked, PlantedBug::CodeTheEnvelope]
+        .into_iter()
+        .any(|bug| node.control.planted.has(bug))
+    {
+        return Ok(());
+    }
+    let stored = node.blocks.store.get(&block, location).await?;
+    Ok(node.rows.blocking(move |_| Ok(fragment::check_against(&stored, &whole, &block))).await??)
+}

@@ -1,0 +1,6 @@
+//! Operations that workers of several groups need.
+
+pub(crate) mod block_copies;
+mod block_fragments;
+pub mod pull;
+pub(super) mod scan_batch;

@@ -1,0 +1,267 @@
+//! Copies the rows of a partition that this node lacks from one peer. Anti-entropy and layout changes both use it.
+//!
+//! Rows are always pulled by the node that needs them, and are merged at the epoch of the request. If the layout changes in between,
+//! they are discarded. After a successful pull, this node has merged every row that the peer held at the first request.
+//!
+//! Pulls of the same partition are serialized, because a concurrent one would fetch the same rows.
+
+use crate::commit::Job;
+use crate::node::Node;
+use crate::tables::TablesError;
+use crate::tables::compare::{self, Walk};
+use crate::workers::background::BLOCK_RESYNC;
+use crate::workers::{Background, WorkerError};
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{ActiveLayout, Partition};
+use hayloft_common::schema::TableId;
+use hayloft_common::times::{PULL_DEADLINE, PULLED_MAX_AGE};
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::message::Message;
+use hayloft_proto::message::sync::{MAX_TOTALS, ReadLeaves, ReadTotals, RowSum};
+use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
+use hayloft_proto::transport::body::Body;
+use serde_bytes::ByteBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Rows and bytes merged in one job, so that the writes of clients get their turn in between.
+const JOB_ROWS: usize = 256;
+const JOB_BYTES: usize = 256 << 10;
+
+/// Whom to pull from, and the epoch at which that was decided.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Source {
+    pub peer: NodeId,
+    pub epoch: u64,
+}
+
+/// What came.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pulled {
+    pub rows: u64,
+    pub bytes: u64,
+}
+
+impl std::ops::AddAssign for Pulled {
+    fn add_assign(&mut self, other: Self) {
+        self.rows += other.rows;
+        self.bytes += other.bytes;
+    }
+}
+
+/// How a peer's partitions compare with this node's.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Compared {
+    /// Where the peer holds other rows than this node; it may hold fewer.
+    pub differing: BTreeMap<Partition, Vec<TableId>>,
+    /// Partitions that the peer has no complete copy of.
+    pub refused: BTreeSet<Partition>,
+}
+
+/// Compares partitions with a peer's, some dozens in one call.
+pub async fn compare(
+    node: &Arc<Node>,
+    source: Source,
+    partitions: &[Partition],
+) -> Result<Compared, WorkerError> {
+    let mut compared = Compared::default();
+    for chunk in partitions.chunks(MAX_TOTALS) {
+        let theirs = ask(node, source, &ReadTotals { partitions: chunk.to_vec() }).await?;
+        compared.refused.extend(theirs.refused);
+        let asked = chunk.to_vec();
+        let ours: BTreeMap<(TableId, Partition), RowSum> = reading(node, move |node| {
+            let view = node.rows.engine.snapshot();
+            let mut ours = BTreeMap::new();
+            for partition in asked {
+                for (table, sum) in compare::totals(&*view, partition)? {
+                    ours.insert((table, partition), sum);
+                }
+            }
+            Ok(ours)
+        })
+        .await?;
+        for (table, partition, sum) in theirs.totals {
+            if chunk.contains(&partition) && ours.get(&(table, partition)) != Some(&sum) {
+                compared.differing.entry(partition).or_default().push(table);
+            }
+        }
+    }
+    Ok(compared)
+}
+
+/// The others who have what was acknowledged of a partition, and how many of them have all of it between them.
+pub(crate) fn others(node: &Node, layout: &ActiveLayout, partition: Partition) -> (Vec<NodeId>, usize) {
+    let (mut others, quorum) = layout.sources(partition).unwrap_or_default();
+    others.retain(|peer| *peer != node.id);
+    let needed = quorum.min(others.len());
+    (others, needed)
+}
+
+/// The peers from which a partition can be pulled now, nearest first, and how many of them make a quorum.
+pub(crate) struct Ready {
+    pub(crate) peers: Vec<NodeId>,
+    pub(crate) needed: usize,
+}
+
+/// Those of `partitions` for which a quorum of other nodes has a complete copy and answers now. All peers are asked
+/// concurrently, each about all of its partitions.
+pub(crate) async fn ready_sources(
+    node: &Arc<Node>,
+    layout: &ActiveLayout,
+    partitions: &[Partition],
+) -> Result<BTreeMap<Partition, Ready>, WorkerError> {
+    let cluster = &node.control.cluster;
+    let mut ready = BTreeMap::new();
+    let mut by_peer: BTreeMap<NodeId, Vec<Partition>> = BTreeMap::new();
+    for partition in partitions {
+        let (mut peers, needed) = others(node, layout, *partition);
+        peers.retain(|peer| cluster.pool().peer_stats(*peer).connected);
+        cluster.order(&mut peers);
+        for peer in &peers {
+            by_peer.entry(*peer).or_default().push(*partition);
+        }
+        ready.insert(*partition, Ready { peers, needed });
+    }
+    let questions = by_peer.into_iter().map(|(peer, asked)| async move {
+        let unavailable = match compare(node, Source { peer, epoch: layout.epoch }, &asked).await {
+            Ok(compared) => compared.refused,
+            Err(error) if error.is_transient() => asked.into_iter().collect(),
+            Err(error) => return Err(error),
+        };
+        Ok((peer, unavailable))
+    });
+    for answer in futures::future::join_all(questions).await {
+        let (peer, unavailable) = answer?;
+        for partition in unavailable {
+            if let Some(ready) = ready.get_mut(&partition) {
+                ready.peers.retain(|other| *other != peer);
+            }
+        }
+    }
+    ready.retain(|_, ready| ready.peers.len() >= ready.needed);
+    if ready.len() < partitions.len() {
+        tracing::debug!(partitions = partitions.len() - ready.len(), "waiting for other replicas");
+    }
+    Ok(ready)
+}
+
+/// Pulls what this node lacks of some tables of a partition.
+pub async fn pull_tables(
+    background: &Arc<Background>,
+    source: Source,
+    partition: Partition,
+    tables: &[TableId],
+) -> Result<Pulled, WorkerError> {
+    let _alone = background.sync.lock(partition).await;
+    let mut pulled = Pulled::default();
+    for table in tables {
+        pulled += pull_table(background, source, *table, partition).await?;
+    }
+    Ok(pulled)
+}
+
+async fn pull_table(
+    background: &Arc<Background>,
+    source: Source,
+    table: TableId,
+    partition: Partition,
+) -> Result<Pulled, WorkerError> {
+    let node = &background.node;
+    let theirs = ask(node, source, &ReadLeaves { table, partition }).await?.leaves;
+    let walk = reading(node, move |node| {
+        let ours = compare::leaves(&*node.rows.engine.snapshot(), table, partition)?;
+        Ok(Walk::plan(node.rows.leaf_index(), table, partition, &ours, &theirs))
+    })
+    .await?;
+    let mut pulled = Pulled::default();
+    let Some(mut walk) = walk else { return Ok(pulled) };
+    loop {
+        let (request, walked) = reading(node, move |node| {
+            let request = walk.ask(&*node.rows.engine.snapshot())?;
+            Ok((request, walk))
+        })
+        .await?;
+        walk = walked;
+        if walk.is_index_stale() {
+            background.rebuild_leaf_index(partition, table);
+        }
+        let asked = node.env.now();
+        let reply = ask(node, source, &request).await?;
+        let has_more = walk.answered(&reply);
+        pulled += merge(background, source.epoch, table, reply.rows, asked).await?;
+        match has_more {
+            Some(true) => {}
+            Some(false) => return Ok(pulled),
+            None => {
+                let text = format!("{} returned pages of rows that make no progress", source.peer.short());
+                return Err(WorkerError::Other(text));
+            }
+        }
+    }
+}
+
+/// Merges rows that were asked for at `asked`.
+async fn merge(
+    background: &Arc<Background>,
+    epoch: u64,
+    table: TableId,
+    rows: Vec<ByteBuf>,
+    asked: Duration,
+) -> Result<Pulled, WorkerError> {
+    let node = &background.node;
+    let mut pulled = Pulled::default();
+    let plane = node.rows.plane()?;
+    let mut missing = false;
+    let mut rows = rows.into_iter().peekable();
+    while rows.peek().is_some() {
+        let (mut job, mut bytes) = (Vec::new(), 0);
+        while job.len() < JOB_ROWS && bytes < JOB_BYTES {
+            let Some(row) = rows.next() else { break };
+            bytes += row.len();
+            job.push(RowBytes { table, bytes: row.into_vec() });
+        }
+        node.rows.metadata_space.check()?;
+        if node.env.now().saturating_sub(asked) > PULLED_MAX_AGE {
+            return Err(RpcError::Timeout.into());
+        }
+        let count = job.len() as u64;
+        let job = Job::rows(WriteRows::new(WriteMode::Merge, job)).at_epoch(epoch);
+        let done = plane.commit.submit(job).await?;
+        missing |= !done.missing.is_empty();
+        pulled += Pulled { rows: count, bytes: bytes as u64 };
+    }
+    if missing {
+        background.workers.wake(BLOCK_RESYNC);
+    }
+    Ok(pulled)
+}
+
+/// Asks a peer, at the epoch of the decision to ask it.
+pub(crate) async fn ask<M: Message>(
+    node: &Arc<Node>,
+    source: Source,
+    request: &M,
+) -> Result<M::Reply, WorkerError> {
+    let call = node.control.cluster.call_at(source.epoch, source.peer, request, Body::empty(), PULL_DEADLINE);
+    match call.await {
+        Ok((reply, _)) => Ok(reply),
+        Err(error) => {
+            if let RpcError::StaleEpoch { layout } = &error {
+                node.control.cluster.learn_encoded(layout).await;
+            }
+            Err(error.into())
+        }
+    }
+}
+
+/// Reads the engine where it may block.
+pub(crate) async fn reading<T: Send + 'static>(
+    node: &Arc<Node>,
+    work: impl FnOnce(&Node) -> Result<T, TablesError> + Send + 'static,
+) -> Result<T, WorkerError> {
+    let this = node.clone();
+    let done = node.env.run_blocking(move || work(&this)).await;
+    let stopped = |_| RpcError::remote(RemoteCode::ShuttingDown, "the node is stopping");
+    Ok(done.map_err(stopped)??)
+}
