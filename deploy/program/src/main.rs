@@ -5,10 +5,11 @@
 
 #[cfg(feature = "jemalloc")]
 mod allocator;
+mod help;
 mod manual;
 mod reference;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 use hayloft_deploy::{
     bandwidth, ctl, dev, drill, k2v, lock, rotate_secret, server, setup, supervisor, watch,
 };
@@ -155,7 +156,7 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
-    let cli = Cli::parse_from(arguments);
+    let cli = parse(&arguments);
     let result = match &cli.command {
         Command::Server(options) => wait(Box::pin(server::run(options))),
         Command::RecoveryKey(command) => server::key_file::run(command),
@@ -191,6 +192,13 @@ fn main() -> ExitCode {
         }
     };
     exit("hayloft", result)
+}
+
+/// Exits after printing help or a usage error. The grouped help is built only then, because that takes longer than parsing.
+fn parse(arguments: &[OsString]) -> Cli {
+    Cli::try_parse_from(arguments).unwrap_or_else(|error| {
+        help::grouped(Cli::command()).try_get_matches_from(arguments).err().unwrap_or(error).exit()
+    })
 }
 
 /// Runs a command that speaks to a cluster, or starts one. (Daemons have runtimes of their own.)
