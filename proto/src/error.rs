@@ -1,6 +1,5 @@
-//! What a call can end with when it does not succeed: reasons as data, and whether another try may help.
-//! The wire form is here too ([`RpcError::encode`]); unknown reasons of a newer peer are
-//! kept as numbers, never misread.
+//! The errors of a call, whether a retry may help, and their wire encoding ([`RpcError::encode`]). Unknown codes from a newer peer are kept as
+//! numbers, so they are never misinterpreted.
 
 use crate::limits::MAX_ERROR_TEXT;
 use crate::message;
@@ -8,7 +7,7 @@ use bytes::Bytes;
 use hayloft_common::codec::{self, CodecError, Format};
 use serde::{Deserialize, Serialize};
 
-/// Why a call gave no answer.
+/// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RpcError {
     /// No connection, or it broke. `sent`: the peer may have received the call and carried it out.
@@ -17,13 +16,13 @@ pub enum RpcError {
     /// The deadline passed; the peer may have carried out the call.
     #[error("the request timed out")]
     Timeout,
-    /// Too many calls wait or run, here or at the peer; it was not carried out.
+    /// Too many calls are queued or running, here or at the peer. The call was not carried out.
     #[error("overloaded: {what}")]
     Overloaded { what: String },
-    /// One side refused the other in the greeting.
+    /// One side refused the other in the handshake.
     #[error("connection refused during the handshake: {0}")]
     Refused(Refusal),
-    /// The caller's layout epoch is behind the peer's; its layout is in the answer (encoded).
+    /// The caller's layout epoch is behind the peer's. `layout` is the peer's encoded layout.
     #[error("the request's layout epoch is outdated")]
     StaleEpoch { layout: Bytes },
     /// The two sides use different key generations, or the caller has no key. The call was not carried out, or its reply not used.
@@ -48,26 +47,26 @@ impl From<crate::message::MessageError> for RpcError {
 pub enum RemoteCode {
     NotFound,
     NoSpace,
-    /// The disk concerned takes no writes for now.
+    /// The disk is currently read-only.
     ReadOnlyDisk,
     Io,
     /// Stored data failed its checksum.
     Corrupt,
-    /// The call makes no sense: a bug, or an attempt.
+    /// The request is invalid: a bug or an attack.
     BadRequest,
     Internal,
     /// The method or an option is not known to this peer (it may be older).
     Unsupported,
     ShuttingDown,
-    /// The peer does not hold what is asked for (yet): not its partition, not synced.
+    /// The peer does not have the data yet: the partition is not assigned to it, or is not synced.
     NotReady,
     /// A precondition of the call does not hold.
     Conflict,
-    /// The peer may not do this: its role does not allow it.
+    /// The caller's role does not allow this call.
     Forbidden,
-    /// The body ended early, was too long, or failed underway.
+    /// The body ended early, was too long, or failed in transit.
     BodyFailed,
-    /// It would end a version of an object that is locked.
+    /// The call would delete or replace a locked object version.
     Locked,
     /// A code of a newer release.
     Unknown(u16),
@@ -103,7 +102,7 @@ impl RemoteCode {
     }
 }
 
-/// Why one side refused the other in the greeting. The numbers are on the wire: never reuse one.
+/// Why one side refused the other in the handshake. The numbers are on the wire: never reuse one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error("not a Hayloft node: its handshake has the wrong magic number")]
@@ -243,7 +242,7 @@ impl RpcError {
         }
     }
 
-    /// The wire form: a format byte, then msgpack.
+    /// The wire encoding: a format byte, then msgpack.
     pub fn encode(&self) -> Bytes {
         let (kind, code, message, data) = match self {
             Self::Unreachable { sent, reason } => (1, u16::from(*sent), reason.as_str(), Bytes::new()),
@@ -259,10 +258,10 @@ impl RpcError {
         codec::encode(&WireError { kind, code, message, data }).into()
     }
 
-    /// Reads the wire form.
+    /// Decodes the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let WireError { kind, code, message, data } = match bytes.split_first() {
-            // Appended fields are passed over, as in all messages.
+            // Appended fields are ignored, as in all messages.
             Some((&WireError::VERSION, body)) => message::decode(WireError::NAME, body)
                 .map_err(|error| CodecError::Damaged { what: WireError::NAME, reason: error.reason })?,
             _ => codec::decode(bytes)?,
@@ -320,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_survives_the_wire() {
+    fn every_error_round_trips() {
         for error in one_of_each() {
             assert_eq!(RpcError::decode(&error.encode()).unwrap(), error);
         }
@@ -342,14 +341,14 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_are_cut_at_a_character() {
+    fn long_texts_are_truncated_at_a_character_boundary() {
         let error = RpcError::internal("é".repeat(MAX_ERROR_TEXT));
         let RpcError::Remote { message, .. } = RpcError::decode(&error.encode()).unwrap() else { panic!() };
         assert_eq!(message.len(), MAX_ERROR_TEXT);
     }
 
     #[test]
-    fn the_wire_form_never_changes() {
+    fn the_wire_format_never_changes() {
         let golden = include_str!("../tests/golden/errors_v1.txt");
         let now: String = one_of_each().iter().map(|e| hex::encode(e.encode()) + "\n").collect();
         assert_eq!(now, golden);

@@ -1,27 +1,27 @@
-//! Sizes, counts and times of the transport, and how they relate (checked when compiled).
+//! Size limits, counts and timeouts of the transport. Their relations are checked at compile time.
 //!
-//! The constants are caps that hold for every release; [`Limits`] is what one process is set to. The
-//! simulator and the tests draw some of them very small.
+//! The constants are caps that hold for every release; [`Limits`] is the configuration of one process. The simulator and the tests choose very
+//! small values for some of its fields.
 
 use hayloft_common::env::BackOff;
 use std::time::Duration;
 
-/// Largest head of a request or an answer, in bytes. A frame is larger by at most [`FRAME_OVERHEAD`].
+/// Largest head of a request or a reply, in bytes. A frame is larger by at most [`FRAME_OVERHEAD`].
 pub const MAX_HEAD: u32 = 16 << 20;
 /// Largest data frame that is accepted, in bytes.
 pub const MAX_DATA_FRAME: u32 = 256 << 10;
-/// The same, and the size of those sent, on a local socket: a block comes in one piece, and nobody waits for it long.
+/// The size of data frames on a local socket, sent and accepted. A block fits in one frame, which delays other frames only briefly there.
 pub const LOCAL_DATA_FRAME: u32 = 2 << 20;
 /// What a frame may hold besides a head or data: its header, method, deadline, trace context, length.
 pub const FRAME_OVERHEAD: u32 = 64;
-/// Largest greeting, in bytes, with a member's credential. Releases before 0.3 accept 1,024.
+/// Largest hello message of the handshake, in bytes, including a member's credential. Releases before 0.3 accept 1,024.
 pub const MAX_GREETING: usize = 4096;
-/// Longest text of an error that travels, in bytes.
+/// Longest error text on the wire, in bytes.
 pub const MAX_ERROR_TEXT: usize = 1024;
-/// Frames up to this many bytes are copied out of the read buffer, so that keeping one does not keep the
-/// whole buffer alive; they are also copied behind their header when written, to make few segments.
+/// Frames up to this many bytes are copied out of the read buffer, so that holding one does not keep the whole buffer alive. When written, they
+/// are copied after their header, which reduces the number of segments.
 pub const SMALL_FRAME: usize = 4 << 10;
-/// Pongs waiting to be written before the peer is told off for flooding.
+/// The most pongs that may be queued. More are a protocol violation (ping flood).
 pub const MAX_WAITING_PONGS: usize = 32;
 
 const _: () = assert!(hayloft_common::limits::MAX_K2V_ROW + (1 << 20) < MAX_HEAD as usize);
@@ -29,44 +29,42 @@ const _: () = assert!(SMALL_FRAME < MAX_DATA_FRAME as usize && MAX_DATA_FRAME < 
 const _: () = assert!(LOCAL_DATA_FRAME < MAX_HEAD);
 const _: () = assert!(MAX_ERROR_TEXT < SMALL_FRAME);
 
-/// What one process allows, per connection unless said otherwise.
+/// The limits of one process, per connection unless stated otherwise.
 #[derive(Debug, Clone)]
 pub struct Limits {
     /// Largest head accepted, at most [`MAX_HEAD`] bytes.
     pub max_head: u32,
-    /// Data frames are cut to this many bytes: 1..=[`MAX_DATA_FRAME`].
+    /// Bodies are split into data frames of this many bytes: 1..=[`MAX_DATA_FRAME`].
     pub data_frame: u32,
-    /// Bytes of a body the peer may send unasked: a block fits, so that it costs no extra round trip.
+    /// The initial flow control window of a body, in bytes. A block fits, so that it costs no extra round trip.
     pub stream_window: u32,
-    /// Bytes on the way that all bodies together may be granted beyond `stream_window` each:
-    /// 1 Gbit/s × 200 ms = 25 MB.
+    /// The flow control window that all incoming bodies share, though each gets at least `stream_window`. 1 Gbit/s × 200 ms = 25 MB.
     pub body_budget: u32,
-    /// Bytes of padding that a gateway sends in all, from its start on, to widen new bulk connections to far nodes; 0: it does
-    /// not, and makes them only when they are needed.
+    /// The total bytes of padding that a gateway process may send to warm up bulk connections to distant nodes. With 0 there is no warm-up, and
+    /// bulk connections are opened on first use.
     pub padding: usize,
     /// Calls in flight that the peer may have.
     pub max_streams: u32,
-    /// Bytes of small frames waiting to be written, and calls waiting for a stream, before new calls are
-    /// told [`crate::error::RpcError::Overloaded`].
+    /// The most bytes of unwritten small frames, and the most calls waiting for a stream. Beyond either, new calls fail with
+    /// [`crate::error::RpcError::Overloaded`].
     pub max_queued_bytes: usize,
     pub max_queued_calls: usize,
-    /// Calls a server runs at the same time: of one peer, and of all.
+    /// The most concurrent calls on a server: per peer, and in total.
     pub max_calls_per_peer: usize,
     pub max_calls: usize,
     /// Connections a server keeps open.
     pub max_connections: usize,
-    /// Connections that a node carries for others; 0 turns its bridge off. Each holds up to 256 KiB.
+    /// The most connections that a node bridges for others; 0 turns its bridge off. Each buffers up to 256 KiB.
     pub max_bridged: usize,
-    /// The unit of the times between pings, and the least silence after which a connection is dead (`liveness`).
+    /// For the failure detector: the base interval of pings, and the shortest silence after which a connection is dead.
     pub ping_interval: Duration,
     pub dead_after: Duration,
-    /// A call on a connection that was quiet for this long sends a ping along, so that silence shows
-    /// within a round trip.
+    /// A call on a connection that was quiet for this long is sent with a ping, so that an unresponsive peer shows within a round trip.
     pub probe_after: Duration,
-    /// Time for TCP and for TLS with the greeting.
+    /// The timeouts for the TCP connect, and for TLS plus the handshake.
     pub connect_timeout: Duration,
     pub hello_timeout: Duration,
-    /// A peer's further addresses are tried this much later each.
+    /// The delay between attempts on a peer's successive addresses.
     pub address_stagger: Duration,
     /// Between attempts to reconnect.
     pub back_off: BackOff,

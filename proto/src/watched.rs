@@ -1,12 +1,11 @@
 //! A value that tasks wait on.
 //!
-//! Like tokio's `watch`, but waiters wake in the order in which they came. tokio's wakes them in a random one, and a
-//! run of the simulator would not repeat.
+//! Like tokio's `watch`, but waiters wake in FIFO order. tokio wakes them in random order, which would make simulation runs nondeterministic.
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// See the module's head.
+/// A value whose changes wake its waiters.
 pub struct Watched<T> {
     value: Mutex<T>,
     changed: Notify,
@@ -17,23 +16,23 @@ impl<T: Clone> Watched<T> {
         Self { value: Mutex::new(value), changed: Notify::new() }
     }
 
-    /// The value as it is now.
+    /// A copy of the current value.
     pub fn get(&self) -> T {
         self.value.lock().clone()
     }
 
-    /// Looks at the value without copying it.
-    pub fn read<R>(&self, look: impl FnOnce(&T) -> R) -> R {
-        look(&self.value.lock())
+    /// Reads the value without copying it.
+    pub fn read<R>(&self, read: impl FnOnce(&T) -> R) -> R {
+        read(&self.value.lock())
     }
 
-    /// Puts `value` in place.
+    /// Replaces the value and wakes all waiters.
     pub fn set(&self, value: T) {
         *self.value.lock() = value;
         self.changed.notify_waiters();
     }
 
-    /// Lets `change` change the value, and wakes those who wait if it says that it did. Returns what it said.
+    /// Applies `change`, and wakes all waiters if it returns true. Returns its result.
     pub fn modify(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         let changed = change(&mut self.value.lock());
         if changed {
@@ -42,13 +41,13 @@ impl<T: Clone> Watched<T> {
         changed
     }
 
-    /// Waits until `wanted` likes the value. A value that stands only for a moment may be missed.
-    pub async fn wait_for(&self, wanted: impl Fn(&T) -> bool) -> T {
+    /// Waits until the value satisfies `predicate`. A short-lived value may be missed.
+    pub async fn wait_for(&self, predicate: impl Fn(&T) -> bool) -> T {
         loop {
-            // Made before the look: a change after it is not missed.
+            // Created before the check, so that a later change is not missed.
             let changed = self.changed.notified();
             let now = self.get();
-            if wanted(&now) {
+            if predicate(&now) {
                 return now;
             }
             changed.await;
@@ -62,7 +61,7 @@ mod tests {
     use futures::FutureExt as _;
 
     #[test]
-    fn waiters_wake_when_the_value_fits_and_not_before() {
+    fn waiters_wake_only_when_the_predicate_holds() {
         let watched = Watched::new(1);
         let mut wait = Box::pin(watched.wait_for(|value| *value == 3));
         assert!(wait.as_mut().now_or_never().is_none());

@@ -49,7 +49,7 @@ async fn a_call_is_answered_and_errors_arrive_as_they_are() {
     }
 }
 
-/// With it a gateway opens a connection (`widen`). The handler would refuse the number.
+/// A gateway warms up a connection with padding. The handler would refuse the number.
 #[tokio::test]
 async fn padding_is_read_to_its_end_and_reaches_no_handler() {
     for (a, b) in pairs().await {

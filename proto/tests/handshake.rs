@@ -112,7 +112,7 @@ async fn garbage_after_tls_is_refused_and_told_so() {
 }
 
 #[tokio::test]
-async fn a_greeting_that_never_ends_is_cut_off() {
+async fn an_unfinished_handshake_times_out() {
     let mut env = Env::real();
     let net = Arc::new(MemoryNet::default());
     env.net = net.clone();

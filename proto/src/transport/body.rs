@@ -1,9 +1,8 @@
-//! The body of a call: a stream of byte chunks, of known length or not.
+//! The body of a call: a stream of byte chunks, of known or unknown length.
 //!
-//! Guarantees: chunks arrive in order; a body that ends early, late (against its declared length), or
-//! because its source vanished ends with an error, never silently short. Chunks are passed by reference
-//! count. A body coming from a peer returns credit as it is read, and tells the peer to stop when dropped: by a `Command` to
-//! the task that owns the connection, as everything that others want of it.
+//! Chunks arrive in order and are reference-counted. A body that is shorter or longer than declared, or whose source is dropped, ends with an
+//! error: it is never silently truncated. Reading a peer's body extends its flow control window, and dropping it stops the peer. Both send a
+//! `Command` to the task that owns the connection.
 
 use crate::error::{RemoteCode, RpcError};
 use crate::transport::frame::Request;
@@ -41,7 +40,7 @@ impl From<BodyError> for RpcError {
     }
 }
 
-/// The reader is gone: nobody wants the rest of the body.
+/// The reader has dropped the body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the receiver stopped reading the body")]
 pub struct BodyClosed;
@@ -56,12 +55,12 @@ pub(crate) enum Piece {
 enum Source {
     Chunks(VecDeque<Bytes>),
     Channel(mpsc::Receiver<Piece>),
-    Peer { pieces: mpsc::UnboundedReceiver<Piece>, returns: Returns },
+    Peer { pieces: mpsc::UnboundedReceiver<Piece>, feedback: ReadFeedback },
     Stream(Pin<Box<dyn Stream<Item = Result<Bytes, BodyError>> + Send>>),
     Done,
 }
 
-/// A stream of byte chunks; see the module.
+/// A stream of byte chunks.
 pub struct Body {
     source: Source,
     length: Option<u64>,
@@ -69,7 +68,6 @@ pub struct Body {
 }
 
 impl Body {
-    /// No bytes at all.
     pub fn empty() -> Self {
         Self::new(Source::Done, Some(0))
     }
@@ -78,14 +76,14 @@ impl Body {
         Self { source, length, seen: 0 }
     }
 
-    /// All of `chunks`, one after the other.
+    /// The concatenation of `chunks`.
     pub fn from_chunks(chunks: impl IntoIterator<Item = Bytes>) -> Self {
         let chunks: VecDeque<Bytes> = chunks.into_iter().filter(|c| !c.is_empty()).collect();
         let length = chunks.iter().map(|c| c.len() as u64).sum();
         if length == 0 { Self::empty() } else { Self::new(Source::Chunks(chunks), Some(length)) }
     }
 
-    /// What `stream` gives, `length` bytes if known.
+    /// Wraps `stream`. `length` is its size in bytes, if known.
     pub fn from_stream(
         length: Option<u64>,
         stream: impl Stream<Item = Result<Bytes, BodyError>> + Send + 'static,
@@ -93,15 +91,18 @@ impl Body {
         Self::new(Source::Stream(Box::pin(stream)), length)
     }
 
-    /// A body that is written elsewhere; the writer waits when it is some chunks ahead.
+    /// A body that another task writes. The writer waits when it is a few chunks ahead of the reader.
     pub fn channel(length: Option<u64>) -> (BodySender, Self) {
         let (tx, rx) = mpsc::channel(CHANNEL_CHUNKS);
         (BodySender(tx), Self::new(Source::Channel(rx), length))
     }
 
-    pub(crate) fn from_peer(length: Option<u64>, returns: Returns) -> (mpsc::UnboundedSender<Piece>, Self) {
+    pub(crate) fn from_peer(
+        length: Option<u64>,
+        feedback: ReadFeedback,
+    ) -> (mpsc::UnboundedSender<Piece>, Self) {
         let (tx, pieces) = mpsc::unbounded_channel();
-        (tx, Self::new(Source::Peer { pieces, returns }, length))
+        (tx, Self::new(Source::Peer { pieces, feedback }, length))
     }
 
     /// The declared length in bytes, if known.
@@ -109,12 +110,12 @@ impl Body {
         self.length
     }
 
-    /// Whether it is known to hold nothing.
+    /// Whether the declared length is zero.
     pub fn is_empty(&self) -> bool {
         self.length == Some(0)
     }
 
-    /// The next chunk (never empty); `None` at the proper end. After an error only `None` follows.
+    /// The next chunk (never empty), or `None` at the end. After an error only `None` follows.
     pub async fn next(&mut self) -> Option<Result<Bytes, BodyError>> {
         std::future::poll_fn(|cx| self.poll_chunk(cx)).await
     }
@@ -151,11 +152,11 @@ impl Body {
             Source::Chunks(chunks) => return Poll::Ready(chunks.pop_front().map(Ok)),
             Source::Stream(stream) => return stream.as_mut().poll_next(cx),
             Source::Channel(rx) => ready!(rx.poll_recv(cx)),
-            Source::Peer { pieces, returns } => {
+            Source::Peer { pieces, feedback } => {
                 let piece = ready!(pieces.poll_recv(cx));
                 match &piece {
-                    Some(Piece::Data(bytes)) => returns.consumed(bytes.len()),
-                    _ => returns.finished(),
+                    Some(Piece::Data(bytes)) => feedback.consumed(bytes.len()),
+                    _ => feedback.finished(),
                 }
                 piece
             }
@@ -168,7 +169,7 @@ impl Body {
         })
     }
 
-    /// Whether everything was handed out for certain, so that the end need not be asked for.
+    /// Whether all chunks are known to have been read, which saves polling for the end.
     pub(crate) fn is_drained(&self) -> bool {
         match &self.source {
             Source::Chunks(chunks) => chunks.is_empty(),
@@ -244,32 +245,32 @@ impl std::fmt::Debug for Body {
 pub struct BodySender(mpsc::Sender<Piece>);
 
 impl BodySender {
-    /// Hands over a chunk, waiting while the reader is behind.
+    /// Sends a chunk, waiting while the channel is full.
     pub async fn send(&self, chunk: Bytes) -> Result<(), BodyClosed> {
         self.0.send(Piece::Data(chunk)).await.map_err(|_| BodyClosed)
     }
 
-    /// The proper end.
+    /// Ends the body successfully.
     pub async fn finish(self) -> Result<(), BodyClosed> {
         self.0.send(Piece::End).await.map_err(|_| BodyClosed)
     }
 
-    /// An end with a reason that the reader will see.
+    /// Ends the body with an error for the reader.
     pub async fn fail(self, reason: impl Into<String>) {
         // If the reader is gone, nobody needs the reason.
         let _ = self.0.send(Piece::Error(BodyError::Failed(reason.into()))).await;
     }
 
-    /// Waits until nobody reads the body any more.
+    /// Waits until the reader has dropped the body.
     pub async fn closed(&self) {
         self.0.closed().await;
     }
 }
 
-/// What a driver is asked to do by the tasks around it.
+/// A request to the task that owns a connection.
 pub(crate) enum Command {
     Call(Box<Call>),
-    /// The caller of this call number went away.
+    /// The future of the call with this number was dropped.
     CancelCall(u64),
     Respond {
         stream: u32,
@@ -282,15 +283,15 @@ pub(crate) enum Command {
     BodyDropped {
         stream: u32,
     },
-    /// Finish what runs, take nothing new, then close.
+    /// Graceful shutdown: reject new calls, finish running ones, then close.
     Stop,
     /// Close now.
-    Cut,
-    /// Close now, unless a call runs.
-    CutIfIdle,
+    Close,
+    /// Close now, unless a call is in flight.
+    CloseIfIdle,
 }
 
-/// A call on its way to a connection.
+/// A call that has not been sent yet.
 pub(crate) struct Call {
     pub(crate) number: u64,
     pub(crate) request: Request,
@@ -299,8 +300,8 @@ pub(crate) struct Call {
     pub(crate) measured: bool,
 }
 
-/// How the reader of a body that comes from the peer reports back.
-pub(crate) struct Returns {
+/// Reports to the connection's task how much of a peer's body was read, and whether it was dropped early.
+pub(crate) struct ReadFeedback {
     commands: mpsc::UnboundedSender<Command>,
     stream: u32,
     read: u32,
@@ -308,28 +309,28 @@ pub(crate) struct Returns {
     over: bool,
 }
 
-impl Returns {
+impl ReadFeedback {
     pub(crate) fn new(commands: mpsc::UnboundedSender<Command>, stream: u32, window: u32) -> Self {
         Self { commands, stream, read: 0, batch: window / 8, over: false }
     }
 
-    /// `count` bytes were read; told in batches.
+    /// Records that `count` bytes were read. Reports are batched.
     pub(crate) fn consumed(&mut self, count: usize) {
         self.read = self.read.saturating_add(u32::try_from(count).unwrap_or(u32::MAX));
         if self.read > self.batch {
-            // A closed connection needs no credit.
+            // A closed connection needs no window update.
             let _ = self.commands.send(Command::Consumed { stream: self.stream, bytes: self.read });
             self.read = 0;
         }
     }
 
-    /// The body came to an end, good or bad: nothing to stop.
+    /// Records that the body has ended or failed, so that dropping it cancels nothing.
     pub(crate) fn finished(&mut self) {
         self.over = true;
     }
 }
 
-impl Drop for Returns {
+impl Drop for ReadFeedback {
     fn drop(&mut self) {
         if !self.over {
             let _ = self.commands.send(Command::BodyDropped { stream: self.stream });
@@ -376,7 +377,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn collect_keeps_its_limit() {
+    async fn collect_enforces_its_limit() {
         let limit = Err(BodyError::TooLong { limit: 3 });
         assert_eq!(Body::from(vec![0; 4]).collect(3).await, limit);
         let chunks = [Ok(Bytes::from_static(b"ab")), Ok(Bytes::from_static(b"cd"))];
@@ -386,7 +387,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failure_reason_reaches_the_reader_and_a_gone_reader_the_writer() {
+    async fn the_reader_sees_a_failure_and_the_writer_a_dropped_reader() {
         let (tx, mut body) = Body::channel(None);
         tx.fail("disk on fire").await;
         assert_eq!(body.next().await, Some(Err(BodyError::Failed("disk on fire".into()))));

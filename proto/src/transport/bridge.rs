@@ -1,15 +1,15 @@
-//! The bridge in every storage node: it joins two incoming TCP connections, so that a member can call a node that accepts none
+//! NAT traversal. The bridge in every storage node splices two incoming TCP connections, so that a member can call a node that accepts none
 //! (`common/docs/membership.md`, "Bridges").
 //!
-//! Tickets are only handed out over authenticated calls, so only members are served. The two ends run their own TLS and
-//! handshake through the joined connections: a bridge can delay or end them, but not read or change them. What it carries to and from other
-//! zones counts against this node's rate limits.
+//! Tickets are only issued over authenticated calls, so only members are served. The two ends run their own TLS and handshake through the
+//! spliced connections: a bridge can delay or end them, but not read or change them. Bridged traffic to and from other zones counts against this
+//! node's rate limits.
 
 use crate::error::{RemoteCode, RpcError};
 use crate::limits::Limits;
 use crate::message::bridge::{Callback, OpenBridge, Ticket};
 use crate::roster::trust::Trust;
-use crate::transport::concurrency_limit::Gate;
+use crate::transport::concurrency_limit::ConcurrencyLimit;
 use crate::transport::flow_control::paced::Traffic;
 use crate::transport::flow_control::{Direction, Flow};
 use crate::transport::handshake::hello::{Kind, Role};
@@ -33,13 +33,13 @@ const MAX_QUEUED: usize = 256;
 const SMALL_BUFFER: usize = 16 << 10;
 const BULK_BUFFER: usize = 128 << 10;
 
-/// See the module's head.
+/// Tracks the nodes that poll this bridge, and the tickets that it has issued.
 pub struct Bridge {
     env: Env,
     trust: Arc<Trust>,
     limits: Arc<Limits>,
     flow: Arc<Flow>,
-    connections: Arc<Gate>,
+    connections: Arc<ConcurrencyLimit>,
     nodes: Mutex<BTreeMap<NodeId, Polling>>,
     tickets: Mutex<BTreeMap<Ticket, oneshot::Sender<(Accepted, Way)>>>,
 }
@@ -49,7 +49,7 @@ pub struct Bridge {
 struct Polling {
     /// Wakes its newest poll. An older one may be on a connection whose NAT mapping is gone.
     wake: Option<oneshot::Sender<()>>,
-    /// When its last poll was answered. It stays reachable while the next one is on its way.
+    /// When its last poll was answered. The node counts as reachable while its next poll is in transit.
     answered: Option<Duration>,
     queue: Vec<Callback>,
 }
@@ -83,7 +83,7 @@ impl Drop for Expected {
 
 impl Bridge {
     pub(crate) fn new(env: Env, trust: Arc<Trust>, limits: Arc<Limits>, flow: Arc<Flow>) -> Arc<Self> {
-        let connections = Gate::new(limits.max_bridged);
+        let connections = ConcurrencyLimit::new(limits.max_bridged);
         Arc::new(Self {
             env,
             trust,
@@ -110,7 +110,7 @@ impl Bridge {
             polling.queue.is_empty()
         };
         if is_idle && matches!(timeout(POLL_TIME, woken).await, Ok(Err(_))) {
-            // A newer poll has taken its place.
+            // A newer poll has replaced this one.
             return Vec::new();
         }
         let mut nodes = self.nodes.lock();
@@ -152,7 +152,7 @@ impl Bridge {
     /// Answers `caller`'s request for a connection, and carries that connection until either end closes it or is removed.
     pub fn open(self: &Arc<Self>, caller: NodeId, request: &OpenBridge) -> Result<Ticket, RpcError> {
         let OpenBridge { target, bulk } = *request;
-        let permit = self.connections.enter().ok_or_else(|| match self.limits.max_bridged {
+        let permit = self.connections.try_acquire().ok_or_else(|| match self.limits.max_bridged {
             0 => RpcError::remote(RemoteCode::NotFound, "this node is not a bridge (rpc_bridge = false)"),
             limit => RpcError::Overloaded { what: format!("{limit} connections are bridged already") },
         })?;
@@ -178,7 +178,7 @@ impl Bridge {
         Ok(ticket)
     }
 
-    /// Takes a connection that presented a ticket. False if the ticket is unknown, used or expired.
+    /// Accepts a connection that presented a ticket. False if the ticket is unknown, used or expired.
     pub(crate) fn accept(&self, ticket: Ticket, accepted: Accepted, way: Way) -> bool {
         let expected = self.tickets.lock().remove(&ticket);
         expected.is_some_and(|expected| expected.send((accepted, way)).is_ok())

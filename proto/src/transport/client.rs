@@ -1,15 +1,15 @@
-//! The calling end of a connection: a task that owns it ([`run`]), and the [`Line`] through which calls
-//! reach that task. Dropping a call's future, or the body of its answer, cancels the call at the peer.
+//! The client side of a connection: the task that owns it, and the [`ConnectionHandle`] through which calls reach that task. Dropping a call's
+//! future, or the body of its reply, cancels the call at the peer.
 
 use crate::error::RpcError;
 use crate::limits::Limits;
-use crate::transport::body::{Body, BodyError, Call, Command, Piece, Returns};
+use crate::transport::body::{Body, BodyError, Call, Command, Piece, ReadFeedback};
 use crate::transport::frame::{Frame, Request};
-use crate::transport::handshake::Greeted;
+use crate::transport::handshake::Established;
 use crate::transport::handshake::hello::Agreed;
 use crate::transport::multiplex::{End, Event};
 use crate::transport::peer_stats::PeerMeter;
-use crate::transport::socket::{GOAWAY_VIOLATION, Link, LinkError, TURNS, follows};
+use crate::transport::socket::{CloseReason, FramedSocket, GOAWAY_VIOLATION, MAX_POLL_ROUNDS, body_header};
 use bytes::Bytes;
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
@@ -21,16 +21,15 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// A live connection as its users see it; cheap to clone. When the last clone is gone and nothing runs,
-/// the connection closes.
+/// A handle to an open connection; cheap to clone. The connection closes when the last clone is dropped and no call is in flight.
 #[derive(Clone)]
-pub(crate) struct Line {
+pub(crate) struct ConnectionHandle {
     commands: mpsc::UnboundedSender<Command>,
-    state: Arc<LineState>,
+    state: Arc<HandleState>,
     agreed: Agreed,
 }
 
-struct LineState {
+struct HandleState {
     next_call: AtomicU64,
     /// No new calls: the connection is lost or the peer is stopping.
     closed: AtomicBool,
@@ -52,7 +51,7 @@ impl Drop for CancelOnDrop<'_> {
     }
 }
 
-impl Line {
+impl ConnectionHandle {
     pub(crate) fn is_open(&self) -> bool {
         !self.state.closed.load(Ordering::Acquire)
     }
@@ -61,19 +60,19 @@ impl Line {
         self.agreed.protocol
     }
 
-    /// Closes the connection now, and fails the calls that run.
-    pub(crate) fn cut(&self) {
+    /// Closes the connection now, and fails the calls in flight.
+    pub(crate) fn close(&self) {
         // It may have closed already.
-        let _ = self.commands.send(Command::Cut);
+        let _ = self.commands.send(Command::Close);
     }
 
-    pub(crate) fn cut_if_idle(&self) {
+    pub(crate) fn close_if_idle(&self) {
         // It may have closed already.
-        let _ = self.commands.send(Command::CutIfIdle);
+        let _ = self.commands.send(Command::CloseIfIdle);
     }
 
-    /// Sends a call and waits for its answer; the deadline is the caller's to keep. `measured`: its
-    /// duration counts as the peer's latency.
+    /// Sends a call and waits for its reply. The caller must enforce the deadline. If `measured`, the duration is a sample of the peer's
+    /// latency.
     pub(crate) async fn call(
         &self,
         mut request: Request,
@@ -87,7 +86,7 @@ impl Line {
                 request.head.len()
             )));
         }
-        request.body = follows(&body);
+        request.body = body_header(&body);
         let body = request.body.is_some().then_some(body);
         let (reply, answer) = oneshot::channel();
         let number = self.state.next_call.fetch_add(1, Ordering::Relaxed);
@@ -106,43 +105,43 @@ impl Line {
 struct Pending {
     number: u64,
     reply: Option<oneshot::Sender<Result<(Bytes, Body), RpcError>>>,
-    /// Where the body of the answer goes.
+    /// Forwards the reply's body to its reader.
     arriving: Option<mpsc::UnboundedSender<Piece>>,
     sent: Duration,
     measured: bool,
 }
 
-struct Caller {
-    link: Link,
+struct ClientConnection {
+    socket: FramedSocket,
     state: Closer,
     inbox: mpsc::UnboundedReceiver<Command>,
-    /// For the bodies of answers; weak, so that only users keep the connection open.
+    /// For the bodies of replies. It is weak, so that the task does not keep its own connection open.
     commands: mpsc::WeakUnboundedSender<Command>,
     calls: HashMap<u32, Pending>,
-    /// Calls for which the peer's limit of streams leaves no room yet.
+    /// Calls that are queued because the peer's stream limit is reached.
     waiting: VecDeque<Box<Call>>,
     limits: Arc<Limits>,
     peer: NodeId,
     stopping: bool,
     /// Tells the keeper to make another connection.
-    ended: Option<oneshot::Sender<LinkError>>,
+    ended: Option<oneshot::Sender<CloseReason>>,
 }
 
-/// Starts the task of a connection. The receiver hears when the connection takes no more calls, and why;
-/// what runs then is still finished if the connection lives.
+/// Spawns the task of a connection. The receiver is told when and why the connection stops accepting calls. Calls in flight still finish if the
+/// connection is alive.
 pub(crate) fn start(
     env: &Env,
-    greeted: Greeted,
+    established: Established,
     limits: Arc<Limits>,
     meter: Option<Arc<PeerMeter>>,
-) -> (Line, oneshot::Receiver<LinkError>) {
+) -> (ConnectionHandle, oneshot::Receiver<CloseReason>) {
     let (commands, inbox) = mpsc::unbounded_channel();
     let (ended, end) = oneshot::channel();
-    let state = Arc::new(LineState { next_call: AtomicU64::new(0), closed: AtomicBool::new(false) });
-    let Greeted { peer, agreed, .. } = greeted;
-    let link = Link::new(env.clone(), greeted, End::Caller, limits.clone(), meter);
-    let caller = Caller {
-        link,
+    let state = Arc::new(HandleState { next_call: AtomicU64::new(0), closed: AtomicBool::new(false) });
+    let Established { peer, agreed, .. } = established;
+    let socket = FramedSocket::new(env.clone(), established, End::Client, limits.clone(), meter);
+    let client = ClientConnection {
+        socket,
         state: Closer(state.clone()),
         inbox,
         commands: commands.downgrade(),
@@ -153,12 +152,12 @@ pub(crate) fn start(
         stopping: false,
         ended: Some(ended),
     };
-    env.spawn("rpc caller", caller.run());
-    (Line { commands, state, agreed }, end)
+    env.spawn("rpc caller", client.run());
+    (ConnectionHandle { commands, state, agreed }, end)
 }
 
-/// Marks the connection closed even if its task is dropped in the middle (a simulated crash).
-struct Closer(Arc<LineState>);
+/// Marks the connection closed even if its task is aborted, as in a simulated crash.
+struct Closer(Arc<HandleState>);
 
 impl Drop for Closer {
     fn drop(&mut self) {
@@ -166,90 +165,90 @@ impl Drop for Closer {
     }
 }
 
-impl Caller {
+impl ClientConnection {
     async fn run(mut self) {
-        if let Some(meter) = &self.link.meter {
-            meter.link_up(self.link.env.now());
+        if let Some(meter) = &self.socket.meter {
+            meter.connection_opened(self.socket.env.now());
         }
         let mut frames = Vec::new();
         let why = std::future::poll_fn(|cx| self.poll(cx, &mut frames)).await;
         self.state.0.closed.store(true, Ordering::Release);
-        if let Some(meter) = &self.link.meter {
-            meter.link_down();
+        if let Some(meter) = &self.socket.meter {
+            meter.connection_closed();
         }
         self.fail_all(&why.to_string());
         if why.is_violation() {
             tracing::warn!(peer = %self.peer, error = %why, "closing a connection: protocol violation by the peer");
         }
-        let farewell = why.farewell();
-        self.tell(why);
-        self.link.close(farewell).await;
+        let goaway = why.goaway();
+        self.notify_ended(why);
+        self.socket.close(goaway).await;
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>, frames: &mut Vec<Frame>) -> Poll<LinkError> {
+    fn poll(&mut self, cx: &mut Context<'_>, frames: &mut Vec<Frame>) -> Poll<CloseReason> {
         match self.poll_all(cx, frames) {
             Ok(()) => Poll::Pending,
             Err(why) => Poll::Ready(why),
         }
     }
 
-    /// Does everything that can be done now, in turns, until nothing moves.
-    fn poll_all(&mut self, cx: &mut Context<'_>, frames: &mut Vec<Frame>) -> Result<(), LinkError> {
-        self.link.poll_timer(cx)?;
-        for _ in 0..TURNS {
-            let mut moved = self.poll_inbox(cx)?;
-            if let Poll::Ready(read) = self.link.poll_frames(cx, frames) {
-                // Frames that came before the end count.
+    /// Processes commands, reads and writes until there is no more progress, for at most [`MAX_POLL_ROUNDS`].
+    fn poll_all(&mut self, cx: &mut Context<'_>, frames: &mut Vec<Frame>) -> Result<(), CloseReason> {
+        self.socket.poll_timer(cx)?;
+        for _ in 0..MAX_POLL_ROUNDS {
+            let mut progressed = self.poll_inbox(cx)?;
+            if let Poll::Ready(read) = self.socket.poll_frames(cx, frames) {
+                // Frames received before a read error are still processed.
                 for frame in frames.drain(..) {
-                    if let Some(event) = self.link.conn.receive(frame)? {
+                    if let Some(event) = self.socket.mux.receive(frame)? {
                         self.on_event(event);
                     }
                 }
                 read?;
-                moved = true;
+                progressed = true;
             }
             self.admit();
-            moved |= self.link.poll_bodies(cx);
-            while let Some((stream, error)) = self.link.take_failed() {
+            progressed |= self.socket.poll_bodies(cx);
+            while let Some((stream, error)) = self.socket.take_failed() {
                 self.source_failed(stream, error);
-                moved = true;
+                progressed = true;
             }
-            if self.link.gathers() {
+            if self.socket.defers_write() {
                 break;
             }
-            moved |= self.link.poll_write(cx)?;
+            progressed |= self.socket.poll_write(cx)?;
             if self.stopping && self.calls.is_empty() && self.waiting.is_empty() {
-                return Err(LinkError::Done);
+                return Err(CloseReason::Done);
             }
-            if !moved {
+            if !progressed {
                 return Ok(());
             }
         }
-        // There is more to do, but other tasks want the thread too.
+        // Work remains, but yield to other tasks.
         cx.waker().wake_by_ref();
         Ok(())
     }
 
-    fn poll_inbox(&mut self, cx: &mut Context<'_>) -> Result<bool, LinkError> {
-        let mut moved = false;
+    fn poll_inbox(&mut self, cx: &mut Context<'_>) -> Result<bool, CloseReason> {
+        let mut progressed = false;
         while let Poll::Ready(command) = self.inbox.poll_recv(cx) {
-            // `None`: nobody can call any more, and nobody reads an answer.
+            // `None`: all handles and reply bodies have been dropped.
             match command {
-                None | Some(Command::Cut) => return Err(LinkError::Done),
-                Some(Command::CutIfIdle) if self.calls.is_empty() && self.waiting.is_empty() => {
-                    return Err(LinkError::Done);
+                None | Some(Command::Close) => return Err(CloseReason::Done),
+                Some(Command::CloseIfIdle) if self.calls.is_empty() && self.waiting.is_empty() => {
+                    return Err(CloseReason::Done);
                 }
                 Some(command) => self.on_command(command),
             }
-            moved = true;
+            progressed = true;
         }
-        Ok(moved)
+        Ok(progressed)
     }
 
     fn on_command(&mut self, command: Command) {
         match command {
             Command::Call(call) => {
-                let queued = self.link.conn.queued_bytes() + call.request.head.len();
+                let queued = self.socket.mux.queued_bytes() + call.request.head.len();
                 if self.waiting.len() >= self.limits.max_queued_calls {
                     refuse(*call, format!("{} calls are queued for this peer", self.waiting.len()));
                 } else if queued > self.limits.max_queued_bytes {
@@ -265,46 +264,46 @@ impl Caller {
                     self.cancel(stream);
                 }
             }
-            Command::Consumed { stream, bytes } => self.link.conn.consumed(stream, u64::from(bytes)),
+            Command::Consumed { stream, bytes } => self.socket.mux.consumed(stream, u64::from(bytes)),
             Command::BodyDropped { stream } => self.cancel(stream),
             Command::Stop => self.stopping = true,
-            // Only the answering end gets the first, and `poll_inbox` handles the others.
-            Command::Respond { .. } | Command::Cut | Command::CutIfIdle => {}
+            // Only the server side gets the first, and `poll_inbox` handles the others.
+            Command::Respond { .. } | Command::Close | Command::CloseIfIdle => {}
         }
     }
 
-    /// Sends waiting calls while the peer has room for them.
+    /// Sends queued calls, up to the peer's stream limit.
     fn admit(&mut self) {
-        while !self.waiting.is_empty() && self.link.conn.can_open() {
+        while !self.waiting.is_empty() && self.socket.mux.can_open() {
             let Some(call) = self.waiting.pop_front() else { return };
             if call.reply.is_closed() {
                 continue;
             }
-            self.link.probe();
+            self.socket.probe();
             let Call { number, request, body, reply, measured } = *call;
-            let stream = self.link.conn.open(request);
+            let stream = self.socket.mux.open(request);
             if let Some(body) = body {
-                self.link.send_body(stream, body);
+                self.socket.send_body(stream, body);
             }
-            let sent = self.link.env.now();
+            let sent = self.socket.env.now();
             self.calls.insert(stream, Pending { number, reply: Some(reply), arriving: None, sent, measured });
         }
-        if self.link.conn.is_worn_out() {
+        if self.socket.mux.is_exhausted() {
             self.retire();
         }
     }
 
-    fn tell(&mut self, why: LinkError) {
+    fn notify_ended(&mut self, why: CloseReason) {
         if let Some(ended) = self.ended.take() {
-            // Nobody may be waiting for the end.
+            // The receiver may have been dropped.
             let _ = ended.send(why);
         }
     }
 
-    /// Takes no new calls; what runs is finished.
+    /// Stops accepting calls. Those in flight finish.
     fn retire(&mut self) {
         self.stopping = true;
-        self.tell(LinkError::Closed);
+        self.notify_ended(CloseReason::Closed);
         self.state.0.closed.store(true, Ordering::Release);
     }
 
@@ -312,9 +311,9 @@ impl Caller {
         match event {
             Event::Response { stream, error, body, head } => {
                 let Some(call) = self.calls.get_mut(&stream) else { return };
-                if let (true, Some(meter)) = (call.measured, &self.link.meter) {
-                    let now = self.link.env.now();
-                    meter.call_took(now.saturating_sub(call.sent), now);
+                if let (true, Some(meter)) = (call.measured, &self.socket.meter) {
+                    let now = self.socket.env.now();
+                    meter.record_latency(now.saturating_sub(call.sent), now);
                 }
                 let Some(reply) = call.reply.take() else { return };
                 let answer = if error {
@@ -323,16 +322,16 @@ impl Caller {
                     }))
                 } else {
                     match (body, self.commands.upgrade()) {
-                        (Some(follows), Some(commands)) => {
-                            let returns = Returns::new(commands, stream, self.limits.stream_window);
-                            let (pieces, body) = Body::from_peer(follows.0, returns);
+                        (Some(body_header), Some(commands)) => {
+                            let feedback = ReadFeedback::new(commands, stream, self.limits.stream_window);
+                            let (pieces, body) = Body::from_peer(body_header.0, feedback);
                             call.arriving = Some(pieces);
                             Ok((head, body))
                         }
                         _ => Ok((head, Body::empty())),
                     }
                 };
-                // A caller that went away has cancelled, or its body does when dropped here.
+                // If the caller is gone, it has cancelled the call, or dropping the body here does.
                 let _ = reply.send(answer);
                 if body.is_none() {
                     self.finish(stream);
@@ -340,7 +339,7 @@ impl Caller {
             }
             Event::Data { stream, end, bytes } => {
                 if let Some(pieces) = self.calls.get(&stream).and_then(|call| call.arriving.as_ref()) {
-                    // A reader that went away has cancelled.
+                    // A dropped reader has already cancelled the call.
                     let _ = pieces.send(Piece::Data(bytes));
                     if end {
                         let _ = pieces.send(Piece::End);
@@ -357,7 +356,7 @@ impl Caller {
                 }
                 self.finish(stream);
             }
-            Event::Pong(number) => self.link.pong(number),
+            Event::Pong(number) => self.socket.pong(number),
             Event::GoAway { code, reason } => {
                 let reason = String::from_utf8_lossy(&reason).into_owned();
                 if code == GOAWAY_VIOLATION {
@@ -365,22 +364,22 @@ impl Caller {
                 }
                 self.retire();
             }
-            // The connection state hands these to the answering end only.
+            // The multiplexer emits these on the server side only.
             Event::Request { .. } | Event::Cancelled { .. } => {}
         }
     }
 
     fn finish(&mut self, stream: u32) {
         self.calls.remove(&stream);
-        self.link.drop_body(stream);
+        self.socket.drop_body(stream);
     }
 
     fn cancel(&mut self, stream: u32) {
-        self.link.conn.cancel(stream);
+        self.socket.mux.cancel(stream);
         self.finish(stream);
     }
 
-    /// The body of a request cannot be read: the call makes no sense any more.
+    /// Fails and cancels a call whose request body cannot be read.
     fn source_failed(&mut self, stream: u32, error: BodyError) {
         if let Some(call) = self.calls.get_mut(&stream) {
             if let Some(reply) = call.reply.take() {
@@ -407,6 +406,6 @@ impl Caller {
 }
 
 fn refuse(call: Call, what: String) {
-    // A caller that went away needs no answer.
+    // The caller may have cancelled.
     let _ = call.reply.send(Err(RpcError::Overloaded { what }));
 }

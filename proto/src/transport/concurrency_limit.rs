@@ -1,21 +1,21 @@
-//! A limit on how much runs at the same time.
+//! A concurrency limit for calls and connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Counts what runs; a permit travels with the work.
+/// A non-blocking semaphore. A [`Permit`] counts against the limit until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(crate) struct ConcurrencyLimit {
     running: AtomicUsize,
     pub(crate) limit: usize,
 }
 
-impl Gate {
+impl ConcurrencyLimit {
     pub(crate) fn new(limit: usize) -> Arc<Self> {
         Arc::new(Self { running: AtomicUsize::new(0), limit })
     }
 
-    pub(crate) fn enter(self: &Arc<Self>) -> Option<Permit> {
+    pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<Permit> {
         let take = |n| (n < self.limit).then_some(n + 1);
         self.running.fetch_update(Ordering::AcqRel, Ordering::Acquire, take).ok()?;
         Some(Permit(self.clone()))
@@ -23,7 +23,7 @@ impl Gate {
 }
 
 #[derive(Debug)]
-pub(crate) struct Permit(Arc<Gate>);
+pub(crate) struct Permit(Arc<ConcurrencyLimit>);
 
 impl Drop for Permit {
     fn drop(&mut self) {

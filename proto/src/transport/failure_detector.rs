@@ -1,7 +1,7 @@
-//! When a connection is pinged, and when its silence means that it is dead. Pure.
+//! The failure detector: decides when to ping a connection (heartbeat), and when it is dead. Pure.
 //!
-//! Whatever arrives shows that the peer is alive, so only a quiet connection is pinged. The calling end goes first, which spares the
-//! answering end its own pings. An idle bulk connection is pinged rarely: the small connection to the same peer notices an outage.
+//! Any received data shows that the peer is alive, so only a quiet connection is pinged. The client pings sooner than the server, which
+//! therefore rarely has to. An idle bulk connection is pinged rarely, because the small connection to the same peer detects an outage.
 
 use crate::limits::Limits;
 use crate::transport::multiplex::End;
@@ -26,7 +26,7 @@ pub(crate) enum Activity {
     IdleBulk,
 }
 
-/// `unanswered` is the age of the oldest ping since anything was heard.
+/// `unanswered` is the age of the oldest ping sent since data was last received.
 pub(crate) fn check(
     limits: &Limits,
     end: End,
@@ -39,12 +39,12 @@ pub(crate) fn check(
         Activity::Bulk => 1,
         Activity::IdleBulk => IDLE_BULK_INTERVALS,
     };
-    let quiet = limits.ping_interval * (intervals + u32::from(end == End::Answerer));
+    let quiet = limits.ping_interval * (intervals + u32::from(end == End::Server));
     match unanswered {
         Some(age) if silence >= limits.dead_after && age + limits.ping_interval >= limits.dead_after => {
             Verdict::Dead
         }
-        // This process was paused. What waits in its socket may be too old to be acted on.
+        // This process was paused. The data in its socket may be too old to act on.
         None if silence >= limits.ping_interval * IDLE_BULK_INTERVALS + limits.dead_after => Verdict::Dead,
         None if silence >= quiet => Verdict::Ping,
         _ => Verdict::Alive,
@@ -66,16 +66,16 @@ mod tests {
     }
 
     #[test]
-    fn a_ping_always_has_seven_seconds() {
-        assert_eq!(times(End::Caller, Activity::Bulk), (3, 10));
-        assert_eq!(times(End::Caller, Activity::Small), (6, 13));
-        assert_eq!(times(End::Answerer, Activity::Small), (9, 16));
-        assert_eq!(times(End::Caller, Activity::IdleBulk), (24, 31));
+    fn a_ping_always_times_out_after_seven_seconds() {
+        assert_eq!(times(End::Client, Activity::Bulk), (3, 10));
+        assert_eq!(times(End::Client, Activity::Small), (6, 13));
+        assert_eq!(times(End::Server, Activity::Small), (9, 16));
+        assert_eq!(times(End::Client, Activity::IdleBulk), (24, 31));
     }
 
     #[test]
     fn a_paused_process_gives_up_its_connections() {
         let pause = Duration::from_secs(34);
-        assert_eq!(check(&Limits::default(), End::Answerer, Activity::Small, pause, None), Verdict::Dead);
+        assert_eq!(check(&Limits::default(), End::Server, Activity::Small, pause, None), Verdict::Dead);
     }
 }

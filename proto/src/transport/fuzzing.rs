@@ -1,17 +1,16 @@
-//! Entry points that take arbitrary bytes and must never panic: shared by `proto/fuzz` and the property
-//! tests. Not part of the API.
+//! Fuzzing entry points, which take arbitrary bytes and must never panic. Shared by `proto/fuzz` and the property tests; not part of the API.
 
 use crate::error::{Refusal, RpcError};
 use crate::limits::{MAX_DATA_FRAME, MAX_HEAD};
 use crate::transport::frame::{Decoder, Outbox};
 use crate::transport::handshake::hello::{
-    Greeting, Kind, Member, Role, RpcSecret, Session, Side, decode_verdict,
+    Hello, Kind, Member, Role, RpcSecret, Session, Side, decode_verdict,
 };
-use crate::transport::multiplex::{Conn, End, Settings};
+use crate::transport::multiplex::{End, Multiplexer, Settings};
 use bytes::Bytes;
 use hayloft_common::id::NodeId;
 
-/// Decodes frames, and checks that what decodes also encodes to bytes that decode to the same.
+/// Decodes frames, and checks that each survives an encode-decode round trip.
 pub fn frames(bytes: &[u8]) {
     let mut decoder = Decoder::new(MAX_HEAD, MAX_DATA_FRAME);
     decoder.buffer(bytes.len()).extend_from_slice(bytes);
@@ -22,17 +21,17 @@ pub fn frames(bytes: &[u8]) {
         again.buffer(0).extend_from_slice(&outbox.take_all());
         assert_eq!(again.next_frame(), Ok(Some(frame)));
     }
-    // Errors travel in frames.
+    // Response frames can carry encoded errors.
     let _ = RpcError::decode(bytes);
 }
 
-/// Feeds frames to both ends of a connection in some state, answering and reading as they come.
+/// Feeds frames to a client and a server multiplexer, replying to requests and consuming data.
 pub fn conn(bytes: &[u8]) {
     let settings = Settings { window_in: 64, window_out: 64, budget: 256, data_frame: 16, max_streams: 8 };
-    for end in [End::Caller, End::Answerer] {
-        let mut conn = Conn::new(end, settings);
-        if end == End::Caller {
-            for body in [None, Some(crate::transport::frame::Follows(None))] {
+    for end in [End::Client, End::Server] {
+        let mut conn = Multiplexer::new(end, settings);
+        if end == End::Client {
+            for body in [None, Some(crate::transport::frame::BodyHeader(None))] {
                 let request = crate::transport::frame::Request {
                     method: 1,
                     deadline_ms: 1,
@@ -62,7 +61,7 @@ pub fn conn(bytes: &[u8]) {
     }
 }
 
-/// Judges a greeting and a verdict.
+/// Decodes and evaluates the handshake's messages: a hello and a verdict.
 pub fn hello(bytes: &[u8]) {
     let member = Member::new(RpcSecret::new([1; 32]), Role::Storage);
     let session =
@@ -70,8 +69,8 @@ pub fn hello(bytes: &[u8]) {
     let mut with_magic = b"HAYLOFT\n".to_vec();
     with_magic.extend_from_slice(bytes);
     for bytes in [bytes, &with_magic] {
-        if let Ok(greeting) = Greeting::decode(bytes) {
-            let verdict = greeting.judge(&member, &session, Kind::Small);
+        if let Ok(hello) = Hello::decode(bytes) {
+            let verdict = hello.evaluate(&member, &session, Kind::Small);
             assert!(
                 matches!(verdict, Err(Refusal::WrongSecret | Refusal::WrongProtocol)),
                 "a guessed proof was accepted"

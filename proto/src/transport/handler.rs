@@ -1,4 +1,4 @@
-//! Calls as they reach what answers them.
+//! The interface between the server and the code that handles calls.
 
 use crate::error::RpcError;
 use crate::transport::body::Body;
@@ -21,7 +21,7 @@ pub struct Incoming {
     pub method: u16,
     pub head: Bytes,
     pub body: Body,
-    /// Time left, for a block from its last byte on. The handler's future is dropped when it has passed.
+    /// The time left. For a block it counts from the last byte received. The handler's future is dropped when it expires.
     pub deadline: Duration,
     pub trace: Option<TraceContext>,
 }
@@ -39,10 +39,10 @@ pub struct Connection<'a> {
     pub from: &'a str,
 }
 
-/// What answers calls.
+/// Handles the calls that a server receives.
 #[async_trait]
 pub trait Handler: Send + Sync + 'static {
-    /// Answers one call. May be dropped at any await: the caller left, or the deadline passed.
+    /// Handles one call. The future may be dropped at any await, when the call is cancelled or its deadline expires.
     async fn handle(&self, call: Incoming) -> Result<(Bytes, Body), RpcError>;
 
     /// Called before the first call on a connection.
@@ -51,12 +51,12 @@ pub trait Handler: Send + Sync + 'static {
     /// Called when the connection of that number has ended, for whatever reason.
     fn disconnected(&self, _number: u64) {}
 
-    /// What takes the connections that present a ticket.
+    /// The bridge, which accepts connections that present a ticket.
     fn bridge(&self) -> Option<&Bridge> {
         None
     }
 
-    /// What admits the machines that present a token.
+    /// The registrar, which admits machines that present a token.
     fn registrar(&self) -> Option<&dyn Registrar> {
         None
     }

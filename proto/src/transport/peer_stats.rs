@@ -1,5 +1,4 @@
-//! How a peer has been doing: round trip, latency of calls, and when it was last heard. Pure but for the
-//! lock around a few numbers, held for some instructions.
+//! Statistics of a peer: round-trip time, call latency and last contact. Pure, except for a briefly held lock.
 
 use crate::transport::flow_control::Direction;
 use crate::transport::flow_control::backlog::Backlog;
@@ -9,10 +8,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pings over which the shortest round trip is kept: those of the last minutes.
+/// The minimum round trip is taken over this many pings, which covers a few minutes.
 const MIN_RTT_SAMPLES: usize = 64;
 
-/// A peer's standing at this moment.
+/// A snapshot of a peer's statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PeerStats {
     /// Whether a connection is up. With connections on demand, a peer that has not been dialled counts as connected too.
@@ -21,105 +20,105 @@ pub struct PeerStats {
     pub srtt: Option<Duration>,
     /// The shortest round trip of recent pings, which is that of the path without queues.
     pub min_rtt: Option<Duration>,
-    /// About the 95th percentile of how long small calls take of late, the peer's work included.
+    /// The approximate 95th percentile of the latency of recent small calls, including the peer's processing time.
     pub p95: Option<Duration>,
-    /// When anything was last heard ([`hayloft_common::env::Env::now`]'s time).
+    /// When data was last received, on the clock of [`hayloft_common::env::Env::now`].
     pub last_heard: Option<Duration>,
     /// When it last answered a small call: a node whose disk hangs still answers pings.
     pub last_answer: Option<Duration>,
-    /// Whether it was last reached by a socket on this machine: then it runs as the same user.
+    /// Whether it was last reached over a local socket, which implies the same machine and user.
     pub beside: bool,
-    /// Since when a ping waits for any sign of life; long against `srtt` means the peer is silent.
+    /// When the pending ping was sent, if nothing was received since. An age far above `srtt` means that the peer is unresponsive.
     pub silent_since: Option<Duration>,
 }
 
 #[derive(Debug, Default)]
-struct Numbers {
+struct State {
     stats: PeerStats,
-    links: u32,
+    connections: u32,
     mean: f64,
     deviation: f64,
     round_trips: VecDeque<Duration>,
 }
 
-/// Collects a peer's numbers.
+/// Collects a peer's statistics.
 #[derive(Debug, Default)]
 pub(crate) struct PeerMeter {
     /// When the peer last refused a write for lack of space.
     pub(crate) full: Progress,
-    numbers: Mutex<Numbers>,
+    state: Mutex<State>,
     /// Of the bulk connection.
     pub(crate) progress: Arc<Progress>,
     backlogs: [Arc<Backlog>; 2],
 }
 
 impl PeerMeter {
-    pub(crate) fn link_up(&self, now: Duration) {
-        let mut numbers = self.numbers.lock();
-        numbers.links += 1;
-        numbers.stats.connected = true;
-        numbers.stats.last_heard = Some(now);
-        numbers.stats.silent_since = None;
+    pub(crate) fn connection_opened(&self, now: Duration) {
+        let mut state = self.state.lock();
+        state.connections += 1;
+        state.stats.connected = true;
+        state.stats.last_heard = Some(now);
+        state.stats.silent_since = None;
     }
 
-    pub(crate) fn link_down(&self) {
-        let mut numbers = self.numbers.lock();
-        numbers.links = numbers.links.saturating_sub(1);
-        numbers.stats.connected = numbers.links > 0;
-        numbers.stats.silent_since = None;
+    pub(crate) fn connection_closed(&self) {
+        let mut state = self.state.lock();
+        state.connections = state.connections.saturating_sub(1);
+        state.stats.connected = state.connections > 0;
+        state.stats.silent_since = None;
     }
 
     pub(crate) fn heard(&self, now: Duration) {
-        let mut numbers = self.numbers.lock();
-        numbers.stats.last_heard = Some(now);
-        numbers.stats.silent_since = None;
+        let mut state = self.state.lock();
+        state.stats.last_heard = Some(now);
+        state.stats.silent_since = None;
     }
 
     pub(crate) fn awaiting(&self, now: Duration) {
-        self.numbers.lock().stats.silent_since.get_or_insert(now);
+        self.state.lock().stats.silent_since.get_or_insert(now);
     }
 
-    pub(crate) fn lies_beside(&self, beside: bool) {
-        self.numbers.lock().stats.beside = beside;
+    pub(crate) fn set_local(&self, beside: bool) {
+        self.state.lock().stats.beside = beside;
     }
 
     pub(crate) fn round_trip(&self, sample: Duration) {
-        let mut numbers = self.numbers.lock();
-        numbers.stats.srtt = Some(match numbers.stats.srtt {
+        let mut state = self.state.lock();
+        state.stats.srtt = Some(match state.stats.srtt {
             None => sample,
             Some(srtt) => (srtt * 7 + sample) / 8,
         });
-        if numbers.round_trips.len() == MIN_RTT_SAMPLES {
-            numbers.round_trips.pop_front();
+        if state.round_trips.len() == MIN_RTT_SAMPLES {
+            state.round_trips.pop_front();
         }
-        numbers.round_trips.push_back(sample);
-        numbers.stats.min_rtt = numbers.round_trips.iter().min().copied();
+        state.round_trips.push_back(sample);
+        state.stats.min_rtt = state.round_trips.iter().min().copied();
     }
 
     pub(crate) fn backlog(&self, direction: Direction) -> &Arc<Backlog> {
         &self.backlogs[direction as usize]
     }
 
-    /// Mean and mean deviation are smoothed; mean + 2.5 deviations is close to the 95th percentile for
-    /// the shapes that latencies have (normal: 2.06, exponential: 2.7).
-    pub(crate) fn call_took(&self, sample: Duration, now: Duration) {
-        let mut numbers = self.numbers.lock();
-        numbers.stats.last_answer = Some(now);
+    /// Updates the smoothed mean and mean deviation. Mean + 2.5 deviations is close to the 95th percentile of typical latency distributions
+    /// (normal: 2.06, exponential: 2.7).
+    pub(crate) fn record_latency(&self, sample: Duration, now: Duration) {
+        let mut state = self.state.lock();
+        state.stats.last_answer = Some(now);
         let sample = sample.as_secs_f64();
-        if numbers.stats.p95.is_none() {
-            numbers.mean = sample;
-            numbers.deviation = sample / 2.0;
+        if state.stats.p95.is_none() {
+            state.mean = sample;
+            state.deviation = sample / 2.0;
         } else {
-            let error = sample - numbers.mean;
-            numbers.mean += error / 16.0;
-            numbers.deviation += (error.abs() - numbers.deviation) / 16.0;
+            let error = sample - state.mean;
+            state.mean += error / 16.0;
+            state.deviation += (error.abs() - state.deviation) / 16.0;
         }
-        let p95 = numbers.mean + 2.5 * numbers.deviation;
-        numbers.stats.p95 = Duration::try_from_secs_f64(p95).ok();
+        let p95 = state.mean + 2.5 * state.deviation;
+        state.stats.p95 = Duration::try_from_secs_f64(p95).ok();
     }
 
     pub(crate) fn stats(&self) -> PeerStats {
-        self.numbers.lock().stats
+        self.state.lock().stats
     }
 }
 
@@ -128,11 +127,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_percentile_is_near_for_an_even_spread_of_latencies() {
+    fn p95_is_close_for_uniform_latencies() {
         let meter = PeerMeter::default();
         for i in 0..2000_u64 {
             // 10 to 30 ms in a scattered order: the true 95th percentile is 29 ms.
-            meter.call_took(Duration::from_micros(10_000 + (i * 7919) % 20_000), Duration::ZERO);
+            meter.record_latency(Duration::from_micros(10_000 + (i * 7919) % 20_000), Duration::ZERO);
         }
         let p95 = meter.stats().p95.unwrap();
         assert!((25..40).contains(&p95.as_millis()), "{p95:?}");
@@ -151,10 +150,10 @@ mod tests {
     }
 
     #[test]
-    fn silence_starts_with_the_first_unanswered_ping_and_ends_with_any_sign() {
+    fn silence_starts_with_the_first_unanswered_ping_and_ends_with_any_data() {
         let meter = PeerMeter::default();
         let at = Duration::from_secs;
-        meter.link_up(at(1));
+        meter.connection_opened(at(1));
         meter.awaiting(at(2));
         meter.awaiting(at(5));
         assert_eq!(meter.stats().silent_since, Some(at(2)));
@@ -164,13 +163,13 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_connected_while_one_of_its_links_is_up() {
+    fn a_peer_is_connected_while_any_connection_is_open() {
         let meter = PeerMeter::default();
-        meter.link_up(Duration::ZERO);
-        meter.link_up(Duration::ZERO);
-        meter.link_down();
+        meter.connection_opened(Duration::ZERO);
+        meter.connection_opened(Duration::ZERO);
+        meter.connection_closed();
         assert!(meter.stats().connected);
-        meter.link_down();
+        meter.connection_closed();
         assert!(!meter.stats().connected);
     }
 }

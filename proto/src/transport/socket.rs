@@ -1,17 +1,16 @@
-//! What both ends of a live connection share: reading frames from the stream, writing them in batches,
-//! pulling bodies as they are wanted, and noticing silence. The driver of each end ([`crate::transport::client`],
-//! [`crate::transport::server`]) polls it from one task, so there are no locks.
+//! The I/O that both sides of a connection share: reading frames, writing them in batches, pulling body chunks on demand, and running the
+//! failure detector. One task ([`crate::transport::client`] or [`crate::transport::server`]) polls it, so there are no locks.
 //!
-//! Many small frames go out in one write and so in one TLS record; data are written by reference.
+//! Many small frames go out in one write, and so in one TLS record. Data is written without copying.
 
 use crate::limits::{LOCAL_DATA_FRAME, Limits, MAX_DATA_FRAME, MAX_HEAD};
 use crate::transport::body::{Body, BodyError};
 use crate::transport::failure_detector::{self, Activity, Verdict};
 use crate::transport::flow_control::progress::Progress;
-use crate::transport::frame::{Decoder, Follows, Frame, FrameError, Outbox};
-use crate::transport::handshake::Greeted;
+use crate::transport::frame::{BodyHeader, Decoder, Frame, FrameError, Outbox};
+use crate::transport::handshake::Established;
 use crate::transport::handshake::hello::Kind;
-use crate::transport::multiplex::{Conn, End, Settings, Violation};
+use crate::transport::multiplex::{End, Multiplexer, Settings, Violation};
 use crate::transport::peer_stats::PeerMeter;
 use crate::transport::secure::Way;
 use bytes::Bytes;
@@ -30,25 +29,25 @@ use tokio::io::{AsyncWrite as _, AsyncWriteExt as _};
 use tokio::time::Sleep;
 use tokio_util::io::poll_read_buf;
 
-/// Bytes encoded ahead of the socket: small frames that come later wait behind at most these.
+/// The size of a write batch. A later small frame waits behind at most one batch.
 const BATCH_SMALL: usize = 32 << 10;
 const BATCH_BULK: usize = 256 << 10;
-/// Room for what is read at a time, where frames are small.
+/// The read size on a connection for small calls.
 const SMALL_READ_BYTES: usize = 16 << 10;
-/// Segments of one write.
-const SLICES: usize = 32;
-/// Reads in a row before what they brought is handled.
-const READS: usize = 8;
-/// Rounds of work before a connection's task lets others have the thread.
-pub(crate) const TURNS: usize = 4;
-/// While a long frame or body arrives, its sender is told so at this interval. Its own pings wait behind those bytes.
+/// The most segments in one vectored write.
+const MAX_WRITE_SLICES: usize = 32;
+/// The most consecutive reads before their frames are processed.
+const MAX_READS: usize = 8;
+/// The most rounds of work before a connection's task yields.
+pub(crate) const MAX_POLL_ROUNDS: usize = 4;
+/// A long incoming frame or body is acknowledged at this interval, because the sender's own pings are queued behind it.
 const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_millis(250);
-/// Time for the last words when a connection closes.
-const FAREWELL: Duration = Duration::from_secs(1);
+/// The timeout for sending the final frame when a connection closes.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LinkError {
+pub(crate) enum CloseReason {
     #[error("the peer closed the connection")]
     Closed,
     #[error("connection lost: {0}")]
@@ -63,14 +62,14 @@ pub(crate) enum LinkError {
     Done,
 }
 
-impl LinkError {
+impl CloseReason {
     /// Whether the peer broke the protocol.
     pub(crate) fn is_violation(&self) -> bool {
         matches!(self, Self::Frame(_) | Self::Violation(_))
     }
 
     /// The last frame to send.
-    pub(crate) fn farewell(&self) -> Frame {
+    pub(crate) fn goaway(&self) -> Frame {
         let code = if self.is_violation() { GOAWAY_VIOLATION } else { GOAWAY_DONE };
         Frame::GoAway { code, reason: self.to_string().into() }
     }
@@ -81,7 +80,7 @@ enum SourceState {
     Pulling(AbortHandle),
 }
 
-/// Takes the next chunk of a body that is being sent.
+/// A future for the next chunk of an outgoing body.
 struct Pull {
     stream: u32,
     body: Option<Body>,
@@ -102,12 +101,12 @@ impl Future for Pull {
     }
 }
 
-/// A live connection; see the module.
-pub(crate) struct Link {
+/// An open connection: its byte stream, framing, multiplexer and ping state.
+pub(crate) struct FramedSocket {
     pub(crate) env: Env,
-    pub(crate) conn: Conn,
+    pub(crate) mux: Multiplexer,
     pub(crate) meter: Option<Arc<PeerMeter>>,
-    /// Noted only on a bulk connection.
+    /// Updated only on a bulk connection.
     pub(crate) progress: Arc<Progress>,
     limits: Arc<Limits>,
     end: End,
@@ -116,11 +115,11 @@ pub(crate) struct Link {
     decoder: Decoder,
     outbox: Outbox,
     unflushed: bool,
-    /// What is to be written has waited for more once.
-    has_gathered: bool,
+    /// The pending write has already been deferred once.
+    has_deferred: bool,
     sources: HashMap<u32, SourceState>,
     pulls: FuturesUnordered<Abortable<Pull>>,
-    /// Bodies whose source failed: the driver has to act.
+    /// Outgoing bodies whose source failed, for the connection's task to handle.
     failed: Vec<(u32, BodyError)>,
     last_heard: Duration,
     last_ping: Duration,
@@ -134,10 +133,10 @@ pub(crate) struct Link {
     timer: Pin<Box<Sleep>>,
 }
 
-impl Link {
+impl FramedSocket {
     pub(crate) fn new(
         env: Env,
-        Greeted { stream, way, agreed, .. }: Greeted,
+        Established { stream, way, agreed, .. }: Established,
         end: End,
         limits: Arc<Limits>,
         meter: Option<Arc<PeerMeter>>,
@@ -152,14 +151,14 @@ impl Link {
             budget: limits.body_budget,
             data_frame,
             max_streams: match end {
-                End::Caller => agreed.params.max_streams,
-                End::Answerer => limits.max_streams,
+                End::Client => agreed.params.max_streams,
+                End::Server => limits.max_streams,
             },
         };
         let now = env.now();
         let timer = Box::pin(tokio::time::sleep(limits.ping_interval));
         Self {
-            conn: Conn::new(end, settings),
+            mux: Multiplexer::new(end, settings),
             progress: meter.as_ref().map(|meter| meter.progress.clone()).unwrap_or_default(),
             meter,
             end,
@@ -168,7 +167,7 @@ impl Link {
             decoder: Decoder::new(limits.max_head.min(MAX_HEAD), max_data),
             outbox: Outbox::default(),
             unflushed: false,
-            has_gathered: false,
+            has_deferred: false,
             sources: HashMap::default(),
             pulls: FuturesUnordered::new(),
             failed: Vec::new(),
@@ -184,12 +183,12 @@ impl Link {
         }
     }
 
-    /// Sends `body` on `stream` as the peer grants.
+    /// Sends `body` on `stream`, subject to flow control.
     pub(crate) fn send_body(&mut self, stream: u32, body: Body) {
         self.sources.insert(stream, SourceState::Idle(body));
     }
 
-    /// The stream is over: its body is not wanted any more.
+    /// Drops the outgoing body of a stream that has ended.
     pub(crate) fn drop_body(&mut self, stream: u32) {
         if let Some(SourceState::Pulling(abort)) = self.sources.remove(&stream) {
             abort.abort();
@@ -201,21 +200,21 @@ impl Link {
         self.failed.pop()
     }
 
-    /// Frames that arrived, handed to `handle` one by one. Ready(true) if there may be more at once.
+    /// Reads from the socket and appends complete frames to `frames`. `Pending` if no bytes were available.
     pub(crate) fn poll_frames(
         &mut self,
         cx: &mut Context<'_>,
         frames: &mut Vec<Frame>,
-    ) -> Poll<Result<(), LinkError>> {
+    ) -> Poll<Result<(), CloseReason>> {
         let mut heard = false;
-        for _ in 0..READS {
+        for _ in 0..MAX_READS {
             let stream = Pin::new(&mut self.stream);
             let read = match self.kind {
                 Kind::Small => poll_read_buf(stream, cx, self.decoder.buffer(SMALL_READ_BYTES)),
                 Kind::Bulk => poll_read_buf(stream, cx, &mut self.decoder.exact_buffer()),
             };
             match read {
-                Poll::Ready(Ok(0)) => return Poll::Ready(Err(LinkError::Closed)),
+                Poll::Ready(Ok(0)) => return Poll::Ready(Err(CloseReason::Closed)),
                 Poll::Ready(Ok(_)) => {
                     heard = true;
                     while let Some(frame) = self.decoder.next_frame()? {
@@ -248,11 +247,11 @@ impl Link {
             >= *self.arriving_since.get_or_insert(self.last_heard) + ACKNOWLEDGE_INTERVAL
         {
             self.arriving_since = Some(self.last_heard);
-            self.conn.acknowledge();
+            self.mux.acknowledge();
         }
     }
 
-    /// A pong came: the round trip is known.
+    /// Handles a pong, which gives a sample of the round trip.
     pub(crate) fn pong(&mut self, number: u64) {
         if let Some((expected, sent)) = self.ping
             && expected == number
@@ -265,8 +264,8 @@ impl Link {
         }
     }
 
-    /// A call goes out. A ping goes with it if the connection has been quiet, to find out at once whether it is alive, and otherwise now
-    /// and then, to measure the round trip.
+    /// Sends a ping with an outgoing call: if the connection has been quiet, to detect a failure early, and otherwise periodically, to measure
+    /// the round trip.
     pub(crate) fn probe(&mut self) {
         let now = self.env.now();
         let is_due = now.saturating_sub(self.last_heard) > self.limits.probe_after
@@ -278,7 +277,7 @@ impl Link {
 
     fn send_ping(&mut self, now: Duration) {
         self.pings += 1;
-        self.conn.ping(self.pings);
+        self.mux.ping(self.pings);
         self.last_ping = now;
         self.unanswered_since.get_or_insert(now);
         if self.ping.is_none() {
@@ -289,106 +288,106 @@ impl Link {
         }
     }
 
-    /// Pings on time, and notices a peer that fell silent.
-    pub(crate) fn poll_timer(&mut self, cx: &mut Context<'_>) -> Result<(), LinkError> {
+    /// Runs the failure detector: sends pings when due, and fails if the peer is unresponsive.
+    pub(crate) fn poll_timer(&mut self, cx: &mut Context<'_>) -> Result<(), CloseReason> {
         while self.timer.as_mut().poll(cx).is_ready() {
             let now = self.env.now();
             let silence = now.saturating_sub(self.last_heard);
             let activity = match self.kind {
                 Kind::Small => Activity::Small,
-                Kind::Bulk if self.conn.streams() > 0 => Activity::Bulk,
+                Kind::Bulk if self.mux.streams() > 0 => Activity::Bulk,
                 Kind::Bulk => Activity::IdleBulk,
             };
             let unanswered = self.unanswered_since.map(|since| now.saturating_sub(since));
             match failure_detector::check(&self.limits, self.end, activity, silence, unanswered) {
-                Verdict::Dead => return Err(LinkError::Silent(silence)),
+                Verdict::Dead => return Err(CloseReason::Silent(silence)),
                 Verdict::Ping => self.send_ping(now),
                 // A new connection measures its round trip without waiting for a call.
                 Verdict::Alive if self.pings == 0 && self.meter.is_some() => self.send_ping(now),
                 Verdict::Alive => {}
             }
-            // Often enough that neither a ping nor a death is late by more than a third.
+            // Often enough that neither a ping nor a detection is late by more than a third of the ping interval.
             let step = (self.limits.ping_interval / 3).max(Duration::from_millis(1));
             self.timer.as_mut().reset(tokio::time::Instant::now() + step);
         }
         Ok(())
     }
 
-    /// Pulls chunks of the bodies that are wanted. Whether anything moved.
+    /// Pulls the next chunks of outgoing bodies. Returns whether there was progress.
     pub(crate) fn poll_bodies(&mut self, cx: &mut Context<'_>) -> bool {
-        let mut moved = false;
+        let mut progressed = false;
         loop {
-            while let Some(stream) = self.conn.next_wanted() {
+            while let Some(stream) = self.mux.next_wanted() {
                 match self.sources.remove(&stream) {
                     Some(SourceState::Idle(body)) => {
                         let (abort, registration) = AbortHandle::new_pair();
                         self.pulls.push(Abortable::new(Pull { stream, body: Some(body) }, registration));
                         self.sources.insert(stream, SourceState::Pulling(abort));
                     }
-                    // Already being pulled: its chunk answers this want too.
+                    // A pull is in progress, and its chunk satisfies this request too.
                     Some(pulling) => {
                         self.sources.insert(stream, pulling);
                     }
                     None => {}
                 }
             }
-            let Poll::Ready(Some(pulled)) = self.pulls.poll_next_unpin(cx) else { return moved };
+            let Poll::Ready(Some(pulled)) = self.pulls.poll_next_unpin(cx) else { return progressed };
             let Ok((stream, body, item)) = pulled else { continue };
             if self.sources.remove(&stream).is_none() {
                 continue;
             }
-            moved = true;
+            progressed = true;
             match item {
                 Some(Ok(bytes)) => {
                     let body = body.filter(|body| !body.is_drained());
-                    self.conn.push_data(stream, bytes, body.is_none());
+                    self.mux.push_data(stream, bytes, body.is_none());
                     if let Some(body) = body {
                         self.sources.insert(stream, SourceState::Idle(body));
                     }
                 }
-                None => self.conn.push_data(stream, Bytes::new(), true),
+                None => self.mux.push_data(stream, Bytes::new(), true),
                 Some(Err(error)) => self.failed.push((stream, error)),
             }
         }
     }
 
-    /// Whether the tasks that are ready should have their turn before anything is written. tokio runs a task right behind the one that
-    /// woke it, so each small frame would get a write, a packet and a wake-up of the peer to itself. A call that is alone never waits.
-    pub(crate) fn gathers(&mut self) -> bool {
-        self.has_gathered = !self.has_gathered
+    /// Whether to yield to other ready tasks before writing, to coalesce small frames. tokio runs a task right after the one that woke it, so
+    /// each frame would otherwise cost a write, a packet and a wake-up of the peer. A single call in flight is never deferred.
+    pub(crate) fn defers_write(&mut self) -> bool {
+        self.has_deferred = !self.has_deferred
             && self.kind == Kind::Small
-            && self.conn.streams() > 1
-            && (1..BATCH_SMALL).contains(&self.conn.queued_bytes());
-        self.has_gathered
+            && self.mux.streams() > 1
+            && (1..BATCH_SMALL).contains(&self.mux.queued_bytes());
+        self.has_deferred
     }
 
-    /// Writes what there is. Whether anything moved.
-    pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>) -> Result<bool, LinkError> {
+    /// Writes the queued frames. Returns whether there was progress.
+    pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>) -> Result<bool, CloseReason> {
         let batch = match self.kind {
             Kind::Small => BATCH_SMALL,
             Kind::Bulk => BATCH_BULK,
         };
-        let mut moved = false;
+        let mut progressed = false;
         loop {
             while self.outbox.len() < batch
-                && let Some(frame) = self.conn.pop()
+                && let Some(frame) = self.mux.pop()
             {
                 self.outbox.push(frame);
             }
             if self.outbox.is_empty() {
                 break;
             }
-            let mut slices = [IoSlice::new(&[]); SLICES];
+            let mut slices = [IoSlice::new(&[]); MAX_WRITE_SLICES];
             let count = self.outbox.slices(&mut slices);
             match Pin::new(&mut self.stream).poll_write_vectored(cx, &slices[..count]) {
-                Poll::Ready(Ok(0)) => return Err(LinkError::Closed),
+                Poll::Ready(Ok(0)) => return Err(CloseReason::Closed),
                 Poll::Ready(Ok(written)) => {
                     self.outbox.advance(written);
                     self.unflushed = true;
-                    moved = true;
+                    progressed = true;
                 }
                 Poll::Ready(Err(error)) => return Err(error.into()),
-                Poll::Pending => return Ok(moved),
+                Poll::Pending => return Ok(progressed),
             }
         }
         if self.unflushed {
@@ -398,20 +397,20 @@ impl Link {
                 Poll::Pending => {}
             }
         }
-        Ok(moved)
+        Ok(progressed)
     }
 
     /// Whether nothing waits to be written.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.outbox.is_empty() && !self.unflushed && self.conn.queued_bytes() == 0
+        self.outbox.is_empty() && !self.unflushed && self.mux.queued_bytes() == 0
     }
 
-    /// Says the last words, if the peer can still hear them, and closes.
-    pub(crate) async fn close(&mut self, farewell: Frame) {
-        self.outbox.push(farewell);
-        let last_words = async {
+    /// Sends `goaway` on a best-effort basis, and closes the connection.
+    pub(crate) async fn close(&mut self, goaway: Frame) {
+        self.outbox.push(goaway);
+        let flush = async {
             while !self.outbox.is_empty() {
-                let mut slices = [IoSlice::new(&[]); SLICES];
+                let mut slices = [IoSlice::new(&[]); MAX_WRITE_SLICES];
                 let count = self.outbox.slices(&mut slices);
                 let written = self.stream.write_vectored(&slices[..count]).await?;
                 if written == 0 {
@@ -421,8 +420,8 @@ impl Link {
             }
             self.stream.shutdown().await
         };
-        // The peer may be gone: then nobody needs the last words.
-        let _ = tokio::time::timeout(FAREWELL, last_words).await;
+        // The peer may be gone, so errors are ignored.
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, flush).await;
     }
 }
 
@@ -431,7 +430,7 @@ pub(crate) const GOAWAY_DONE: u8 = 0;
 pub(crate) const GOAWAY_VIOLATION: u8 = 1;
 pub(crate) const GOAWAY_STOPPING: u8 = 2;
 
-/// How a body is announced.
-pub(crate) fn follows(body: &Body) -> Option<Follows> {
-    if body.is_empty() { None } else { Some(Follows(body.len())) }
+/// The header that announces `body`. `None` if it is empty.
+pub(crate) fn body_header(body: &Body) -> Option<BodyHeader> {
+    if body.is_empty() { None } else { Some(BodyHeader(body.len())) }
 }

@@ -1,4 +1,4 @@
-//! The trace context of a call: 25 bytes on the wire, the text of W3C's `traceparent` for the tracing library
+//! The trace context of a call: 25 bytes on the wire, and a W3C `traceparent` string for the tracing library
 //! (<https://www.w3.org/TR/trace-context/>, version 00).
 
 use crate::transport::frame::TraceContext;
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_of_the_standard_reads_and_prints_back() {
+    fn the_w3c_example_round_trips() {
         let example = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
         let context = parse(example).unwrap();
         assert_eq!(context.flags, 1);

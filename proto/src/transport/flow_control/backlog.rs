@@ -1,12 +1,12 @@
-//! The blocks in flight to or from one peer, and how fast that peer has been with them.
+//! The blocks in flight to or from one peer, and that peer's measured throughput.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The weight that earlier blocks keep with each new one.
-const MEMORY: f64 = 0.75;
+/// The weight of earlier samples in the moving average.
+const DECAY: f64 = 0.75;
 /// An idle peer's speed, and that a peer was overdue, are forgotten after this long, so that a slow one is tried again.
 const SPEED_LIFETIME: Duration = Duration::from_mins(1);
 /// Less than this measures latency, not speed.
@@ -54,7 +54,7 @@ impl Backlog {
         Queued { backlog: self.clone(), bytes }
     }
 
-    /// How long the peer has lately needed for so many bytes. `None` if that is unknown.
+    /// How long the peer would need for `bytes` at its recent throughput. `None` if that is unknown.
     pub(crate) fn time_for(&self, bytes: usize) -> Option<Duration> {
         self.0.lock().time_for(bytes)
     }
@@ -65,7 +65,7 @@ impl Backlog {
         state.time_for(bytes).filter(|_| state.arrived_at > Some(then))
     }
 
-    /// The bytes that a block of `bytes`, which was sent at `began`, may have had to wait for. A queue that has not moved since is no excuse.
+    /// The bytes that may have delayed a block of `bytes` sent at `began`. The queue counts only if it has advanced since then.
     pub(crate) fn ahead_of(&self, began: Instant, bytes: usize) -> usize {
         let state = self.0.lock();
         if state.arrived_at > Some(began) { state.queued.max(bytes) } else { bytes }
@@ -76,12 +76,12 @@ impl Backlog {
         self.0.lock().overdue_at = Some(Instant::now());
     }
 
-    /// When the peer was last overdue, if that was lately.
+    /// When the peer was last overdue, if that was recent.
     pub(crate) fn overdue_at(&self) -> Option<Instant> {
         self.0.lock().overdue_at.filter(|at| at.elapsed() < SPEED_LIFETIME)
     }
 
-    /// When further `bytes` would probably have arrived. A peer that has delivered nothing for long is expected to take as long again.
+    /// The estimated time until `bytes` more have arrived. A stalled peer is expected to take at least as long as it has stalled.
     pub(crate) fn wait_for(&self, bytes: usize) -> Duration {
         let state = self.0.lock();
         let stalled = state.since.filter(|_| state.queued > 0).map(|since| since.elapsed());
@@ -94,8 +94,8 @@ impl Queued {
         let (mut state, now) = (self.backlog.0.lock(), Instant::now());
         let took = state.since.replace(now).map(|since| now.duration_since(since)).unwrap_or_default();
         state.arrived_at = Some(now);
-        state.bytes = state.bytes * MEMORY + bytes as f64;
-        state.seconds = state.seconds * MEMORY + took.as_secs_f64();
+        state.bytes = state.bytes * DECAY + bytes as f64;
+        state.seconds = state.seconds * DECAY + took.as_secs_f64();
     }
 }
 

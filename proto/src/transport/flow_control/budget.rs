@@ -1,6 +1,6 @@
-//! The rate of one direction of the link: its limit, the share of repair, and what was used.
+//! The rate limiter for one direction of the link: its limit, repair's share of it, and usage counters.
 //!
-//! Bytes are charged after they have moved, and the connection is told when it may continue. Connections therefore take turns in the order
+//! Bytes are charged after they are transferred, and the connection is told when it may continue. Connections therefore take turns in the order
 //! in which they were charged, and none needs to be woken by another.
 
 use crate::message::flow::Usage;
@@ -16,7 +16,7 @@ const BURST: Duration = Duration::from_millis(250);
 const SMALL_CALL_LEAD: Duration = Duration::from_millis(400);
 /// The longest pause that another process can impose. Peers close a connection that is silent for much longer.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-/// A paced connection moves this part of a second's bytes at a time, and at least [`MIN_TURN_BYTES`].
+/// A paced connection transfers one second's bytes in this many turns, each of at least [`MIN_TURN_BYTES`].
 const TURNS_PER_SECOND: u64 = 50;
 const MIN_TURN_BYTES: u64 = 2048;
 /// While clients queue for the link, repair gets their rate divided by this. It never stops, because redundancy depends on it.
@@ -25,7 +25,7 @@ const REPAIR_DIVISOR: u64 = 8;
 const SATURATION_SECONDS: u64 = 2;
 const RATE_SECONDS: u64 = 10;
 
-/// Whose bytes these are.
+/// The priority class of traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Priority {
     /// Calls without blocks.
@@ -43,7 +43,7 @@ pub(super) struct Turn {
     pub(super) bytes: usize,
 }
 
-/// Sums by second, of the current one and those before.
+/// Per-second sums, for the current second and the preceding ones.
 #[derive(Debug, Default)]
 struct Series([(u64, u64); RATE_SECONDS as usize + 1]);
 
@@ -67,7 +67,7 @@ pub(super) struct Budget(Mutex<State>);
 struct State {
     origin: Instant,
     limit: Option<u64>,
-    /// When the bytes charged so far will have passed at the limit, and those of repair at its share.
+    /// When the bytes charged so far will have been transferred at the limit; below, the same for repair at its share.
     free_at: Instant,
     repair_free_at: Instant,
     bytes: Series,
@@ -92,8 +92,8 @@ impl Default for Budget {
     }
 }
 
-/// Books `bytes` at `rate` after what is booked already, and returns the turn that follows.
-fn book(free_at: &mut Instant, bytes: u64, rate: u64, now: Instant) -> Turn {
+/// Reserves time for `bytes` at `rate` after the existing reservations, and returns the next turn.
+fn reserve(free_at: &mut Instant, bytes: u64, rate: u64, now: Instant) -> Turn {
     let start = now.checked_sub(BURST).unwrap_or(now).max(*free_at);
     *free_at = start + Duration::from_secs_f64(bytes as f64 / rate as f64);
     Turn { at: *free_at, bytes: (rate / TURNS_PER_SECOND).max(MIN_TURN_BYTES) as usize }
@@ -112,7 +112,7 @@ impl State {
         let second = self.second(now);
         self.bytes.add(second, usage.bytes);
         self.unreported.bytes = self.unreported.bytes.saturating_add(usage.bytes);
-        let turn = self.limit.map(|limit| book(&mut self.free_at, usage.bytes, limit, now));
+        let turn = self.limit.map(|limit| reserve(&mut self.free_at, usage.bytes, limit, now));
         match priority {
             Priority::Small => {
                 turn.map(|turn| Turn { at: turn.at.checked_sub(SMALL_CALL_LEAD).unwrap_or(now), ..turn })
@@ -127,7 +127,7 @@ impl State {
             Priority::Repair if self.is_saturated(now) => {
                 let rate =
                     (self.client_bytes.mean(second, SATURATION_SECONDS) / REPAIR_DIVISOR).max(MIN_LIMIT / 2);
-                let share = book(&mut self.repair_free_at, usage.bytes, rate, now);
+                let share = reserve(&mut self.repair_free_at, usage.bytes, rate, now);
                 Some(turn.map_or(share, |turn| Turn { at: turn.at.max(share.at), ..share }))
             }
             Priority::Repair => turn,
@@ -165,7 +165,7 @@ impl Budget {
     /// Charges another process's usage, and returns the pause that it needs.
     pub(super) fn add_usage(&self, usage: Usage) -> Duration {
         let (mut state, now) = (self.0.lock(), Instant::now());
-        // A process that did not know the limit yet must not silence this one for long.
+        // A process that did not know the limit yet must not stall this one for long.
         let latest = state.free_at.max(now + MAX_PAUSE);
         let usage = Usage { bytes: usage.bytes.min(u64::from(u32::MAX)), ..usage };
         state.charge(usage, Priority::Client, now);

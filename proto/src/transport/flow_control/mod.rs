@@ -1,10 +1,10 @@
-//! Flow control of a process's link to other zones (`common/docs/flow-control.md`). Uploads, downloads, relaying, repair and bridging all
-//! share one [`Flow`].
+//! Flow control of a process's link to other zones (`common/docs/flow-control.md`). Uploads, downloads, relaying, repair and bridging all share
+//! one [`Flow`].
 //!
-//! - [`window`] bounds the blocks in flight. What does not fit waits before its call starts, which slows the clients.
-//! - `budget` and `paced` keep the host's rate limits, and put clients before repair.
-//! - `backlog` estimates how long each peer needs for what it was given, so that blocks go where the queue is shortest.
-//! - `progress` replaces fixed deadlines: a transfer fails only when its connection stops moving.
+//! - [`window`] bounds the blocks in flight. Further blocks wait before their calls start, which puts backpressure on clients.
+//! - `budget` and `paced` enforce the host's rate limits, and give clients priority over repair.
+//! - `backlog` estimates how long each peer needs for its queued blocks, so that new ones go to the shortest queue.
+//! - `progress` replaces fixed deadlines: a transfer fails only when its connection stops making progress.
 
 pub(crate) mod backlog;
 mod budget;
@@ -46,7 +46,7 @@ pub struct Rates {
     pub download: u64,
 }
 
-/// See the module's head. Arrays hold the upload, then the download.
+/// The flow control state of one process. Arrays are indexed by [`Direction`].
 #[derive(Debug, Default)]
 pub struct Flow {
     windows: [Arc<Window>; 2],
@@ -63,7 +63,7 @@ impl Flow {
         &self.budgets[direction as usize]
     }
 
-    /// Takes effect at once, on open connections too. A limit below [`MIN_LIMIT`] counts as that.
+    /// Takes effect at once, on open connections too. A limit below [`MIN_LIMIT`] is raised to it.
     pub fn set_limits(&self, limits: RateLimits) {
         for (budget, limit) in self.budgets.iter().zip([limits.upload, limits.download]) {
             budget.set_limit(limit.map(|limit| limit.max(MIN_LIMIT)));
@@ -96,7 +96,7 @@ impl Flow {
         std::array::from_fn(|index| self.budgets[index].add_usage(usage[index]))
     }
 
-    /// On a gateway: obeys the answer of [`Flow::add_usage`].
+    /// On a gateway: applies the pauses that [`Flow::add_usage`] returned.
     pub(crate) fn pause(&self, pauses: [Duration; 2]) {
         self.budgets.iter().zip(pauses).for_each(|(budget, pause)| budget.pause(pause));
     }

@@ -1,4 +1,4 @@
-//! A connection's byte stream, charged to the link's budgets while its peer is in another zone.
+//! Pacing: a connection's byte stream, charged to the link's rate limits while its peer is in another zone.
 
 use super::budget::{Priority, Turn};
 use super::{Direction, Flow};
@@ -17,11 +17,11 @@ use tokio::time::{Instant, Sleep};
 const PACKET_OVERHEAD: u64 = 64;
 /// The most that a connection moves before it learns of a new limit.
 const UNPACED_BYTES: usize = 256 << 10;
-/// Under a download limit, the receive buffer holds this part of a second. The kernel doubles it.
+/// Under a download limit, the receive buffer is the limit divided by this. The kernel doubles it.
 const RECEIVE_BUFFER_DIVISOR: u64 = 8;
 const MIN_RECEIVE_BUFFER: u64 = 16 << 10;
 
-/// What a connection carries, and for whom.
+/// Classifies a connection's traffic.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Traffic {
     /// The member at the other end of the TCP connection.
@@ -143,7 +143,7 @@ impl AsyncRead for Paced {
             stream.poll_read(cx, buf)
         };
         if result.is_pending() {
-            // Waiting for the peer is not waiting for the link.
+            // Time spent waiting for the peer's data does not count as blocked by the link.
             this.reads.blocked_since = None;
             return result;
         }
@@ -165,7 +165,7 @@ impl AsyncWrite for Paced {
         let this = self.get_mut();
         let stream = Pin::new(&mut this.stream);
         let Poll::Ready(most) = this.writes.poll_turn(cx) else {
-            // TLS may still hold the end of the last turn.
+            // TLS may still buffer the last bytes of the previous turn.
             ready!(stream.poll_flush(cx))?;
             return Poll::Pending;
         };
@@ -218,7 +218,7 @@ mod tests {
         flow
     }
 
-    /// The share of the limit that a connection which always has more to move gets over 30 seconds.
+    /// The share of the limit that a connection with unlimited demand gets over 30 seconds.
     async fn share(flow: &Arc<Flow>, direction: Direction, kind: Kind, caller: Role) -> f64 {
         let traffic = Traffic { hop: NodeId([1; 32]), kind, caller, answers: direction };
         let endless = tokio::io::join(tokio::io::repeat(0), tokio::io::sink());

@@ -1,4 +1,4 @@
-//! When a connection last moved the bytes of a transfer, and the timeout that counts from then.
+//! An idle timeout for transfers, counted from the connection's last progress.
 
 use hayloft_common::times::TRANSFER_LIFETIME;
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ impl Progress {
     }
 }
 
-/// Awaits `work`. `None` if `timeout` passes without progress, or after [`TRANSFER_LIFETIME`]. `progress` tells when there last was some.
+/// Awaits `work`. `None` if `timeout` passes without progress, or after [`TRANSFER_LIFETIME`]. `progress` returns the time of the last progress.
 pub(crate) async fn while_moving<T>(
     timeout: Duration,
     progress: impl Fn() -> Option<Instant>,

@@ -9,7 +9,7 @@ const MAX_GATEWAYS: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct Zones {
     own: Option<String>,
-    /// The zone of all storage nodes, if they have only one. Members without a zone are taken to be there.
+    /// The zone of all storage nodes, if they share one. Members without a zone are assumed to be in it.
     only: Option<String>,
     nodes: BTreeMap<NodeId, String>,
     gateways: BTreeMap<NodeId, String>,
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_peers_that_are_known_to_share_the_zone_are_free() {
+    fn only_peers_known_to_share_the_zone_are_local() {
         let [near, far, gateway] = [1, 2, 3].map(|n| NodeId([n; 32]));
         let remote = |zones: &Zones| [near, far, gateway].map(|peer| zones.is_remote(peer));
         let mut zones = Zones::default();

@@ -1,5 +1,4 @@
-//! Frames: the bytes on a connection. No I/O: [`Decoder`] takes bytes however they are split and gives
-//! frames, [`Outbox`] takes frames and gives segments to write.
+//! Framing, without I/O. [`Decoder`] turns arbitrarily split bytes into frames, and [`Outbox`] turns frames into segments to write.
 //!
 //! ```text
 //! frame:    length u32 (of what follows the header) | type u8 | stream u32 | …
@@ -10,8 +9,7 @@
 //! ping, pong: number u64     goaway: code u8 | text          (these three with stream 0)
 //! ```
 //!
-//! All numbers are big-endian. The cap on a frame's size is checked before anything is kept of it.
-//! History: version 1 is the first.
+//! All numbers are big-endian. A frame's size limit is checked before its payload is buffered.
 
 use crate::limits::{FRAME_OVERHEAD, SMALL_FRAME};
 use bytes::buf::Limit;
@@ -38,7 +36,7 @@ const FLAG_TRACE: u8 = 4;
 const FLAG_ERROR: u8 = 8;
 const FLAG_END: u8 = 1;
 
-/// Where a call stands in a distributed trace (the fields of W3C Trace Context).
+/// A call's position in a distributed trace (the fields of W3C Trace Context).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct TraceContext {
     pub trace_id: [u8; 16],
@@ -46,18 +44,18 @@ pub struct TraceContext {
     pub flags: u8,
 }
 
-/// That a body follows, and its length in bytes if known.
+/// Announces a body, with its length in bytes if known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Follows(pub Option<u64>);
+pub struct BodyHeader(pub Option<u64>);
 
-/// A call's opening.
+/// The first frame of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     pub method: u16,
     /// Time left for the call when it was sent.
     pub deadline_ms: u32,
     pub trace: Option<TraceContext>,
-    pub body: Option<Follows>,
+    pub body: Option<BodyHeader>,
     pub head: Bytes,
 }
 
@@ -72,7 +70,7 @@ pub enum Frame {
     Response {
         stream: u32,
         error: bool,
-        body: Option<Follows>,
+        body: Option<BodyHeader>,
         head: Bytes,
     },
     Data {
@@ -80,30 +78,30 @@ pub enum Frame {
         end: bool,
         bytes: Bytes,
     },
-    /// `bytes` more of the body may be sent.
+    /// A flow control window update: `bytes` more of the body may be sent.
     Credit {
         stream: u32,
         bytes: u32,
     },
-    /// The caller wants no answer any more.
+    /// The client has cancelled the call.
     Cancel {
         stream: u32,
     },
-    /// The body of an answer ends here, incomplete.
+    /// The reply's body failed, and is incomplete.
     Fail {
         stream: u32,
         reason: Bytes,
     },
     Ping(u64),
     Pong(u64),
-    /// No new calls on this connection, please.
+    /// Asks the peer to start no new calls on this connection.
     GoAway {
         code: u8,
         reason: Bytes,
     },
 }
 
-/// Bytes that are no frame.
+/// Why bytes cannot be decoded as a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     #[error("a frame of {length} bytes exceeds the limit of {limit}")]
@@ -128,20 +126,20 @@ impl Decoder {
         Self { buffer: BytesMut::new(), max_head, max_data }
     }
 
-    /// Where to append received bytes, with room for at least the rest of a frame whose header is there.
+    /// The buffer for received bytes. It has capacity for `at_least` bytes, and for the rest of a partly received frame.
     pub fn buffer(&mut self, at_least: usize) -> &mut BytesMut {
         let missing = match self.peek_length() {
             Some(length) => (HEADER + length as usize).saturating_sub(self.buffer.len()),
             None => HEADER,
         };
-        // A frame over the limit never comes here: `next_frame` was asked before and refused it.
+        // `next_frame` has already rejected any frame over the limit.
         let cap = (self.max_head + FRAME_OVERHEAD) as usize;
         self.buffer.reserve(missing.min(cap).max(at_least));
         &mut self.buffer
     }
 
-    /// As [`Decoder::buffer`], where frames are large: room for what is missing of a frame and for the next header, and no more,
-    /// so that each frame has memory of its own and no byte of it is copied again.
+    /// As [`Decoder::buffer`], for large frames. It accepts only the rest of the current frame and the next header, so that each frame gets its
+    /// own allocation and is not copied again.
     pub fn exact_buffer(&mut self) -> Limit<&mut BytesMut> {
         let had = self.buffer.len();
         let missing = match self.peek_length() {
@@ -198,7 +196,7 @@ impl Decoder {
 }
 
 fn parse(kind: u8, stream: u32, mut payload: Bytes) -> Option<Frame> {
-    // Frames about the connection have stream 0, all others have not.
+    // Connection-level frames, and only those, use stream 0.
     if (stream == 0) != matches!(kind, PING | PONG | GOAWAY) {
         return None;
     }
@@ -208,7 +206,7 @@ fn parse(kind: u8, stream: u32, mut payload: Bytes) -> Option<Frame> {
             let deadline_ms = payload.try_get_u32().ok()?;
             let flags = payload.try_get_u8().ok()?;
             let trace = if flags & FLAG_TRACE == 0 { None } else { Some(parse_trace(&mut payload)?) };
-            let body = parse_follows(flags, &mut payload).ok()?;
+            let body = parse_body_header(flags, &mut payload).ok()?;
             if flags & !(FLAG_BODY | FLAG_LENGTH | FLAG_TRACE) != 0 {
                 return None;
             }
@@ -219,7 +217,7 @@ fn parse(kind: u8, stream: u32, mut payload: Bytes) -> Option<Frame> {
         }
         RESPONSE => {
             let flags = payload.try_get_u8().ok()?;
-            let body = parse_follows(flags, &mut payload).ok()?;
+            let body = parse_body_header(flags, &mut payload).ok()?;
             let error = flags & FLAG_ERROR != 0;
             if flags & !(FLAG_BODY | FLAG_LENGTH | FLAG_ERROR) != 0 || (error && body.is_some()) {
                 return None;
@@ -255,20 +253,20 @@ fn parse_trace(payload: &mut Bytes) -> Option<TraceContext> {
     Some(trace)
 }
 
-fn parse_follows(flags: u8, payload: &mut Bytes) -> Result<Option<Follows>, TryGetError> {
+fn parse_body_header(flags: u8, payload: &mut Bytes) -> Result<Option<BodyHeader>, TryGetError> {
     match (flags & FLAG_BODY != 0, flags & FLAG_LENGTH != 0) {
         (false, false) => Ok(None),
-        (true, false) => Ok(Some(Follows(None))),
-        (true, true) => Ok(Some(Follows(Some(payload.try_get_u64()?)))),
+        (true, false) => Ok(Some(BodyHeader(None))),
+        (true, true) => Ok(Some(BodyHeader(Some(payload.try_get_u64()?)))),
         (false, true) => Err(TryGetError { requested: 1, available: 0 }),
     }
 }
 
-fn follows_flags(body: Option<Follows>) -> u8 {
+fn body_flags(body: Option<BodyHeader>) -> u8 {
     match body {
         None => 0,
-        Some(Follows(None)) => FLAG_BODY,
-        Some(Follows(Some(_))) => FLAG_BODY | FLAG_LENGTH,
+        Some(BodyHeader(None)) => FLAG_BODY,
+        Some(BodyHeader(Some(_))) => FLAG_BODY | FLAG_LENGTH,
     }
 }
 
@@ -298,7 +296,7 @@ impl Outbox {
             Frame::Response { stream, error, body, head } => {
                 let length = body.and_then(|b| b.0);
                 self.header(RESPONSE, stream, 1 + 8 * usize::from(length.is_some()) + head.len());
-                self.scratch.put_u8(follows_flags(body) | if error { FLAG_ERROR } else { 0 });
+                self.scratch.put_u8(body_flags(body) | if error { FLAG_ERROR } else { 0 });
                 if let Some(length) = length {
                     self.scratch.put_u64(length);
                 }
@@ -341,7 +339,7 @@ impl Outbox {
         self.scratch.put_u16(request.method);
         self.scratch.put_u32(request.deadline_ms);
         let trace_flag = if request.trace.is_some() { FLAG_TRACE } else { 0 };
-        self.scratch.put_u8(follows_flags(request.body) | trace_flag);
+        self.scratch.put_u8(body_flags(request.body) | trace_flag);
         if let Some(trace) = request.trace {
             self.scratch.put_slice(&trace.trace_id);
             self.scratch.put_slice(&trace.span_id);
@@ -353,7 +351,7 @@ impl Outbox {
         self.payload(request.head);
     }
 
-    /// `length`: of everything behind the header; the part in front of the payload is counted here.
+    /// `length` covers everything after the header, including the fields before the payload.
     fn header(&mut self, kind: u8, stream: u32, length: usize) {
         self.scratch.reserve(HEADER + FRAME_OVERHEAD as usize);
         self.scratch.put_u32(length as u32);
@@ -366,12 +364,12 @@ impl Outbox {
         if bytes.len() <= SMALL_FRAME {
             self.scratch.put_slice(&bytes);
         } else {
-            self.seal();
+            self.flush_scratch();
             self.segments.push_back(bytes);
         }
     }
 
-    fn seal(&mut self) {
+    fn flush_scratch(&mut self) {
         if !self.scratch.is_empty() {
             self.segments.push_back(self.scratch.split().freeze());
         }
@@ -379,7 +377,7 @@ impl Outbox {
 
     /// The first segments, for a vectored write. Returns how many of `slices` were filled.
     pub fn slices<'a>(&'a mut self, slices: &mut [IoSlice<'a>]) -> usize {
-        self.seal();
+        self.flush_scratch();
         let count = slices.len().min(self.segments.len());
         for (slice, segment) in slices.iter_mut().zip(&self.segments) {
             *slice = IoSlice::new(segment);
@@ -387,7 +385,7 @@ impl Outbox {
         count
     }
 
-    /// The first `count` bytes were written.
+    /// Discards the first `count` bytes, which have been written.
     pub fn advance(&mut self, mut count: usize) {
         self.bytes = self.bytes.saturating_sub(count);
         while let Some(first) = self.segments.front_mut() {
@@ -400,9 +398,9 @@ impl Outbox {
         }
     }
 
-    /// Everything that waits, in one piece (for tests and golden files).
+    /// Takes all pending bytes as one buffer, for tests and golden files.
     pub fn take_all(&mut self) -> Vec<u8> {
-        self.seal();
+        self.flush_scratch();
         let all = self.segments.iter().flat_map(|s| s.iter().copied()).collect();
         self.segments.clear();
         self.bytes = 0;

@@ -1,4 +1,4 @@
-//! Frames: any split of the bytes gives the same frames, damage is refused, the form never changes.
+//! Framing: any split of the bytes gives the same frames, corrupt input is rejected, and the wire format never changes.
 
 use super::*;
 use crate::limits::{MAX_DATA_FRAME, MAX_HEAD};
@@ -20,7 +20,7 @@ pub(crate) fn decode_all(bytes: &[u8], cuts: &[usize]) -> Result<Vec<Frame>, Fra
     Ok(frames)
 }
 
-/// As [`decode_all`], each frame into memory of its own.
+/// As [`decode_all`], with one allocation per frame.
 fn decode_exactly(mut bytes: &[u8], cut: usize) -> Result<Vec<Frame>, FrameError> {
     let mut decoder = Decoder::new(MAX_HEAD, MAX_DATA_FRAME);
     let mut frames = Vec::new();
@@ -52,8 +52,8 @@ fn bytes(max: usize) -> impl Strategy<Value = Bytes> {
     (0..max, any::<u8>()).prop_map(|(length, fill)| vec![fill; length].into())
 }
 
-fn follows() -> impl Strategy<Value = Option<Follows>> {
-    prop_oneof![Just(None), any::<Option<u64>>().prop_map(|length| Some(Follows(length)))]
+fn body_header() -> impl Strategy<Value = Option<BodyHeader>> {
+    prop_oneof![Just(None), any::<Option<u64>>().prop_map(|length| Some(BodyHeader(length)))]
 }
 
 fn trace() -> impl Strategy<Value = Option<TraceContext>> {
@@ -70,13 +70,13 @@ pub(crate) fn frame() -> impl Strategy<Value = Frame> {
     let stream = 1u32..50;
     let big = 3 * SMALL_FRAME;
     prop_oneof![
-        (stream.clone(), any::<u16>(), any::<u32>(), trace(), follows(), bytes(big)).prop_map(
+        (stream.clone(), any::<u16>(), any::<u32>(), trace(), body_header(), bytes(big)).prop_map(
             |(stream, method, deadline_ms, trace, body, head)| Frame::Request {
                 stream,
                 request: Request { method, deadline_ms, trace, body, head }
             }
         ),
-        (stream.clone(), any::<bool>(), follows(), bytes(big)).prop_map(|(stream, error, body, head)| {
+        (stream.clone(), any::<bool>(), body_header(), bytes(big)).prop_map(|(stream, error, body, head)| {
             Frame::Response { stream, error, body: if error { None } else { body }, head }
         }),
         (stream.clone(), any::<bool>(), bytes(big)).prop_map(|(stream, end, bytes)| Frame::Data {
@@ -159,7 +159,7 @@ fn frames_over_the_cap_are_refused_from_their_header_alone() {
 }
 
 #[test]
-fn the_wire_form_never_changes() {
+fn the_wire_format_never_changes() {
     let head = Bytes::from_static(b"head");
     let trace = Some(TraceContext { trace_id: [1; 16], span_id: [2; 8], flags: 1 });
     let request = |trace, body| Frame::Request {
@@ -169,9 +169,9 @@ fn the_wire_form_never_changes() {
     let response = |error, body| Frame::Response { stream: 2, error, body, head: head.clone() };
     let frames = [
         request(None, None),
-        request(trace, Some(Follows(Some(1 << 20)))),
+        request(trace, Some(BodyHeader(Some(1 << 20)))),
         response(false, None),
-        response(false, Some(Follows(None))),
+        response(false, Some(BodyHeader(None))),
         response(true, None),
         Frame::Data { stream: 3, end: false, bytes: head.clone() },
         Frame::Data { stream: 3, end: true, bytes: Bytes::new() },

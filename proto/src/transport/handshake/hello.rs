@@ -1,17 +1,16 @@
-//! The greeting after TLS: both sides say at once which protocol they speak, which cluster they belong to
-//! and prove their membership, by its secret or by its roster; then each tells the other its verdict. Bytes in, bytes out, no I/O.
+//! The messages of the handshake that follows TLS, without I/O. Both sides simultaneously send a hello with their protocol versions, their
+//! cluster and a proof of membership (by the secret or the roster). Each then sends a verdict on the other's hello.
 //!
 //! ```text
-//! greeting: magic 8 | length u16 | min u16 | max u16 | cluster 16 | role u8 | kind u8
+//! hello:    magic 8 | length u16 | min u16 | max u16 | cluster 16 | role u8 | kind u8
 //!           | max head u32 | stream window u32 | max streams u32 | max data frame u32 | proof 32
 //!           [ | length u16 | credential ] | ignored…
-//! verdict:  "HV" | code u8 (0 = welcome, else a Refusal) | 0
+//! verdict:  "HV" | code u8 (0 = accepted, else a Refusal) | 0
 //! ```
 //!
-//! The proof is a keyed hash over the TLS session's binding, the side and both node ids: it can be neither
-//! replayed in another session nor reflected. It is zero without a secret. The credential is the part of the roster that
-//! admits the sender, for a peer that has not heard of it yet. Protocol N talks to N−1: the highest version both know is
-//! taken. Fields may be appended; what is longer than known is ignored.
+//! The proof is a keyed hash over the TLS channel binding, the side and both node IDs, so it can be neither replayed in another session nor
+//! reflected. It is zero without a secret. The credential is the part of the roster that admits the sender, for a peer that does not know the
+//! sender yet. Protocol N talks to N−1: the highest common version is selected. Fields may be appended; unknown trailing bytes are ignored.
 
 use crate::error::Refusal;
 use crate::limits::{Limits, MAX_DATA_FRAME, MAX_GREETING, MAX_HEAD};
@@ -29,14 +28,14 @@ const FIELDS: usize = 2 + 2 + 16 + 1 + 1 + 16 + 32;
 /// Bytes of a verdict.
 pub const VERDICT_LEN: usize = 4;
 
-/// What a node is.
+/// A member's role in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Role {
     Storage,
     Gateway,
 }
 
-/// What a connection is for: bulk bodies must not delay small calls.
+/// The traffic class of a connection. There are two, so that bulk bodies do not delay small calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub enum Kind {
     #[default]
@@ -44,11 +43,11 @@ pub enum Kind {
     Bulk,
 }
 
-/// What the receiving side of a connection allows.
+/// The limits that the receiving side of a connection advertises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Params {
     pub max_head: u32,
-    /// Bytes of a body that may be sent without credit.
+    /// The initial flow control window of a body, in bytes.
     pub stream_window: u32,
     pub max_streams: u32,
     pub max_data_frame: u32,
@@ -65,7 +64,7 @@ impl Params {
     }
 }
 
-/// How a node introduces itself.
+/// The identity that a member presents in the handshake.
 #[derive(Debug, Clone)]
 pub struct Member {
     pub trust: Arc<Trust>,
@@ -76,7 +75,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// A node of the secret's cluster, speaking what this release speaks.
+    /// A member of the secret's cluster, with the protocol versions of this release.
     pub fn new(secret: RpcSecret, role: Role) -> Self {
         Self::with_trust(Trust::of_secret(secret), role)
     }
@@ -111,20 +110,20 @@ pub struct Session {
     pub binding: [u8; 32],
 }
 
-/// What both sides agreed on.
+/// The negotiated parameters of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Agreed {
     pub protocol: u16,
     pub role: Role,
-    /// As the dialling side wants it.
+    /// Chosen by the dialling side.
     pub kind: Kind,
-    /// What the peer allows us.
+    /// The peer's limits.
     pub params: Params,
 }
 
-/// A decoded greeting, not judged yet.
+/// The first message of the handshake. A received one is untrusted until [`Hello::evaluate`] accepts it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Greeting {
+pub struct Hello {
     pub min: u16,
     pub max: u16,
     pub cluster: ClusterId,
@@ -136,8 +135,8 @@ pub struct Greeting {
     pub credential: Vec<u8>,
 }
 
-impl Greeting {
-    /// What `member` says in `session`.
+impl Hello {
+    /// The hello that `member` sends in `session`.
     pub fn make(member: &Member, session: &Session, kind: Kind, params: Params) -> Self {
         Self {
             min: member.protocol.0,
@@ -187,8 +186,8 @@ impl Greeting {
         out
     }
 
-    /// How many bytes of a greeting are still missing after `bytes`: 0 when it is complete. Garbage is
-    /// refused at its first wrong byte, so that nobody waits for more of it.
+    /// How many bytes of a hello are still missing after `bytes`: 0 when it is complete. A wrong magic number is refused at its first wrong
+    /// byte, so that the reader does not wait for more.
     pub fn missing(bytes: &[u8]) -> Result<usize, Refusal> {
         let magic = bytes.len().min(MAGIC.len());
         if bytes[..magic] != MAGIC[..magic] {
@@ -202,7 +201,7 @@ impl Greeting {
         Ok((PREFIX + length).saturating_sub(bytes.len()))
     }
 
-    /// Reads a complete greeting.
+    /// Decodes a complete hello.
     pub fn decode(bytes: &[u8]) -> Result<Self, Refusal> {
         if Self::missing(bytes)? != 0 {
             return Err(Refusal::Malformed);
@@ -245,13 +244,13 @@ impl Greeting {
         })
     }
 
-    /// Whether this greeting of the peer is acceptable. `kind` is what the dialling side wants.
-    pub fn judge(&self, member: &Member, session: &Session, kind: Kind) -> Result<Agreed, Refusal> {
+    /// Authenticates the peer's hello and negotiates the connection's parameters. `kind` is used only on the dialling side.
+    pub fn evaluate(&self, member: &Member, session: &Session, kind: Kind) -> Result<Agreed, Refusal> {
         let protocol = self.max.min(member.protocol.1);
         if protocol < self.min.max(member.protocol.0) {
             return Err(Refusal::WrongProtocol);
         }
-        // blake3's comparison takes the same time wherever they differ.
+        // blake3's comparison is constant-time.
         let is_proof_of = |secret: &[u8; 32]| {
             let expected = proof(secret, session, session.side.other());
             blake3::Hash::from_bytes(expected) == blake3::Hash::from_bytes(self.proof)
@@ -292,9 +291,9 @@ impl Fields<'_> {
     }
 }
 
-/// What the node on `side` says to prove that it knows the secret.
+/// The proof that the node on `side` knows the secret.
 fn proof(secret: &[u8; 32], session: &Session, side: Side) -> [u8; 32] {
-    let (speaker, listener) =
+    let (sender, receiver) =
         if side == session.side { (session.local, session.peer) } else { (session.peer, session.local) };
     let mut hasher = blake3::Hasher::new_keyed(secret);
     hasher.update(b"hayloft greeting proof");
@@ -303,17 +302,17 @@ fn proof(secret: &[u8; 32], session: &Session, side: Side) -> [u8; 32] {
         Side::Dialled => b"d",
         Side::Accepted => b"a",
     });
-    hasher.update(&speaker.0);
-    hasher.update(&listener.0);
+    hasher.update(&sender.0);
+    hasher.update(&receiver.0);
     *hasher.finalize().as_bytes()
 }
 
-/// The last word of the handshake.
+/// Encodes the last message of the handshake.
 pub fn encode_verdict(verdict: Result<(), Refusal>) -> [u8; VERDICT_LEN] {
     [b'H', b'V', verdict.err().map_or(0, Refusal::number), 0]
 }
 
-/// Reads the peer's last word. The outer error: it is no verdict at all.
+/// Decodes the peer's verdict. The outer error means that the bytes are malformed.
 pub fn decode_verdict(bytes: [u8; VERDICT_LEN]) -> Result<Result<(), Refusal>, Refusal> {
     match bytes {
         [b'H', b'V', 0, _] => Ok(Ok(())),
@@ -344,11 +343,11 @@ mod tests {
         Params::of(&Limits::default())
     }
 
-    /// What the accepting member answers to the dialling one.
-    fn meet(dialling: &Member, accepting: &Member) -> Result<Agreed, Refusal> {
+    /// The accepting member's verdict on the dialling member's hello.
+    fn negotiate(dialling: &Member, accepting: &Member) -> Result<Agreed, Refusal> {
         let (a, b) = sessions();
-        let greeting = Greeting::make(dialling, &a, Kind::Bulk, params());
-        Greeting::decode(&greeting.encode())?.judge(accepting, &b, Kind::Small)
+        let hello = Hello::make(dialling, &a, Kind::Bulk, params());
+        Hello::decode(&hello.encode())?.evaluate(accepting, &b, Kind::Small)
     }
 
     #[test]
@@ -357,85 +356,85 @@ mod tests {
         new.protocol = (3, 4);
         let mut old = member(1);
         old.protocol = (2, 3);
-        let agreed = meet(&new, &old).unwrap();
+        let agreed = negotiate(&new, &old).unwrap();
         assert_eq!((agreed.protocol, agreed.kind), (3, Kind::Bulk));
         old.protocol = (1, 2);
-        assert_eq!(meet(&new, &old), Err(Refusal::WrongProtocol));
-        assert_eq!(meet(&old, &new), Err(Refusal::WrongProtocol));
+        assert_eq!(negotiate(&new, &old), Err(Refusal::WrongProtocol));
+        assert_eq!(negotiate(&old, &new), Err(Refusal::WrongProtocol));
     }
 
     #[test]
     fn another_secret_or_cluster_is_refused() {
-        assert_eq!(meet(&member(1), &member(2)), Err(Refusal::WrongSecret));
+        assert_eq!(negotiate(&member(1), &member(2)), Err(Refusal::WrongSecret));
         let other = Member { cluster: ClusterId([7; 16]), ..member(1) };
-        assert_eq!(meet(&other, &member(1)), Err(Refusal::WrongCluster));
+        assert_eq!(negotiate(&other, &member(1)), Err(Refusal::WrongCluster));
     }
 
     #[test]
     fn a_proof_holds_for_one_session_one_side_and_one_pair_only() {
         let (a, b) = sessions();
-        let greeting = Greeting::make(&member(1), &a, Kind::Small, params());
-        assert!(greeting.judge(&member(1), &b, Kind::Small).is_ok());
+        let hello = Hello::make(&member(1), &a, Kind::Small, params());
+        assert!(hello.evaluate(&member(1), &b, Kind::Small).is_ok());
         let replayed = Session { binding: [8; 32], ..b.clone() };
         let reflected = Session { local: a.peer, peer: a.local, ..a.clone() };
         let forwarded = Session { peer: NodeId([3; 32]), ..b };
         for session in [replayed, reflected, forwarded] {
-            assert_eq!(greeting.judge(&member(1), &session, Kind::Small), Err(Refusal::WrongSecret));
+            assert_eq!(hello.evaluate(&member(1), &session, Kind::Small), Err(Refusal::WrongSecret));
         }
     }
 
     #[test]
-    fn the_wire_form_never_changes() {
+    fn the_wire_format_never_changes() {
         let params = Params { max_head: 4 << 20, ..params() };
         let first = Member { protocol: (1, 1), ..member(1) };
-        let greeting = Greeting::make(&first, &sessions().0, Kind::Bulk, params);
-        let now = format!("{}\n", hex::encode(greeting.encode()));
+        let hello = Hello::make(&first, &sessions().0, Kind::Bulk, params);
+        let now = format!("{}\n", hex::encode(hello.encode()));
         assert_eq!(now, include_str!("../../../tests/golden/greeting_v1.txt"));
     }
 
     #[test]
     fn appended_fields_of_a_newer_release_are_ignored() {
         let (a, b) = sessions();
-        let mut bytes = Greeting::make(&member(1), &a, Kind::Small, params()).encode();
+        let mut bytes = Hello::make(&member(1), &a, Kind::Small, params()).encode();
         bytes.extend_from_slice(b"more");
         let length = (FIELDS + 4) as u16;
         bytes[8..10].copy_from_slice(&length.to_be_bytes());
-        assert_eq!(Greeting::missing(&bytes), Ok(0));
-        assert!(Greeting::decode(&bytes).unwrap().judge(&member(1), &b, Kind::Small).is_ok());
+        assert_eq!(Hello::missing(&bytes), Ok(0));
+        assert!(Hello::decode(&bytes).unwrap().evaluate(&member(1), &b, Kind::Small).is_ok());
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_judged_without_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             crate::transport::fuzzing::hello(&bytes);
         }
 
         #[test]
-        fn damaged_greetings_never_pass(at in 0usize..80, bit in 0u8..8) {
+        fn a_corrupt_proof_or_cluster_is_refused(at in 0usize..80, bit in 0u8..8) {
             let (a, b) = sessions();
-            let good = Greeting::make(&member(1), &a, Kind::Small, params());
+            let good = Hello::make(&member(1), &a, Kind::Small, params());
             let mut bytes = good.encode();
             bytes[at] ^= 1 << bit;
-            if let Ok(greeting) = Greeting::decode(&bytes) {
-                // TLS guards the rest; the proof guards identity and cluster.
-                if greeting.proof != good.proof || greeting.cluster != good.cluster {
-                    prop_assert!(greeting.judge(&member(1), &b, Kind::Small).is_err());
+            if let Ok(hello) = Hello::decode(&bytes) {
+                // The proof protects identity and cluster; TLS protects the other fields.
+                if hello.proof != good.proof || hello.cluster != good.cluster {
+                    prop_assert!(hello.evaluate(&member(1), &b, Kind::Small).is_err());
                 }
             }
         }
     }
 
     #[test]
-    fn members_meet_while_their_secret_changes_and_not_with_the_old_one_alone_afterwards() {
+    fn members_connect_during_secret_rotation_and_the_old_secret_fails_afterwards() {
         let members = |secret: &RpcSecret| Member::new(secret.clone(), Role::Storage);
         let mut steps = vec![RpcSecret::new([1; 32])];
         for _ in 0..3 {
             steps.push(steps[steps.len() - 1].step([2; 32]).0);
         }
         for pair in steps.windows(2) {
-            assert!(meet(&members(&pair[0]), &members(&pair[1])).is_ok());
-            assert!(meet(&members(&pair[1]), &members(&pair[0])).is_ok());
+            assert!(negotiate(&members(&pair[0]), &members(&pair[1])).is_ok());
+            assert!(negotiate(&members(&pair[1]), &members(&pair[0])).is_ok());
         }
-        assert_eq!(meet(&members(&steps[0]), &members(&steps[3])), Err(Refusal::WrongSecret));
+        assert_eq!(negotiate(&members(&steps[0]), &members(&steps[3])), Err(Refusal::WrongSecret));
     }
 }

@@ -1,4 +1,4 @@
-//! Who may greet. Strangers can open connections too, and must neither keep out the members nor fill the log.
+//! Limits concurrent handshakes and the logging of failed ones, so that unauthenticated peers can neither lock out members nor flood the log.
 
 use hayloft_common::map::HashMap;
 use hayloft_common::network::origin_of;
@@ -7,72 +7,72 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Greetings under way: in all, and of one address. A member's takes two round trips.
-const MOST: usize = 256;
-const MOST_OF_ONE: usize = 16;
-/// Between two lines of the log about connections that came to nothing.
-const QUIET: Duration = Duration::from_mins(1);
+/// The most concurrent handshakes: in total, and per address. A member's handshake takes two round trips.
+const MAX_HANDSHAKES: usize = 256;
+const MAX_PER_ADDRESS: usize = 16;
+/// The minimum interval between log lines about failed connections.
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
 struct State {
-    all: usize,
-    of: HashMap<u128, usize>,
-    said: Option<Duration>,
-    unsaid: u64,
+    total: usize,
+    by_origin: HashMap<u128, usize>,
+    logged_at: Option<Duration>,
+    suppressed: u64,
 }
 
 #[derive(Default)]
-pub(crate) struct Greetings(Mutex<State>);
+pub(crate) struct HandshakeLimiter(Mutex<State>);
 
-/// A greeting under way, until it is dropped.
-pub(crate) struct Greeting {
-    greetings: Arc<Greetings>,
+/// Counts as a handshake in progress until it is dropped.
+pub(crate) struct HandshakePermit {
+    handshakes: Arc<HandshakeLimiter>,
     origin: Option<u128>,
 }
 
-/// Whoever is on this machine could do worse, and may be many.
-fn is_here(from: &str) -> bool {
+/// Loopback has no per-address limit: many local processes share it, and a hostile one could do greater harm anyway.
+fn is_loopback(from: &str) -> bool {
     from.parse::<SocketAddr>().is_ok_and(|from| from.ip().to_canonical().is_loopback())
 }
 
-impl Greetings {
-    /// `None`: too many greet, in all or from this address.
-    pub(crate) fn begin(self: &Arc<Self>, from: &str) -> Option<Greeting> {
-        let origin = origin_of(from).filter(|_| !is_here(from));
+impl HandshakeLimiter {
+    /// `None` if too many handshakes are in progress, in total or from this address.
+    pub(crate) fn begin(self: &Arc<Self>, from: &str) -> Option<HandshakePermit> {
+        let origin = origin_of(from).filter(|_| !is_loopback(from));
         let mut state = self.0.lock();
-        let of_one = origin.and_then(|origin| state.of.get(&origin).copied()).unwrap_or_default();
-        if state.all >= MOST || of_one >= MOST_OF_ONE {
+        let from_origin = origin.and_then(|origin| state.by_origin.get(&origin).copied()).unwrap_or_default();
+        if state.total >= MAX_HANDSHAKES || from_origin >= MAX_PER_ADDRESS {
             return None;
         }
-        state.all += 1;
+        state.total += 1;
         if let Some(origin) = origin {
-            state.of.insert(origin, of_one + 1);
+            state.by_origin.insert(origin, from_origin + 1);
         }
-        Some(Greeting { greetings: self.clone(), origin })
+        Some(HandshakePermit { handshakes: self.clone(), origin })
     }
 
-    /// Whether to say that a connection came to nothing, and how many others did since that was said last.
+    /// Records a failed connection. If it should be logged, returns the number of failures suppressed since the last log line.
     pub(crate) fn failed(&self, now: Duration) -> Option<u64> {
         let mut state = self.0.lock();
-        if state.said.is_some_and(|said| now.saturating_sub(said) < QUIET) {
-            state.unsaid += 1;
+        if state.logged_at.is_some_and(|logged_at| now.saturating_sub(logged_at) < LOG_INTERVAL) {
+            state.suppressed += 1;
             return None;
         }
-        state.said = Some(now);
-        Some(std::mem::take(&mut state.unsaid))
+        state.logged_at = Some(now);
+        Some(std::mem::take(&mut state.suppressed))
     }
 }
 
-impl Drop for Greeting {
+impl Drop for HandshakePermit {
     fn drop(&mut self) {
-        let mut state = self.greetings.0.lock();
-        state.all -= 1;
+        let mut state = self.handshakes.0.lock();
+        state.total -= 1;
         if let Some(origin) = self.origin
-            && let Some(count) = state.of.get_mut(&origin)
+            && let Some(count) = state.by_origin.get_mut(&origin)
         {
             *count -= 1;
             if *count == 0 {
-                state.of.remove(&origin);
+                state.by_origin.remove(&origin);
             }
         }
     }
@@ -83,25 +83,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_address_cannot_take_all_places() {
-        let greetings = Arc::new(Greetings::default());
-        let mut held: Vec<Greeting> = (0..100).map_while(|_| greetings.begin("192.0.2.1:9")).collect();
-        assert_eq!(held.len(), MOST_OF_ONE);
-        assert!(greetings.begin("192.0.2.2:9").is_some());
+    fn one_address_cannot_take_all_permits() {
+        let handshakes = Arc::new(HandshakeLimiter::default());
+        let mut held: Vec<HandshakePermit> =
+            (0..100).map_while(|_| handshakes.begin("192.0.2.1:9")).collect();
+        assert_eq!(held.len(), MAX_PER_ADDRESS);
+        assert!(handshakes.begin("192.0.2.2:9").is_some());
         held.pop();
-        assert!(greetings.begin("192.0.2.1:9").is_some());
-        held.extend((0..1000).map_while(|_| greetings.begin("127.0.0.1:9")));
-        assert_eq!(held.len(), MOST, "those of this machine have no limit of their own");
-        assert!(greetings.begin("192.0.2.2:9").is_none());
+        assert!(handshakes.begin("192.0.2.1:9").is_some());
+        held.extend((0..1000).map_while(|_| handshakes.begin("127.0.0.1:9")));
+        assert_eq!(held.len(), MAX_HANDSHAKES, "those of this machine have no limit of their own");
+        assert!(handshakes.begin("192.0.2.2:9").is_none());
         drop(held);
-        assert!(greetings.0.lock().of.is_empty());
+        assert!(handshakes.0.lock().by_origin.is_empty());
     }
 
     #[test]
     fn the_log_has_one_line_a_minute() {
-        let greetings = Greetings::default();
+        let handshakes = HandshakeLimiter::default();
         let at = Duration::from_secs;
-        assert_eq!([greetings.failed(at(1)), greetings.failed(at(2))], [Some(0), None]);
-        assert_eq!([greetings.failed(at(50)), greetings.failed(at(61))], [None, Some(2)]);
+        assert_eq!([handshakes.failed(at(1)), handshakes.failed(at(2))], [Some(0), None]);
+        assert_eq!([handshakes.failed(at(50)), handshakes.failed(at(61))], [None, Some(2)]);
     }
 }

@@ -1,5 +1,5 @@
-//! Carries out TLS and the greeting on a fresh stream, within a time limit: both sides end up with a
-//! connection, or both with a reason.
+//! The handshake of a new connection: TLS, then the exchange of hellos, under one timeout. Either both sides get a connection, or both learn why
+//! it was refused.
 
 pub mod hello;
 pub(crate) mod limiter;
@@ -7,7 +7,7 @@ pub(crate) mod limiter;
 use crate::error::{Refusal, RpcError};
 use crate::limits::Limits;
 use crate::transport::handshake::hello::{
-    Agreed, Greeting, Kind, Member, Params, Session, Side, VERDICT_LEN, decode_verdict, encode_verdict,
+    Agreed, Hello, Kind, Member, Params, Session, Side, VERDICT_LEN, decode_verdict, encode_verdict,
 };
 use crate::transport::secure::{Secure, SecureError, Way};
 use hayloft_common::env::BoxStream;
@@ -16,9 +16,9 @@ use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// Why no connection came about.
+/// Why a connection could not be established.
 #[derive(Debug, thiserror::Error)]
-pub enum GreetError {
+pub enum HandshakeError {
     #[error("cannot connect: {0}")]
     Connect(io::Error),
     #[error(transparent)]
@@ -41,7 +41,7 @@ pub enum GreetError {
     NoRoute { direct: Box<Self>, bridged: Box<Self> },
 }
 
-impl GreetError {
+impl HandshakeError {
     /// Whether the right peer was reached, so that another route would not help.
     pub(crate) fn is_refusal(&self) -> bool {
         matches!(self, Self::PeerRefused { .. } | Self::WeRefused { .. })
@@ -57,7 +57,7 @@ impl GreetError {
         }
     }
 
-    /// As the outcome of a call that waited for the connection.
+    /// The error for a call that waited for this connection.
     pub(crate) fn to_rpc(&self) -> RpcError {
         match self {
             Self::PeerRefused { reason, .. } | Self::WeRefused { reason, .. } => RpcError::Refused(*reason),
@@ -66,15 +66,15 @@ impl GreetError {
     }
 }
 
-/// A stream ready for frames.
-pub(crate) struct Greeted {
+/// A connection whose handshake is complete.
+pub(crate) struct Established {
     pub(crate) stream: BoxStream,
     pub(crate) way: Way,
     pub(crate) peer: NodeId,
     pub(crate) agreed: Agreed,
 }
 
-/// The dialling side.
+/// Runs the handshake on an outgoing connection.
 pub(crate) async fn dialled(
     (stream, way): (BoxStream, Way),
     secure: &dyn Secure,
@@ -82,7 +82,7 @@ pub(crate) async fn dialled(
     expect: Option<NodeId>,
     kind: Kind,
     limits: &Limits,
-) -> Result<Greeted, GreetError> {
+) -> Result<Established, HandshakeError> {
     let work = async {
         let secured = secure.client(stream, way, expect).await?;
         let session = Session {
@@ -91,22 +91,22 @@ pub(crate) async fn dialled(
             peer: secured.peer,
             binding: secured.binding,
         };
-        greet((secured.stream, way), member, session, kind, limits, &mut || Ok(())).await
+        exchange_hellos((secured.stream, way), member, session, kind, limits, &mut || Ok(())).await
     };
-    bounded(work, limits.hello_timeout).await
+    with_timeout(work, limits.hello_timeout).await
 }
 
-/// Whether there is room for a member that has greeted well.
+/// Admission control: decides whether to accept a connection from an authenticated member.
 pub(crate) type Admit<'a> = &'a mut (dyn FnMut() -> Result<(), Refusal> + Send);
 
-/// The accepting side.
+/// Runs the handshake on an incoming connection.
 pub(crate) async fn accepted(
     (stream, way): (BoxStream, Way),
     secure: &dyn Secure,
     member: &Member,
     limits: &Limits,
     admit: Admit<'_>,
-) -> Result<Greeted, GreetError> {
+) -> Result<Established, HandshakeError> {
     let work = async {
         let secured = secure.server(stream, way).await?;
         let session = Session {
@@ -115,78 +115,77 @@ pub(crate) async fn accepted(
             peer: secured.peer,
             binding: secured.binding,
         };
-        greet((secured.stream, way), member, session, Kind::Small, limits, admit).await
+        exchange_hellos((secured.stream, way), member, session, Kind::Small, limits, admit).await
     };
-    bounded(work, limits.hello_timeout).await
+    with_timeout(work, limits.hello_timeout).await
 }
 
-async fn bounded(
-    work: impl Future<Output = Result<Greeted, GreetError>>,
+async fn with_timeout(
+    work: impl Future<Output = Result<Established, HandshakeError>>,
     limit: Duration,
-) -> Result<Greeted, GreetError> {
-    tokio::time::timeout(limit, work).await.unwrap_or(Err(GreetError::Timeout(limit)))
+) -> Result<Established, HandshakeError> {
+    tokio::time::timeout(limit, work).await.unwrap_or(Err(HandshakeError::Timeout(limit)))
 }
 
-async fn greet(
+async fn exchange_hellos(
     (mut stream, way): (BoxStream, Way),
     member: &Member,
     session: Session,
     kind: Kind,
     limits: &Limits,
     admit: Admit<'_>,
-) -> Result<Greeted, GreetError> {
+) -> Result<Established, HandshakeError> {
     let peer = session.peer;
-    let broken = |source| GreetError::Broken { peer, source };
-    let ours = Greeting::make(member, &session, kind, Params::of(limits));
+    let broken = |source| HandshakeError::Broken { peer, source };
+    let ours = Hello::make(member, &session, kind, Params::of(limits));
     stream.write_all(&ours.encode()).await.map_err(broken)?;
     stream.flush().await.map_err(broken)?;
-    let judged = match read_greeting(&mut stream).await.map_err(broken)? {
+    let evaluated = match read_hello(&mut stream).await.map_err(broken)? {
         Ok(theirs) => {
             member.trust.learn_credential(&theirs.credential);
-            theirs.judge(member, &session, kind)
+            theirs.evaluate(member, &session, kind)
         }
         Err(refusal) => Err(refusal),
     };
-    let judged = judged.and_then(|agreed| admit().map(|()| agreed));
-    stream.write_all(&encode_verdict(judged.map(|_| ()))).await.map_err(broken)?;
+    let evaluated = evaluated.and_then(|agreed| admit().map(|()| agreed));
+    stream.write_all(&encode_verdict(evaluated.map(|_| ()))).await.map_err(broken)?;
     stream.flush().await.map_err(broken)?;
-    match judged {
+    match evaluated {
         Err(reason) => {
-            part(stream).await;
-            Err(GreetError::WeRefused { peer, reason })
+            close_after_refusal(stream).await;
+            Err(HandshakeError::WeRefused { peer, reason })
         }
         Ok(agreed) => {
             let mut verdict = [0; VERDICT_LEN];
             stream.read_exact(&mut verdict).await.map_err(broken)?;
             match decode_verdict(verdict) {
-                Ok(Ok(())) => Ok(Greeted { stream, way, peer, agreed }),
-                Ok(Err(reason)) => Err(GreetError::PeerRefused { peer, reason }),
-                Err(reason) => Err(GreetError::WeRefused { peer, reason }),
+                Ok(Ok(())) => Ok(Established { stream, way, peer, agreed }),
+                Ok(Err(reason)) => Err(HandshakeError::PeerRefused { peer, reason }),
+                Err(reason) => Err(HandshakeError::WeRefused { peer, reason }),
             }
         }
     }
 }
 
-/// Reads not one byte more than the greeting. The inner error: it is no greeting.
-async fn read_greeting(stream: &mut BoxStream) -> io::Result<Result<Greeting, Refusal>> {
+/// Reads a hello, and no bytes beyond it. The inner error means that it is invalid.
+async fn read_hello(stream: &mut BoxStream) -> io::Result<Result<Hello, Refusal>> {
     let mut bytes = Vec::with_capacity(128);
     loop {
-        let missing = match Greeting::missing(&bytes) {
-            Ok(0) => return Ok(Greeting::decode(&bytes)),
+        let missing = match Hello::missing(&bytes) {
+            Ok(0) => return Ok(Hello::decode(&bytes)),
             Ok(missing) => missing,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let had = (&mut *stream).take(missing as u64).read_buf(&mut bytes).await?;
-        if had == 0 {
+        let read = (&mut *stream).take(missing as u64).read_buf(&mut bytes).await?;
+        if read == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
 }
 
-/// Closes after a refusal. Waits a moment for the peer to close too: closing a socket with unread bytes
-/// would reset it, and the peer might never read the reason.
-async fn part(mut stream: BoxStream) {
-    let farewell = async {
+/// Waits briefly for the peer to close too. Closing a socket with unread bytes would reset it, and the peer might never read the reason.
+async fn close_after_refusal(mut stream: BoxStream) {
+    let drain = async {
         stream.shutdown().await?;
         let mut ignored = [0; 256];
         let mut total = 0;
@@ -198,5 +197,5 @@ async fn part(mut stream: BoxStream) {
         }
         io::Result::Ok(())
     };
-    let _ = tokio::time::timeout(Duration::from_secs(1), farewell).await;
+    let _ = tokio::time::timeout(Duration::from_secs(1), drain).await;
 }

@@ -1,4 +1,4 @@
-//! The side of the machine that joins.
+//! The client side of a join, on the machine that has the token.
 
 use super::wire::{self, JOIN_TIMEOUT, JoinRefusal, Probe, Reply, Request};
 use crate::limits::MAX_HEAD;
@@ -34,7 +34,7 @@ pub enum JoinError {
     Impostor { address: String },
 }
 
-/// What a token is good for.
+/// What a token grants.
 #[derive(Clone, Debug)]
 pub struct Offer {
     pub authority: Authority,
@@ -47,12 +47,12 @@ pub struct Offer {
     pub observed: String,
 }
 
-/// What a machine joins with. Its keys must be durable before they are sent, or a crash would waste the token.
+/// A machine's request to join. Its keys must be durable before they are sent, or a crash would waste the token.
 #[derive(Clone, Debug, Default)]
 pub struct Application {
     pub node: Option<SigningKey>,
     pub gateway: Option<SigningKey>,
-    /// Bytes for which the registrar stages a role in the layout.
+    /// The capacity, in bytes, of the role that the registrar stages in the layout.
     pub capacity: Option<u64>,
     pub probe: Option<Probe>,
 }
@@ -69,7 +69,7 @@ pub struct Joined {
 /// A machine that has a token.
 pub struct Applicant {
     pub env: Env,
-    /// With any key: the signatures in the requests identify the machine.
+    /// Its key is irrelevant, because the signatures in the requests identify the machine.
     pub secure: Arc<dyn Secure>,
     pub token: Token,
 }
@@ -105,7 +105,7 @@ impl Applicant {
         Ok(Offer { authority, invitation, used_by, address: address.to_owned(), observed: reply.observed })
     }
 
-    /// Uses the token.
+    /// Redeems the token.
     pub async fn join(&self, offer: &Offer, application: Application) -> Result<Joined, JoinError> {
         let Application { node, gateway, capacity, probe } = application;
         let keys = MachineKeys {

@@ -1,4 +1,4 @@
-//! The side of the storage node that an invitation names as its registrar.
+//! The server side of a join, on the storage node that an invitation names as its registrar.
 
 use super::wire::{self, Application, JoinRefusal, MAX_REQUEST, Probe, Reply, Request};
 use crate::message::membership::PeerInfo;
@@ -37,7 +37,7 @@ impl From<TrustError> for JoinRefusal {
     }
 }
 
-/// Serves a join connection. The caller bounds its time.
+/// Serves a join connection. The caller must apply a timeout.
 pub(crate) async fn answer(
     env: &Env,
     trust: &Trust,
@@ -108,7 +108,7 @@ async fn decide(
     Ok(Reply { roster: roster.encode().into(), peers: registrar.peers(), observed })
 }
 
-/// An invitation that is open, or that a machine may repeat its request for.
+/// Returns the invitation if it is open, or already used, in which case the same machine may retry its request.
 fn usable(roster: &Roster, key: NodeId, registrar: NodeId, now_ms: u64) -> Result<&Invited, JoinRefusal> {
     let invited = roster.invitation(key).ok_or(JoinRefusal::Unknown)?;
     match invited.state {

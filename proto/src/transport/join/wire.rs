@@ -1,4 +1,4 @@
-//! The one request and one reply of a join connection, each a length and msgpack.
+//! The request and the reply of a join connection, both length-prefixed msgpack.
 
 use crate::message::{self, membership::PeerInfo};
 use crate::roster::Entry;
@@ -11,7 +11,7 @@ use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// Strangers can send a request, so it is small.
+/// Small, because unauthenticated peers can send a request.
 pub(super) const MAX_REQUEST: u32 = 4 << 10;
 /// For a whole join connection, including the registrar's disk writes and its test connection.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,21 +1,21 @@
-//! Many calls on one connection: streams, credit for bodies, fairness, cancellation. Pure: frames in,
-//! events and frames out; no I/O, no clock.
+//! Multiplexing of calls over one connection: streams, per-stream flow control, fair scheduling and cancellation. Pure: it takes frames and
+//! returns events and frames, without I/O or a clock.
 //!
-//! The end that dialled calls, the other answers. Guarantees:
-//! - a body's bytes arrive in order and complete, or the stream fails;
-//! - at most the granted window of a body is on the way; small frames go before data;
-//! - data frames go alternately to the oldest stream and to the one with the least to send. So blocks of one size
-//!   arrive one after another, a small body overtakes them, and none starves. With equal turns, the blocks of a
-//!   window would all end together, and the link would be idle until the next ones are requested;
-//! - what the peer must never do is a [`Violation`], after which the connection has to be closed;
-//! - frames about a stream that has just ended are ignored: they crossed its end on the way.
+//! The side that dialled is the client, and only it starts calls. Guarantees:
+//! - A body's bytes arrive complete and in order, or the stream fails.
+//! - At most the granted window of a body is in flight. Small frames are sent before data frames.
+//! - Data frames go alternately to the oldest stream and to the one with the least to send. So blocks of one size arrive one after another, a
+//!   small body overtakes them, and none starves. With round-robin, the blocks of a window would all finish together, and the link would be idle
+//!   until the next ones are requested.
+//! - After a protocol [`Violation`] by the peer, the connection must be closed.
+//! - Frames for a stream that has ended are ignored, because the peer may have sent them before it knew.
 //!
-//! The window of a body starts at what the greeting said and is raised as the body is read: the
-//! connection's budget is shared among the bodies that are arriving, so one alone can fill a long fat
-//! line and many together cannot fill the memory.
+//! Flow control is credit-based: a body's window starts at the size advertised in the handshake, and the receiver extends it as the body is
+//! read. Incoming bodies share the connection's budget, so one alone can fill a link with a high bandwidth-delay product, and many together
+//! cannot exhaust memory.
 
 use crate::limits::MAX_WAITING_PONGS;
-use crate::transport::frame::{Follows, Frame, HEADER, Request};
+use crate::transport::frame::{BodyHeader, Frame, HEADER, Request};
 use bytes::Bytes;
 use hayloft_common::map::HashMap;
 use std::collections::VecDeque;
@@ -23,44 +23,44 @@ use std::collections::VecDeque;
 /// Which end of the connection this is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    Caller,
-    Answerer,
+    Client,
+    Server,
 }
 
-/// What both ends are held to.
+/// The limits of a connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
-    /// Window of a body when it starts: ours when we receive, the peer's when we send.
+    /// The initial flow control window of a body: ours for receiving, the peer's for sending.
     pub window_in: u32,
     pub window_out: u32,
-    /// Bytes granted to all arriving bodies together, beyond their first windows.
+    /// The window that all incoming bodies share, in bytes. Each gets at least `window_in`.
     pub budget: u32,
-    /// Data frames are cut to this.
+    /// The most bytes in an outgoing data frame.
     pub data_frame: u32,
-    /// Calls in flight: that we may have as caller, that we allow as answerer.
+    /// The most calls in flight: the peer's limit on a client, our own on a server.
     pub max_streams: u32,
 }
 
-/// Something for the layer above.
+/// The result of a received frame, for the connection's task.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
-    /// (answerer) A call came in.
+    /// (server) A new call.
     Request { stream: u32, request: Request },
-    /// (answerer) The caller gave up: drop the work.
+    /// (server) The client has cancelled the call.
     Cancelled { stream: u32 },
-    /// (caller) The answer's head; without a body the stream is over.
-    Response { stream: u32, error: bool, body: Option<Follows>, head: Bytes },
-    /// A piece of the body that arrives on `stream`.
+    /// (client) The reply's head. Without a body, it ends the stream.
+    Response { stream: u32, error: bool, body: Option<BodyHeader>, head: Bytes },
+    /// A chunk of the incoming body.
     Data { stream: u32, end: bool, bytes: Bytes },
-    /// (caller) The answer's body failed at the peer; the stream is over.
+    /// (client) The reply's body failed at the peer, which ends the stream.
     Failed { stream: u32, reason: Bytes },
-    /// The answer to [`Conn::ping`].
+    /// The answer to [`Multiplexer::ping`].
     Pong(u64),
     /// The peer wants no new calls here.
     GoAway { code: u8, reason: Bytes },
 }
 
-/// What the peer must never do.
+/// A protocol violation by the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
     #[error("protocol violation: {0} frame not allowed now (stream {1})")]
@@ -83,7 +83,7 @@ struct OutBody {
     queue: VecDeque<Bytes>,
     /// The end is queued: nothing more will be pushed.
     ended: bool,
-    /// Stands in `ready`.
+    /// Whether the stream is in the `ready` queue.
     ready: bool,
 }
 
@@ -101,13 +101,13 @@ struct InBody {
 struct Stream {
     outgoing: Option<OutBody>,
     incoming: Option<InBody>,
-    /// The answer's head is through: received (caller) or sent (answerer).
+    /// The reply's head has been received (client) or queued (server).
     answered: bool,
 }
 
-/// One connection's state.
+/// The streams and send queues of one connection.
 #[derive(Debug)]
-pub struct Conn {
+pub struct Multiplexer {
     end: End,
     settings: Settings,
     streams: HashMap<u32, Stream>,
@@ -124,12 +124,12 @@ pub struct Conn {
     finished: Vec<u32>,
 }
 
-/// More credit than any sane peer grants for one stream.
+/// A larger send window is a protocol violation: no correct peer grants this much to one stream.
 const CREDIT_CAP: u64 = 1 << 40;
 /// The shortest body is sought among this many of the oldest, which bounds the work for one frame.
 const MAX_OVERTAKEN: usize = 128;
 
-impl Conn {
+impl Multiplexer {
     pub fn new(end: End, settings: Settings) -> Self {
         Self {
             end,
@@ -152,12 +152,11 @@ impl Conn {
         self.streams.len()
     }
 
-    /// Whether the stream is not over yet.
     pub fn is_open(&self, stream: u32) -> bool {
         self.streams.contains_key(&stream)
     }
 
-    /// (answerer) A stream that is over; each is told once.
+    /// (server) The next stream that has ended. Each is returned once.
     pub fn next_finished(&mut self) -> Option<u32> {
         self.finished.pop()
     }
@@ -167,18 +166,17 @@ impl Conn {
         self.small_bytes
     }
 
-    /// (caller) Whether [`Conn::open`] may be called: the peer's limit is not reached and the stream
-    /// numbers are not used up.
+    /// (client) Whether [`Multiplexer::open`] may be called: the peer's stream limit is not reached, and stream IDs remain.
     pub fn can_open(&self) -> bool {
-        self.streams.len() < self.settings.max_streams as usize && !self.is_worn_out()
+        self.streams.len() < self.settings.max_streams as usize && !self.is_exhausted()
     }
 
-    /// Whether the stream numbers are used up: time for a new connection.
-    pub fn is_worn_out(&self) -> bool {
+    /// Whether the stream IDs are used up, so that a new connection is needed.
+    pub fn is_exhausted(&self) -> bool {
         self.last_stream >= u32::MAX - 1
     }
 
-    /// (caller) Starts a call and returns its stream. The caller checked [`Conn::can_open`].
+    /// (client) Starts a call and returns its stream. Check [`Multiplexer::can_open`] first.
     pub fn open(&mut self, request: Request) -> u32 {
         self.last_stream += 1;
         let stream = self.last_stream;
@@ -191,15 +189,15 @@ impl Conn {
         stream
     }
 
-    /// (caller) Gives up a call.
+    /// (client) Cancels a call.
     pub fn cancel(&mut self, stream: u32) {
         if self.remove(stream) {
             self.push_small(Frame::Cancel { stream });
         }
     }
 
-    /// (answerer) Sends the answer's head; with a body, data follow. Ignored if the caller gave up.
-    pub fn respond(&mut self, stream: u32, error: bool, body: Option<Follows>, head: Bytes) {
+    /// (server) Sends the reply's head; data frames follow if it has a body. Ignored if the call was cancelled.
+    pub fn respond(&mut self, stream: u32, error: bool, body: Option<BodyHeader>, head: Bytes) {
         let outgoing = body.map(|_| self.out_body());
         let Some(state) = self.streams.get_mut(&stream).filter(|s| !s.answered) else { return };
         state.answered = true;
@@ -212,14 +210,14 @@ impl Conn {
         self.push_small(Frame::Response { stream, error, body, head });
     }
 
-    /// (answerer) Ends the answer's body with a failure. Ignored if the stream is over.
+    /// (server) Fails the reply's body. Ignored if the stream has ended.
     pub fn fail(&mut self, stream: u32, reason: Bytes) {
         if self.remove(stream) {
             self.push_small(Frame::Fail { stream, reason });
         }
     }
 
-    /// Appends to the body that goes out on `stream`. Ignored if the stream is over.
+    /// Appends to the outgoing body of `stream`. Ignored if the stream has ended.
     pub fn push_data(&mut self, stream: u32, bytes: Bytes, end: bool) {
         let Some(body) = self.streams.get_mut(&stream).and_then(|s| s.outgoing.as_mut()) else { return };
         if body.ended {
@@ -237,7 +235,7 @@ impl Conn {
         }
     }
 
-    /// A stream whose outgoing body has run dry: push more, or its end.
+    /// The next stream whose send queue is empty. It needs more data, or its end, from [`Multiplexer::push_data`].
     pub fn next_wanted(&mut self) -> Option<u32> {
         while let Some(stream) = self.wanted.pop_front() {
             if self.streams.get(&stream).is_some_and(|s| s.outgoing.is_some()) {
@@ -247,33 +245,32 @@ impl Conn {
         None
     }
 
-    /// `count` bytes of the body arriving on `stream` were read: grants more if it is time.
+    /// Records that `count` bytes of an incoming body were read, and sends a window update if one is due.
     pub fn consumed(&mut self, stream: u32, count: u64) {
         let share = u64::from(self.settings.budget) / u64::from(self.arriving.max(1));
         let target = share.max(u64::from(self.settings.window_in));
         let Some(body) = self.streams.get_mut(&stream).and_then(|s| s.incoming.as_mut()) else { return };
         body.unread = body.unread.saturating_sub(count);
-        // A quarter at a time: credit frames stay rare, and the line never runs dry.
-        let room = target.saturating_sub(body.window + body.unread);
+        // Granting a quarter of the window at a time keeps window updates rare without stalling the sender.
+        let available = target.saturating_sub(body.window + body.unread);
         let useful = body.left.map_or(u64::MAX, |left| left.saturating_sub(body.window));
-        let grant = room.min(useful).min(u64::from(u32::MAX));
-        if grant > 0 && (room >= target / 4 || body.window == 0) {
+        let grant = available.min(useful).min(u64::from(u32::MAX));
+        if grant > 0 && (available >= target / 4 || body.window == 0) {
             body.window += grant;
             self.push_small(Frame::Credit { stream, bytes: grant as u32 });
         }
     }
 
-    /// Nobody reads the body arriving on `stream` any more. A caller gives up the call; an answerer takes
-    /// no more of it and will answer anyway.
+    /// The reader of an incoming body was dropped. A client cancels the call. A server stops extending the window, and still replies.
     pub fn discard(&mut self, stream: u32) {
         match self.end {
-            End::Caller => self.cancel(stream),
-            // Without credit the rest stays away; what is on the way is dropped above.
-            End::Answerer => {}
+            End::Client => self.cancel(stream),
+            // Without window updates the peer stops sending. The connection's task drops the data in flight.
+            End::Server => {}
         }
     }
 
-    /// Tells the peer that its bytes are arriving, by a credit of nothing. Every release accepts that for any stream that was opened.
+    /// Acknowledges incoming bytes with a window update of zero. Every release accepts that for any stream that was opened.
     pub fn acknowledge(&mut self) {
         if self.last_stream > 0 {
             self.push_small(Frame::Credit { stream: self.last_stream, bytes: 0 });
@@ -288,7 +285,7 @@ impl Conn {
         self.push_small(Frame::GoAway { code, reason });
     }
 
-    /// Takes in a frame of the peer.
+    /// Processes a frame from the peer.
     pub fn receive(&mut self, frame: Frame) -> Result<Option<Event>, Violation> {
         match frame {
             Frame::Request { stream, request } => self.receive_request(stream, request).map(Some),
@@ -296,12 +293,12 @@ impl Conn {
             Frame::Data { stream, end, bytes } => self.receive_data(stream, end, bytes),
             Frame::Credit { stream, bytes } => self.receive_credit(stream, bytes).map(|()| None),
             Frame::Cancel { stream } => {
-                self.only(End::Answerer, "cancel", stream)?;
+                self.require_end(End::Server, "cancel", stream)?;
                 self.was_opened(stream, "cancel")?;
                 Ok(self.remove(stream).then_some(Event::Cancelled { stream }))
             }
             Frame::Fail { stream, reason } => {
-                self.only(End::Caller, "fail", stream)?;
+                self.require_end(End::Client, "fail", stream)?;
                 self.was_opened(stream, "fail")?;
                 match self.streams.get(&stream) {
                     Some(state) if state.incoming.is_none() => Err(Violation::Unexpected("fail", stream)),
@@ -326,7 +323,7 @@ impl Conn {
     }
 
     fn receive_request(&mut self, stream: u32, request: Request) -> Result<Event, Violation> {
-        self.only(End::Answerer, "request", stream)?;
+        self.require_end(End::Server, "request", stream)?;
         if stream <= self.last_stream {
             return Err(Violation::StreamOrder(stream));
         }
@@ -343,10 +340,10 @@ impl Conn {
         &mut self,
         stream: u32,
         error: bool,
-        body: Option<Follows>,
+        body: Option<BodyHeader>,
         head: Bytes,
     ) -> Result<Option<Event>, Violation> {
-        self.only(End::Caller, "response", stream)?;
+        self.require_end(End::Client, "response", stream)?;
         self.was_opened(stream, "response")?;
         let Some(state) = self.streams.get_mut(&stream) else { return Ok(None) };
         if std::mem::replace(&mut state.answered, true) {
@@ -375,11 +372,11 @@ impl Conn {
         body.left = body.left.map(|left| left.saturating_sub(count));
         if end {
             match self.end {
-                // The answer is complete: nobody waits for the rest of the request's body.
-                End::Caller => {
+                // The reply is complete, so the rest of the request's body is not needed.
+                End::Client => {
                     self.remove(stream);
                 }
-                End::Answerer => {
+                End::Server => {
                     state.incoming = None;
                     self.arriving -= 1;
                 }
@@ -460,12 +457,12 @@ impl Conn {
 
     fn finish_outgoing(&mut self, stream: u32) {
         match self.end {
-            End::Caller => {
+            End::Client => {
                 if let Some(state) = self.streams.get_mut(&stream) {
                     state.outgoing = None;
                 }
             }
-            End::Answerer => {
+            End::Server => {
                 self.remove(stream);
             }
         }
@@ -480,8 +477,8 @@ impl Conn {
         }
     }
 
-    fn start_incoming(&mut self, stream: u32, body: Option<Follows>) {
-        let Some(Follows(left)) = body else { return };
+    fn start_incoming(&mut self, stream: u32, body: Option<BodyHeader>) {
+        let Some(BodyHeader(left)) = body else { return };
         if let Some(state) = self.streams.get_mut(&stream) {
             state.incoming = Some(InBody { window: u64::from(self.settings.window_in), unread: 0, left });
             self.arriving += 1;
@@ -492,7 +489,7 @@ impl Conn {
     fn remove(&mut self, stream: u32) -> bool {
         let Some(state) = self.streams.remove(&stream) else { return false };
         self.arriving -= u32::from(state.incoming.is_some());
-        if self.end == End::Answerer {
+        if self.end == End::Server {
             self.finished.push(stream);
         }
         true
@@ -503,7 +500,7 @@ impl Conn {
         self.small.push_back(frame);
     }
 
-    fn only(&self, end: End, what: &'static str, stream: u32) -> Result<(), Violation> {
+    fn require_end(&self, end: End, what: &'static str, stream: u32) -> Result<(), Violation> {
         if self.end == end { Ok(()) } else { Err(Violation::Unexpected(what, stream)) }
     }
 

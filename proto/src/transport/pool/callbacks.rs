@@ -1,14 +1,14 @@
-//! Lets a node be called although it accepts no connections: it polls every node that it reaches directly, and dials that node
-//! again for each caller.
+//! NAT traversal for a node that accepts no connections: it long-polls every node that it reaches directly, and dials that node again for each
+//! caller.
 //!
-//! Every node does this, whether it needs to or not. A node cannot know who can reach it, and an idle poll costs nothing.
+//! Every node does this, because it cannot know which peers can reach it, and an idle poll costs nothing.
 
 use super::dial::call;
 use super::peer::Endpoint;
 use super::shared::Inner;
 use crate::message::bridge::{AwaitCallers, Callback};
 use crate::transport::bridge::POLL_TIME;
-use crate::transport::client::Line;
+use crate::transport::client::ConnectionHandle;
 use crate::transport::handshake::hello::Kind;
 use async_trait::async_trait;
 use hayloft_common::env::{Accepted, Listener};
@@ -37,17 +37,17 @@ impl Listener for CallbackListener {
 
 const DISPLACED_PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Polls `bridge` for as long as `line` is in use.
+/// Polls `bridge` for as long as `connection` is in use.
 pub(super) async fn await_callers(
     pool: &Weak<Inner>,
     bridge: NodeId,
-    line: &Line,
+    connection: &ConnectionHandle,
     endpoint: &Endpoint,
 ) -> Infallible {
     let mut failures = 0;
     loop {
         let began = tokio::time::Instant::now();
-        let polled = call(line, &AwaitCallers {}, POLL_TIME * 2).await;
+        let polled = call(connection, &AwaitCallers {}, POLL_TIME * 2).await;
         let Some(pool) = pool.upgrade() else { return std::future::pending().await };
         match polled {
             // Another poll with this node's key has displaced this one. Without a pause, a node and its clone would do that in a busy loop.

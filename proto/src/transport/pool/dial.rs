@@ -6,12 +6,12 @@ use crate::error::{Refusal, RemoteCode, RpcError};
 use crate::message::bridge::{OpenBridge, Ticket};
 use crate::message::{self, Message};
 use crate::transport::body::Body;
-use crate::transport::client::Line;
+use crate::transport::client::ConnectionHandle;
 use crate::transport::flow_control::Direction;
 use crate::transport::flow_control::paced::Traffic;
 use crate::transport::frame::Request;
 use crate::transport::handshake::hello::Kind;
-use crate::transport::handshake::{self, GreetError, Greeted};
+use crate::transport::handshake::{self, Established, HandshakeError};
 use crate::transport::preamble;
 use crate::transport::secure::{Way, local_socket_name};
 use futures::FutureExt as _;
@@ -31,25 +31,25 @@ const MAX_BRIDGES: usize = 4;
 /// The first protocol version with bridges.
 pub(super) const BRIDGE_PROTOCOL: u16 = 2;
 
-pub(super) type Connected = (Greeted, Route);
+pub(super) type Connected = (Established, Route);
 
 /// A node with an open, direct connection, which may serve as a bridge.
 struct Candidate {
     id: NodeId,
-    line: Line,
+    connection: ConnectionHandle,
     endpoint: Endpoint,
 }
 
 impl Inner {
-    /// `on_lost` is called as soon as the kind of route that worked last has failed, so that calls need not wait for the other.
+    /// `on_lost` is called as soon as the last working kind of route (direct or bridged) fails, so that calls need not wait for the other kind.
     pub(super) async fn connect(
         &self,
         peer: &Peer,
         kind: Kind,
-        on_lost: impl Fn(&GreetError),
-    ) -> Result<Connected, GreetError> {
+        on_lost: impl Fn(&HandshakeError),
+    ) -> Result<Connected, HandshakeError> {
         if self.member.trust.role_of(peer.id) == Err(Refusal::Removed) {
-            return Err(GreetError::WeRefused { peer: peer.id, reason: Refusal::Removed });
+            return Err(HandshakeError::WeRefused { peer: peer.id, reason: Refusal::Removed });
         }
         let was_bridged = peer.route.lock().as_ref().map(|route| route.bridge().is_some());
         let mut direct = pin!(self.connect_direct(peer, kind));
@@ -72,7 +72,9 @@ impl Inner {
             match result {
                 Ok(connected) => return Ok(connected),
                 Err(Some(error)) if error.is_refusal() => return Err(error),
-                Err(error) if was_bridged == Some(true) => on_lost(&error.unwrap_or(GreetError::NoBridge)),
+                Err(error) if was_bridged == Some(true) => {
+                    on_lost(&error.unwrap_or(HandshakeError::NoBridge));
+                }
                 Err(_) => {}
             }
             delay = DIRECT_HEAD_START;
@@ -86,9 +88,9 @@ impl Inner {
         bridged.await.map_err(|bridge_error| match bridge_error {
             Some(refusal) if refusal.is_refusal() => refusal,
             None if was_bridged != Some(true) => error,
-            other => GreetError::NoRoute {
+            other => HandshakeError::NoRoute {
                 direct: error.into(),
-                bridged: other.unwrap_or(GreetError::NoBridge).into(),
+                bridged: other.unwrap_or(HandshakeError::NoBridge).into(),
             },
         })
     }
@@ -104,21 +106,20 @@ impl Inner {
         if let Ok(connected) = self.connect_reversed(peer, kind).await {
             return Some(connected);
         }
-        let mut beside = self.candidates(peer);
-        beside.retain(|candidate| matches!(candidate.endpoint, Endpoint::LocalSocket(_)));
-        let candidate = beside.first().filter(|_| beside.iter().all(|candidate| candidate.id != bridge))?;
+        let mut local = self.candidates(peer);
+        local.retain(|candidate| matches!(candidate.endpoint, Endpoint::LocalSocket(_)));
+        let candidate = local.first().filter(|_| local.iter().all(|candidate| candidate.id != bridge))?;
         self.connect_via(candidate, peer, kind).await.ok()
     }
 
-    /// Tries a peer's socket on this machine, if it has one, then its addresses, each some time after the one before; the
-    /// first success wins.
-    async fn connect_direct(&self, peer: &Peer, kind: Kind) -> Result<Connected, GreetError> {
+    /// Tries a peer's local socket, if it has one, then its addresses, with staggered starts. The first success wins.
+    async fn connect_direct(&self, peer: &Peer, kind: Kind) -> Result<Connected, HandshakeError> {
         let addresses = peer.addresses.lock().clone();
         let mut attempts = Vec::with_capacity(addresses.len() + 1);
         if let Some(stream) = self.env.net.dial_local(&local_socket_name(peer.id)) {
             let attempt = async move {
-                let greeted = self.greet(stream, Way::LocalSocket, Some(peer.id), kind).await?;
-                Ok((greeted, Route::Direct(Endpoint::LocalSocket(peer.id))))
+                let established = self.handshake(stream, Way::LocalSocket, Some(peer.id), kind).await?;
+                Ok((established, Route::Direct(Endpoint::LocalSocket(peer.id))))
             };
             attempts.push(attempt.boxed());
         }
@@ -126,13 +127,13 @@ impl Inner {
             let delay = self.limits.address_stagger * attempts.len() as u32;
             let attempt = async move {
                 tokio::time::sleep(delay).await;
-                let greeted = self.connect_address(&address, Some(peer.id), kind).await?;
-                Ok((greeted, Route::Direct(Endpoint::Address(address))))
+                let established = self.connect_address(&address, Some(peer.id), kind).await?;
+                Ok((established, Route::Direct(Endpoint::Address(address))))
             };
             attempts.push(attempt.boxed());
         }
         if attempts.is_empty() {
-            return Err(GreetError::NoAddress);
+            return Err(HandshakeError::NoAddress);
         }
         futures::future::select_ok(attempts).await.map(|(connected, _)| connected)
     }
@@ -142,31 +143,31 @@ impl Inner {
         address: &str,
         expect: Option<NodeId>,
         kind: Kind,
-    ) -> Result<Greeted, GreetError> {
+    ) -> Result<Established, HandshakeError> {
         let (stream, socket) = self.dial(address, kind).await?;
-        let greeted = self.greet(stream, Way::Network, expect, kind).await?;
-        Ok(self.pace(greeted.peer, greeted, socket))
+        let established = self.handshake(stream, Way::Network, expect, kind).await?;
+        Ok(self.pace(established.peer, established, socket))
     }
 
-    /// Charges a connection to the link. `hop` is the node at the other end of its socket.
-    fn pace(&self, hop: NodeId, greeted: Greeted, socket: Socket) -> Greeted {
+    /// Applies the link's rate limits to a connection. `hop` is the node at the other end of its socket.
+    fn pace(&self, hop: NodeId, established: Established, socket: Socket) -> Established {
         let traffic = Traffic {
             hop,
-            kind: greeted.agreed.kind,
+            kind: established.agreed.kind,
             caller: self.member.role,
             answers: Direction::Download,
         };
-        Greeted { stream: self.flow.pace(greeted.stream, socket, traffic), ..greeted }
+        Established { stream: self.flow.pace(established.stream, socket, traffic), ..established }
     }
 
-    /// The error is `None` if the peer waits at none of the bridges.
-    async fn connect_bridged(&self, peer: &Peer, kind: Kind) -> Result<Connected, Option<GreetError>> {
+    /// The error is `None` if the peer polls none of the bridges.
+    async fn connect_bridged(&self, peer: &Peer, kind: Kind) -> Result<Connected, Option<HandshakeError>> {
         let mut failure = match self.connect_reversed(peer, kind).await {
             Ok(connected) => return Ok(connected),
             Err(failure) => failure,
         };
         for candidate in self.candidates(peer) {
-            if failure.as_ref().is_some_and(GreetError::is_refusal) {
+            if failure.as_ref().is_some_and(HandshakeError::is_refusal) {
                 break;
             }
             match self.connect_via(&candidate, peer, kind).await {
@@ -177,12 +178,12 @@ impl Inner {
         Err(failure)
     }
 
-    /// Has the peer dial this node.
-    async fn connect_reversed(&self, peer: &Peer, kind: Kind) -> Result<Connected, Option<GreetError>> {
+    /// Connection reversal: asks the peer to dial this node.
+    async fn connect_reversed(&self, peer: &Peer, kind: Kind) -> Result<Connected, Option<HandshakeError>> {
         let expected = self.bridge.call_back(peer.id, kind == Kind::Bulk).map_err(|_| None)?;
-        let (accepted, _) = expected.arrive().await.map_err(GreetError::Connect)?;
-        let greeted = self.greet(accepted.stream, Way::Network, Some(peer.id), kind).await?;
-        Ok((self.pace(peer.id, greeted, accepted.socket), Route::Via(self.secure.local_id())))
+        let (accepted, _) = expected.arrive().await.map_err(HandshakeError::Connect)?;
+        let established = self.handshake(accepted.stream, Way::Network, Some(peer.id), kind).await?;
+        Ok((self.pace(peer.id, established, accepted.socket), Route::Via(self.secure.local_id())))
     }
 
     async fn connect_via(
@@ -190,39 +191,40 @@ impl Inner {
         bridge: &Candidate,
         peer: &Peer,
         kind: Kind,
-    ) -> Result<Connected, Option<GreetError>> {
+    ) -> Result<Connected, Option<HandshakeError>> {
         let request = OpenBridge { target: peer.id, bulk: kind == Kind::Bulk };
-        let ticket = call(&bridge.line, &request, OPEN_DEADLINE).await.map_err(|reason| match reason {
-            RpcError::Remote { code: RemoteCode::NotFound, .. } => None,
-            reason => Some(GreetError::Bridge { bridge: bridge.id, reason }),
-        })?;
+        let ticket =
+            call(&bridge.connection, &request, OPEN_DEADLINE).await.map_err(|reason| match reason {
+                RpcError::Remote { code: RemoteCode::NotFound, .. } => None,
+                reason => Some(HandshakeError::Bridge { bridge: bridge.id, reason }),
+            })?;
         let (stream, socket) = self.dial_with_ticket(&bridge.endpoint, ticket, kind).await?;
-        let greeted = self.greet(stream, Way::Network, Some(peer.id), kind).await?;
-        let greeted = match bridge.endpoint {
-            Endpoint::Address(_) => self.pace(bridge.id, greeted, socket),
+        let established = self.handshake(stream, Way::Network, Some(peer.id), kind).await?;
+        let established = match bridge.endpoint {
+            Endpoint::Address(_) => self.pace(bridge.id, established, socket),
             // The bridge charges these bytes to this machine's link.
-            Endpoint::LocalSocket(_) => greeted,
+            Endpoint::LocalSocket(_) => established,
         };
-        Ok((greeted, Route::Via(bridge.id)))
+        Ok((established, Route::Via(bridge.id)))
     }
 
-    /// The bridge that worked last, then the nearest. In a large cluster the last one is random, so that all get a turn.
+    /// The bridge that worked last, then the nearest. In a large cluster the final candidate is random, so that all are tried eventually.
     fn candidates(&self, target: &Peer) -> Vec<Candidate> {
         let last = target.route.lock().as_ref().and_then(Route::bridge);
         let now = self.env.now();
         let mut ranked = Vec::new();
         for peer in self.peers.read().values().filter(|peer| peer.id != target.id) {
-            if let (State::Up(line), Some(Route::Direct(endpoint))) =
+            if let (State::Up(connection), Some(Route::Direct(endpoint))) =
                 (peer.slot(Kind::Small).state.get(), peer.route.lock().clone())
-                && line.is_open()
-                && line.protocol() >= BRIDGE_PROTOCOL
+                && connection.is_open()
+                && connection.protocol() >= BRIDGE_PROTOCOL
             {
                 let stats = peer.meter.stats();
                 let is_silent =
                     stats.silent_since.is_some_and(|since| now.saturating_sub(since) > OPEN_DEADLINE);
                 let rank =
                     (is_silent, Some(peer.id) != last, !stats.beside, stats.srtt.unwrap_or(Duration::MAX));
-                ranked.push((rank, Candidate { id: peer.id, line, endpoint }));
+                ranked.push((rank, Candidate { id: peer.id, connection, endpoint }));
             }
         }
         ranked.sort_by_key(|(rank, _)| *rank);
@@ -239,53 +241,53 @@ impl Inner {
         bridge: &Endpoint,
         ticket: Ticket,
         kind: Kind,
-    ) -> Result<(BoxStream, Socket), GreetError> {
+    ) -> Result<(BoxStream, Socket), HandshakeError> {
         let (mut stream, socket) = match bridge {
             Endpoint::Address(address) => self.dial(address, kind).await?,
             Endpoint::LocalSocket(node) => {
                 let stream = self.env.net.dial_local(&local_socket_name(*node));
-                let refused = || GreetError::Connect(io::ErrorKind::ConnectionRefused.into());
+                let refused = || HandshakeError::Connect(io::ErrorKind::ConnectionRefused.into());
                 (stream.ok_or_else(refused)?, Socket::default())
             }
         };
         let limit = self.limits.connect_timeout;
         let written = timeout(limit, preamble::write_ticket(&mut stream, ticket)).await;
-        written.map_err(|_| GreetError::Timeout(limit))?.map_err(GreetError::Connect)?;
+        written.map_err(|_| HandshakeError::Timeout(limit))?.map_err(HandshakeError::Connect)?;
         Ok((stream, socket))
     }
 
-    async fn dial(&self, address: &str, kind: Kind) -> Result<(BoxStream, Socket), GreetError> {
+    async fn dial(&self, address: &str, kind: Kind) -> Result<(BoxStream, Socket), HandshakeError> {
         let limit = self.limits.connect_timeout;
         let dialled = timeout(limit, self.env.net.dial_socket(address)).await;
         let (stream, socket) =
-            dialled.map_err(|_| GreetError::Timeout(limit))?.map_err(GreetError::Connect)?;
+            dialled.map_err(|_| HandshakeError::Timeout(limit))?.map_err(HandshakeError::Connect)?;
         if kind == Kind::Bulk {
             socket.tune_for_bulk();
         }
         Ok((stream, socket))
     }
 
-    async fn greet(
+    async fn handshake(
         &self,
         stream: BoxStream,
         way: Way,
         expect: Option<NodeId>,
         kind: Kind,
-    ) -> Result<Greeted, GreetError> {
+    ) -> Result<Established, HandshakeError> {
         handshake::dialled((stream, way), &*self.secure, &self.member, expect, kind, &self.limits).await
     }
 }
 
 /// Sends a message that does not depend on the layout over one particular connection.
 pub(super) async fn call<M: Message>(
-    line: &Line,
+    connection: &ConnectionHandle,
     message: &M,
     deadline: Duration,
 ) -> Result<M::Reply, RpcError> {
     let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
     let head = message::encode_request(0, message);
     let request = Request { method: M::METHOD, deadline_ms, trace: None, body: None, head };
-    let answer = timeout(deadline, line.call(request, Body::empty(), false)).await;
+    let answer = timeout(deadline, connection.call(request, Body::empty(), false)).await;
     let (head, _) = answer.unwrap_or(Err(RpcError::Timeout))?;
     Ok(message::decode(M::NAME, &head)?)
 }

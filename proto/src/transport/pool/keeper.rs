@@ -6,12 +6,12 @@ use super::dial::{BRIDGE_PROTOCOL, Connected};
 use super::peer::{Peer, Route, State};
 use super::shared::Inner;
 use crate::error::{Refusal, RpcError};
-use crate::transport::client::{self, Line};
-use crate::transport::handshake::GreetError;
+use crate::transport::client::{self, ConnectionHandle};
+use crate::transport::handshake::HandshakeError;
 use crate::transport::handshake::hello::Kind;
 use crate::transport::pool::warm_up;
 use crate::transport::secure::Way;
-use crate::transport::socket::LinkError;
+use crate::transport::socket::CloseReason;
 use crate::watched::Watched;
 use hayloft_common::env::BackOff;
 use std::future::pending;
@@ -32,7 +32,7 @@ pub(super) struct Keeper {
     pub(super) kind: Kind,
 }
 
-/// What follows a connection.
+/// What the keeper does after using a connection.
 enum Next {
     Stop,
     Reconnect,
@@ -44,9 +44,9 @@ impl Keeper {
         let mut failures = 0u32;
         loop {
             let Some(pool) = self.pool.upgrade() else { return };
-            // Made before the attempt, so that news during a long attempt is not missed.
+            // Created before the attempt, so that a notification during it is not missed.
             let retry = self.peer.retry.notified();
-            let on_lost = |error: &GreetError| _ = self.set(State::Down(error.to_rpc()));
+            let on_lost = |error: &HandshakeError| _ = self.set(State::Down(error.to_rpc()));
             match pool.connect(&self.peer, self.kind, on_lost).await {
                 Ok(mut connected) => {
                     drop(pool);
@@ -63,7 +63,7 @@ impl Keeper {
                     }
                 }
                 Err(error) => {
-                    // Said once per outage; the pool keeps trying.
+                    // Warn once per outage; the pool keeps trying.
                     if failures == 0 {
                         tracing::warn!(peer = %self.peer.id, kind = ?self.kind, %error, "peer is down");
                     } else {
@@ -83,33 +83,35 @@ impl Keeper {
                     let wait = back_off.spread(failures, pool.env.random_u64());
                     let least = back_off.first.min(wait);
                     drop(pool);
-                    // However many want it: not more often.
+                    // The minimum interval between attempts, however many retries are requested.
                     tokio::time::sleep(least).await;
-                    // Whichever comes first; both lead to the next attempt.
+                    // The next attempt starts after the back-off, or earlier on request.
                     let _ = tokio::time::timeout(wait.saturating_sub(least), retry).await;
                 }
             }
         }
     }
 
-    /// Offers a connection for calls until it ends or there is a shorter one. Calls that run on a replaced connection finish.
-    async fn use_connection(&self, (greeted, route): Connected) -> Next {
+    /// Serves calls over a connection until it ends or a shorter route is found. Calls in flight on a replaced connection finish.
+    async fn use_connection(&self, (established, route): Connected) -> Next {
         let Some(pool) = self.pool.upgrade() else { return Next::Stop };
-        self.peer.meter.lies_beside(greeted.way == Way::LocalSocket);
-        let (line, end) =
-            client::start(&pool.env, greeted, pool.limits.clone(), Some(self.peer.meter.clone()));
-        if self.kind == Kind::Bulk && pool.widens() {
-            pool.env.spawn("rpc widen", warm_up::widen(pool.env.clone(), line.clone(), pool.padding.clone()));
+        self.peer.meter.set_local(established.way == Way::LocalSocket);
+        let (connection, end) =
+            client::start(&pool.env, established, pool.limits.clone(), Some(self.peer.meter.clone()));
+        if self.kind == Kind::Bulk && pool.warms_up() {
+            pool.env
+                .spawn("rpc widen", warm_up::run(pool.env.clone(), connection.clone(), pool.padding.clone()));
         }
         if self.kind == Kind::Small {
             self.note_route(&route);
         }
-        if !self.set(State::Up(line.clone())) {
+        if !self.set(State::Up(connection.clone())) {
             return Next::Stop;
         }
         let trust = pool.member.trust.clone();
-        let polls =
-            self.kind == Kind::Small && pool.callbacks.get().is_some() && line.protocol() >= BRIDGE_PROTOCOL;
+        let polls = self.kind == Kind::Small
+            && pool.callbacks.get().is_some()
+            && connection.protocol() >= BRIDGE_PROTOCOL;
         let bridge = route.bridge().filter(|bridge| *bridge != pool.secure.local_id());
         let (on_demand, idle) = (pool.on_demand.clone(), pool.limits.sparse.idle);
         drop(pool);
@@ -121,17 +123,17 @@ impl Keeper {
         tokio::select! { biased;
             // First, because a revoked peer is also removed from the pool, which lets its calls finish.
             () = trust.revoked(self.peer.id) => {
-                line.cut();
+                connection.close();
                 self.then(State::Down(RpcError::Refused(Refusal::Removed)))
             }
             _ = removed => Next::Stop,
             // A removed bridge is not told, and would go on carrying the connection.
             () = bridge_revoked => {
-                line.cut();
+                connection.close();
                 self.then(State::Connecting)
             }
             why = end => self.after_end(why),
-            shorter = self.maintain(&line, &route, polls) => Next::Switch(shorter.into()),
+            shorter = self.maintain(&connection, &route, polls) => Next::Switch(shorter.into()),
             () = self.release_when_idle(&on_demand, idle) => Next::Stop,
         }
     }
@@ -170,10 +172,10 @@ impl Keeper {
     }
 
     /// Polls for callers on a direct connection. On a bridged one, looks for a shorter route and returns it.
-    async fn maintain(&self, line: &Line, route: &Route, polls: bool) -> Connected {
+    async fn maintain(&self, connection: &ConnectionHandle, route: &Route, polls: bool) -> Connected {
         match route {
             Route::Direct(endpoint) if polls => {
-                match await_callers(&self.pool, self.peer.id, line, endpoint).await {}
+                match await_callers(&self.pool, self.peer.id, connection, endpoint).await {}
             }
             Route::Direct(_) => {}
             Route::Via(bridge) => {
@@ -189,16 +191,16 @@ impl Keeper {
         pending().await
     }
 
-    fn after_end(&self, why: Result<LinkError, oneshot::error::RecvError>) -> Next {
+    fn after_end(&self, why: Result<CloseReason, oneshot::error::RecvError>) -> Next {
         match (self.kind, self.peer.slot(Kind::Bulk).state.get()) {
             (Kind::Bulk, _) => *self.peer.lost_at.lock() = Some(Instant::now()),
             // An idle bulk connection would need much longer to notice the same failure.
-            (Kind::Small, State::Up(bulk)) => bulk.cut_if_idle(),
+            (Kind::Small, State::Up(bulk)) => bulk.close_if_idle(),
             (Kind::Small, _) => {}
         }
         match why {
-            // Silence: whoever calls meanwhile must not wait for a line that may be dead for long.
-            Ok(why @ LinkError::Silent(_)) => {
+            // The peer stopped responding and may be down for long, so calls must fail at once instead of waiting for a reconnect.
+            Ok(why @ CloseReason::Silent(_)) => {
                 tracing::warn!(peer = %self.peer.id, kind = ?self.kind, reason = %why, "connection lost");
                 self.then(State::Down(RpcError::Unreachable { sent: false, reason: why.to_string() }))
             }

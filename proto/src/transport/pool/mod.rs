@@ -1,9 +1,8 @@
-//! The calling side: a pool of peers by node id, each with up to two connections, one for small calls and
-//! one for bulk bodies, made when first needed and remade for ever after with back-off.
+//! The connection pool. Each peer has up to two connections, one for small calls and one for bulk bodies. They are opened on first use, and then
+//! reconnected indefinitely with back-off.
 //!
-//! A call to a peer that is known to be down fails at once; the pool keeps trying in the background. Only
-//! the very first connection, and one to a peer that closed properly, is waited for. A call to this node
-//! itself goes straight to the local handler.
+//! A call to a peer that is known to be down fails at once, while the pool reconnects in the background. Calls wait only for the first
+//! connection attempt, or for one after a clean close. A call to this node itself goes straight to the local handler.
 //!
 //! A storage node of a large cluster connects on demand: it closes idle connections, and presumes that a peer is up until dialling fails.
 
@@ -20,12 +19,12 @@ use crate::message::Class;
 use crate::roster::trust::Trust;
 use crate::transport::body::Body;
 use crate::transport::bridge::Bridge;
-use crate::transport::client::Line;
+use crate::transport::client::ConnectionHandle;
 use crate::transport::flow_control::progress::while_moving;
 use crate::transport::flow_control::{Direction, Flow};
 use crate::transport::frame::{Request, TraceContext};
 use crate::transport::handler::{Handler, Incoming};
-use crate::transport::handshake::GreetError;
+use crate::transport::handshake::HandshakeError;
 use crate::transport::handshake::hello::{Kind, Member};
 use crate::transport::peer_stats::{PeerMeter, PeerStats};
 use crate::transport::secure::Secure;
@@ -58,12 +57,12 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(30);
 pub struct CallOptions {
     /// Which connection it takes.
     pub class: Class,
-    /// Time for the answer's head; the peer keeps it too. For a bulk call it counts from the connection's last progress.
+    /// The timeout for the reply's head, which the peer enforces too. For a bulk call it counts from the connection's last progress.
     pub deadline: Duration,
     pub trace: Option<TraceContext>,
 }
 
-/// Calls peers; cheap to clone.
+/// The connection pool, through which peers are called. Cheap to clone.
 #[derive(Clone)]
 pub struct Pool {
     inner: Arc<Inner>,
@@ -88,11 +87,11 @@ impl Pool {
         Self { inner: Arc::new(inner) }
     }
 
-    /// This node's id.
     pub(crate) fn max_streams(&self) -> u32 {
         self.inner.limits.max_streams
     }
 
+    /// This node's ID.
     pub fn local_id(&self) -> NodeId {
         self.inner.secure.local_id()
     }
@@ -144,7 +143,7 @@ impl Pool {
         }
     }
 
-    /// Forgets a peer and closes its connections; calls that run are finished.
+    /// Removes a peer and closes its connections. Calls in flight finish.
     pub fn remove(&self, id: NodeId) {
         if let Some(peer) = self.inner.peers.write().remove(&id) {
             peer.retire();
@@ -161,7 +160,7 @@ impl Pool {
         self.peer(id).map(|peer| peer.addresses.lock().clone()).unwrap_or_default()
     }
 
-    /// How a peer is doing. This node itself is always connected.
+    /// A peer's statistics. This node itself is always connected.
     pub fn peer_stats(&self, id: NodeId) -> PeerStats {
         if id == self.local_id() {
             let now = Some(self.inner.env.now());
@@ -227,20 +226,20 @@ impl Pool {
         }
     }
 
-    /// Tries to reconnect to a peer that is down now, not after its back-off.
+    /// Reconnects to a peer that is down at once, skipping the back-off.
     pub fn probe(&self, id: NodeId) {
         if let Some(peer) = self.peer(id) {
             peer.retry.notify_waiters();
         }
     }
 
-    /// Tries now to reach peers that seem to be down, not after their back-off. Whether there is a connection to one in time.
+    /// Reconnects to `nodes` at once, skipping the back-off. Returns whether any is connected within `timeout`.
     pub(crate) async fn reach(&self, nodes: &[NodeId], timeout: Duration) -> bool {
         let peers: Vec<Arc<Peer>> = nodes.iter().filter_map(|node| self.peer(*node)).collect();
         if peers.is_empty() {
             return false;
         }
-        let is_up = |state: &State| matches!(state, State::Up(line) if line.is_open());
+        let is_up = |state: &State| matches!(state, State::Up(connection) if connection.is_open());
         let try_again = async {
             loop {
                 for peer in &peers {
@@ -257,16 +256,17 @@ impl Pool {
         }
     }
 
-    /// Waits for one of `nodes` whose bulk connection was lost after `since`, unless its host refuses connections. Whether one is back.
+    /// Waits for one of `nodes` whose bulk connection was lost after `since`, unless its host refuses connections. Returns whether one has
+    /// reconnected.
     pub(crate) async fn await_reconnect(&self, nodes: &[NodeId], since: Instant) -> bool {
         let mut peers: Vec<Arc<Peer>> = nodes.iter().filter_map(|node| self.peer(*node)).collect();
         loop {
-            // First, so that the keeper has seen the loss.
+            // Sleep first, so that the keeper has recorded the loss.
             tokio::time::sleep(self.inner.limits.back_off.first).await;
             peers.retain(|peer| {
                 peer.lost_at.lock().is_some_and(|at| at >= since && at.elapsed() < RECONNECT_GRACE)
             });
-            let is_up = |peer: &Arc<Peer>| matches!(peer.slot(Kind::Bulk).state.get(), State::Up(line) if line.is_open());
+            let is_up = |peer: &Arc<Peer>| matches!(peer.slot(Kind::Bulk).state.get(), State::Up(connection) if connection.is_open());
             if peers.is_empty() || peers.iter().any(is_up) {
                 return !peers.is_empty();
             }
@@ -295,8 +295,9 @@ impl Pool {
         let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
         let request = Request { method, deadline_ms, trace: options.trace, body: None, head };
         let bytes = body.len().unwrap_or(0) as usize;
-        let send =
-            |kind, measured| async move { self.line(node, kind).await?.call(request, body, measured).await };
+        let send = |kind, measured| async move {
+            self.connection(node, kind).await?.call(request, body, measured).await
+        };
         if options.class == Class::Small {
             let call = send(Kind::Small, deadline <= LONGEST_MEASURED);
             return tokio::time::timeout(deadline, call).await.unwrap_or(Err(RpcError::Timeout));
@@ -335,8 +336,8 @@ impl Pool {
 
     /// Connects to an address to learn which node is there (and that it belongs to the cluster).
     pub async fn dial_unknown(&self, address: &str) -> Result<NodeId, RpcError> {
-        let greeted = self.inner.connect_address(address, None, Kind::Small).await;
-        greeted.map(|greeted| greeted.peer).map_err(|error| error.to_rpc())
+        let established = self.inner.connect_address(address, None, Kind::Small).await;
+        established.map(|established| established.peer).map_err(|error| error.to_rpc())
     }
 
     fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
@@ -350,35 +351,35 @@ impl Pool {
         self.inner.peers.write().entry(id).or_insert_with(|| Peer::new(id)).clone()
     }
 
-    /// The peer's connection, made if it is not there.
-    async fn line(&self, node: NodeId, kind: Kind) -> Result<Line, RpcError> {
+    /// Returns the connection to a peer, opening it if necessary.
+    async fn connection(&self, node: NodeId, kind: Kind) -> Result<ConnectionHandle, RpcError> {
         let Some(peer) = self.peer(node) else {
-            return Err(GreetError::NoAddress.to_rpc());
+            return Err(HandshakeError::NoAddress.to_rpc());
         };
         self.inner.hold(&peer, kind);
         let slot = peer.slot(kind);
         match slot.state.get() {
-            State::Up(line) if line.is_open() => return Ok(line),
+            State::Up(connection) if connection.is_open() => return Ok(connection),
             State::Down(error) => return Err(error),
             _ => {}
         }
-        // A peer whose small connection is down does not deserve a wait for its bulk connection.
+        // If the small connection is down, fail at once instead of waiting for the bulk connection.
         if let State::Down(error) = peer.slot(Kind::Small).state.get() {
             return Err(error);
         }
         self.inner.keep(&peer, kind);
-        if self.inner.widens() {
-            // It is open when the first block comes.
+        if self.inner.warms_up() {
+            // Open it early, so that it is ready for the first block.
             self.inner.keep(&peer, Kind::Bulk);
         }
         let settled = |state: &State| match state {
-            State::Up(line) => line.is_open(),
+            State::Up(connection) => connection.is_open(),
             State::Down(_) | State::Removed => true,
             State::Unused | State::Connecting => false,
         };
         let gone = || RpcError::Unreachable { sent: false, reason: "the peer was removed".into() };
         match slot.state.wait_for(settled).await {
-            State::Up(line) => Ok(line),
+            State::Up(connection) => Ok(connection),
             State::Down(error) => Err(error),
             _ => Err(gone()),
         }
@@ -399,7 +400,7 @@ impl Inner {
         }
     }
 
-    /// Has a connection of a peer made, and kept from now on, if none was asked for yet.
+    /// Spawns a keeper, which opens and maintains the connection, unless one is running.
     fn keep(self: &Arc<Self>, peer: &Arc<Peer>, kind: Kind) {
         let unused = peer.slot(kind).state.modify(|state| {
             let unused = matches!(state, State::Unused);

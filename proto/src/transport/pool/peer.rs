@@ -1,7 +1,7 @@
-//! What a pool knows of one peer: its addresses, its route and the state of its two connections.
+//! The connection pool's state for one peer: its addresses, its route and its two connections.
 
 use crate::error::RpcError;
-use crate::transport::client::Line;
+use crate::transport::client::ConnectionHandle;
 use crate::transport::handshake::hello::Kind;
 use crate::transport::peer_stats::PeerMeter;
 use crate::watched::Watched;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     Direct(Endpoint),
-    /// Through this node's bridge. If that is the local node, the peer has dialled it and no third node is involved.
+    /// Through the bridge on the given node. If that is the local node, the peer has dialled it and no third node is involved.
     Via(NodeId),
 }
 
@@ -39,12 +39,12 @@ impl Route {
 
 #[derive(Clone)]
 pub(super) enum State {
-    /// Never used, or closed because it was idle: nothing is being done.
+    /// Never used, or closed because it was idle. No keeper is running.
     Unused,
-    /// An attempt runs that is worth waiting for.
+    /// A connection attempt is in progress, and calls wait for it.
     Connecting,
-    Up(Line),
-    /// Attempts go on in the background.
+    Up(ConnectionHandle),
+    /// Calls fail at once, while reconnection continues in the background.
     Down(RpcError),
     /// The peer was removed.
     Removed,
@@ -60,11 +60,11 @@ pub(super) struct Slot {
 pub(super) struct Peer {
     pub(super) id: NodeId,
     pub(super) addresses: Mutex<Vec<String>>,
-    /// Of the small connection, or of the last one while there is none.
+    /// The route of the current small connection, or else of the previous one.
     pub(super) route: Mutex<Option<Route>>,
     pub(super) slots: [Slot; 2],
     pub(super) meter: Arc<PeerMeter>,
-    /// Wakes attempts that wait: a new address, or somebody who wants it tried now.
+    /// Interrupts the reconnect back-off, after an address change or on request.
     pub(super) retry: Notify,
     /// No attempt to make the small connection has ended since it was last unused.
     pub(super) untried: AtomicBool,

@@ -1,4 +1,4 @@
-//! What a pool shares with its background tasks. They hold it weakly while they wait, so dropping the pool ends them.
+//! The state that a connection pool shares with its background tasks. They hold it weakly while they wait, so dropping the pool ends them.
 
 use super::peer::Peer;
 use crate::limits::Limits;
@@ -47,8 +47,8 @@ impl Drop for Inner {
 }
 
 impl Inner {
-    /// Whether bulk connections are made and widened before they are needed: somebody waits for what a gateway sends.
-    pub(super) fn widens(&self) -> bool {
+    /// Whether bulk connections are opened and warmed up in advance. Only gateways do that, because clients wait for what they send.
+    pub(super) fn warms_up(&self) -> bool {
         self.member.role == Role::Gateway && self.limits.padding > 0
     }
 }

@@ -1,16 +1,16 @@
-//! Widens a new bulk connection before anybody waits for it.
+//! Connection warm-up: grows the congestion window of a new bulk connection before a client needs it.
 //!
-//! TCP begins with some ten segments a round trip, and learns what the line carries only from what is sent over it. BBR, which
-//! these connections use (`common::env::net`), keeps that over pauses; but a connection that has only carried single blocks
-//! spreads each over a third of a round trip, for ever. So a gateway sends a far node trains of padding, each twice as long as
-//! the last, until one is hardly quicker for its length: then the line is full.
+//! TCP starts with about ten segments per round trip, and learns the link's bandwidth only from the data that it sends. BBR, which these
+//! connections use (`common::env::net`), keeps its estimate while idle. But a connection that has only carried single blocks keeps pacing each
+//! over a third of a round trip. So a gateway sends bursts of padding to a distant node, each twice as long as the last, until the throughput
+//! stops rising, which means that the link is full.
 //!
-//! It costs at most 8 MiB for each connection made, and less on thin lines: some 450 kB at 10 Mbit/s over 40 ms. `Limits::padding`
-//! bounds what all cost together, since lines may fail often and clusters be large.
+//! This costs at most 8 MiB per connection, and less on slow links: about 450 kB at 10 Mbit/s and 40 ms. `Limits::padding` bounds the total,
+//! because links may fail often and clusters may be large.
 
 use crate::error::RpcError;
 use crate::transport::body::Body;
-use crate::transport::client::Line;
+use crate::transport::client::ConnectionHandle;
 use crate::transport::frame::Request;
 use bytes::Bytes;
 use hayloft_common::env::Env;
@@ -18,32 +18,32 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The call that carries padding. Answered below the handlers, when the body is through; numbers of messages are lower.
+/// The method number of padding, above those of all messages. The transport replies itself, once it has read the body.
 pub(crate) const PADDING: u16 = u16::MAX;
-/// A peer that answers sooner is near: its connection widens by itself in no time.
+/// Below this round trip no warm-up is needed, because TCP ramps up quickly.
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(3);
-/// The first train and the longest, in bytes.
-const FIRST_TRAIN_BYTES: usize = 64 << 10;
-const MAX_TRAIN_BYTES: usize = 4 << 20;
-/// Most bytes of one call: within the window of a body, so that no train waits for credit.
-const MOST_OF_CALL: usize = 1 << 20;
-/// A train must be this much faster than the one before, in bytes a second, for another one to follow.
+/// The sizes of the first burst and of the longest, in bytes.
+const FIRST_BURST_BYTES: usize = 64 << 10;
+const MAX_BURST_BYTES: usize = 4 << 20;
+/// The most padding in one call. It fits a body's initial window, so that no burst waits for a window update.
+const MAX_CALL_BYTES: usize = 1 << 20;
+/// Another burst follows only if the throughput has grown by this factor.
 const MIN_SPEED_UP: f64 = 1.3;
-/// A line on which a train takes longer has other worries.
-const MAX_TRAIN_TIME: Duration = Duration::from_secs(5);
+/// Warm-up is abandoned if a burst takes longer.
+const BURST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How it goes.
-struct Trains {
-    /// Length of the next one.
+/// The progress of a warm-up.
+struct Bursts {
+    /// The size of the next burst.
     bytes: usize,
-    /// Speed of the last one, in bytes a second.
+    /// The throughput of the last burst, in bytes per second.
     rate: f64,
 }
 
-impl Trains {
-    const BEGIN: Self = Self { bytes: FIRST_TRAIN_BYTES, rate: 0.0 };
+impl Bursts {
+    const INITIAL: Self = Self { bytes: FIRST_BURST_BYTES, rate: 0.0 };
 
-    /// A train took so long. Whether a longer one may still be faster.
+    /// Records the duration of a burst. Returns whether a longer one may still raise the throughput.
     fn arrived(&mut self, took: Duration) -> bool {
         let before = self.rate;
         self.rate = self.bytes as f64 / took.as_secs_f64().max(1e-6);
@@ -52,44 +52,44 @@ impl Trains {
     }
 }
 
-/// Sends padding until the connection is as fast as the line allows, or the `budget` spent. Errors end it: nobody needs it.
-pub(crate) async fn widen(env: Env, line: Line, budget: Arc<AtomicUsize>) {
+/// Sends padding until the connection fills the link or `budget` is spent. Errors end it silently, because it is only an optimization.
+pub(crate) async fn run(env: Env, connection: ConnectionHandle, budget: Arc<AtomicUsize>) {
     let timed = async |bytes| {
         let began = env.now();
-        let sent = tokio::time::timeout(MAX_TRAIN_TIME, train(&line, bytes)).await;
+        let sent = tokio::time::timeout(BURST_TIMEOUT, send_burst(&connection, bytes)).await;
         matches!(sent, Ok(Ok(()))).then(|| env.now().saturating_sub(began))
     };
     if timed(0).await.is_none_or(|round_trip| round_trip < FAR_ROUND_TRIP) {
         return;
     }
-    let mut trains = Trains::BEGIN;
+    let mut bursts = Bursts::INITIAL;
     let afford = |bytes| {
         let spend = |left: usize| left.checked_sub(bytes);
         budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
     };
-    while trains.bytes <= MAX_TRAIN_BYTES
-        && afford(trains.bytes)
-        && let Some(took) = timed(trains.bytes).await
-        && trains.arrived(took)
+    while bursts.bytes <= MAX_BURST_BYTES
+        && afford(bursts.bytes)
+        && let Some(took) = timed(bursts.bytes).await
+        && bursts.arrived(took)
     {}
 }
 
-/// Sends so many bytes of padding and waits until the peer has read them.
-async fn train(line: &Line, bytes: usize) -> Result<(), RpcError> {
+/// Sends `bytes` of padding and waits until the peer has read them.
+async fn send_burst(connection: &ConnectionHandle, bytes: usize) -> Result<(), RpcError> {
     static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
     let call = |bytes: usize| {
         let chunk = |at: usize| Bytes::from_static(&ZEROS[..(bytes - at).min(ZEROS.len())]);
         let body = Body::from_chunks((0..bytes).step_by(ZEROS.len()).map(chunk));
-        let deadline_ms = MAX_TRAIN_TIME.as_millis() as u32;
+        let deadline_ms = BURST_TIMEOUT.as_millis() as u32;
         let request = Request { method: PADDING, deadline_ms, trace: None, body: None, head: Bytes::new() };
-        line.call(request, body, false)
+        connection.call(request, body, false)
     };
-    let calls = (0..bytes.max(1)).step_by(MOST_OF_CALL).map(|at| call((bytes - at).min(MOST_OF_CALL)));
+    let calls = (0..bytes.max(1)).step_by(MAX_CALL_BYTES).map(|at| call((bytes - at).min(MAX_CALL_BYTES)));
     futures::future::try_join_all(calls).await.map(drop)
 }
 
-/// What the peer does with it.
-pub(crate) async fn swallow(mut padding: Body) -> Result<(Bytes, Body), RpcError> {
+/// The server side: reads and discards padding.
+pub(crate) async fn discard(mut padding: Body) -> Result<(Bytes, Body), RpcError> {
     while let Some(piece) = padding.next().await {
         piece?;
     }
@@ -100,13 +100,13 @@ pub(crate) async fn swallow(mut padding: Body) -> Result<(Bytes, Body), RpcError
 mod tests {
     use super::*;
 
-    /// Bytes sent over a line of so many bytes a second until it is found full.
+    /// The padding that a warm-up sends over a link of `rate` bytes per second.
     fn sent(rate: f64, round_trip: Duration) -> usize {
-        let mut trains = Trains::BEGIN;
+        let mut bursts = Bursts::INITIAL;
         let mut total = 0;
-        while trains.bytes <= MAX_TRAIN_BYTES {
-            total += trains.bytes;
-            if !trains.arrived(round_trip + Duration::from_secs_f64(trains.bytes as f64 / rate)) {
+        while bursts.bytes <= MAX_BURST_BYTES {
+            total += bursts.bytes;
+            if !bursts.arrived(round_trip + Duration::from_secs_f64(bursts.bytes as f64 / rate)) {
                 break;
             }
         }
@@ -114,8 +114,8 @@ mod tests {
     }
 
     #[test]
-    fn a_wide_line_is_opened_and_a_thin_one_spared() {
-        assert_eq!(sent(125e6, Duration::from_millis(100)), (8 << 20) - FIRST_TRAIN_BYTES);
+    fn a_fast_link_gets_the_full_warm_up_and_a_slow_one_little() {
+        assert_eq!(sent(125e6, Duration::from_millis(100)), (8 << 20) - FIRST_BURST_BYTES);
         assert!(sent(1.25e6, Duration::from_millis(40)) < 512 << 10);
     }
 }

@@ -1,14 +1,13 @@
-//! The peer-security seam: a byte stream in, an authenticated byte stream and the peer's id out.
+//! Peer authentication: turns a byte stream into an authenticated one, and returns the peer's ID.
 //!
-//! The real version is [`tls`]; the simulator brings a plaintext one of its own, which no daemon can be
-//! configured to use. Whether the peer belongs to the cluster is not decided here but by the greeting
-//! ([`crate::transport::handshake::hello`]), which is tied to this session through [`Secured::binding`].
+//! Production uses [`tls`]. The simulator has a plaintext implementation, which no daemon can be configured to use. Cluster membership is
+//! checked afterwards by the handshake ([`crate::transport::handshake::hello`]), which is bound to this session by [`Secured::binding`].
 //!
-//! Processes of one user on one machine talk over a local socket ([`Way::LocalSocket`]), without encryption after the handshake,
-//! which took a tenth of the gateway's CPU in a download. Whoever could read those bytes (root, the same user) can read the daemons'
-//! memory and files too. A process that takes a node's socket name is turned away: the kernel names the user at the other end
-//! (`SO_PEERCRED`), and the binding differs between a local socket and the network, so nobody can pass one off as the other.
-//! TCP on loopback is always encrypted: forwarders and NAT make its addresses worthless as a proof.
+//! Processes of one user on one machine use a local socket ([`Way::LocalSocket`]), unencrypted after the TLS handshake, because encryption took
+//! a tenth of the gateway's CPU in a download. Anyone who could read those bytes (root, the same user) can also read the daemons' memory and
+//! files. Another user's process that takes a node's socket name is rejected, because the kernel reports the peer's user (`SO_PEERCRED`). The
+//! binding differs between a local socket and the network, so a proxy cannot present one as the other. TCP on loopback is always encrypted: with
+//! port forwarders and NAT, a loopback address does not prove that the peer is local.
 
 pub mod tls;
 
@@ -16,41 +15,41 @@ use async_trait::async_trait;
 use hayloft_common::env::BoxStream;
 use hayloft_common::id::NodeId;
 
-/// What a stream runs over.
+/// The kind of socket under a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
     Network,
-    /// A socket between processes of one user on one machine (`Net::dial_local`): the peer proves itself as ever, then what
-    /// follows is not encrypted. Why that is safe: the head of this file.
+    /// A socket between processes of one user on one machine (`Net::dial_local`). The peer is authenticated as usual, but later traffic is not
+    /// encrypted. The module's documentation explains why that is safe.
     LocalSocket,
 }
 
-/// Under which name a node listens for others on its machine.
+/// The name of a node's local socket.
 pub fn local_socket_name(node: NodeId) -> String {
     format!("hayloft-{node}")
 }
 
-/// Makes streams secure. Has no time limit of its own: callers bound it.
+/// Authenticates and encrypts streams. Callers must apply a timeout.
 #[async_trait]
 pub trait Secure: Send + Sync + 'static {
-    /// The side that dialled. With `expect`, any other peer is an error that names both.
+    /// Secures an outgoing connection. With `expect`, any other peer is an error that names both IDs.
     async fn client(
         &self,
         stream: BoxStream,
         way: Way,
         expect: Option<NodeId>,
     ) -> Result<Secured, SecureError>;
-    /// The side that accepted.
+    /// Secures an incoming connection.
     async fn server(&self, stream: BoxStream, way: Way) -> Result<Secured, SecureError>;
     /// This node's own id.
     fn local_id(&self) -> NodeId;
 }
 
-/// A stream whose other end proved to hold the key of `peer`.
+/// A stream whose other end has proved that it holds the key of `peer`.
 pub struct Secured {
     pub stream: BoxStream,
     pub peer: NodeId,
-    /// Equal on both ends of this session and on no other.
+    /// The channel binding: equal at both ends, and unique to this session.
     pub binding: [u8; 32],
 }
 

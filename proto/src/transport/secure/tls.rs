@@ -1,8 +1,7 @@
-//! TLS 1.3 between nodes: both sides show the self-signed certificate of their Ed25519 key, and are known
-//! by that key alone. Names, dates and issuers in certificates are ignored; sessions are never resumed,
-//! so that every connection proves possession of the key afresh.
+//! TLS 1.3 between nodes. Both sides present a self-signed certificate for their Ed25519 key, and are identified by that key alone. Names, dates
+//! and issuers are ignored. Sessions are never resumed, so every connection proves possession of the key.
 //!
-//! Within a machine ([`Way::LocalSocket`]) TLS ends after its handshake, and the bare stream goes on. Neither side may have read
+//! On a local socket ([`Way::LocalSocket`]), TLS ends after its handshake and the stream continues in plaintext. Neither side may have read
 //! beyond the last record by then, so they take turns:
 //!
 //! ```text
@@ -29,10 +28,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 const ED25519_SPKI: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 /// Label under which both sides derive the session's binding (RFC 8446 §7.5).
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-hayloft-rpc-v1";
-/// What both sides say when TLS ends.
+/// The byte with which each side marks the end of TLS.
 const END_OF_TLS: u8 = b'.';
-/// Bytes encrypted ahead of the socket. Of a block so much goes out in one write, which wakes the reader once; by default it
-/// would be a quarter.
+/// The size of the TLS send buffer. This much of a block goes out in one write, which wakes the reader once. The default is a quarter of it.
 const MAX_BYTES_AHEAD: usize = 256 << 10;
 
 /// [`Secure`] with rustls.
@@ -73,7 +71,7 @@ impl Secure for TlsSecure {
         way: Way,
         expect: Option<NodeId>,
     ) -> Result<Secured, SecureError> {
-        // One verifier per connection: it knows whom to expect and remembers whom it saw.
+        // One verifier per connection, because it holds the expected key and records the presented one.
         let verifier = Arc::new(KeyVerifier::new(self.provider.clone(), expect));
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -90,11 +88,11 @@ impl Secure for TlsSecure {
             return Err(SecureError::WrongPeer { expected, found });
         }
         let mut stream = connected?;
-        let (peer, binding) = settle(stream.get_mut().1, way)?;
+        let (peer, binding) = finish_session(stream.get_mut().1, way)?;
         let stream: BoxStream = match way {
             Way::Network => Box::new(stream),
             Way::LocalSocket => {
-                its_turn(stream.read_u8().await?)?;
+                check_end_of_tls(stream.read_u8().await?)?;
                 let mut bare = stream.into_inner().0;
                 bare.write_u8(END_OF_TLS).await?;
                 bare
@@ -105,20 +103,20 @@ impl Secure for TlsSecure {
 
     async fn server(&self, stream: BoxStream, way: Way) -> Result<Secured, SecureError> {
         let mut stream = self.acceptor.accept(stream).await.map_err(|error| {
-            // What `KeyVerifier` makes a client send.
+            // The alert that a client sends when its `KeyVerifier` expected another node.
             match error.get_ref().and_then(|inner| inner.downcast_ref()) {
                 Some(Error::AlertReceived(AlertDescription::AccessDenied)) => SecureError::NotExpected,
                 _ => error.into(),
             }
         })?;
-        let (peer, binding) = settle(stream.get_mut().1, way)?;
+        let (peer, binding) = finish_session(stream.get_mut().1, way)?;
         let stream: BoxStream = match way {
             Way::Network => Box::new(stream),
             Way::LocalSocket => {
                 stream.write_u8(END_OF_TLS).await?;
                 stream.flush().await?;
                 let mut bare = stream.into_inner().0;
-                its_turn(bare.read_u8().await?)?;
+                check_end_of_tls(bare.read_u8().await?)?;
                 bare
             }
         };
@@ -158,8 +156,8 @@ fn has_aes() -> bool {
     false
 }
 
-fn its_turn(said: u8) -> std::io::Result<()> {
-    if said == END_OF_TLS {
+fn check_end_of_tls(byte: u8) -> std::io::Result<()> {
+    if byte == END_OF_TLS {
         return Ok(());
     }
     Err(std::io::Error::other(
@@ -167,11 +165,14 @@ fn its_turn(said: u8) -> std::io::Result<()> {
     ))
 }
 
-/// Sets a session up after its handshake; says who the peer is, and the session's binding.
-fn settle<Side>(session: &mut ConnectionCommon<Side>, way: Way) -> Result<(NodeId, [u8; 32]), SecureError> {
+/// Configures a session after its handshake. Returns the peer's ID and the channel binding.
+fn finish_session<Side>(
+    session: &mut ConnectionCommon<Side>,
+    way: Way,
+) -> Result<(NodeId, [u8; 32]), SecureError> {
     session.set_buffer_limit(Some(MAX_BYTES_AHEAD));
     let peer = peer_id(session.peer_certificates())?;
-    // Two sides that don't see the same way have different bindings, and refuse one another.
+    // If the two sides disagree on the kind of socket, their bindings differ and they refuse each other.
     let context: Option<&[u8]> = match way {
         Way::Network => None,
         Way::LocalSocket => Some(b"local socket"),

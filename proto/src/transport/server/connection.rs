@@ -1,18 +1,20 @@
-//! The answering end of a connection: the task that owns it. Each call gets a task of its own; its permit
-//! is held until the answer, body included, has been handed to the socket.
+//! The server side of a connection: the task that owns it. Each call runs in a task of its own, and holds a permit until its reply, including
+//! the body, has been handed to the socket.
 
 use crate::error::{RemoteCode, RpcError};
 use crate::limits::MAX_ERROR_TEXT;
-use crate::transport::body::{Body, Command, Piece, Returns};
+use crate::transport::body::{Body, Command, Piece, ReadFeedback};
 use crate::transport::flow_control::progress::{Progress, while_moving};
 use crate::transport::frame::{Frame, Request};
 use crate::transport::handler::Incoming;
-use crate::transport::handshake::Greeted;
+use crate::transport::handshake::Established;
 use crate::transport::handshake::hello::{Agreed, Kind};
 use crate::transport::multiplex::{End, Event};
 use crate::transport::pool::warm_up::{self, PADDING};
-use crate::transport::server::registry::{CallPermit, Gates, Shared};
-use crate::transport::socket::{GOAWAY_STOPPING, GOAWAY_VIOLATION, Link, LinkError, TURNS, follows};
+use crate::transport::server::registry::{CallLimits, CallPermit, Shared};
+use crate::transport::socket::{
+    CloseReason, FramedSocket, GOAWAY_STOPPING, GOAWAY_VIOLATION, MAX_POLL_ROUNDS, body_header,
+};
 use bytes::Bytes;
 use hayloft_common::env::TaskHandle;
 use hayloft_common::id::NodeId;
@@ -22,163 +24,163 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// A call that runs or whose answer is being sent.
-struct Serving {
+/// A call that is being handled, or whose reply is being sent.
+struct ActiveCall {
     task: TaskHandle,
     arriving: Option<mpsc::UnboundedSender<Piece>>,
-    /// For a block: when its last byte came, from which the deadline counts.
+    /// For a block: when its last byte arrived. The deadline counts from then.
     received: Option<Arc<Progress>>,
     _permit: CallPermit,
 }
 
-/// What a connection that breaks leaves behind: nothing. Its handlers are dropped.
-impl Drop for Serving {
+/// Aborts the handler, so that none outlives its call or its connection.
+impl Drop for ActiveCall {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-struct Answerer<'a> {
+struct ServerConnection<'a> {
     shared: &'a Arc<Shared>,
-    link: Link,
+    socket: FramedSocket,
     peer: NodeId,
     agreed: Agreed,
-    gates: Gates,
+    call_limits: CallLimits,
     commands: mpsc::UnboundedSender<Command>,
     inbox: mpsc::UnboundedReceiver<Command>,
-    calls: HashMap<u32, Serving>,
+    calls: HashMap<u32, ActiveCall>,
     stopping: bool,
-    cut: bool,
+    must_close: bool,
 }
 
-/// Serves a connection to its end.
+/// Serves a connection until it closes.
 pub(crate) async fn run(
     shared: &Arc<Shared>,
-    greeted: Greeted,
-    gates: Gates,
+    established: Established,
+    call_limits: CallLimits,
     commands: mpsc::UnboundedSender<Command>,
     inbox: mpsc::UnboundedReceiver<Command>,
-) -> LinkError {
-    let Greeted { peer, agreed, .. } = greeted;
-    let link = Link::new(shared.env.clone(), greeted, End::Answerer, shared.limits.clone(), None);
-    let mut answerer = Answerer {
+) -> CloseReason {
+    let Established { peer, agreed, .. } = established;
+    let socket = FramedSocket::new(shared.env.clone(), established, End::Server, shared.limits.clone(), None);
+    let mut server = ServerConnection {
         shared,
-        link,
+        socket,
         peer,
         agreed,
-        gates,
+        call_limits,
         commands,
         inbox,
         calls: HashMap::default(),
         stopping: false,
-        cut: false,
+        must_close: false,
     };
     let mut frames = Vec::new();
-    let why = std::future::poll_fn(|cx| match answerer.poll_all(cx, &mut frames) {
+    let why = std::future::poll_fn(|cx| match server.poll_all(cx, &mut frames) {
         Ok(()) => Poll::Pending,
         Err(why) => Poll::Ready(why),
     })
     .await;
-    let Answerer { mut link, calls, .. } = answerer;
+    let ServerConnection { mut socket, calls, .. } = server;
     drop(calls);
-    link.close(why.farewell()).await;
+    socket.close(why.goaway()).await;
     why
 }
 
-/// Answers for a handler that panicked, so that its caller need not wait for the deadline.
-struct AnswerOnDrop {
+/// Sends the reply when dropped, or an error if the handler panicked, so that the caller need not wait for the deadline.
+struct ReplyOnDrop {
     commands: mpsc::UnboundedSender<Command>,
     stream: u32,
     answer: Option<Result<(Bytes, Body), RpcError>>,
 }
 
-impl AnswerOnDrop {
+impl ReplyOnDrop {
     fn finish(mut self, answer: Result<(Bytes, Body), RpcError>) {
         self.answer = Some(answer);
     }
 }
 
-impl Drop for AnswerOnDrop {
+impl Drop for ReplyOnDrop {
     fn drop(&mut self) {
         let answer = self.answer.take().unwrap_or_else(|| {
             Err(RpcError::internal("the request handler stopped without a response; see the peer's log"))
         });
-        // A closed connection takes no answer.
+        // The connection may have closed.
         let _ = self.commands.send(Command::Respond { stream: self.stream, answer });
     }
 }
 
-impl Answerer<'_> {
-    /// Does everything that can be done now, in turns, until nothing moves.
-    fn poll_all(&mut self, cx: &mut Context<'_>, frames: &mut Vec<Frame>) -> Result<(), LinkError> {
-        self.link.poll_timer(cx)?;
-        for _ in 0..TURNS {
-            let mut moved = false;
+impl ServerConnection<'_> {
+    /// Processes commands, reads and writes until there is no more progress, for at most [`MAX_POLL_ROUNDS`].
+    fn poll_all(&mut self, cx: &mut Context<'_>, frames: &mut Vec<Frame>) -> Result<(), CloseReason> {
+        self.socket.poll_timer(cx)?;
+        for _ in 0..MAX_POLL_ROUNDS {
+            let mut progressed = false;
             while let Poll::Ready(Some(command)) = self.inbox.poll_recv(cx) {
                 self.on_command(command);
-                moved = true;
+                progressed = true;
             }
-            if let Poll::Ready(read) = self.link.poll_frames(cx, frames) {
+            if let Poll::Ready(read) = self.socket.poll_frames(cx, frames) {
                 for frame in frames.drain(..) {
-                    if let Some(event) = self.link.conn.receive(frame)? {
+                    if let Some(event) = self.socket.mux.receive(frame)? {
                         self.on_event(event);
                     }
                 }
                 read?;
-                moved = true;
+                progressed = true;
             }
-            moved |= self.link.poll_bodies(cx);
-            while let Some((stream, error)) = self.link.take_failed() {
+            progressed |= self.socket.poll_bodies(cx);
+            while let Some((stream, error)) = self.socket.take_failed() {
                 let mut reason = error.to_string().into_bytes();
                 reason.truncate(MAX_ERROR_TEXT);
-                self.link.conn.fail(stream, reason.into());
-                moved = true;
+                self.socket.mux.fail(stream, reason.into());
+                progressed = true;
             }
-            if self.link.gathers() {
+            if self.socket.defers_write() {
                 break;
             }
-            moved |= self.link.poll_write(cx)?;
+            progressed |= self.socket.poll_write(cx)?;
             self.sweep();
-            if self.cut {
-                return Err(LinkError::Done);
+            if self.must_close {
+                return Err(CloseReason::Done);
             }
-            if self.stopping && self.link.conn.streams() == 0 && self.link.is_flushed() {
-                return Err(LinkError::Done);
+            if self.stopping && self.socket.mux.streams() == 0 && self.socket.is_flushed() {
+                return Err(CloseReason::Done);
             }
-            if !moved {
+            if !progressed {
                 return Ok(());
             }
         }
-        // There is more to do, but other tasks want the thread too.
+        // Work remains, but yield to other tasks.
         cx.waker().wake_by_ref();
         Ok(())
     }
 
-    /// Forgets calls whose answer is through, or whose caller gave up.
+    /// Removes the calls that have completed or were cancelled.
     fn sweep(&mut self) {
-        while let Some(stream) = self.link.conn.next_finished() {
+        while let Some(stream) = self.socket.mux.next_finished() {
             self.calls.remove(&stream);
-            self.link.drop_body(stream);
+            self.socket.drop_body(stream);
         }
     }
 
     fn on_command(&mut self, command: Command) {
         match command {
             Command::Respond { stream, answer } => self.respond(stream, answer),
-            Command::Consumed { stream, bytes } => self.link.conn.consumed(stream, u64::from(bytes)),
+            Command::Consumed { stream, bytes } => self.socket.mux.consumed(stream, u64::from(bytes)),
             Command::BodyDropped { stream } => {
-                self.link.conn.discard(stream);
+                self.socket.mux.discard(stream);
                 if let Some(call) = self.calls.get_mut(&stream) {
                     call.arriving = None;
                 }
             }
             Command::Stop => {
                 self.stopping = true;
-                self.link.conn.goaway(GOAWAY_STOPPING, Bytes::from_static(b"shutting down"));
+                self.socket.mux.goaway(GOAWAY_STOPPING, Bytes::from_static(b"shutting down"));
             }
-            Command::Cut => self.cut = true,
-            // Only the calling end gets these.
-            Command::Call(_) | Command::CancelCall(_) | Command::CutIfIdle => {}
+            Command::Close => self.must_close = true,
+            // Only the client side gets these.
+            Command::Call(_) | Command::CancelCall(_) | Command::CloseIfIdle => {}
         }
     }
 
@@ -194,13 +196,13 @@ impl Answerer<'_> {
         });
         match answer {
             Ok((head, body)) => {
-                let follows = follows(&body);
-                self.link.conn.respond(stream, false, follows, head);
-                if follows.is_some() && self.link.conn.is_open(stream) {
-                    self.link.send_body(stream, body);
+                let body_header = body_header(&body);
+                self.socket.mux.respond(stream, false, body_header, head);
+                if body_header.is_some() && self.socket.mux.is_open(stream) {
+                    self.socket.send_body(stream, body);
                 }
             }
-            Err(error) => self.link.conn.respond(stream, true, None, error.encode()),
+            Err(error) => self.socket.mux.respond(stream, true, None, error.encode()),
         }
     }
 
@@ -213,7 +215,7 @@ impl Answerer<'_> {
                     received.note();
                 }
                 if let Some(pieces) = &call.arriving {
-                    // A handler that went away reads no more.
+                    // The handler may have dropped the body.
                     let _ = pieces.send(Piece::Data(bytes));
                     if end {
                         let _ = pieces.send(Piece::End);
@@ -221,14 +223,14 @@ impl Answerer<'_> {
                     }
                 }
             }
-            Event::Pong(number) => self.link.pong(number),
+            Event::Pong(number) => self.socket.pong(number),
             Event::GoAway { code, reason } => {
                 if code == GOAWAY_VIOLATION {
                     let reason = String::from_utf8_lossy(&reason).into_owned();
                     tracing::warn!(peer = %self.peer, reason, "the peer is closing the connection, reporting a protocol violation by this node");
                 }
             }
-            // `sweep` drops a cancelled call; the others go to the calling end only.
+            // `sweep` drops a cancelled call; the others occur on the client side only.
             Event::Cancelled { .. } | Event::Response { .. } | Event::Failed { .. } => {}
         }
     }
@@ -238,16 +240,16 @@ impl Answerer<'_> {
             let error = RpcError::remote(RemoteCode::ShuttingDown, "this node is shutting down");
             return self.respond(stream, Err(error));
         }
-        let permit = match self.gates.enter() {
+        let permit = match self.call_limits.try_acquire() {
             Ok(permit) => permit,
             Err(overloaded) => return self.respond(stream, Err(overloaded)),
         };
         let (arriving, body) = match request.body {
             None => (None, Body::empty()),
-            Some(follows) => {
+            Some(body_header) => {
                 let window = self.shared.limits.stream_window;
-                let returns = Returns::new(self.commands.clone(), stream, window);
-                let (pieces, body) = Body::from_peer(follows.0, returns);
+                let feedback = ReadFeedback::new(self.commands.clone(), stream, window);
+                let (pieces, body) = Body::from_peer(body_header.0, feedback);
                 (Some(pieces), body)
             }
         };
@@ -262,22 +264,23 @@ impl Answerer<'_> {
             deadline,
             trace: request.trace,
         };
-        let received = (self.link.kind == Kind::Bulk && arriving.is_some()).then(Arc::<Progress>::default);
-        // Until then the block may be waiting behind others, so any progress of the connection counts.
-        let progress = received.clone().map(|received| (received, self.link.progress.clone()));
-        let progress = move || progress.as_ref().and_then(|(received, link)| received.last().or(link.last()));
+        let received = (self.socket.kind == Kind::Bulk && arriving.is_some()).then(Arc::<Progress>::default);
+        // Until its last byte arrives, the block may be queued behind others, so any progress of the connection counts.
+        let progress = received.clone().map(|received| (received, self.socket.progress.clone()));
+        let progress =
+            move || progress.as_ref().and_then(|(received, socket)| received.last().or(socket.last()));
         let handler = self.shared.handler.clone();
-        let guard = AnswerOnDrop { commands: self.commands.clone(), stream, answer: None };
+        let guard = ReplyOnDrop { commands: self.commands.clone(), stream, answer: None };
         let task = self.shared.env.spawn("rpc call", async move {
             let work = async {
                 match call.method {
-                    PADDING => warm_up::swallow(call.body).await,
+                    PADDING => warm_up::discard(call.body).await,
                     _ => handler.handle(call).await,
                 }
             };
             let answer = while_moving(deadline, progress, work).await;
             guard.finish(answer.unwrap_or(Err(RpcError::Timeout)));
         });
-        self.calls.insert(stream, Serving { task, arriving, received, _permit: permit });
+        self.calls.insert(stream, ActiveCall { task, arriving, received, _permit: permit });
     }
 }

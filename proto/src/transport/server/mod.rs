@@ -1,7 +1,7 @@
-//! The answering side: accepts connections, greets, and hands each call to a [`Handler`].
+//! The RPC server: accepts connections, runs the handshake, and passes each call to a [`Handler`].
 //!
-//! Every call runs in a task of its own, which is dropped when the caller cancels, the connection breaks
-//! or the deadline passes. More calls than allowed are told [`RpcError::Overloaded`](crate::error::RpcError::Overloaded) at once.
+//! Every call runs in a task of its own, which is dropped when the caller cancels, the connection breaks or the deadline passes. Calls over the
+//! concurrency limit fail at once with [`RpcError::Overloaded`](crate::error::RpcError::Overloaded).
 
 mod connection;
 mod registry;
@@ -11,11 +11,11 @@ pub use crate::transport::handler::{Connection, Handler, Incoming};
 use crate::error::Refusal;
 use crate::limits::Limits;
 use crate::transport::body::Command;
-use crate::transport::concurrency_limit::Gate;
+use crate::transport::concurrency_limit::ConcurrencyLimit;
 use crate::transport::flow_control::Direction;
 use crate::transport::flow_control::paced::Traffic;
 use crate::transport::handshake::hello::{Agreed, Kind, Member};
-use crate::transport::handshake::{self, GreetError};
+use crate::transport::handshake::{self, HandshakeError};
 use crate::transport::join::{self, JOIN_TIMEOUT};
 use crate::transport::preamble::{self, Purpose};
 use crate::transport::secure::{Secure, SecureError, Way};
@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// A running server. Dropping it changes nothing; see [`Server::stop`] and [`Server::abort`].
+/// A running server. Dropping it does not stop it; see [`Server::stop`] and [`Server::abort`].
 pub struct Server {
     shared: Arc<Shared>,
     accept: Vec<TaskHandle>,
@@ -53,13 +53,13 @@ pub fn serve(
         secure,
         member,
         stopping: AtomicBool::new(false),
-        calls: Gate::new(limits.max_calls),
-        connections: Gate::new(limits.max_connections),
-        greetings: Arc::default(),
+        calls: ConcurrencyLimit::new(limits.max_calls),
+        connections: ConcurrencyLimit::new(limits.max_connections),
+        handshakes: Arc::default(),
         limits: Arc::new(limits),
         peers: Mutex::new(BTreeMap::new()),
         accepted: AtomicU64::new(0),
-        links: Mutex::new(BTreeMap::new()),
+        open_connections: Mutex::new(BTreeMap::new()),
         open: watch::Sender::new(0),
     });
     let listeners = [Some((listener, Way::Network)), local.map(|local| (local, Way::LocalSocket))];
@@ -84,19 +84,19 @@ async fn accept_loop(shared: Arc<Shared>, listener: Box<dyn Listener>, way: Way)
     }
 }
 
-/// Takes the connection off the list also when its task is dropped.
-struct Listed {
+/// Unregisters the connection, even if its task is aborted.
+struct Registration {
     shared: Arc<Shared>,
     number: u64,
-    /// Cuts the connection when its peer is removed from the roster.
+    /// Closes the connection when its peer is removed from the roster.
     revocation: TaskHandle,
 }
 
-impl Drop for Listed {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.revocation.abort();
         self.shared.handler.disconnected(self.number);
-        self.shared.delist(self.number);
+        self.shared.unregister(self.number);
     }
 }
 
@@ -104,11 +104,11 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
     let Accepted { stream, from, socket } = accepted;
     let number = shared.accepted.fetch_add(1, Ordering::Relaxed);
     let failed = |reason: &dyn std::fmt::Display| {
-        if let Some(others) = shared.greetings.failed(shared.env.now()) {
+        if let Some(others) = shared.handshakes.failed(shared.env.now()) {
             tracing::warn!(from, error = %reason, others, "an incoming peer connection failed (logged at most once a minute)");
         }
     };
-    let Some(greeting) = shared.greetings.begin(&from) else {
+    let Some(handshake_permit) = shared.handshakes.begin(&from) else {
         return failed(&"too many concurrent handshakes");
     };
     let stream = match tokio::time::timeout(shared.limits.hello_timeout, preamble::read(stream)).await {
@@ -131,43 +131,43 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
         if shared.stopping.load(Ordering::Acquire) {
             return Err(Refusal::ShuttingDown);
         }
-        permit = shared.connections.enter();
+        permit = shared.connections.try_acquire();
         permit.as_ref().map(|_| ()).ok_or(Refusal::TooManyConnections)
     };
-    let greeted =
+    let established =
         handshake::accepted((stream, way), &*shared.secure, &shared.member, &shared.limits, &mut admit).await;
-    drop(greeting);
-    let mut greeted = match greeted {
-        Ok(greeted) => greeted,
-        // Normal where homes use the same private addresses. The peer reports it if no other route works.
-        Err(error @ GreetError::Secure(SecureError::NotExpected)) => {
+    drop(handshake_permit);
+    let mut established = match established {
+        Ok(established) => established,
+        // Normal where sites use the same private addresses. The peer reports it if no other route works.
+        Err(error @ HandshakeError::Secure(SecureError::NotExpected)) => {
             return tracing::debug!(from, %error, "a handshake failed");
         }
         Err(error) => return failed(&error),
     };
-    if greeted.agreed.kind == Kind::Bulk {
+    if established.agreed.kind == Kind::Bulk {
         socket.tune_for_bulk();
     }
-    let peer = greeted.peer;
+    let peer = established.peer;
     if let Some(bridge) = shared.handler.bridge().filter(|_| way == Way::Network) {
-        let Agreed { kind, role: caller, .. } = greeted.agreed;
+        let Agreed { kind, role: caller, .. } = established.agreed;
         let traffic = Traffic { hop: peer, kind, caller, answers: Direction::Upload };
-        greeted.stream = bridge.flow().pace(greeted.stream, socket, traffic);
+        established.stream = bridge.flow().pace(established.stream, socket, traffic);
     }
-    tracing::debug!(%peer, from, kind = ?greeted.agreed.kind, "peer connected");
+    tracing::debug!(%peer, from, kind = ?established.agreed.kind, "peer connected");
     let (commands, inbox) = mpsc::unbounded_channel();
-    shared.enlist(number, commands.clone());
-    let (trust, cut) = (shared.member.trust.clone(), commands.clone());
+    shared.register(number, commands.clone());
+    let (trust, close) = (shared.member.trust.clone(), commands.clone());
     let revocation = shared.env.spawn("rpc revocation", async move {
         trust.revoked(peer).await;
         // The connection may be closing already.
-        let _ = cut.send(Command::Cut);
+        let _ = close.send(Command::Close);
     });
-    let _listed = Listed { shared: shared.clone(), number, revocation };
-    let (peer_role, protocol) = (greeted.agreed.role, greeted.agreed.protocol);
+    let _registration = Registration { shared: shared.clone(), number, revocation };
+    let (peer_role, protocol) = (established.agreed.role, established.agreed.protocol);
     shared.handler.connected(&Connection { number, peer, peer_role, protocol, from: &from });
-    let gates = shared.gates(peer);
-    let why = connection::run(&shared, greeted, gates, commands, inbox).await;
+    let call_limits = shared.call_limits(peer);
+    let why = connection::run(&shared, established, call_limits, commands, inbox).await;
     if why.is_violation() {
         tracing::warn!(%peer, from, error = %why, "closed a connection: protocol violation by the peer");
     } else {
@@ -206,14 +206,14 @@ impl Server {
         *self.shared.open.borrow()
     }
 
-    /// Takes no new connections and calls, lets what runs finish for up to `grace`, then cuts the rest.
+    /// Graceful shutdown: rejects new connections and calls, waits up to `grace` for running calls, then closes the remaining connections.
     pub async fn stop(&self, grace: Duration) {
         self.abort();
         {
-            let links = self.shared.links.lock();
+            let open_connections = self.shared.open_connections.lock();
             self.shared.stopping.store(true, Ordering::Release);
-            for commands in links.values() {
-                // A connection that is closing needs no telling.
+            for commands in open_connections.values() {
+                // The connection may be closing already.
                 let _ = commands.send(Command::Stop);
             }
         }
@@ -222,12 +222,12 @@ impl Server {
         if tokio::time::timeout(grace, idle).await.is_err() {
             tracing::info!(connections = self.connections(), "closing connections that are still busy");
         }
-        for commands in self.shared.links.lock().values() {
-            let _ = commands.send(Command::Cut);
+        for commands in self.shared.open_connections.lock().values() {
+            let _ = commands.send(Command::Close);
         }
     }
 
-    /// Stops accepting at once; open connections live on until their peers leave.
+    /// Stops accepting at once. Open connections stay until their peers close them.
     pub fn abort(&self) {
         self.accept.iter().for_each(TaskHandle::abort);
     }

@@ -1,12 +1,12 @@
-//! What the connections of a server share: the handler, how many calls may run, and the list of those that are open.
+//! The state that a server's connections share: the handler, the concurrency limits and the registry of open connections.
 
 use crate::error::RpcError;
 use crate::limits::Limits;
 use crate::transport::body::Command;
-use crate::transport::concurrency_limit::{Gate, Permit};
+use crate::transport::concurrency_limit::{ConcurrencyLimit, Permit};
 use crate::transport::handler::Handler;
 use crate::transport::handshake::hello::Member;
-use crate::transport::handshake::limiter::Greetings;
+use crate::transport::handshake::limiter::HandshakeLimiter;
 use crate::transport::secure::Secure;
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
@@ -24,25 +24,24 @@ pub(crate) struct CallPermit {
     _peer: Permit,
 }
 
-/// The gates that a peer's calls pass.
+/// The concurrency limits that apply to a peer's calls.
 #[derive(Debug, Clone)]
-pub(crate) struct Gates {
-    all: Arc<Gate>,
-    peer: Arc<Gate>,
+pub(crate) struct CallLimits {
+    all: Arc<ConcurrencyLimit>,
+    peer: Arc<ConcurrencyLimit>,
 }
 
-impl Gates {
-    pub(crate) fn enter(&self) -> Result<CallPermit, RpcError> {
-        let refuse = |whose: &str, gate: &Gate| RpcError::Overloaded {
-            what: format!("{} calls {whose} are already running", gate.limit),
+impl CallLimits {
+    pub(crate) fn try_acquire(&self) -> Result<CallPermit, RpcError> {
+        let refuse = |whose: &str, limiter: &ConcurrencyLimit| RpcError::Overloaded {
+            what: format!("{} calls {whose} are already running", limiter.limit),
         };
-        let peer = self.peer.enter().ok_or_else(|| refuse("from this peer", &self.peer))?;
-        let all = self.all.enter().ok_or_else(|| refuse("in total", &self.all))?;
+        let peer = self.peer.try_acquire().ok_or_else(|| refuse("from this peer", &self.peer))?;
+        let all = self.all.try_acquire().ok_or_else(|| refuse("in total", &self.all))?;
         Ok(CallPermit { _all: all, _peer: peer })
     }
 }
 
-/// What all connections of a server share.
 pub(crate) struct Shared {
     pub(crate) env: Env,
     pub(crate) handler: Arc<dyn Handler>,
@@ -50,38 +49,39 @@ pub(crate) struct Shared {
     pub(crate) stopping: AtomicBool,
     pub(crate) secure: Arc<dyn Secure>,
     pub(crate) member: Member,
-    pub(crate) calls: Arc<Gate>,
-    pub(crate) connections: Arc<Gate>,
-    pub(crate) greetings: Arc<Greetings>,
-    pub(crate) peers: Mutex<BTreeMap<NodeId, Arc<Gate>>>,
-    /// Connections accepted so far, by which they are numbered.
+    pub(crate) calls: Arc<ConcurrencyLimit>,
+    pub(crate) connections: Arc<ConcurrencyLimit>,
+    pub(crate) handshakes: Arc<HandshakeLimiter>,
+    pub(crate) peers: Mutex<BTreeMap<NodeId, Arc<ConcurrencyLimit>>>,
+    /// The count of accepted connections, used to number them.
     pub(crate) accepted: AtomicU64,
-    pub(crate) links: Mutex<BTreeMap<u64, mpsc::UnboundedSender<Command>>>,
+    pub(crate) open_connections: Mutex<BTreeMap<u64, mpsc::UnboundedSender<Command>>>,
     pub(crate) open: watch::Sender<usize>,
 }
 
 impl Shared {
-    pub(crate) fn gates(&self, peer: NodeId) -> Gates {
+    pub(crate) fn call_limits(&self, peer: NodeId) -> CallLimits {
         let mut peers = self.peers.lock();
-        // Peers that left leave nothing behind.
-        peers.retain(|id, gate| *id == peer || Arc::strong_count(gate) > 1);
-        let gate = peers.entry(peer).or_insert_with(|| Gate::new(self.limits.max_calls_per_peer));
-        Gates { all: self.calls.clone(), peer: gate.clone() }
+        // Drop the entries of peers that have disconnected.
+        peers.retain(|id, limiter| *id == peer || Arc::strong_count(limiter) > 1);
+        let limiter =
+            peers.entry(peer).or_insert_with(|| ConcurrencyLimit::new(self.limits.max_calls_per_peer));
+        CallLimits { all: self.calls.clone(), peer: limiter.clone() }
     }
 
-    pub(crate) fn enlist(&self, number: u64, commands: mpsc::UnboundedSender<Command>) {
-        let mut links = self.links.lock();
+    pub(crate) fn register(&self, number: u64, commands: mpsc::UnboundedSender<Command>) {
+        let mut open_connections = self.open_connections.lock();
         if self.stopping.load(Ordering::Acquire) {
             // It cannot fail: the receiver starts after this.
             let _ = commands.send(Command::Stop);
         }
-        links.insert(number, commands);
-        self.open.send_replace(links.len());
+        open_connections.insert(number, commands);
+        self.open.send_replace(open_connections.len());
     }
 
-    pub(crate) fn delist(&self, number: u64) {
-        let mut links = self.links.lock();
-        links.remove(&number);
-        self.open.send_replace(links.len());
+    pub(crate) fn unregister(&self, number: u64) {
+        let mut open_connections = self.open_connections.lock();
+        open_connections.remove(&number);
+        self.open.send_replace(open_connections.len());
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// The window holds what the link delivers in this time, within the bounds below.
 const QUEUE_TIME: Duration = Duration::from_secs(1);
-/// Four blocks of the default size, with their envelopes: two for each of two peers.
+/// Four blocks of the default size, with their overhead: two for each of two peers.
 const MIN_BYTES: usize = (4 << 20) + (64 << 10);
 const MAX_BYTES: usize = 256 << 20;
 /// Blocks up to this size have a queue of their own, so that a thumbnail does not wait behind a backup.
@@ -21,7 +21,7 @@ const SMALL_BYTES: usize = 128 << 10;
 const MAX_TRANSFER_BYTES: usize = 20 << 20;
 /// The most blocks of one transfer, however small they are. Each is a call to a node.
 const MAX_TRANSFER_BLOCKS: usize = 32;
-/// Multiples of the bandwidth-delay product for a transfer. One that limits the rate doubles with each round trip.
+/// A transfer's allowance, in bandwidth-delay products. While the allowance limits the rate, it doubles with each round trip.
 const GAIN: f64 = 2.0;
 /// Below this round trip, a transfer keeps its minimum.
 const MIN_ROUND_TRIP: Duration = Duration::from_millis(3);
@@ -29,7 +29,7 @@ const MIN_ROUND_TRIP: Duration = Duration::from_millis(3);
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(400);
 /// A block that takes more round trips than this has waited at a bottleneck, so its rate is all that the path carries.
 const QUEUED_ROUND_TRIPS: u32 = 3;
-/// Each such block leaves at least this part of the estimate, so that one straggler does not close the window.
+/// Each such block keeps at least this fraction of the estimate, so that one straggler does not collapse the window.
 const DECAY: f64 = 0.75;
 /// An estimate is forgotten after this long without a delivery.
 const ESTIMATE_LIFETIME: Duration = Duration::from_mins(10);
@@ -42,12 +42,12 @@ fn allowance(rate: f64, round_trip: Duration) -> usize {
     ((GAIN * rate * round_trip.min(MAX_ROUND_TRIP).as_secs_f64()) as usize).min(MAX_TRANSFER_BYTES)
 }
 
-/// The queue that a block takes, and its permits there. Two blocks always fit, whatever their size.
+/// The queue for a block, and the permits that it needs. Two blocks always fit, whatever their size.
 fn queue_and_permits(bytes: usize) -> (usize, usize) {
     (usize::from(bytes > SMALL_BYTES), bytes.min(MIN_BYTES / 2))
 }
 
-/// See the module's head. It outlives transfers, so a new one starts at the rate of the last.
+/// Limits the bytes in flight in one direction. It outlives transfers, so a new one starts with the previous rate estimate.
 #[derive(Debug)]
 pub struct Window {
     /// For small blocks and for large ones. A permit is a byte.
@@ -61,7 +61,7 @@ struct State {
     sizes: [usize; 2],
     /// Bytes per second.
     rate: f64,
-    /// All bytes delivered so far, and when the last were.
+    /// The total of bytes delivered; below, the time of the last delivery.
     delivered: u64,
     delivered_at: Instant,
 }
@@ -108,7 +108,7 @@ impl Window {
         allowance(self.state.lock().rate(), round_trip)
     }
 
-    /// Takes back `returned` permits, and brings a queue as close to the size for the current rate as its free permits allow.
+    /// Releases `returned` permits, and resizes a queue for the current rate, as far as its free permits allow.
     fn resize(&self, queue: usize, returned: usize) {
         let mut state = self.state.lock();
         let wanted = ((state.rate() * QUEUE_TIME.as_secs_f64()) as usize).clamp(MIN_BYTES, MAX_BYTES);
@@ -122,7 +122,7 @@ impl Window {
     }
 }
 
-/// A block that takes room in a window until it is dropped.
+/// A block that counts against a window until it is dropped.
 pub struct InFlight<'a> {
     window: &'a Window,
     queue: usize,
@@ -133,11 +133,11 @@ pub struct InFlight<'a> {
 }
 
 impl InFlight<'_> {
-    /// The block has arrived, and had `bytes`. All that arrived while it was in flight is a sample of the rate.
+    /// Records that the block arrived with a size of `bytes`. All bytes delivered while it was in flight form a rate sample.
     pub fn delivered(self, bytes: usize) {
         let took = self.began.elapsed();
         if took < self.round_trip / 2 {
-            // A nearer node had it, so it says nothing about the distant path.
+            // A nearer node served it, so it says nothing about the distant path.
             return;
         }
         let mut state = self.window.state.lock();
@@ -156,8 +156,8 @@ impl Drop for InFlight<'_> {
     }
 }
 
-/// How many blocks one upload or download offers to a [`Window`]. One that is refused has blocks in flight, and asks again when one has
-/// arrived.
+/// Limits how many blocks one upload or download offers to a [`Window`]. A transfer is only refused while it has blocks in flight, and tries
+/// again when one arrives.
 pub struct Transfer {
     window: Arc<Window>,
     min_blocks: usize,
@@ -185,8 +185,8 @@ impl Transfer {
     }
 }
 
-/// The bytes beyond its minimum that a download's reader has use for. Fetched blocks stay in memory until they are read, so a slow
-/// reader must not get the window of a fast link.
+/// A download's read-ahead, in bytes beyond its minimum. Fetched blocks stay in memory until they are read, so a slow reader must not get the
+/// window of a fast link.
 #[derive(Default)]
 pub struct ReadAhead {
     bytes: usize,

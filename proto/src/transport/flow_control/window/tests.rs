@@ -24,7 +24,7 @@ struct Link {
     free_at: Cell<Instant>,
 }
 
-/// What became of one transfer.
+/// Measurements of one transfer.
 #[derive(Clone, Debug, Default)]
 struct Outcome {
     most_held: usize,
@@ -66,14 +66,14 @@ impl Link {
         }
     }
 
-    /// The least time that so many blocks can take.
+    /// The minimum time that `blocks` blocks can take.
     fn ideal(&self, blocks: usize) -> Duration {
         self.round_trip + Duration::from_secs_f64((blocks * BLOCK) as f64 / self.rate)
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fat_long_link_fills_within_three_round_trips_and_at_once_the_next_time() {
+async fn a_fast_distant_link_fills_within_three_round_trips_and_at_once_the_next_time() {
     let link = Link::new(GIGABIT, ms(100));
     let first = link.transfer(64).await;
     assert!(first.took < link.ideal(64) + ms(200), "{first:?}");
@@ -100,7 +100,7 @@ async fn links_of_any_rate_are_filled_with_a_short_queue() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn thin_links_and_lans_keep_the_minimum() {
+async fn slow_links_and_lans_keep_the_minimum() {
     let bloated = (TEN_MEGABIT, Duration::from_secs(3));
     for (rate, round_trip) in [(TEN_MEGABIT, ms(100)), bloated, (10.0 * GIGABIT, ms(2)), (3e9, ms(0))] {
         let outcome = Link::new(rate, round_trip).transfer(200).await;
