@@ -7,7 +7,7 @@ use hayloft_common::telemetry::metric::{CallMetrics, RpcMetrics};
 use parking_lot::RwLock;
 use std::time::Duration;
 
-/// Series by peer and message, found without making their names anew for each call.
+/// Caches the series of each peer and message, so that a call does not have to build their labels.
 pub(crate) struct Calls {
     metrics: RpcMetrics,
     from: String,
@@ -19,8 +19,8 @@ impl Calls {
         Self { metrics, from: from.to_string(), of: RwLock::default() }
     }
 
-    /// Notes a call that ended. `label` names the peer at its first call; peers with the same label share their series.
-    pub(crate) fn note(
+    /// Records a finished call. `label` names the peer at its first call; peers with the same label use the same series.
+    pub(crate) fn record(
         &self,
         peer: NodeId,
         label: impl FnOnce() -> String,
@@ -42,7 +42,7 @@ fn count(metrics: &CallMetrics, took: Duration, error: Option<&RpcError>) {
     match error {
         Some(RpcError::Timeout) => metrics.timeouts.inc(),
         Some(RpcError::Unreachable { .. } | RpcError::Refused(_)) => metrics.errors.inc(),
-        // The peer answered, if only by refusing.
+        // A refusal in a reply is still a reply, so its duration counts.
         None | Some(_) => metrics.duration.observe(took.as_secs_f64()),
     }
 }

@@ -10,10 +10,10 @@ pub(crate) fn may_be_up(pool: &Pool, node: NodeId) -> bool {
         || pool.peer_stats(node).connected
 }
 
-/// Whether the cluster of `layout`, which `forced` abandons, still works: it has a quorum, or the node `beside` this gateway belongs to it.
+/// Whether the cluster of `layout`, which `forced` abandons, still works: it has a quorum, or it includes this gateway's `local_node`.
 pub(crate) fn is_contested(
     pool: &Pool,
-    beside: Option<NodeId>,
+    local_node: Option<NodeId>,
     layout: &ActiveLayout,
     forced: &ActiveLayout,
 ) -> bool {
@@ -23,6 +23,6 @@ pub(crate) fn is_contested(
         nodes.iter().filter(|node| remains(node)).count()
             >= read_quorum(ConsistencyMode::Consistent, nodes.len())
     };
-    beside.is_some_and(|node| layout.has_role(node) && remains(&node))
+    local_node.is_some_and(|node| layout.has_role(node) && remains(&node))
         || (0..layout.current.partitions()).any(has_quorum)
 }

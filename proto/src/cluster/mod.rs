@@ -1,7 +1,7 @@
-//! The cluster as one node sees it: the layout in force, and how to call and order the others.
+//! One member's view of the cluster: the current layout, typed calls to nodes, and the order in which nodes are preferred.
 //!
-//! Every data call carries the epoch of the layout held here. A newer layout, wherever it comes from, is first
-//! given to the [`LayoutStore`] (a storage node makes it durable) and only then acted upon.
+//! Every data call carries the epoch of the current layout. A newer layout, whatever its source, is passed to the [`LayoutStore`] before it is
+//! used, so that a storage node can make it durable.
 //!
 //! In an encrypted cluster, a gateway's calls seal the rows of each request and open those of each reply. A reply with a row that fails
 //! authentication is a failed call, like any other error of that node.
@@ -44,31 +44,31 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tracing::Instrument as _;
 
-/// Is given the destination, the method and the head of a call.
+/// Receives the destination, the method and the head of a call.
 pub type CallHook = Box<dyn Fn(NodeId, u16, &[u8]) + Send + Sync>;
 
-/// For telling a node our layout, and the shortest time between two such tellings.
-const TEACH_DEADLINE: Duration = Duration::from_secs(5);
-const TEACH_INTERVAL: Duration = Duration::from_millis(500);
+/// The timeout of sending the layout to an outdated node, and the minimum interval between two such calls.
+const SEND_LAYOUT_DEADLINE: Duration = Duration::from_secs(5);
+const SEND_LAYOUT_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout of an exchange of rosters.
 const ROSTER_DEADLINE: Duration = Duration::from_secs(5);
-/// Longest and shortest wait for a slow replica before another one is asked too.
+/// The bounds of the hedge delay: the wait for a slow replica before another one is called too.
 const HEDGE_MIN: Duration = Duration::from_millis(10);
 const HEDGE_MAX: Duration = Duration::from_millis(500);
 
-/// How long a node that kept a call waiting is asked last, if it is heard of but answers no call: its disk may hang.
+/// How long a slow node is ranked last if it sends traffic but answers no call. Its disk may be hanging.
 const SUSPECT_FOR: Duration = Duration::from_secs(1);
 
-/// Differences of round trips below this say nothing.
+/// Round-trip times below this count as equally near.
 pub(crate) const NEAR: Duration = Duration::from_millis(3);
 
-/// What a block may take longer than a small call: a seek on a busy disk, a megabyte on a line of 50 Mbit/s.
+/// The extra hedge delay of a block: a seek on a busy disk, or a megabyte on a link of 50 Mbit/s.
 const BULK_HEDGE_MARGIN: Duration = Duration::from_millis(200);
 
-/// Where a newly learnt layout is kept.
+/// Persists each newly adopted layout.
 #[async_trait]
 pub trait LayoutStore: Send + Sync + 'static {
-    /// Makes the layout durable, if this node keeps any. An error means that it must not be acted upon.
+    /// Makes the layout durable, if this member stores layouts. After an error, the layout must not be used.
     async fn keep(&self, layout: &ActiveLayout) -> Result<(), String>;
 
     /// Whether this member has rows, which a forced layout would make it drop.
@@ -77,7 +77,7 @@ pub trait LayoutStore: Send + Sync + 'static {
     }
 }
 
-/// Keeps nothing: a gateway learns the layout anew at each start.
+/// Stores nothing: a gateway fetches the layout again at each start.
 pub struct NoLayoutStore;
 
 #[async_trait]
@@ -90,26 +90,26 @@ impl LayoutStore for NoLayoutStore {
 /// The sort key for choosing which node to ask: lower is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Preference {
-    /// Not connected, or it kept a call waiting lately.
+    /// Disconnected, or recently slower than its hedge delay.
     pub(crate) down: bool,
     /// Not in this node's zone.
-    pub(crate) elsewhere: bool,
+    pub(crate) is_other_zone: bool,
     pub(crate) round_trip: Duration,
 }
 
-/// See the module's head.
+/// The current layout, the connection pool, and the state of calls to other nodes.
 pub struct Cluster {
     env: Env,
     pool: Arc<Pool>,
-    /// This node's zone, for a gateway; a storage node's stands in the layout.
+    /// A gateway's zone. A storage node's zone is in the layout.
     zone: Option<String>,
     mode: ConsistencyMode,
     layout: ArcSwap<ActiveLayout>,
     store: Arc<dyn LayoutStore>,
-    /// Nodes that let a call wait beyond the hedge delay, and when; until they are heard of again.
+    /// Nodes that exceeded the hedge delay, and when. See [`Cluster::suspect`].
     suspects: Mutex<BTreeMap<NodeId, Duration>>,
-    /// Nodes that seemed to be behind, and the epoch they were told of when.
-    taught: Mutex<BTreeMap<NodeId, (u64, Duration)>>,
+    /// For each outdated node, the epoch that it was last sent, and when.
+    layouts_sent: Mutex<BTreeMap<NodeId, (u64, Duration)>>,
     /// The last forced epoch that was refused and logged.
     refused: AtomicU64,
     releases: Releases,
@@ -139,7 +139,7 @@ impl Cluster {
             layout: ArcSwap::from_pointee(layout),
             store,
             suspects: Mutex::default(),
-            taught: Mutex::default(),
+            layouts_sent: Mutex::default(),
             refused: AtomicU64::new(0),
             releases: Releases::default(),
             planted: OnceLock::new(),
@@ -161,7 +161,7 @@ impl Cluster {
     }
 
     /// The storage node on this gateway's machine, which also accounts for the gateway's traffic.
-    pub(crate) fn node_beside(&self) -> Option<NodeId> {
+    pub(crate) fn colocated_node(&self) -> Option<NodeId> {
         let is_beside =
             |node: &NodeId| matches!(self.pool.peer_stats(*node), stats if stats.beside && stats.connected);
         self.pool.peers().into_iter().find(is_beside)
@@ -169,10 +169,10 @@ impl Cluster {
 
     /// Whether a storage node on this machine counts this gateway's traffic.
     pub fn is_beside_node(&self) -> bool {
-        self.node_beside().is_some()
+        self.colocated_node().is_some()
     }
 
-    /// Counts calls from now on. Once.
+    /// Starts recording call metrics. Only the first call has an effect.
     pub fn observe(&self, metrics: RpcMetrics) {
         let _ = self.calls.set(Calls::new(metrics, self.pool.local_id()));
     }
@@ -204,7 +204,7 @@ impl Cluster {
         self.layout.load_full()
     }
 
-    /// Tells of every epoch that is adopted here (the latest one at least).
+    /// Subscribes to adopted epochs. A slow receiver sees only the latest.
     pub fn epochs(&self) -> watch::Receiver<u64> {
         self.epochs.subscribe()
     }
@@ -236,17 +236,17 @@ impl Cluster {
         self.mode
     }
 
-    /// Answers that make a write to a set of that many nodes. The sets of two layouts may differ in size.
+    /// The write quorum of a replica set of this size. The sets of two layouts may differ in size.
     pub fn write_quorum(&self, set: usize) -> usize {
         write_quorum(self.mode, set)
     }
 
-    /// Answers that make a read of a set of that many nodes.
+    /// The read quorum of a replica set of this size.
     pub fn read_quorum(&self, set: usize) -> usize {
         read_quorum(self.mode, set)
     }
 
-    /// Adopts `layout` if it is newer than the one in force. True if the one in force is now at least as new.
+    /// Adopts `layout` if it is newer than the current one. Returns whether the current one is now at least as new.
     pub async fn learn(&self, layout: ActiveLayout) -> bool {
         if layout.epoch <= self.layout.load().epoch {
             return true;
@@ -254,7 +254,7 @@ impl Cluster {
         if is_forced_since(self.layout.load().epoch, layout.epoch)
             && !self.pool.trust().has_bug(PlantedBug::FollowsForcedLayout)
             && (self.store.has_partitions()
-                || forced_layout::is_contested(&self.pool, self.node_beside(), &self.layout(), &layout))
+                || forced_layout::is_contested(&self.pool, self.colocated_node(), &self.layout(), &layout))
         {
             if self.refused.swap(layout.epoch, Ordering::Relaxed) != layout.epoch {
                 tracing::error!(
@@ -294,29 +294,28 @@ impl Cluster {
         }
     }
 
-    /// Tells `node`, which seems to be behind, the layout in force here; in the background, and not more often than
-    /// it can have an effect.
-    pub fn teach(self: &Arc<Self>, node: NodeId) {
+    /// Sends the current layout in the background to a node that seems outdated. Repeats for one epoch are rate-limited.
+    pub fn send_layout(self: &Arc<Self>, node: NodeId) {
         let (layout, now) = (self.layout(), self.env.now());
-        let mut taught = self.taught.lock();
-        let lately = |(epoch, when): &(u64, Duration)| {
-            *epoch == layout.epoch && now.saturating_sub(*when) < TEACH_INTERVAL
+        let mut layouts_sent = self.layouts_sent.lock();
+        let is_recent = |(epoch, when): &(u64, Duration)| {
+            *epoch == layout.epoch && now.saturating_sub(*when) < SEND_LAYOUT_INTERVAL
         };
-        if layout.is_empty() || taught.get(&node).is_some_and(lately) {
+        if layout.is_empty() || layouts_sent.get(&node).is_some_and(is_recent) {
             return;
         }
-        taught.insert(node, (layout.epoch, now));
-        drop(taught);
+        layouts_sent.insert(node, (layout.epoch, now));
+        drop(layouts_sent);
         let this = self.clone();
         self.env.spawn("teach the layout", async move {
             let learn = LearnLayout { layout: (*layout).clone() };
-            if let Err(error) = this.call(node, &learn, Body::empty(), TEACH_DEADLINE).await {
+            if let Err(error) = this.call(node, &learn, Body::empty(), SEND_LAYOUT_DEADLINE).await {
                 tracing::debug!(node = %node.short(), %error, "cannot send the layout to an outdated node");
             }
         });
     }
 
-    /// Calls one node, under the layout in force here.
+    /// Calls one node at the current epoch.
     pub async fn call<M: Message>(
         &self,
         node: NodeId,
@@ -328,8 +327,8 @@ impl Cluster {
         self.call_at(epoch, node, request, body, deadline).await
     }
 
-    /// Calls one node under the layout of `epoch`: the one by which the node was chosen, and its answer is counted.
-    /// A later one would let the node take for a call of its own epoch what counts by an older one's sets.
+    /// Calls one node at `epoch`, which must be that of the layout by which the node was chosen and its reply is counted. With a later epoch,
+    /// the node would accept a call that is counted against outdated replica sets.
     pub async fn call_at<M: Message>(
         &self,
         epoch: u64,
@@ -390,7 +389,7 @@ impl Cluster {
         };
         if let Some(calls) = self.calls.get() {
             let took = self.env.now().saturating_sub(began);
-            calls.note(node, || self.metric_label(node), M::NAME, took, result.as_ref().err());
+            calls.record(node, || self.metric_label(node), M::NAME, took, result.as_ref().err());
         }
         result
     }
@@ -475,7 +474,7 @@ impl Cluster {
         self.sealer.keys(self.pool.trust(), self.planted.get().copied().unwrap_or_default())
     }
 
-    /// Completes when [`Cluster::keys`] succeeds. A gateway that has just joined waits for another to share them.
+    /// Completes when [`Cluster::keys`] succeeds. A gateway that has just joined waits for another to wrap the keys for it.
     pub async fn keys_received(&self) {
         let trust = self.pool.trust();
         loop {
@@ -501,8 +500,8 @@ impl Cluster {
         nodes.sort_by_cached_key(|node| (self.preference(*node), *node));
     }
 
-    /// As [`Cluster::order`], to read the block at `place`: of nodes that are about equally near always the same one
-    /// comes first, and another one for other places. So all disks read, and each block is held in memory once.
+    /// As [`Cluster::order`], for reading the block at `place`. Ties between nearby nodes are broken by a hash of the place, which spreads reads
+    /// over all disks and keeps each block in only one page cache.
     pub fn order_for(&self, place: &Hash, nodes: &mut [NodeId]) {
         nodes.sort_by_cached_key(|node| {
             let mut preference = self.preference(*node);
@@ -520,13 +519,13 @@ impl Cluster {
         let stats = self.pool.peer_stats(node);
         Preference {
             down: !stats.connected || self.is_suspect(node, &stats),
-            elsewhere: own_zone.is_none() || zone_of(&node) != own_zone,
+            is_other_zone: own_zone.is_none() || zone_of(&node) != own_zone,
             round_trip: stats.srtt.unwrap_or(Duration::MAX),
         }
     }
 
-    /// How long to wait for `node` before another one is asked as well: about its 95th percentile.
-    /// The percentile is that of small calls; a block also takes its time on a disk and on the line.
+    /// How long to wait for `node` before another one is called too. It follows the 95th percentile of small calls, with a margin for the disk
+    /// and link time of a block.
     pub fn hedge_delay(&self, node: NodeId, class: Class) -> Duration {
         let stats = self.pool.peer_stats(node);
         let usual = match stats.p95 {
@@ -539,8 +538,8 @@ impl Cluster {
         }
     }
 
-    /// Notes that `node` keeps a call waiting: it is asked last until it answers one, or for a while from when it is
-    /// heard of again. (A node that is heard of at once has a line that works, and a disk that may hang.)
+    /// Marks `node` as slow. It is ranked last until it answers a call, or until it has sent other traffic and `SUSPECT_FOR` has passed. Traffic
+    /// alone is not enough, because it shows only that the link works, and a disk may be hanging.
     pub fn suspect(&self, node: NodeId) {
         self.suspects.lock().insert(node, self.env.now());
     }
@@ -549,8 +548,8 @@ impl Cluster {
         let mut suspects = self.suspects.lock();
         let Some(since) = suspects.get(&node).copied() else { return false };
         let after = |event: Option<Duration>| event.is_some_and(|event| event > since);
-        let enough = self.env.now().saturating_sub(since) > SUSPECT_FOR;
-        if after(stats.last_answer) || after(stats.last_heard) && enough {
+        let has_expired = self.env.now().saturating_sub(since) > SUSPECT_FOR;
+        if after(stats.last_answer) || after(stats.last_heard) && has_expired {
             suspects.remove(&node);
             return false;
         }

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// The first release that speaks each protocol version. A release that brings a capability for gateways raises the protocol,
-/// because that number is all that a gateway tells of itself.
+/// The first release that speaks each protocol version. A release that adds a capability for gateways raises the protocol version, because that
+/// is all that a gateway reports about itself.
 const PROTOCOLS: &[(u16, Release)] = &[(1, Release(0, 1)), (2, Release(0, 3))];
 
 /// Whether every program that speaks this protocol is of `release` or later.
@@ -26,7 +26,7 @@ struct State {
     nodes: BTreeMap<NodeId, Node>,
     /// On a storage node: the old gateways that are connected to it, by the number of the connection.
     connected: BTreeMap<u64, OldGateway>,
-    /// What each storage node said of those in its last answer.
+    /// The old gateways that each storage node listed in its last reply.
     reported: BTreeMap<NodeId, Vec<OldGateway>>,
 }
 
@@ -37,7 +37,7 @@ struct Node {
 }
 
 impl Releases {
-    pub(crate) fn note_node(&self, info: &PeerInfo) {
+    pub(crate) fn record_node(&self, info: &PeerInfo) {
         let (host, version) = (info.hostname.clone(), info.program.clone());
         self.0.lock().nodes.insert(info.id, Node { host, release: Release::of(&version), version });
     }
@@ -70,7 +70,7 @@ impl Releases {
     }
 
     /// Replaces what `node` has reported.
-    pub(crate) fn note_gateways(&self, node: NodeId, gateways: Vec<OldGateway>) {
+    pub(crate) fn record_gateways(&self, node: NodeId, gateways: Vec<OldGateway>) {
         let reported = &mut self.0.lock().reported;
         if gateways.is_empty() {
             reported.remove(&node);
@@ -135,7 +135,7 @@ mod tests {
 
     fn node(releases: &Releases, n: u8, version: &str) -> NodeId {
         let (id, hostname, program) = (NodeId([n; 32]), format!("host{n}"), version.to_owned());
-        releases.note_node(&PeerInfo { id, addresses: Vec::new(), hostname, program, incarnation: 1 });
+        releases.record_node(&PeerInfo { id, addresses: Vec::new(), hostname, program, incarnation: 1 });
         id
     }
 
@@ -191,13 +191,13 @@ mod tests {
             |address: Option<&str>| OldGateway { id: GATEWAY, protocol: 1, address: address.map(Into::into) };
         let nodes = [1, 2, 3].map(|n| node(&releases, n, "0.3.0"));
         for (id, address) in nodes.into_iter().zip([Some("192.0.2.2"), None, Some("192.0.2.2")]) {
-            releases.note_gateways(id, vec![seen(address)]);
+            releases.record_gateways(id, vec![seen(address)]);
         }
         let old = OldMember::Gateway { id: GATEWAY, host: "host2".into() };
         assert_eq!(lacking(&releases, Capability::ExtendedPolicies), [old]);
         for id in nodes {
             assert_eq!(lacking(&releases, Capability::ExtendedPolicies).len(), 1);
-            releases.note_gateways(id, Vec::new());
+            releases.record_gateways(id, Vec::new());
         }
         assert_eq!(lacking(&releases, Capability::ExtendedPolicies), []);
     }

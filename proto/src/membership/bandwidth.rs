@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two reads of the file. They are served from the page cache, so they wake no disk.
+/// The interval between reads of the file. They are served from the page cache, so they wake no disk.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const _: () = assert!(MIN_RATE >= MIN_LIMIT, "flow control must hold every limit that the file can set");
@@ -63,7 +63,7 @@ impl Bandwidth {
         }
     }
 
-    /// The limits that are due now. An invalid file leaves the last valid schedule running. Blocks its thread.
+    /// The limits that apply now. If the file is invalid, the last valid schedule stays in effect. Blocks on file I/O.
     fn read(&self, path: &Path) -> RateLimits {
         let loaded = Schedule::load(path).map_err(|error| error.to_string());
         let now = TimeOfDay::local(self.cluster.env().wall_millis());

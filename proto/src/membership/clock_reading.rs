@@ -5,7 +5,7 @@ use hayloft_common::env::Env;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
     pub(super) ahead_ms: i64,
-    /// Its time when our monotonic clock was at zero. Unlike `ahead_ms`, this stays true if our wall clock jumps.
+    /// The peer's time when the local monotonic clock was zero. Unlike `ahead_ms`, it stays valid if the local wall clock jumps.
     pub(super) origin_ms: u64,
 }
 

@@ -7,13 +7,13 @@ use hayloft_common::id::NodeId;
 use hayloft_common::planted::PlantedBug;
 use std::collections::BTreeMap;
 
-/// No clock that somebody has set shows an earlier time: 1 December 2026, in milliseconds since the epoch.
-const NO_EARLIER: u64 = 1_796_083_200_000;
+/// A clock that shows an earlier time has not been set: 1 December 2026, in milliseconds since the epoch.
+const MIN_VALID_TIME_MS: u64 = 1_796_083_200_000;
 
 impl Membership {
-    /// How far the cluster's time is ahead of this member's clock, in milliseconds. It is the best guess, for signatures and
-    /// `Last-Modified`: a gateway whose clock nobody has set would otherwise refuse every honest client. The order of writes does not
-    /// depend on it, and deletions use [`Membership::confirmed_time_ms`].
+    /// How far the cluster's time is ahead of this member's clock, in milliseconds. It is an estimate, for signatures and `Last-Modified`: a
+    /// gateway with an unset clock would otherwise reject every valid request. The order of writes does not depend on it, and deletions use
+    /// [`Membership::confirmed_time_ms`].
     pub fn clock_offset_ms(&self) -> i64 {
         let layout = self.cluster.layout();
         let counts = |node: NodeId| layout.is_empty() || layout.has_role(node);
@@ -58,9 +58,10 @@ impl Membership {
     }
 }
 
-/// The median of the clocks that were set: a small computer that was without power may start decades ago. Our own clock breaks a tie.
+/// The median offset of the clocks that are set: after a power loss, a small computer may start decades in the past. A tie goes to the offset
+/// nearest to the local clock.
 fn median_offset(own_ms: u64, mut offsets: Vec<i64>) -> i64 {
-    let is_set = |ahead: &i64| own_ms.saturating_add_signed(*ahead) >= NO_EARLIER;
+    let is_set = |ahead: &i64| own_ms.saturating_add_signed(*ahead) >= MIN_VALID_TIME_MS;
     if offsets.iter().any(is_set) {
         offsets.retain(is_set);
     } else if is_set(&0) {
@@ -84,7 +85,7 @@ fn reached_by_majority(mut times: Vec<u64>, voters: usize) -> Option<u64> {
 mod tests {
     use super::*;
 
-    const NOW: u64 = NO_EARLIER + 1000;
+    const NOW: u64 = MIN_VALID_TIME_MS + 1000;
     const YEAR: i64 = 365 * 86_400_000;
 
     #[test]
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn the_best_guess_ignores_unset_clocks_and_prefers_our_own_in_a_tie() {
+    fn the_median_ignores_unset_clocks_and_prefers_the_local_clock_in_a_tie() {
         assert_eq!(median_offset(NOW, vec![YEAR, 5]), 5);
         assert_eq!(median_offset(NOW, vec![YEAR, 5, YEAR]), YEAR);
         assert_eq!(median_offset(NOW, vec![-50 * YEAR, -50 * YEAR, 7]), 7);

@@ -1,7 +1,7 @@
-//! Notices two running copies of one storage node (`common/docs/data-safety.md`, "Cloned nodes").
+//! Detects two running copies of one storage node (`common/docs/data-safety.md`, "Cloned nodes").
 //!
-//! A node that was rolled back takes a newer incarnation as soon as it hears of it. A caller that keeps presenting an outdated one has therefore
-//! given way to another process with its key.
+//! A node that was rolled back takes a newer incarnation as soon as it learns of the rollback. A caller that keeps presenting an outdated one
+//! has therefore been superseded by another process with the same key.
 
 use hayloft_common::id::NodeId;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ struct Sighting {
 pub(super) struct Clones(BTreeMap<NodeId, Sighting>);
 
 impl Clones {
-    pub(super) fn note_outdated(&mut self, peer: NodeId, incarnation: u64, now: Duration) {
+    pub(super) fn record_outdated(&mut self, peer: NodeId, incarnation: u64, now: Duration) {
         let known = self.0.get(&peer).filter(|known| known.incarnation == incarnation);
         let first = known.map_or(now, |known| known.first);
         self.0.insert(peer, Sighting { incarnation, first, last: now });
@@ -42,10 +42,10 @@ mod tests {
     #[test]
     fn only_a_caller_that_stays_outdated_is_a_clone() {
         let (mut clones, peer, at) = (Clones::default(), NodeId([1; 32]), Duration::from_secs);
-        clones.note_outdated(peer, 3, at(0));
-        clones.note_outdated(peer, 7, at(100));
+        clones.record_outdated(peer, 3, at(0));
+        clones.record_outdated(peer, 7, at(100));
         assert_eq!(clones.running(at(101)), [], "two rollbacks");
-        clones.note_outdated(peer, 7, at(112));
+        clones.record_outdated(peer, 7, at(112));
         assert_eq!(clones.running(at(113)), [peer]);
         assert_eq!(clones.running(at(200)), []);
     }

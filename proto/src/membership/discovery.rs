@@ -1,4 +1,4 @@
-//! Finds the first peers of a member that starts: at its configured addresses, and at those it remembers.
+//! Peer discovery at startup, from the configured addresses and those saved with the roster.
 
 use super::{EAGER_INTERVAL, INTERVAL, Membership};
 use hayloft_common::config::Peer;
@@ -7,18 +7,18 @@ use hayloft_common::id::NodeId;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between tries of an address where no node answers.
-const SEARCH: BackOff = BackOff { first: EAGER_INTERVAL, longest: INTERVAL };
-/// Between looks for another node at a configured address whose node is down.
+/// Backoff between attempts at an address where no node answers.
+const DIAL_BACKOFF: BackOff = BackOff { first: EAGER_INTERVAL, longest: INTERVAL };
+/// The interval between checks for a replacement node at a configured address whose node is down.
 const SUCCESSOR_INTERVAL: Duration = Duration::from_secs(15);
-/// In a large cluster a node dials the peers that it remembers one after the other, starting after its own id.
-const RECALL_STAGGER: Duration = Duration::from_millis(500);
+/// In a large cluster, a node dials its saved peers one at a time at this interval, starting after its own ID.
+const SAVED_PEER_STAGGER: Duration = Duration::from_millis(500);
 
 impl Membership {
     pub(super) fn start_discovery(self: &Arc<Self>) {
         let (env, pool) = (self.cluster.env(), self.cluster.pool());
         for bootstrap in self.bootstrap.clone() {
-            env.spawn("bootstrap", self.clone().follow(bootstrap));
+            env.spawn("bootstrap", self.clone().watch_bootstrap(bootstrap));
         }
         let (own, remembered) = (pool.local_id(), pool.trust().addresses());
         let count = remembered.iter().filter(|(node, _)| **node != own).count();
@@ -26,14 +26,14 @@ impl Membership {
         let is_staggered = self.me.is_some() && count > pool.sparse().above;
         for (index, (node, addresses)) in remembered.iter().filter(|(node, _)| **node != own).enumerate() {
             let turn = if is_staggered { (index + count - place) % count } else { 0 };
-            let delay = RECALL_STAGGER * turn as u32;
-            env.spawn("remembered peer", self.clone().recall(*node, addresses.clone(), delay));
+            let delay = SAVED_PEER_STAGGER * turn as u32;
+            env.spawn("remembered peer", self.clone().dial_saved_peer(*node, addresses.clone(), delay));
         }
     }
 
-    /// With a roster, a configured address is watched for a successor: nodes behind NAT can only find a machine that was
-    /// recovered under the old name by dialling it.
-    async fn follow(self: Arc<Self>, bootstrap: Peer) {
+    /// Connects to a bootstrap peer. With a roster, it then watches the address for a replacement node, because nodes behind NAT can find a
+    /// machine that was recovered under the old name only by dialling it.
+    async fn watch_bootstrap(self: Arc<Self>, bootstrap: Peer) {
         let pool = self.cluster.pool();
         let mut node = self.find(&bootstrap).await;
         while bootstrap.id.is_none() && pool.trust().roster().is_some() {
@@ -49,7 +49,7 @@ impl Membership {
 
     /// Dials a configured address until the node there is known.
     async fn find(&self, bootstrap: &Peer) -> NodeId {
-        let mut tries = 0;
+        let mut attempts = 0;
         loop {
             match self.cluster.pool().dial_unknown(&bootstrap.addr).await {
                 Ok(id) if bootstrap.id.is_none_or(|wanted| wanted == id) => {
@@ -63,8 +63,8 @@ impl Membership {
                 ),
                 Err(error) => tracing::warn!(addr = bootstrap.addr, %error, "cannot reach a peer; retrying"),
             }
-            tries += 1;
-            tokio::time::sleep(self.jittered(SEARCH.wait(tries))).await;
+            attempts += 1;
+            tokio::time::sleep(self.jittered(DIAL_BACKOFF.wait(attempts))).await;
         }
     }
 
@@ -74,14 +74,14 @@ impl Membership {
             return true;
         }
         self.configured.lock().insert(id, address.to_owned());
-        let told = self.peers.lock().get(&id).map(|info| info.addresses.clone());
-        self.cluster.pool().set_addresses(id, self.addresses(id, &told.unwrap_or_default()));
+        let reported = self.peers.lock().get(&id).map(|info| info.addresses.clone());
+        self.cluster.pool().set_addresses(id, self.addresses(id, &reported.unwrap_or_default()));
         self.exchange_with(id).await
     }
 
-    /// Dials a node at its addresses from before the restart, until gossip has brought its current ones.
-    async fn recall(self: Arc<Self>, node: NodeId, addresses: Vec<String>, delay: Duration) {
-        let (pool, mut tries) = (self.cluster.pool(), 0);
+    /// Dials a node at its saved addresses, until gossip supplies its current ones.
+    async fn dial_saved_peer(self: Arc<Self>, node: NodeId, addresses: Vec<String>, delay: Duration) {
+        let (pool, mut attempts) = (self.cluster.pool(), 0);
         while !self.peers.lock().contains_key(&node) && pool.trust().role_of(node).is_ok() {
             pool.set_addresses(node, self.addresses(node, &addresses));
             if !delay.is_zero() {
@@ -91,8 +91,8 @@ impl Membership {
                 }
             }
             self.exchange_with(node).await;
-            tries += 1;
-            tokio::time::sleep(self.jittered(SEARCH.wait(tries))).await;
+            attempts += 1;
+            tokio::time::sleep(self.jittered(DIAL_BACKOFF.wait(attempts))).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Both sides of one exchange. The caller chooses its form: whole lists unless their digests agree, or the changes after a cursor.
+//! Both sides of one gossip exchange. The caller chooses the format: full lists unless the digests match, or the changes after a cursor.
 
 use super::Membership;
 use super::clock_reading::Reading;
@@ -16,14 +16,14 @@ use hayloft_common::layout::{Progress, is_forced_since};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// For one exchange.
+/// The timeout of one exchange.
 const DEADLINE: Duration = Duration::from_secs(5);
 
 impl Membership {
     /// Answers a peer's exchange.
     pub fn answer(&self, request: &Exchange) -> ExchangeReply {
-        self.take_in(&request.peers);
-        self.take_progress(&request.progress);
+        self.merge_peers(&request.peers);
+        self.merge_progress(&request.progress);
         self.merge_forgotten(&request.forgotten);
         let layout = self.cluster.layout();
         if request.epoch > layout.epoch {
@@ -33,12 +33,12 @@ impl Membership {
             let (entries, cursor) = self.changes_after(asked);
             (entries, cursor.encode())
         } else {
-            self.lists_unless(&request.known)
+            self.entries_unless_equal(&request.known)
         };
         let staged_differs = *self.staged_digest.lock() != request.staged_digest;
         if staged_differs {
             // Staged changes travel only in replies, so this node has to ask for the caller's.
-            self.forget_agreements();
+            self.clear_in_sync();
         }
         ExchangeReply {
             peers: entries.peers,
@@ -56,11 +56,11 @@ impl Membership {
         }
     }
 
-    /// Notes an exchange in which a storage node presents an older incarnation than is known of it.
+    /// Records an exchange in which a storage node presents an older incarnation than its latest known one.
     pub fn check_for_clone(&self, peer: NodeId, request: &Exchange) {
-        let Some(told) = request.progress.get(&peer).map(|progress| progress.incarnation) else { return };
-        if self.peers.lock().get(&peer).is_some_and(|known| known.incarnation > told) {
-            self.clones.lock().note_outdated(peer, told, self.cluster.env().now());
+        let Some(reported) = request.progress.get(&peer).map(|progress| progress.incarnation) else { return };
+        if self.peers.lock().get(&peer).is_some_and(|known| known.incarnation > reported) {
+            self.clones.lock().record_outdated(peer, reported, self.cluster.env().now());
         }
     }
 
@@ -69,8 +69,8 @@ impl Membership {
         self.clones.lock().running(self.cluster.env().now())
     }
 
-    /// All that is known here, and the digest of peers and progress. Those two are left out if `theirs` is the same digest.
-    pub(super) fn lists_unless(&self, theirs: &[u8]) -> (Entries, Vec<u8>) {
+    /// All local entries, and the digest of peers and progress. Those two lists are omitted if `theirs` equals the digest.
+    pub(super) fn entries_unless_equal(&self, theirs: &[u8]) -> (Entries, Vec<u8>) {
         let others = self.peers.lock().values().cloned().collect();
         let (peers, progress) = (self.with_own(others), self.progress());
         let digest = Hash::of(&message::encode(&(&peers, &progress))).0.to_vec();
@@ -82,22 +82,22 @@ impl Membership {
         }
     }
 
-    /// Exchanges until both know the same: once, or twice if the peer had forgotten something. True if the peer answered.
+    /// Synchronizes with a peer: one exchange, or two if the peer still lacks entries after the first. Returns whether it answered.
     pub(super) async fn exchange_with(&self, id: NodeId) -> bool {
         self.exchange_once(id).await && (self.is_known_by(id) || self.exchange_once(id).await)
     }
 
-    /// Whether a peer knows all that is known here, as far as it said. One of an earlier release never says.
+    /// Whether a peer's last reply showed that it has all local entries. Earlier releases do not report this, and count as up to date.
     fn is_known_by(&self, id: NodeId) -> bool {
         if self.is_sparse() {
             return !self.needs_everything(id);
         }
         let known = self.known_by.lock().get(&id).cloned().unwrap_or_default();
-        known.is_empty() || known == self.lists_unless(&known).1
+        known.is_empty() || known == self.entries_unless_equal(&known).1
     }
 
-    /// Whether a reply shows that both sides know the same. Nobody pushes the end of an old gateway's connection.
-    fn agrees(&self, request: &Exchange, reply: &ExchangeReply) -> bool {
+    /// Whether a reply shows that both sides are in sync. A peer that reports old gateways is not, because their disconnection is never pushed.
+    fn is_in_sync(&self, request: &Exchange, reply: &ExchangeReply) -> bool {
         reply.known == request.known
             && reply.epoch == request.epoch
             && reply.staged.is_none()
@@ -122,7 +122,7 @@ impl Membership {
             (entries, sent.cursor.encode(), Some(sent))
         } else {
             let last = self.known_by.lock().get(&id).cloned().unwrap_or_default();
-            let (entries, digest) = self.lists_unless(&last);
+            let (entries, digest) = self.entries_unless_equal(&last);
             (entries, digest, None)
         };
         let request = Exchange {
@@ -134,26 +134,26 @@ impl Membership {
             forgotten: entries.forgotten,
         };
         let answer = self.cluster.call(id, &request, Body::empty(), DEADLINE).await;
-        self.note_outcome(id, answer.is_ok());
-        match before.filter(|_| answer.as_ref().is_ok_and(|(reply, _)| self.agrees(&request, reply))) {
-            Some(before) => self.agreed.lock().insert(id, before),
-            None => self.agreed.lock().remove(&id),
+        self.record_outcome(id, answer.is_ok());
+        match before.filter(|_| answer.as_ref().is_ok_and(|(reply, _)| self.is_in_sync(&request, reply))) {
+            Some(before) => self.in_sync.lock().insert(id, before),
+            None => self.in_sync.lock().remove(&id),
         };
         let reply = match answer {
             Ok((reply, _)) => reply,
             Err(error) => {
                 tracing::debug!(peer = %id.short(), %error, "gossip failed");
                 // A node that is down could never withdraw its report.
-                self.cluster.releases().note_gateways(id, Vec::new());
+                self.cluster.releases().record_gateways(id, Vec::new());
                 return false;
             }
         };
         self.answered.store(true, Ordering::Relaxed);
-        // First of all: it may tell that this node must not serve.
-        self.take_in(&reply.peers);
-        self.take_progress(&reply.progress);
+        // First, because it may show that this node was rolled back and must not serve.
+        self.merge_peers(&reply.peers);
+        self.merge_progress(&reply.progress);
         // Before the forgotten nodes are merged, which drops their reports.
-        self.cluster.releases().note_gateways(id, reply.notices.old_gateways);
+        self.cluster.releases().record_gateways(id, reply.notices.old_gateways);
         self.merge_forgotten(&reply.notices.forgotten);
         self.record_exchange(id, Direction::Outbound);
         if let Some(sent) = sent {
@@ -171,7 +171,7 @@ impl Membership {
                 self.cluster.learn(layout).await;
             }
         } else if reply.epoch < self.cluster.layout().epoch {
-            self.cluster.teach(id);
+            self.cluster.send_layout(id);
         }
         if reply.notices.roster != self.cluster.pool().trust().digest()
             && let Err(error) = self.cluster.sync_roster(id).await

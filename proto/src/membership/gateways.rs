@@ -28,7 +28,7 @@ impl GatewayInfo {
     }
 }
 
-/// See the module's head.
+/// The gateways that have announced themselves to one storage node.
 #[derive(Default)]
 pub struct Directory(Mutex<BTreeMap<GatewayKey, Entry>>);
 

@@ -1,4 +1,4 @@
-//! What a member knows of the storage nodes, in the order in which it learnt it, so that sparse gossip can send only the changes.
+//! A member's entries about storage nodes, in order of arrival, so that sparse gossip can send only the changes.
 
 use crate::message::{
     self,
@@ -36,7 +36,7 @@ impl Entry {
     }
 }
 
-/// Entries in the form in which they travel.
+/// Entries in their wire format.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Entries {
     pub(super) peers: Vec<PeerInfo>,
@@ -101,14 +101,14 @@ impl Journal {
     }
 }
 
-/// Takes the place of the digest in the `known` field of a sparse exchange. Its length tells it from a digest.
+/// Replaces the digest in the `known` field of a sparse exchange. Its length distinguishes it from a digest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Cursor {
-    /// Names the replier's journal, which is new after each start.
+    /// Identifies the replier's journal. It changes at each start.
     pub(super) journal: u64,
     /// In a request, how far the caller has read that journal. In a reply, its head.
     pub(super) position: u64,
-    /// Of the sender's own journal.
+    /// The digest of the sender's own journal.
     pub(super) digest: u64,
     /// In a request: the caller reaches the replier only through a bridge.
     pub(super) is_bridged: bool,
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_latest_form_of_a_changed_entry_travels() {
+    fn only_the_latest_state_of_a_changed_entry_is_sent() {
         let mut journal = journal((0..200).map(|node| progress(node, 1)));
         let read = journal.head();
         journal.record(progress(5, 1));

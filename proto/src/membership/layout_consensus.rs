@@ -1,8 +1,8 @@
-//! Agreeing on the next epoch of the layout: drives [`Proposer`] over the network, and tells everybody.
+//! Consensus on the next layout epoch: drives [`Proposer`] over the network, and announces the result to all nodes.
 //!
-//! Used by gateways (an operator applies, queues or skips) and by storage nodes (a phase ends). Whoever stops in
-//! the middle leaves nothing to clean up: what may have been decided is found, and carried on, by whoever
-//! proposes next. A silent node is waited for only if nothing can be decided without it.
+//! Gateways propose when an operator applies, queues or skips a change, and storage nodes when a phase ends. An interrupted proposer needs no
+//! cleanup: the next one finds and completes any value that may have been decided. An unresponsive node is waited for only if no decision is
+//! possible without it.
 
 use crate::cluster::Cluster;
 use crate::error::RpcError;
@@ -20,16 +20,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For one call.
+/// The timeout of one call.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// Rounds against other proposers before giving up.
+/// The limit on rounds lost to competing proposers.
 const MAX_ROUNDS: u32 = 10;
-/// Before a further round, since others may propose, too: anything below.
+/// Backoff between rounds. The pause is random below this bound, because other proposers may be retrying too.
 const CONTENTION: BackOff =
     BackOff { first: Duration::from_millis(200), longest: Duration::from_millis(3200) };
-/// Changes of others that [`Agreement::change`] builds on before giving up.
+/// The limit on concurrent changes that [`Agreement::change`] rebases onto.
 const MAX_REBASES: usize = 10;
-/// How long nodes are waited for that have to be told what was decided; the rest hears of it later.
+/// How long the announcement of a decision waits for replies. Slower nodes receive it later.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a layout was not agreed on.
@@ -37,7 +37,7 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum AgreeError {
     #[error(transparent)]
     Invalid(#[from] InvalidLayout),
-    /// The epoch was given to something else, which is adopted here by now.
+    /// Another proposal won the epoch. This member has adopted it.
     #[error(
         "the layout was changed concurrently (version {} is now in force); review it with `hayloft layout show` and try again",
         layout.current.version
@@ -59,7 +59,7 @@ fn names(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::short).collect::<Vec<_>>().join(", ")
 }
 
-/// See the module's head.
+/// Proposes layout changes.
 #[derive(Clone)]
 pub struct Agreement {
     membership: Arc<Membership>,
@@ -76,8 +76,8 @@ impl Agreement {
         self.membership.cluster()
     }
 
-    /// Brings `next` of the layout in force into force; called again on the newer one whenever somebody else's
-    /// change came first. An error of `next` ends it.
+    /// Commits the result of applying `next` to the current layout. If a concurrent change wins, `next` is called again on the newer layout. An
+    /// error from `next` aborts the change.
     pub async fn change<E: From<AgreeError>>(
         &self,
         next: impl Fn(&ActiveLayout) -> Result<ActiveLayout, E>,
@@ -92,8 +92,7 @@ impl Agreement {
         Err(AgreeError::Contended.into())
     }
 
-    /// Brings `wanted` into force as the epoch after `before`, and tells everybody. Returns what is in force then:
-    /// `wanted`, or something later that includes it.
+    /// Commits `wanted` as the epoch after `before`, and announces it. Returns the resulting layout: `wanted`, or a later one that includes it.
     pub async fn agree(
         &self,
         before: &ActiveLayout,
@@ -108,7 +107,7 @@ impl Agreement {
             }
             match self.one_round(&mut proposer).await {
                 Step::Done { layout, won } => {
-                    self.teach(before, &layout).await;
+                    self.announce(before, &layout).await;
                     if won {
                         return Ok(layout);
                     }
@@ -122,12 +121,12 @@ impl Agreement {
         Err(AgreeError::Contended)
     }
 
-    /// Both phases once. Answers with what ended the round.
+    /// Runs both phases once. Returns the step that ended the round.
     async fn one_round(&self, proposer: &mut Proposer) -> Step {
         let ballot = proposer.ballot();
         let prepare = PrepareLayout { epoch: proposer.epoch(), ballot };
         let is_behind = |reply: &PrepareReply| matches!(reply, PrepareReply::Behind { .. });
-        let mut calls = self.ask(proposer, prepare, is_behind);
+        let mut calls = self.call_acceptors(proposer, prepare, is_behind);
         let step = loop {
             let Some((node, result)) = calls.next().await else { return Step::Wait };
             let step = match result {
@@ -138,7 +137,7 @@ impl Agreement {
                 }
             };
             match step {
-                // It was told all we know and is behind still: as good as silent.
+                // The node was sent the layout and is still behind, so it counts as failed.
                 Step::Teach(_) => match proposer.fail(node) {
                     Step::Wait => {}
                     step => break step,
@@ -151,7 +150,8 @@ impl Agreement {
             return step;
         }
         let accept = AcceptLayout { ballot, layout: proposer.value().clone() };
-        let mut calls = self.ask(proposer, accept, |reply| matches!(reply, AcceptReply::Behind { .. }));
+        let mut calls =
+            self.call_acceptors(proposer, accept, |reply| matches!(reply, AcceptReply::Behind { .. }));
         while let Some((node, result)) = calls.next().await {
             let mut step = match result {
                 Ok(reply) => proposer.on_accept(node, ballot, reply),
@@ -167,8 +167,8 @@ impl Agreement {
         Step::Wait
     }
 
-    /// Asks all acceptors. One that has missed the layout which the proposal follows is told, and asked again.
-    fn ask<M: Message>(
+    /// Calls all acceptors. One that lacks the layout preceding the proposal is sent that layout, and called again.
+    fn call_acceptors<M: Message>(
         &self,
         proposer: &Proposer,
         message: M,
@@ -192,18 +192,18 @@ impl Agreement {
         proposer.nodes().iter().copied().map(call).collect()
     }
 
-    /// Tells everybody what was decided. Whoever does not answer soon is told in the background, or by gossip.
-    pub async fn teach(&self, before: &ActiveLayout, agreed: &ActiveLayout) {
+    /// Announces a decision to all nodes. Slow nodes receive it in the background, or by gossip.
+    pub async fn announce(&self, before: &ActiveLayout, agreed: &ActiveLayout) {
         self.cluster().learn(agreed.clone()).await;
         let peers = self.membership.peers().into_iter().map(|peer| peer.id);
         let nodes: BTreeSet<NodeId> =
             agreed.storage_nodes().into_iter().chain(before.storage_nodes()).chain(peers).collect();
         let learn = Arc::new(LearnLayout { layout: agreed.clone() });
-        let tell = |node: NodeId| {
+        let send = |node: NodeId| {
             let (cluster, learn) = (self.cluster().clone(), learn.clone());
             async move { (node, call(&cluster, node, &*learn).await) }
         };
-        let mut calls: FuturesUnordered<_> = nodes.into_iter().map(tell).collect();
+        let mut calls: FuturesUnordered<_> = nodes.into_iter().map(send).collect();
         let all = async {
             while let Some((node, result)) = calls.next().await {
                 if let Err(error) = result {

@@ -1,12 +1,10 @@
-//! Gossip: which storage nodes there are, where, and which layout is in force
-//! (`common/docs/design.md`, "Identity and transport").
+//! Gossip: spreads the list of storage nodes, their addresses and the current layout (`common/docs/design.md`, "Identity and transport").
 //!
-//! Every node, storage or gateway, exchanges what it knows with the storage nodes it knows of, every few
-//! seconds; so one reachable peer is enough to learn the rest, a change of address spreads by itself, and a node
-//! that missed a layout gets it. How far the storage nodes are with a change of layout spreads in the same way, at
-//! once when it matters. An address that fails is tried again until an operator forgets its node, and a silent
-//! peer delays no other. In a large cluster a node exchanges only changes, and only with its neighbours (`common/docs/gossip.md`).
-//! In a small one, it rarely calls a peer that has nothing to learn.
+//! Every storage node and gateway exchanges its state with the known storage nodes every few seconds. One reachable peer is therefore enough to
+//! discover the rest, and address changes and missed layouts spread automatically. So does each node's progress with a layout change,
+//! immediately when it has synced a version. A failing address is retried until an operator forgets its node, and an unresponsive peer delays no
+//! other. In a large cluster, a node exchanges only changes, and only with its neighbours (`common/docs/gossip.md`). In a small one, it rarely
+//! calls a peer that is in sync.
 
 pub mod bandwidth;
 mod clock_reading;
@@ -46,33 +44,33 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Between two rounds with the same peer, give or take a quarter.
+/// The interval between rounds, with 25 % jitter.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Between rounds while no storage node has answered yet, or the layout or a gateway's keys are missing.
+/// The interval while no storage node has answered yet, or the layout or a gateway's keys are missing.
 const EAGER_INTERVAL: Duration = Duration::from_millis(250);
-/// With more storage nodes, rounds do not hurry for a missing layout: together they would cost the square of their number.
+/// With more storage nodes than this, a missing layout does not shorten the interval, because the total cost is quadratic.
 const MAX_EAGER_NODES: usize = 16;
-/// Between hurried rounds: what changes within it travels together.
+/// The minimum gap between rounds, which batches the changes made within it.
 const GOSSIP_GAP: Duration = Duration::from_millis(20);
 
-/// See the module's head.
+/// One member's gossip state.
 pub struct Membership {
     cluster: Arc<Cluster>,
-    /// What this node says of itself, if it is a storage node.
+    /// This member's own entries, if it is a storage node.
     me: Option<Mutex<Own>>,
     bootstrap: Vec<Peer>,
-    /// Configured addresses, by who answers there: tried besides those that the node tells of itself.
+    /// The configured address of each node. It is tried after those that the node advertises.
     configured: Mutex<BTreeMap<NodeId, String>>,
     peers: Mutex<BTreeMap<NodeId, PeerInfo>>,
     /// A forgotten node stays in `peers` and `acks`: if it returns with older metadata, it must still learn that.
     forgotten: Mutex<Forgotten>,
     one_way: Mutex<OneWay>,
     clones: Mutex<clones::Clones>,
-    /// Of the other storage nodes.
+    /// The progress of the other storage nodes.
     acks: Mutex<Acks>,
-    /// Counts what was learnt of the progress of any node.
+    /// Incremented whenever the progress of any node changes.
     news: watch::Sender<u64>,
-    /// The highest incarnation that others say this node has, if not below its own; else 0.
+    /// The highest incarnation with which peers have shown a later state of this node than its own, or 0.
     newer_incarnation: watch::Sender<u64>,
     staged: Mutex<StagedChanges>,
     staged_digest: Mutex<Vec<u8>>,
@@ -82,19 +80,19 @@ pub struct Membership {
     overlay: Mutex<Overlay>,
     /// The `known` field of each storage node's latest reply.
     known_by: Mutex<BTreeMap<NodeId, Vec<u8>>>,
-    /// The peers whose latest reply showed that they know the same, with this member's state at that time.
-    agreed: Mutex<BTreeMap<NodeId, Snapshot>>,
+    /// The peers whose latest reply showed that they are in sync, with this member's state at that time.
+    in_sync: Mutex<BTreeMap<NodeId, Snapshot>>,
     clocks: Mutex<BTreeMap<NodeId, clock_reading::Reading>>,
     /// Asks for a round of gossip at once.
     gossip_now: Notify,
-    /// Peers that an exchange is under way with, and whether another is to follow.
+    /// Peers with an exchange in progress, and whether another is queued.
     busy: Mutex<BTreeMap<NodeId, bool>>,
-    /// Whether any peer answered of late.
+    /// Whether any peer has answered since the last round.
     answered: AtomicBool,
     started: Duration,
 }
 
-/// What a storage node says of itself.
+/// What a storage node advertises about itself.
 struct Own {
     info: PeerInfo,
     progress: Progress,
@@ -140,7 +138,7 @@ impl Membership {
             journal_name: OnceLock::new(),
             overlay: Mutex::default(),
             known_by: Mutex::default(),
-            agreed: Mutex::default(),
+            in_sync: Mutex::default(),
             clocks: Mutex::default(),
             gossip_now: Notify::new(),
             busy: Mutex::default(),
@@ -178,9 +176,9 @@ impl Membership {
             && !self.cluster.layout().has_role(node)
     }
 
-    fn merge_forgotten(&self, told: &Forgotten) {
+    fn merge_forgotten(&self, reported: &Forgotten) {
         let mut forgotten = self.forgotten.lock();
-        for (node, counter) in told {
+        for (node, counter) in reported {
             let known = forgotten.entry(*node).or_default();
             *known = (*known).max(*counter);
             self.journal.lock().record(Entry::Forgotten(*node, *known));
@@ -193,13 +191,13 @@ impl Membership {
     /// Stops dialling those of `nodes` that are forgotten, and dials the others again.
     fn update_pool(&self, nodes: Vec<NodeId>) {
         for node in nodes {
-            let told = self.peers.lock().get(&node).map(|info| info.addresses.clone());
+            let reported = self.peers.lock().get(&node).map(|info| info.addresses.clone());
             if self.is_forgotten(node) {
                 self.cluster.pool().remove(node);
                 self.clocks.lock().remove(&node);
-                self.cluster.releases().note_gateways(node, Vec::new());
-            } else if let Some(told) = told {
-                self.cluster.pool().set_addresses(node, self.addresses(node, &told));
+                self.cluster.releases().record_gateways(node, Vec::new());
+            } else if let Some(reported) = reported {
+                self.cluster.pool().set_addresses(node, self.addresses(node, &reported));
             }
         }
     }
@@ -238,7 +236,7 @@ impl Membership {
         }
     }
 
-    /// How far each storage node is with the layout, by what it said last; this one among them, if it is one.
+    /// The last reported layout progress of each storage node, including this one.
     pub fn progress(&self) -> Acks {
         let mut acks = self.acks.lock().clone();
         // A node that was forced into a cluster of its own reports on other layouts than ours.
@@ -252,7 +250,7 @@ impl Membership {
         acks
     }
 
-    /// Says how far this storage node is; others hear at once of a newly synced version, else with the next round.
+    /// Sets this node's progress. A newly synced version is gossiped immediately, and anything else in the next round.
     pub fn set_progress(&self, synced: u64, partitions_left: u32, blocks_left: u64) {
         let Some(me) = &self.me else { return };
         let mut me = me.lock();
@@ -270,13 +268,13 @@ impl Membership {
         }
     }
 
-    /// Changes whenever [`Membership::progress`] may have.
+    /// Notifies whenever [`Membership::progress`] may have changed.
     pub fn news(&self) -> watch::Receiver<u64> {
         self.news.subscribe()
     }
 
-    /// For how long nothing was heard of a storage node; since this node's start, if never. With connections on demand, only
-    /// the time since it was dialled counts.
+    /// The time since a storage node was last heard from, or since startup if it never was. With on-demand connections, only the time since it
+    /// was dialled counts.
     pub fn silent_for(&self, node: NodeId) -> Duration {
         let pool = self.cluster.pool();
         if node == pool.local_id() || pool.is_undialled(node) {
@@ -286,16 +284,16 @@ impl Membership {
         self.cluster.env().now().saturating_sub(heard)
     }
 
-    /// The storage nodes of the layout in force that were removed, or of which nothing was heard for `after`.
+    /// The storage nodes of the current layout that were removed, or have been silent for `after`.
     pub fn down(&self, after: Duration) -> BTreeSet<NodeId> {
         let nodes = self.cluster.layout().storage_nodes();
         let is_removed = |node: NodeId| self.cluster.pool().trust().role_of(node).is_err();
         nodes.into_iter().filter(|node| is_removed(*node) || self.silent_for(*node) >= after).collect()
     }
 
-    /// A later state of this storage node than its own, that others know of: its incarnation. Then this node has
-    /// gone back in time (restored from a copy, or emptied) and may lack what it acknowledged. It must take a
-    /// higher one ([`Membership::renew`]) before it serves data.
+    /// The incarnation of a later state of this storage node that peers have reported, if any. This node was then rolled back (restored from a
+    /// copy, or wiped) and may lack writes that it acknowledged. It must take a higher incarnation ([`Membership::renew`]) before it serves
+    /// data.
     pub fn newer_incarnation(&self) -> Option<u64> {
         Some(*self.newer_incarnation.borrow()).filter(|incarnation| *incarnation > 0)
     }
@@ -305,7 +303,7 @@ impl Membership {
         self.newer_incarnation.subscribe()
     }
 
-    /// Takes another incarnation, which must be durable and above all that others know of.
+    /// Switches to a new incarnation, which must be durable and higher than any that peers know.
     pub fn renew(&self, incarnation: u64) {
         let Some(me) = &self.me else { return };
         let mut me = me.lock();
@@ -333,17 +331,17 @@ impl Membership {
         staged.clone()
     }
 
-    /// Starts a round of gossip now: something newer than what is known here exists.
+    /// Starts a gossip round now, because this member or a peer has newer state.
     pub fn gossip_now(&self) {
         self.gossip_now.notify_one();
     }
 
-    /// Takes in what a peer says of the storage nodes; what is new is dialled at the next round.
-    fn take_in(&self, infos: &[PeerInfo]) {
+    /// Merges a peer's list of storage nodes. New ones are dialled in the next round.
+    fn merge_peers(&self, infos: &[PeerInfo]) {
         for info in infos {
             if let Some(me) = self.me.as_ref().filter(|me| me.lock().info.id == info.id) {
                 if me.lock().info.incarnation < info.incarnation {
-                    self.note_outlived(info.incarnation);
+                    self.record_newer_incarnation(info.incarnation);
                 }
                 continue;
             }
@@ -351,30 +349,31 @@ impl Membership {
             if peers.get(&info.id).is_none_or(|known| known.incarnation < info.incarnation) {
                 self.cluster.pool().set_addresses(info.id, self.addresses(info.id, &info.addresses));
                 self.cluster.pool().trust().remember_addresses(info.id, &info.addresses);
-                self.cluster.releases().note_node(info);
+                self.cluster.releases().record_node(info);
                 peers.insert(info.id, info.clone());
                 self.journal.lock().record(Entry::Peer(info.clone()));
             }
         }
     }
 
-    /// What a node tells of itself, then what is configured. A node in another home may have this node's private address.
-    fn addresses(&self, node: NodeId, told: &[String]) -> Vec<String> {
+    /// A node's advertised addresses, then its configured one. This node's own are excluded, because two sites may use the same private address.
+    fn addresses(&self, node: NodeId, reported: &[String]) -> Vec<String> {
         let configured = self.configured.lock().get(&node).cloned();
         let own = self.me.as_ref().map(|me| me.lock().info.addresses.clone()).unwrap_or_default();
-        told.iter()
+        reported
+            .iter()
             .filter(|addr| !own.contains(addr))
             .cloned()
-            .chain(configured.filter(|addr| !told.contains(addr)))
+            .chain(configured.filter(|addr| !reported.contains(addr)))
             .collect()
     }
 
-    fn take_progress(&self, told: &Acks) {
+    fn merge_progress(&self, reported: &Acks) {
         let mut newer = false;
-        for (node, progress) in told {
+        for (node, progress) in reported {
             if let Some(me) = self.me.as_ref().filter(|me| me.lock().info.id == *node) {
                 if progress.is_newer_than(&me.lock().progress) {
-                    self.note_outlived(progress.incarnation);
+                    self.record_newer_incarnation(progress.incarnation);
                 }
                 continue;
             }
@@ -390,14 +389,14 @@ impl Membership {
         }
     }
 
-    /// Stops this storage node from serving, because a peer has shown that its metadata went back in time.
+    /// Stops this storage node from serving, because a peer has shown that its metadata was rolled back.
     pub fn note_rollback(&self) {
         if let Some(incarnation) = self.me.as_ref().map(|me| me.lock().info.incarnation) {
-            self.note_outlived(incarnation);
+            self.record_newer_incarnation(incarnation);
         }
     }
 
-    fn note_outlived(&self, incarnation: u64) {
+    fn record_newer_incarnation(&self, incarnation: u64) {
         let higher = self.newer_incarnation.send_if_modified(|heard| {
             let higher = *heard < incarnation;
             *heard = incarnation.max(*heard);
@@ -412,7 +411,7 @@ impl Membership {
         }
     }
 
-    /// Starts gossiping; ends with the node's tasks.
+    /// Starts the background tasks of gossip. They end with the node's other tasks.
     pub fn start(self: &Arc<Self>) {
         self.start_discovery();
         self.start_roster_sync();
@@ -420,7 +419,7 @@ impl Membership {
         self.cluster.env().spawn("gossip", async move { this.gossip().await });
     }
 
-    /// One exchange with every storage node known, all at once. True if one of them answered.
+    /// Exchanges with all known storage nodes concurrently. Returns whether any answered.
     pub async fn round(&self) -> bool {
         let peers = self.others();
         let rounds = peers.iter().map(|info| self.exchange_with(info.id));
@@ -435,18 +434,18 @@ impl Membership {
         let mut epochs = self.cluster.epochs();
         loop {
             for node in self.due(self.plan_round()) {
-                self.poke(node);
+                self.schedule_exchange(node);
             }
             let eager = !self.answered.swap(false, Ordering::Relaxed)
                 || (self.cluster.layout().is_empty() && self.is_small())
                 || self.cluster.keys().is_err();
             if eager {
-                self.forget_agreements();
+                self.clear_in_sync();
             }
             let pause = self.jittered(if eager { EAGER_INTERVAL } else { INTERVAL });
-            // Biased: all three lead to a round.
+            // Biased, which is safe because all three branches start a round.
             tokio::select! { biased;
-                () = self.gossip_now.notified() => self.forget_agreements(),
+                () = self.gossip_now.notified() => self.clear_in_sync(),
                 _ = epochs.changed() => {}
                 () = tokio::time::sleep(pause) => {}
             }
@@ -454,8 +453,8 @@ impl Membership {
         }
     }
 
-    /// Starts an exchange with a peer; another one after it, if one is under way.
-    fn poke(self: &Arc<Self>, id: NodeId) {
+    /// Starts an exchange with a peer, or queues one if another is in progress.
+    fn schedule_exchange(self: &Arc<Self>, id: NodeId) {
         let mut busy = self.busy.lock();
         if let Some(again) = busy.get_mut(&id) {
             *again = true;

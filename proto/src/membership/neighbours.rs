@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn an_isolated_node_does_not_dial_everybody() {
+    fn an_isolated_node_does_not_dial_the_whole_cluster() {
         let all: BTreeSet<NodeId> = (0..1000).map(node).collect();
         assert!(chosen_by(node(7), 1000, 16, &all).len() <= 18 * (1 + MAX_SUBSTITUTES));
     }

@@ -12,7 +12,7 @@ const MIN_RUN: Duration = Duration::from_secs(25);
 /// A longer pause ends a run: the peer is gone in both directions.
 const MAX_PAUSE: Duration = Duration::from_secs(15);
 
-/// Who opened the connection that an exchange used.
+/// Which side opened the connection that an exchange used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// The peer.
@@ -62,7 +62,7 @@ impl OneWay {
     }
 
     /// Whether the last two exchanges had the same direction. Gossip with such a peer must not pause.
-    pub(crate) fn is_lopsided(&self, peer: NodeId) -> bool {
+    pub(crate) fn is_unidirectional(&self, peer: NodeId) -> bool {
         self.0.get(&peer).is_some_and(|run| run.is_repeated)
     }
 
@@ -90,11 +90,11 @@ mod tests {
     }
 
     #[test]
-    fn two_exchanges_in_one_direction_are_lopsided_even_after_a_pause() {
+    fn two_exchanges_in_one_direction_are_unidirectional_even_after_a_pause() {
         let (mut links, at) = (OneWay::default(), Duration::from_secs);
         let mut record = |direction, second| {
             links.record(PEER, direction, at(second));
-            links.is_lopsided(PEER)
+            links.is_unidirectional(PEER)
         };
         assert!(!record(Direction::Outbound, 0));
         assert!(record(Direction::Outbound, 60));

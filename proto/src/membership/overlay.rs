@@ -1,4 +1,4 @@
-//! What sparse gossip remembers between rounds.
+//! The state of sparse gossip between rounds.
 
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Progress;

@@ -1,7 +1,7 @@
-//! Leaves out the exchanges of full gossip that could bring no news (`common/docs/gossip.md`, "Idle clusters").
+//! Skips redundant exchanges in full gossip (`common/docs/gossip.md`, "Idle clusters").
 //!
-//! Storage nodes push what changes, so a peer that agreed with this member need not be called until this member's state changes.
-//! Nobody can call a gateway, so it keeps asking its nearest node.
+//! Storage nodes push their changes, so a peer that is in sync need not be called until this member's state changes. A gateway accepts no calls,
+//! so it keeps polling its nearest node.
 
 use super::Membership;
 use super::snapshot::Snapshot;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 impl Membership {
     pub(super) fn snapshot(&self) -> Snapshot {
-        let (entries, _) = self.lists_unless(&[]);
+        let (entries, _) = self.entries_unless_equal(&[]);
         let (env, roster) = (self.cluster.env(), self.cluster.pool().trust().digest());
         let (epoch, staged) = (self.cluster.layout().epoch, self.staged_digest.lock().clone());
         let state = (entries.peers, entries.progress, entries.forgotten, epoch, staged, roster);
@@ -37,19 +37,20 @@ impl Membership {
         let (now, connected) = (self.snapshot(), self.connected_nodes());
         let polled = connected.first().filter(|_| self.me.is_none());
         let one_way = self.one_way.lock();
-        let mut agreed = self.agreed.lock();
-        if !agreed.is_empty() {
+        let mut in_sync = self.in_sync.lock();
+        if !in_sync.is_empty() {
             // A peer that was not called must not count as one that does not answer.
             self.answered.store(true, Ordering::Relaxed);
         }
-        agreed.retain(|peer, then| connected.contains(peer) && then.still_holds(&now));
-        planned
-            .retain(|peer| !agreed.contains_key(peer) || polled == Some(peer) || one_way.is_lopsided(*peer));
+        in_sync.retain(|peer, then| connected.contains(peer) && then.still_holds(&now));
+        planned.retain(|peer| {
+            !in_sync.contains_key(peer) || polled == Some(peer) || one_way.is_unidirectional(*peer)
+        });
         planned
     }
 
     /// Makes every exchange due.
-    pub(super) fn forget_agreements(&self) {
-        self.agreed.lock().clear();
+    pub(super) fn clear_in_sync(&self) {
+        self.in_sync.lock().clear();
     }
 }

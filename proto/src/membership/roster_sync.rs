@@ -16,12 +16,12 @@ impl Membership {
         let (this, trust) = (self.clone(), self.cluster.pool().trust().clone());
         self.cluster.env().spawn("roster changes", async move {
             let on_change = || {
-                this.share_keys();
+                this.distribute_keys();
                 let nodes = this.peers.lock().keys().copied().collect();
                 this.update_pool(nodes);
                 this.gossip_now();
             };
-            this.share_keys();
+            this.distribute_keys();
             this.cluster.pool().trust().watch_roster(on_change).await;
         });
         self.cluster.env().spawn("save the roster", async move {
@@ -39,8 +39,8 @@ impl Membership {
         });
     }
 
-    fn share_keys(&self) {
-        if let Err(error) = self.cluster.pool().trust().share_keys(&*self.cluster.env().entropy) {
+    fn distribute_keys(&self) {
+        if let Err(error) = self.cluster.pool().trust().distribute_keys(&*self.cluster.env().entropy) {
             tracing::warn!(%error, "cannot share the cluster's keys with a new gateway");
         }
     }

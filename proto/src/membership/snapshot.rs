@@ -1,4 +1,4 @@
-//! How long an agreement between two members lasts.
+//! Decides how long a peer counts as in sync after an exchange.
 
 use hayloft_common::hash::Hash;
 use std::time::Duration;
@@ -11,14 +11,14 @@ const MAX_CLOCK_STEP: Duration = Duration::from_millis(500);
 /// A member's state when it began an exchange.
 #[derive(Clone, Copy)]
 pub(super) struct Snapshot {
-    /// Of everything that gossip spreads.
+    /// Covers everything that gossip spreads.
     pub(super) digest: Hash,
     pub(super) at: Duration,
     pub(super) wall_ms: u64,
 }
 
 impl Snapshot {
-    /// Whether an agreement with a peer, reached in this state, spares an exchange in the state `now`.
+    /// Whether a peer that was in sync with this state needs no exchange in the state `now`.
     pub(super) fn still_holds(&self, now: &Self) -> bool {
         let age = now.at.saturating_sub(self.at);
         let expected_ms = self.wall_ms.saturating_add(age.as_millis() as u64);

@@ -12,14 +12,14 @@ use std::time::Duration;
 
 /// The first release that understands a [`Cursor`].
 const FIRST_RELEASE: Release = Release(0, 3);
-/// Between exchanges with a random node, which join groups that have lost all their neighbours in each other.
+/// The interval between exchanges with a random node. They reconnect groups that have no neighbours left in each other.
 const EXPLORE_INTERVAL: Duration = Duration::from_mins(1);
-/// Between updates of the progress figures that only operators read.
-const FIGURES_INTERVAL: Duration = Duration::from_secs(30);
+/// The interval between updates of the progress counters that only operators read.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a node keeps connections to all others after a caller last reported that it needs a bridge.
 const BRIDGED_FOR: Duration = Duration::from_secs(30);
 
-/// What a request contained, for judging its reply.
+/// What a request contained, which is needed to interpret its reply.
 #[derive(Clone, Copy)]
 pub(super) struct Sent {
     pub(super) cursor: Cursor,
@@ -109,7 +109,7 @@ impl Membership {
         let decisive = |progress: &Progress| (progress.incarnation, progress.epoch, progress.synced);
         let mut overlay = self.overlay.lock();
         let is_due = overlay.published.is_none_or(|(last, at)| {
-            decisive(&last) != decisive(&me.progress) || now.saturating_sub(at) >= FIGURES_INTERVAL
+            decisive(&last) != decisive(&me.progress) || now.saturating_sub(at) >= PROGRESS_INTERVAL
         });
         if is_due {
             overlay.published = Some((me.progress, now));
@@ -162,23 +162,24 @@ impl Membership {
         (entries, Cursor { journal: name, position, digest, is_bridged: false })
     }
 
-    /// Notes how far both sides have read, after the reply's entries were merged.
+    /// Records how far both sides have read. Called after the reply's entries were merged.
     pub(super) fn advance_link(&self, peer: NodeId, sent: Sent, known: &[u8]) {
         let mut overlay = self.overlay.lock();
-        let Some(told) = Cursor::decode(known).filter(|_| sent.cursor.position != Cursor::OWN_ENTRIES) else {
+        let Some(reported) = Cursor::decode(known).filter(|_| sent.cursor.position != Cursor::OWN_ENTRIES)
+        else {
             overlay.links.remove(&peer);
             return;
         };
         let journal = self.journal.lock();
-        let pushed = if told.digest == journal.digest() {
+        let pushed = if reported.digest == journal.digest() {
             journal.head()
-        } else if told.journal == sent.cursor.journal || told.digest == sent.cursor.digest {
+        } else if reported.journal == sent.cursor.journal || reported.digest == sent.cursor.digest {
             sent.head
         } else {
             // The peer is new or has restarted.
             0
         };
-        overlay.links.insert(peer, Link { journal: told.journal, pulled: told.position, pushed });
+        overlay.links.insert(peer, Link { journal: reported.journal, pulled: reported.position, pushed });
     }
 
     /// Whether the latest reply showed that `peer` needs the whole journal.
@@ -186,7 +187,7 @@ impl Membership {
         self.overlay.lock().links.get(&peer).is_some_and(|link| link.pushed == 0)
     }
 
-    pub(super) fn note_outcome(&self, peer: NodeId, answered: bool) {
+    pub(super) fn record_outcome(&self, peer: NodeId, answered: bool) {
         let mut overlay = self.overlay.lock();
         if !answered {
             overlay.silent.insert(peer);

@@ -1,6 +1,6 @@
-//! A gateway reports its traffic to the storage node on its machine, so that both share one rate limit and repair yields to its clients.
+//! A gateway reports its traffic to the storage node on its machine, so that one rate limit covers both and repair yields to clients.
 //!
-//! The gateway keeps the limit by itself too. Without a node, or when a report fails, it merely has all of the limit.
+//! The gateway also enforces the limit itself. Without a local node, or when a report fails, it can use the whole limit.
 
 use crate::cluster::Cluster;
 use crate::message::flow::ReportUsage;
@@ -23,7 +23,7 @@ pub async fn run(cluster: Arc<Cluster>) {
         if upload.bytes + download.bytes == 0 {
             continue;
         }
-        let Some(node) = cluster.node_beside() else { continue };
+        let Some(node) = cluster.colocated_node() else { continue };
         match cluster.call(node, &ReportUsage { upload, download }, Body::empty(), DEADLINE).await {
             Ok((pause, _)) => {
                 flow.pause([pause.upload_micros, pause.download_micros].map(Duration::from_micros));

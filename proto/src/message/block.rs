@@ -16,7 +16,7 @@ pub struct PutBlock {
     pub block: Hash,
     /// A block reference row for this block.
     pub reference: RowBytes,
-    /// The node that the sender would ask for the block: it keeps the bytes in memory as long as there is room.
+    /// The node from which the sender would read the block. That node caches the block while it has memory to spare.
     #[serde(default)]
     pub reader: Option<NodeId>,
     /// The rows, already sealed, that will be written next if this is an object's only block (`common/docs/single-block.md`).
@@ -30,8 +30,8 @@ impl PutBlock {
     }
 }
 
-/// Answered when the node has stored, at the epoch of this request, the block whose put brought the rows with this digest. `NotFound`
-/// after a few seconds.
+/// Waits until the node has stored, at this request's epoch, the block whose put carried the rows with this digest. Fails with `NotFound` after
+/// a few seconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AwaitBlock {
     pub write: Hash,
@@ -46,15 +46,15 @@ pub struct WriteAfterBlock {
     pub stored_on: Vec<NodeId>,
 }
 
-/// Stores the block in the body, its reference, and the rows of the object that it makes up, all or nothing: for a node that is to
-/// hold all of them. Durable when answered; if one of the rows is outdated, nothing is written.
+/// Atomically stores a single-block object on a node that is a replica of all its parts: the block in the body, its reference, and the object's
+/// rows. Durable when answered. If one of the rows is outdated, nothing is written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutWhole {
     pub put: PutBlock,
     pub write: WriteRows,
 }
 
-/// As [`PutBlock`], and the node passes the block on, behind its answer, to others that keep it too.
+/// As [`PutBlock`], and after replying the node relays the block to the replicas in `others`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PassBlock {
     pub put: PutBlock,
@@ -63,7 +63,7 @@ pub struct PassBlock {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PassBlockReply {
-    /// It does. A node that has too much to pass on already says no: then the sender does it.
+    /// Whether the node relays the block. A node with a large backlog declines, which leaves that to the sender.
     pub passes: bool,
 }
 
@@ -97,14 +97,14 @@ pub struct GetBlock {
     pub block: Hash,
 }
 
-/// Asks where the envelope of a block lies, for a caller on the same machine who can read it himself. `NotFound` if the node has no
-/// whole copy; `Unsupported` if it does not lie in a file.
+/// Asks for the file location of a block's envelope, so that a caller on the same machine can read it directly. `NotFound` if the node has no
+/// whole copy; `Unsupported` if it is not stored in a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindBlock {
     pub block: Hash,
 }
 
-/// A place that held the envelope just now. By the time it is read another block may lie there, or nothing.
+/// The envelope's location at the time of the reply. By the time it is read, it may hold another block, or nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundBlock {
     pub file: String,
@@ -114,8 +114,8 @@ pub struct FoundBlock {
     pub crc: u32,
 }
 
-/// Fetches some bytes of a block, `from..to` of the plain ones: the reply's body is the verified slice (`common::slice`).
-/// Fails as [`GetBlock`] does, as a bad request where there is no such slice, and as `Unsupported` if the node's fragment lacks the bytes.
+/// Fetches the bytes `from..to` of a block's plain data: the reply's body is the verified slice (`common::slice`). Fails as [`GetBlock`] does,
+/// as a bad request if there is no such slice, and as `Unsupported` if the node's fragment lacks the bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetSlice {
     pub block: Hash,
@@ -136,7 +136,7 @@ pub struct ShowShares {
     pub blocks: Vec<(Hash, Hash)>,
 }
 
-/// Most blocks of one [`ShowShares`].
+/// The maximum number of blocks in one [`ShowShares`].
 pub const MAX_SHOWN: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,7 +166,7 @@ pub struct Spool {
     pub limit: u64,
 }
 
-fn seal_whole(whole: &PutWhole, keys: &Keys) -> Result<Option<PutWhole>, CodecError> {
+fn seal_put_whole(whole: &PutWhole, keys: &Keys) -> Result<Option<PutWhole>, CodecError> {
     Ok(seal_write(&whole.write, keys)?.map(|write| PutWhole { put: whole.put.clone(), write }))
 }
 
@@ -189,4 +189,4 @@ message!(FindBlock => FoundBlock, 27, Small, epoch: true, from: Gateways);
 message!(ShowShares => ShowSharesReply, 28, Bulk, epoch: true, from: Layout);
 message!(AwaitBlock => (), 29, Small, epoch: true, from: Layout);
 message!(WriteAfterBlock => WriteRowsReply, 30, Small, epoch: true, from: Gateways, seal: seal_after_block);
-message!(PutWhole => WriteRowsReply, 26, Bulk, epoch: true, from: Gateways, seal: seal_whole);
+message!(PutWhole => WriteRowsReply, 26, Bulk, epoch: true, from: Gateways, seal: seal_put_whole);

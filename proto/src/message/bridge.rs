@@ -5,11 +5,11 @@ use hayloft_common::id::NodeId;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
-/// A random number with which one TCP connection to a bridge says which end of which bridged connection it is.
+/// A random number that identifies a TCP connection to a bridge as one end of a particular bridged connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ticket(pub ByteArray<16>);
 
-/// A long poll of a node at a bridge. It is answered when somebody wants to connect to that node.
+/// A node's long poll at a bridge. It is answered when a member wants to connect to that node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AwaitCallers {}
 

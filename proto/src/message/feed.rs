@@ -37,7 +37,7 @@ impl Shard {
     }
 }
 
-/// Merges `raise` into the feed's marks durably, and then reads the events that are dated after `after`, up to `raise.sealed`.
+/// Merges `raise` into the feed's marks durably, and then reads the events dated after `after`, up to the fence (`raise.sealed`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadEvents {
     pub shard: Shard,
@@ -60,7 +60,7 @@ pub struct EventPage {
     pub events: Vec<StoredEvent>,
     /// The page has all events of this node up to this date.
     pub end: u64,
-    /// The date of the node's newest event, sealed or not. Zero if it has none.
+    /// The date of the node's newest event, even if it is beyond the fence. Zero if it has none.
     pub newest: u64,
     pub marks: Marks,
 }

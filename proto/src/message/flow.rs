@@ -1,4 +1,4 @@
-//! How the processes of one machine share its rate limits.
+//! The messages that apply one rate limit to all processes of a machine.
 
 use super::message;
 use serde::{Deserialize, Serialize};

@@ -1,12 +1,11 @@
 //! K2V items: inserts, reads, listings of partition keys, and watches for pollers.
 //!
-//! Nobody speaks these messages but [`crate::quorum::k2v`] (what gateways call) and the storage nodes:
-//! - Gateways write rows to all replicas (`WriteRows`, mode `Put`). Those of release 0.1 send [`InsertK2v`] to one node that
-//!   holds the items' partitions: it makes the dots, commits, and spreads the merged rows to write quorums before it answers.
+//! Only [`crate::quorum::k2v`] (on gateways) and the storage nodes use these messages:
+//! - Gateways write rows to all replicas (`WriteRows`, mode `Put`). Those of release 0.1 send [`InsertK2v`] to one replica of the items'
+//!   partitions, which assigns the dots, commits, and replicates the merged rows to write quorums before it replies.
 //! - Reads go to read quorums, whose answers are merged: [`ReadK2vItems`], [`ReadK2vRange`].
-//! - [`ReadK2vIndex`] and [`ReadK2vTotals`] go to all nodes, since a bucket's partition keys lie on all of them.
-//! - [`WatchK2v`] says what a gateway waits for at a node, [`PollK2v`] waits. What fired is read again from a quorum: a
-//!   watch only wakes up.
+//! - [`ReadK2vIndex`] and [`ReadK2vTotals`] go to all nodes, because a bucket's partition keys are spread over all of them.
+//! - [`WatchK2v`] registers watches at a node, and [`PollK2v`] waits for them. A watch is only a wake-up: the gateway then reads from a quorum.
 
 use super::message;
 use hayloft_common::id::BucketId;
@@ -22,13 +21,13 @@ use serde_bytes::ByteBuf;
 pub struct K2vInsert {
     pub partition_key: String,
     pub sort_key: String,
-    /// What the client has seen: superseded by this write.
+    /// The causal context of the values that the client has seen. This write supersedes them.
     pub seen: Context,
     pub value: Option<bytes::Bytes>,
 }
 
-/// Writes items of partition keys that the node holds; durable on write quorums when answered. Asking twice may write a
-/// value twice, as concurrent ones.
+/// Writes items of partition keys that the node holds. Durable on write quorums when answered. A retry may store a value twice, as concurrent
+/// values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InsertK2v {
     pub bucket: BucketId,
@@ -36,15 +35,15 @@ pub struct InsertK2v {
     pub items: Vec<K2vInsert>,
 }
 
-/// Most items of one [`InsertK2v`], and most sort keys of one [`ReadK2vItems`].
+/// The maximum number of items in one [`InsertK2v`], and of sort keys in one [`ReadK2vItems`].
 pub const MAX_K2V_INSERTS: usize = 1000;
 
 /// Why an item was not written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum K2vRefusal {
-    /// Its concurrent values would be too large together, or too many: read it, merge them, and write with the token.
+    /// Its concurrent values would be too large or too many. The client must read and merge them, and write with the causality token.
     TooLarge,
-    /// The token names times that leave no room above them, or more writers than any server's.
+    /// The causality token has times too high to be exceeded, or more writers than a server would put in one.
     Token,
 }
 
@@ -65,8 +64,7 @@ pub struct ReadK2vItems {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadK2vItemsReply {
-    /// Encoded rows (`K2vItemRow`) in the order asked for, tombstones included. May end early, when there are many bytes:
-    /// ask for the others again.
+    /// Encoded rows (`K2vItemRow`) in request order, tombstones included. A large reply may end early; the caller then requests the rest.
     pub rows: Vec<Option<ByteBuf>>,
 }
 
@@ -76,15 +74,15 @@ pub struct ReadK2vRange {
     pub bucket: BucketId,
     pub partition_key: String,
     pub range: KeyRange,
-    /// Most rows to answer with; the node may answer with fewer and `next`.
+    /// The maximum number of rows. The node may return fewer, with `next`.
     pub limit: u32,
-    /// Rows that are not wanted here are given by their hash only: they may be wanted when another node's differs.
+    /// The filter. Rows that it excludes are returned as hashes, because the merged row may match if another replica's differs.
     pub want: Want,
-    /// Tell apart what the marker has seen.
+    /// If set, the reply distinguishes the rows that this marker has seen.
     pub marker: Option<Marker>,
 }
 
-/// Which rows are wanted.
+/// The filter of a range read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Want {
     /// All, tombstones included.
@@ -93,8 +91,8 @@ pub enum Want {
     Live,
     /// Those with several distinct values.
     Conflicts,
-    /// Those that the marker has not seen. What it has seen is left out altogether if the marker knows this node's log;
-    /// if not, nothing is known to be seen.
+    /// Those that the marker has not seen. Seen rows are omitted entirely if the marker has a position in this node's log. Otherwise all rows
+    /// count as unseen.
     Unseen,
 }
 
@@ -103,7 +101,7 @@ pub struct K2vEntry {
     #[serde(with = "serde_bytes")]
     pub sort_key: Vec<u8>,
     pub row: K2vEntryRow,
-    /// The marker says that this node's row, as it is, was delivered.
+    /// According to the marker, this state of the row has been delivered.
     pub seen: bool,
 }
 
@@ -119,16 +117,16 @@ pub enum K2vEntryRow {
 pub struct ReadK2vRangeReply {
     /// In the order of the range.
     pub entries: Vec<K2vEntry>,
-    /// Complete up to this sort key, which is the first left out; `None`: to the end of the range.
+    /// The first sort key that the page does not cover. `None` at the end of the range.
     pub next: Option<ByteBuf>,
-    /// The node's log, and the position up to which the answer holds all of the range.
+    /// The node's log, and the position up to which the reply includes all changes of the range.
     pub log: LogId,
     pub position: u64,
-    /// The marker knows this node's log.
+    /// The marker has a position in this node's log.
     pub known: bool,
-    /// Items named in the marker that this node has as new as the marker says, or newer: by their index there.
+    /// The indexes of the marker's items that are at least as new on this node as in the marker.
     pub caught_up: Vec<u32>,
-    /// A deletion that the marker may not have seen is forgotten.
+    /// A deletion that the marker may not have seen has been garbage collected.
     pub expired: bool,
 }
 
@@ -140,7 +138,7 @@ pub struct ReadK2vIndex {
     pub limit: u32,
 }
 
-/// What a node counts of a partition key, or of all those of a bucket in one partition. Deleted items do not count.
+/// A node's counters for one partition key, or for all of a bucket's in one partition. Deleted items do not count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct K2vCounts {
     /// Items with at least one value.
@@ -149,7 +147,7 @@ pub struct K2vCounts {
     pub conflicts: u64,
     /// Distinct values, deletions not counted.
     pub values: u64,
-    /// Bytes of those.
+    /// The total size of those values.
     pub bytes: u64,
 }
 
@@ -158,11 +156,11 @@ pub struct ReadK2vIndexReply {
     pub entries: Vec<(String, K2vCounts)>,
     /// As in [`ReadK2vRangeReply::next`], a partition key.
     pub next: Option<ByteBuf>,
-    /// Partitions that the node should hold, but has no complete copy of: the answer does not speak for them.
+    /// Partitions that are assigned to the node but incomplete there. The reply does not cover them.
     pub refused: Vec<Partition>,
 }
 
-/// What a bucket's items come to, by partition, on the node.
+/// Reads the node's totals of a bucket's items, by partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadK2vTotals {
     pub bucket: BucketId,
@@ -170,16 +168,16 @@ pub struct ReadK2vTotals {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadK2vTotalsReply {
-    /// Partitions in which there are any.
+    /// Only partitions that have items.
     pub totals: Vec<(Partition, K2vCounts)>,
     /// As in [`ReadK2vIndexReply::refused`].
     pub refused: Vec<Partition>,
 }
 
-/// Something to wait for.
+/// A watch on an item or a range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct K2vWatch {
-    /// The gateway's number for it.
+    /// Assigned by the gateway.
     pub id: u64,
     pub bucket: BucketId,
     pub partition_key: String,
@@ -188,21 +186,19 @@ pub struct K2vWatch {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum K2vWatched {
-    /// An item that is newer than this.
+    /// Fires when the item is newer than `seen`.
     Item { sort_key: String, seen: Context },
     /// Any change in the range that the marker has not seen.
     Range { range: KeyRange, marker: Marker },
 }
 
-/// Adds watches to a session and takes others off. A watch fires once, at once if there is news already, and is gone then.
-/// A session begins with its first message and ends a minute after the last [`PollK2v`], or when the node's layout epoch
-/// changes.
+/// Adds and removes watches of a session. A watch fires once, immediately if the change has already happened, and is then removed. A session
+/// begins with its first message. It ends a minute after the last [`PollK2v`], or when the node's layout epoch changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchK2v {
     /// Drawn at random by the gateway.
     pub session: u64,
-    /// False: refuse (`NotFound`) if the node does not know the session (any more), so that nothing that was watched
-    /// before is forgotten in silence.
+    /// Whether this message starts the session. If not, an unknown session fails with `NotFound`, so that watches are never lost silently.
     pub begins: bool,
     /// At most [`MAX_K2V_WATCHES`].
     pub add: Vec<K2vWatch>,
@@ -211,15 +207,15 @@ pub struct WatchK2v {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchK2vReply {
-    /// Watches of partition keys that the node has no complete copy of: they are not kept.
+    /// Watches that were not registered, because the node has no complete copy of their partition.
     pub refused: Vec<u64>,
 }
 
-/// Most watches added or removed by one [`WatchK2v`].
+/// The maximum number of watches that one [`WatchK2v`] adds or removes.
 pub const MAX_K2V_WATCHES: usize = 256;
 
-/// Waits for watches of a session to fire; answers with none after half a minute. `NotFound`: no such session (any more).
-/// Several may wait at once: each firing is told to one of them.
+/// Waits for watches of a session to fire, and returns none after 30 seconds. `NotFound` if the session is unknown or has ended. Several polls
+/// may wait at once; each fired watch is reported to one of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PollK2v {
     pub session: u64,

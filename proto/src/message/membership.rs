@@ -1,4 +1,4 @@
-//! Who is there, which layout is in force, and how the next one is agreed on.
+//! The messages of gossip, layout consensus and status reports.
 
 use super::block::ShareStats;
 use super::message;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 /// The higher counter wins.
 pub type Forgotten = BTreeMap<NodeId, u64>;
 
-/// What is known of a storage node, passed on by gossip.
+/// A storage node's description, which gossip spreads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerInfo {
     pub id: NodeId,
@@ -25,21 +25,20 @@ pub struct PeerInfo {
     pub hostname: String,
     /// Version of the program.
     pub program: String,
-    /// Rises at every start of the node and whenever it changes what it says of itself: the higher one holds.
+    /// Increases at every start of the node and whenever this description changes. The higher one wins.
     pub incarnation: u64,
 }
 
-/// One round of gossip: what the sender knows, for what the receiver knows. What both know alike does not travel.
+/// One gossip exchange: the sender's state, answered with the receiver's. State that both have is omitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exchange {
-    /// Storage nodes known to the sender, itself among them if it is one. None, and no progress, if the receiver said last that it
-    /// knows the same.
+    /// The storage nodes that the sender knows, including itself. Empty, as is `progress`, if the receiver's last digest matched the sender's.
     pub peers: Vec<PeerInfo>,
     pub epoch: u64,
     /// Blake3 of the staged changes: they are sent back only if they differ.
     #[serde(with = "serde_bytes")]
     pub staged_digest: Vec<u8>,
-    /// How far the storage nodes are with the change of layout, as far as the sender knows.
+    /// Each storage node's progress with the layout change, as known to the sender.
     #[serde(default)]
     pub progress: Acks,
     /// Digest of all peers and progress that the sender knows. In sparse gossip it is a cursor of 25 bytes, and the lists in the request
@@ -57,7 +56,7 @@ pub struct ExchangeReply {
     pub layout: Option<ActiveLayout>,
     /// The replier's epoch.
     pub epoch: u64,
-    /// If they differ.
+    /// Present if they differ from the caller's.
     pub staged: Option<StagedChanges>,
     /// The replier's wall clock, in milliseconds since the epoch: the median of all is the cluster's time.
     #[serde(default)]
@@ -65,7 +64,7 @@ pub struct ExchangeReply {
     /// As in [`Exchange`].
     #[serde(default)]
     pub progress: Acks,
-    /// Digest of all that the replier knows. If the asker's is the same, peers and progress are left out.
+    /// The digest of the replier's peers and progress. If the caller's is the same, both lists are omitted.
     #[serde(default, with = "serde_bytes")]
     pub known: Vec<u8>,
     #[serde(default, skip_serializing_if = "Notices::is_empty")]
@@ -76,7 +75,7 @@ pub struct ExchangeReply {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notices {
     pub forgotten: Forgotten,
-    /// Those that are connected to the replier itself. They are not passed on, so no report outlives its connection.
+    /// The old gateways connected to the replier itself. Reports are not forwarded, so none outlives its connection.
     pub old_gateways: Vec<OldGateway>,
     /// The digest of the replier's roster, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -104,27 +103,27 @@ pub struct StageChanges {
     pub staged: StagedChanges,
 }
 
-/// Phase one of agreeing on the layout of an epoch.
+/// Phase 1 (prepare) of the consensus on an epoch's layout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrepareLayout {
     pub epoch: u64,
     pub ballot: Ballot,
 }
 
-/// Phase two.
+/// Phase 2 (accept).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcceptLayout {
     pub ballot: Ballot,
     pub layout: ActiveLayout,
 }
 
-/// A layout that has been agreed on: adopt it, durably, unless a later one is known.
+/// Announces a decided layout. The receiver adopts it durably, unless it has a later one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LearnLayout {
     pub layout: ActiveLayout,
 }
 
-/// Which partitions hold rows or blocks here.
+/// Asks which partitions have rows or blocks on the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadInventory {}
 
@@ -133,7 +132,7 @@ pub struct Inventory {
     pub partitions: Vec<Partition>,
 }
 
-/// How a node is.
+/// Asks for a node's status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadStatus {}
 
@@ -153,10 +152,9 @@ pub struct NodeStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ToFetch {
     pub blocks: u64,
-    /// How long that takes at the present rate.
+    /// The estimated time at the current rate.
     pub secs: Option<u64>,
-    /// Those of them, in partitions with shares, that were on a failed disk or that it has tried to fetch in vain. It leaves out
-    /// [`NodeReport::lost_blocks`].
+    /// How many of them, in partitions with shares, were on a failed disk or could not be fetched. Excludes [`NodeReport::lost_blocks`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stuck: Option<u64>,
 }
@@ -287,7 +285,7 @@ pub struct BandwidthReport {
     pub upload: LimitedRate,
     pub download: LimitedRate,
     pub is_file_invalid: bool,
-    /// Of a gateway: the storage node on its machine reports this traffic too.
+    /// For a gateway: the storage node on its machine reports this traffic too.
     pub is_counted_by_node: bool,
 }
 
@@ -301,7 +299,7 @@ pub struct LimitedRate {
 /// A gateway's requests, by wall-clock time since the epoch divided by `gateways::STEP`.
 pub type TrafficSamples = BTreeMap<u64, RequestTotals>;
 
-/// What a gateway says of itself.
+/// A gateway's description of itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayInfo {
     pub id: NodeId,
@@ -332,7 +330,7 @@ pub struct ListGateways {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayRecord {
     pub info: GatewayInfo,
-    /// Since its last announcement.
+    /// The time since its last announcement.
     pub silent_secs: u64,
     pub traffic: TrafficSamples,
     /// As of its last announcement.

@@ -1,8 +1,8 @@
-//! What nodes say to one another: one type per request, with its reply, number and class.
+//! The RPC messages: one type per request, with its reply, method number and class.
 //!
-//! A request travels as a [`Head`]: the sender's layout epoch, then the message. Numbers are never reused;
-//! fields may be appended with `#[serde(default)]` (an older receiver passes them over), anything else takes a new
-//! number, so that version N talks to N−1. Who serves a message: [`crate::transport::server::Handler`] of the storage node.
+//! A request is sent as a [`Head`]: the sender's layout epoch, then the message. So that version N can talk to N−1, numbers are never reused,
+//! and fields may only be appended, with `#[serde(default)]` (an older receiver skips them). Any other change takes a new number. The storage
+//! node's [`crate::transport::server::Handler`] serves the messages.
 
 pub mod block;
 pub mod bridge;
@@ -43,7 +43,7 @@ pub enum Senders {
     Members,
 }
 
-/// A request and how it is to be handled.
+/// A request type and its properties.
 pub trait Message: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Names the request on the wire; never reused.
     const METHOD: u16;
@@ -54,7 +54,7 @@ pub trait Message: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// (`common/docs/design.md`, "Layout").
     const CHECKS_EPOCH: bool;
     const SENDERS: Senders;
-    /// Whether asking twice does no more than asking once, so that it may be retried and hedged.
+    /// Whether repeating it has no further effect, so that it may be retried and hedged.
     const IDEMPOTENT: bool = true;
     /// Whether the request or its reply holds rows, so that a gateway needs the cluster's keys for it.
     const HAS_ROWS: bool = false;
@@ -71,14 +71,14 @@ pub trait Message: Serialize + DeserializeOwned + Send + Sync + 'static {
     }
 }
 
-/// What stands before a message's body.
+/// The part of a request that precedes its streamed body.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Head<M> {
     pub epoch: u64,
     pub message: M,
 }
 
-/// A message that can't be read: an unknown form, or damage.
+/// A message cannot be decoded: its format is unknown, or it is corrupt.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: cannot decode the message: {reason}")]
 pub struct MessageError {
@@ -93,7 +93,7 @@ pub fn encode_request<M: Message>(epoch: u64, message: &M) -> Bytes {
     encode(&Borrowed(epoch, message))
 }
 
-/// Reads a request.
+/// Decodes a request.
 pub fn decode_request<M: Message>(bytes: &[u8]) -> Result<Head<M>, MessageError> {
     decode(M::NAME, bytes)
 }
@@ -103,7 +103,7 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
     hayloft_common::codec::msgpack(&[], value).into()
 }
 
-/// Reads a reply; `what` names it in errors.
+/// Decodes a reply. `what` names it in errors.
 pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, MessageError> {
     newer::reader(bytes).read().map_err(|e| MessageError { what, reason: e.to_string() })
 }
@@ -148,7 +148,7 @@ mod tests {
     use hayloft_common::schema::TableId;
 
     #[test]
-    fn a_request_reads_back_and_damage_is_named() {
+    fn a_request_round_trips_and_a_decode_error_names_the_message() {
         let request = ReadRow { table: TableId::Object, partition_key: vec![1], sort_key: vec![2, 3] };
         let bytes = encode_request(7, &request);
         let head: Head<ReadRow> = decode_request(&bytes).unwrap();

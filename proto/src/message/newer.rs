@@ -1,19 +1,18 @@
-//! Reads messages of a later release: of every struct, the fields that were appended since are passed over.
+//! Forward compatibility: decodes messages of a later release by skipping the fields that it has appended to any struct.
 //!
-//! Structs travel as arrays of their fields. Serde fills in what an older sender leaves out (`#[serde(default)]`); of an array
-//! that is longer than the struct is here, the rest is dropped.
+//! Structs are encoded as arrays of their fields. Serde fills in the fields that an older sender omits (`#[serde(default)]`), and this reader
+//! drops the extra elements that a newer one sends.
 //!
-//! Only for messages. A stored row that was read so and written back would lose what it carries; those have their
-//! format byte ([`hayloft_common::codec`]). Layouts and changes to them travel as they are, and are stored by who gets them:
-//! of these nothing is passed over.
+//! This is only for messages. A stored row that was decoded this way and written back would lose data, so rows have a format byte instead
+//! ([`hayloft_common::codec`]). Layouts and staged changes are stored by their receiver, so they are decoded strictly even inside a message.
 
 use hayloft_common::codec::Reader;
 
-/// What is stored as it was read.
-const KEPT: [&str; 3] = ["ActiveLayout", "Layout", "StagedChanges"];
+/// The types that the receiver stores, in which unknown fields are an error.
+const STRICT_TYPES: [&str; 3] = ["ActiveLayout", "Layout", "StagedChanges"];
 
 pub(super) fn reader(bytes: &[u8]) -> Reader<'_> {
-    Reader::lenient(bytes, &KEPT)
+    Reader::lenient(bytes, &STRICT_TYPES)
 }
 
 #[cfg(test)]
@@ -63,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_appended_by_a_later_release_are_passed_over_at_every_depth() {
+    fn fields_appended_by_a_later_release_are_skipped_at_every_depth() {
         let Today { parts, kinds, last } = today(|n| NewerPart(n, "text".into(), Some(vec![n; 3])));
         let more = vec!["new".to_owned()];
         let sent = encode(&Tomorrow { parts, kinds, last, more, still_more: Some(1.5) });
@@ -71,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn of_what_is_stored_as_it_came_nothing_is_passed_over() {
+    fn unknown_fields_of_stored_types_are_rejected() {
         #[derive(Serialize)]
         struct LaterChanges(BTreeMap<u8, u8>, Lww<Option<u8>>, bool);
         let parameters = Lww::new(Stamp::default(), None);

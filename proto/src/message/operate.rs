@@ -1,5 +1,4 @@
-//! What an operator asks of one storage node, through a gateway: its workers, repairs, blocks in trouble, snapshots,
-//! and whether everything it holds is as it should be.
+//! Operator commands that a gateway sends to one storage node: workers, repairs, resync errors, snapshots and verification.
 
 use super::message;
 use hayloft_common::hash::Hash;
@@ -21,11 +20,11 @@ pub struct WorkerInfo {
     pub errors_in_a_row: u32,
     /// The last error, and how long ago.
     pub last_error: Option<(String, u64)>,
-    /// Done and all of the present round.
+    /// The completed and total work of the current round.
     pub progress: Option<(u64, u64)>,
-    /// What is left of the round at its rate so far.
+    /// The estimated time left in the round, at its rate so far.
     pub eta_secs: Option<u64>,
-    /// Waiting to be done.
+    /// The length of its queue.
     pub queue: Option<u64>,
     /// Items and bytes since the node started.
     pub items: u64,
@@ -41,7 +40,7 @@ pub enum WorkerState {
     Paused,
 }
 
-/// The worker variables of the node: tranquility of each, scrub dates, what else can be read or set.
+/// Reads the node's worker variables, such as each worker's tranquility and the scrub dates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadVariables {}
 
@@ -51,7 +50,7 @@ pub struct Variables {
     pub values: BTreeMap<String, String>,
 }
 
-/// Sets one variable; answers all.
+/// Sets one variable, and returns all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetVariable {
     pub name: String,
@@ -70,9 +69,9 @@ pub enum Repair {
     Tables,
     /// Compare references with the block index, both ways, and queue what differs.
     Blocks,
-    /// Ask of every reference whether its version is there.
+    /// Check that the version of every reference exists.
     Refs,
-    /// Count fingerprints and counters anew.
+    /// Recompute fingerprints and counters.
     Counters,
     /// Move blocks to the disks that should have them.
     Rebalance,
@@ -82,14 +81,14 @@ pub enum Repair {
     ScrubPause,
     ScrubResume,
     ScrubCancel,
-    /// Take the partitions that this node lost (its metadata was lost or put back) for complete as they are here. For when
-    /// no other node can complete them: what only those others held is given up.
+    /// Treat the local state of this node's lost partitions (its metadata was lost or restored) as complete. For use when no other node can
+    /// complete them: data that only those nodes held is given up.
     TrustLost,
-    /// Look for what no row and no block needs or is missing; see [`ReadFindings`].
+    /// Search for orphaned and missing rows and blocks; see [`ReadFindings`].
     Verify,
 }
 
-/// Blocks that could not be fetched or released lately.
+/// Lists the blocks that recently could not be fetched or released.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListBlockErrors {}
 
@@ -120,7 +119,7 @@ pub struct ReadBlockInfo {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockInfo {
     pub block: Hash,
-    /// Path of the disk and bytes there; none: no copy here.
+    /// The disk's path and the stored size. `None` if the node has no copy.
     pub location: Option<(String, u32)>,
     /// Whether that disk can be read.
     pub readable: bool,
@@ -137,14 +136,14 @@ pub struct ReferenceInfo {
     pub owner: BlockOwner,
 }
 
-/// Tries blocks again now; all that failed, or these. Answers how many.
+/// Retries all failed blocks now, or only `blocks`. Returns their number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryBlocks {
     pub all: bool,
     pub blocks: Vec<Hash>,
 }
 
-/// Writes a consistent copy of the metadata beside it.
+/// Writes a consistent snapshot of the metadata, next to the original.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakeSnapshot {}
 

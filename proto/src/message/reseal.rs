@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub enum Selection {
     /// Rows with anything that is sealed under an earlier generation, or not at all.
     OldRows,
-    /// Object versions whose blocks are not encrypted, and all parts, of which a node cannot tell.
+    /// Object versions whose blocks are not encrypted, and all parts, because a node cannot tell whether theirs are.
     PlainBlocks,
 }
 

@@ -1,5 +1,5 @@
-//! Reads of rows whose sender accepts that acknowledged writes may be missing. A node answers them also while it waits for a quorum
-//! to complete the uploads of before a crash (`common/docs/single-block.md`).
+//! Stale reads, whose sender accepts that acknowledged writes may be missing. A node answers them even while it waits for a quorum to complete
+//! the uploads that a crash interrupted (`common/docs/single-block.md`).
 
 use super::table::{ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, ReadRowReply};
 use super::{Message, message};

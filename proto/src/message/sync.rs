@@ -1,5 +1,5 @@
-//! What storage nodes say to one another to stay equal: fingerprints, rows that one of them lacks, tombstones that all
-//! hold, blocks that others hold, and work that one of them has done for all.
+//! Anti-entropy and garbage collection between storage nodes: fingerprints, missing rows, tombstones, block availability, and completed
+//! background work.
 
 use super::message;
 use hayloft_common::hash::Hash;
@@ -33,7 +33,7 @@ pub const MAX_TOTALS: usize = 64;
 pub struct Totals {
     /// One for each table and partition asked for that holds rows.
     pub totals: Vec<(TableId, Partition, RowSum)>,
-    /// Partitions that this node holds no complete copy of, or none: nothing is said of them.
+    /// Partitions of which this node has no complete copy. The reply does not cover them.
     pub refused: Vec<Partition>,
 }
 
@@ -49,19 +49,17 @@ pub struct LeavesReply {
     pub leaves: Vec<(u16, RowSum)>,
 }
 
-/// Rows of some leaves, in a range of keys, that the asker lacks: those whose hash begins with none of `have`. Barrier as
-/// for [`ReadTotals`].
+/// Fetches the rows that the caller lacks in some leaves and a key range: those whose hash prefix is not in `have`. It has the same barrier as
+/// [`ReadTotals`].
 ///
-/// The asker walks its own rows in order of key and names some thousands of them at a time, so that both sides read
-/// their rows once, however many there are.
+/// The caller scans its own rows in key order and lists a few thousand at a time, so that each side reads its rows only once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncRows {
     pub table: TableId,
     pub partition: Partition,
     /// At most all 1,024.
     pub leaves: Vec<u16>,
-    /// The first 8 bytes (little-endian) of the hashes of the asker's rows in those leaves and between those keys.
-    /// At most [`MAX_HAVE`].
+    /// The first 8 bytes (little-endian) of the hashes of the caller's rows in those leaves and that range. At most [`MAX_HAVE`].
     pub have: Vec<u64>,
     /// Stored keys from this one on (`None`: from the first), up to `to` (excluded; `None`: to the last).
     pub from: Option<ByteBuf>,
@@ -75,7 +73,7 @@ pub const MAX_HAVE: usize = 16 << 10;
 pub struct SyncRowsReply {
     /// Encoded rows with their details.
     pub rows: Vec<ByteBuf>,
-    /// The stored key to go on from; `None`: that was all of the range.
+    /// The stored key at which the next page starts. `None` at the end of the range.
     pub next: Option<ByteBuf>,
 }
 
@@ -118,7 +116,7 @@ impl HaveBlocksReply {
     }
 }
 
-/// A place among a node's packed blocks. They are gone through disk by disk, the newest segment first, each from its beginning.
+/// A position among a node's packed blocks. They are scanned disk by disk, the newest segment first, each from its beginning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskPosition {
     pub disk: u32,
@@ -133,7 +131,7 @@ impl DiskPosition {
     }
 }
 
-/// Has the node read the next batch of its disks into memory, for who is about to fetch many blocks.
+/// Makes the node prefetch the next batch of its disks into memory, for a caller that is about to fetch many blocks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadAhead {
     pub from: DiskPosition,
@@ -142,14 +140,14 @@ pub struct ReadAhead {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadAheadReply {
     pub blocks: Vec<Hash>,
-    /// How much was read for them.
+    /// The bytes that were read for them.
     pub bytes: u64,
-    /// Behind them, on the same disk; `None`: there were no more.
+    /// The position after them, on the same disk. `None` if there were no more.
     pub next: Option<DiskPosition>,
 }
 
-/// Merges tombstones (encoded rows of one table and partition), durably, and says which of them is exactly what is
-/// stored then. At most [`MAX_TOMBSTONES`].
+/// Merges tombstones (encoded rows of one table and partition) durably, and reports which of them equal the resulting stored row. At most
+/// [`MAX_TOMBSTONES`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldTombstones {
     pub table: TableId,
@@ -163,7 +161,7 @@ pub struct HoldTombstonesReply {
     pub held: Vec<bool>,
 }
 
-/// Most rows of one [`HoldTombstones`] or [`CollectTombstones`].
+/// The maximum number of rows in one [`HoldTombstones`] or [`CollectTombstones`].
 pub const MAX_TOMBSTONES: usize = 256;
 
 /// Removes tombstones that every replica holds: stored key and row hash. At most [`MAX_TOMBSTONES`].
@@ -178,26 +176,24 @@ pub struct CollectTombstones {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowHash(#[serde(with = "serde_bytes")] pub [u8; 16]);
 
-/// Work that the sender has done for all replicas: entries with these keys may be taken off the queue, unless they were
-/// queued again within the last minute (new work under the same name). Keys as in `storage::tables::queue`; at most
-/// [`MAX_WORK_DONE`].
+/// Reports work that the sender has done for all replicas. The receiver may dequeue these keys, unless they were queued again within the last
+/// minute, which means new work. Keys as in `storage::tables::queue`; at most [`MAX_WORK_DONE`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkDone {
     pub keys: Vec<ByteBuf>,
 }
 
-/// Most keys of one [`WorkDone`].
+/// The maximum number of keys in one [`WorkDone`].
 pub const MAX_WORK_DONE: usize = 4096;
 
-/// Whether pieces of work are queued on the node; keys as in `storage::tables::queue`. At most
-/// [`MAX_ARE_QUEUED`].
+/// Asks whether work items are queued on the node. Keys as in `storage::tables::queue`; at most [`MAX_ARE_QUEUED`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AreQueued {
     pub partition: Partition,
     pub keys: Vec<ByteBuf>,
 }
 
-/// Most keys of one [`AreQueued`].
+/// The maximum number of keys in one [`AreQueued`].
 pub const MAX_ARE_QUEUED: usize = 1000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -215,7 +211,7 @@ pub struct ReadHeads {
     pub sort_keys: Vec<ByteBuf>,
 }
 
-/// Most rows of one [`ReadHeads`]: a part's row may take some 4 KiB without being whole otherwise.
+/// The maximum number of rows in one [`ReadHeads`]. A part's row may take about 4 KiB even without its detail.
 pub const MAX_READ_HEADS: usize = 500;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -224,20 +220,19 @@ pub struct ReadHeadsReply {
     pub rows: Vec<Option<ByteBuf>>,
 }
 
-/// How long ago these references arrived (were made or renewed) last on the node. All of one partition, at most
-/// [`MAX_REFERENCES`].
+/// Asks how long ago these references were last written or renewed on the node. All must be in one partition; at most [`MAX_REFERENCES`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadRenewals {
     pub references: Vec<(Hash, VersionId)>,
 }
 
-/// Most references of one [`ReadRenewals`].
+/// The maximum number of references in one [`ReadRenewals`].
 pub const MAX_REFERENCES: usize = 1000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadRenewalsReply {
-    /// One for each reference, in order, in milliseconds by a clock that does not jump: at least so long ago. `None`: it
-    /// is not waiting to be looked at there.
+    /// For each reference, in order, a lower bound on its age in milliseconds, by a monotonic clock. `None` if it is not queued for a check on
+    /// that node.
     pub ages_ms: Vec<Option<u64>>,
 }
 

@@ -21,7 +21,7 @@ pub struct RowBytes {
 /// What a node does with a row that is not newer than its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteMode {
-    /// A client's write: answer `Outdated`, change nothing (`common/docs/design.md`, "Consistency").
+    /// A client's write: reply `Outdated` and change nothing (`common/docs/design.md`, "Consistency").
     Put,
     /// Anti-entropy, read repair: merge.
     Merge,
@@ -49,12 +49,12 @@ impl WriteRows {
     }
 }
 
-/// What became of one row.
+/// The result of writing one row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RowOutcome {
     /// It is, or already was, part of the stored row, and is durable.
     Written,
-    /// Mode `Put`: the stored row is newer; go above this stamp. Then none of the request's rows is written.
+    /// Mode `Put`: the stored row is newer, and a retry must exceed this stamp. None of the request's rows is written.
     Outdated(Stamp),
     /// Mode `Put`, K2V items: the stored row would become too large. Then none of the request's rows is written.
     TooLarge,
@@ -96,9 +96,9 @@ pub struct ReadRange {
     pub from: Vec<u8>,
     /// End, excluded; `None` for the end of the partition key.
     pub to: Option<serde_bytes::ByteBuf>,
-    /// Most rows to answer with; the node may answer with fewer and `next`.
+    /// The maximum number of rows. The node may return fewer, with `next`.
     pub limit: u32,
-    /// Most tombstones that the node may leave out and report as [`OmittedRun`]s. Nodes of 0.3 and earlier ignore it.
+    /// The maximum number of tombstones that the node may omit and report as [`OmittedRun`]s. Nodes of 0.3 and earlier ignore it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub omit: u32,
 }
@@ -125,15 +125,15 @@ fn is_zero(number: &u32) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadRangeReply {
     pub rows: Vec<serde_bytes::ByteBuf>,
-    /// The sort key to go on from; `None` when the range is exhausted.
+    /// The sort key at which the next page starts; `None` when the range is exhausted.
     pub next: Option<serde_bytes::ByteBuf>,
     /// The first row is never omitted, nor is the tombstone of an object if the page has a live version of it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<OmittedRun>,
 }
 
-/// A page of keys, for tables whose sort key begins with an escaped object key (object, upload), with what
-/// follows a delimiter rolled up on the node.
+/// Lists a page of keys, for tables whose sort key begins with an escaped object key (object, upload). The node groups keys that contain the
+/// delimiter into common prefixes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListKeys {
     pub table: TableId,
@@ -146,13 +146,13 @@ pub struct ListKeys {
     /// First sort key, included (escaped form); empty for the beginning.
     #[serde(with = "serde_bytes")]
     pub from: Vec<u8>,
-    /// Most entries to answer with.
+    /// The maximum number of entries.
     pub limit: u32,
-    /// Also give, one by one, the tombstones behind a delimiter that come before the prefix's first live row (all, if
-    /// it has none): they say why a prefix is not there.
+    /// Also return each tombstone under a common prefix that precedes its first live row (all, if it has none). They explain why a prefix is
+    /// absent.
     #[serde(default)]
     pub tombstones: bool,
-    /// Most tombstones that the node may leave out and report as [`OmittedRun`]s. Nodes of 0.3 and earlier ignore it.
+    /// As [`ReadRange::omit`].
     #[serde(default, skip_serializing_if = "is_zero")]
     pub omit: u32,
 }
@@ -161,8 +161,8 @@ pub struct ListKeys {
 pub enum ListEntry {
     /// A row without its detail; may be a tombstone, which wins over a live row of another node.
     Row(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// Every key that begins with `prefix` (plain; it ends with the delimiter), of which at least one is live here:
-    /// the first is `witness`, a row without its detail.
+    /// A common prefix (not escaped; it ends with the delimiter) with at least one live key on this node. `witness` is the first such row,
+    /// without its detail.
     Prefix {
         prefix: String,
         #[serde(with = "serde_bytes")]
@@ -174,13 +174,13 @@ pub enum ListEntry {
 pub struct ListKeysReply {
     /// In order.
     pub entries: Vec<ListEntry>,
-    /// The page is complete below this sort key; `None`: to the end. Go on from it.
+    /// The sort key at which the next page starts; this page is complete below it. `None` on the last page.
     pub next: Option<serde_bytes::ByteBuf>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<OmittedRun>,
 }
 
-/// What a node counts of one index shard.
+/// A node's counters for one index shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexCounters {
     pub objects: u64,

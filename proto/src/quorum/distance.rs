@@ -1,5 +1,5 @@
-//! How far away a block is: whether its read or write crosses the link, the round trip to the farthest node that it waits for, and which
-//! nodes have the shortest queue.
+//! The network cost of a block transfer: whether it crosses the link, the round trip to the farthest node that it waits for, and which nodes
+//! have the shortest queue.
 
 use crate::cluster::{Cluster, NEAR};
 use crate::message::Class;
@@ -11,13 +11,13 @@ use hayloft_common::schema::place_of_block;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A shorter queue is no reason to leave the nearest node, or the one that has the block in its page cache.
+/// A shorter queue does not justify avoiding the nearest node, or the one that has the block in its page cache.
 const NEGLIGIBLE_QUEUE: Duration = Duration::from_millis(250);
 /// Bytes per second of a peer that has not been measured: about 5 Mbit/s.
 const ASSUMED_RATE: f64 = 600_000.0;
 /// While clients queue for this site's link, its router adds delay and drops packets, whichever peer they are for.
 const SATURATION_MARGIN: Duration = Duration::from_secs(2);
-/// A node that still delivers is outrun by a site that is this many times as fast.
+/// A node that is still making progress counts as outrun if another site is this many times as fast.
 const SLOWNESS: u32 = 4;
 /// No node is outrun sooner than this. Callers check at this interval.
 pub(crate) const OUTRUN_INTERVAL: Duration = Duration::from_millis(500);
@@ -43,7 +43,7 @@ fn round_trip_to(cluster: &Cluster, place: &Hash, direction: Direction) -> Optio
     }
 }
 
-/// The round trip within which `needed` of the other `nodes` are, or all that are connected.
+/// The round-trip time to the farthest of the `needed` nearest connected `nodes`, excluding this one. `None` if they are all nearby.
 fn reach(cluster: &Cluster, nodes: &[NodeId], needed: usize) -> Option<Duration> {
     let pool = cluster.pool();
     let distance = |node: &NodeId| {
@@ -59,7 +59,7 @@ fn reach(cluster: &Cluster, nodes: &[NodeId], needed: usize) -> Option<Duration>
     round_trips.pop()?
 }
 
-/// Waits for room in the link's window, if the block at `place` crosses the link.
+/// Waits for space in the link's window, if the block at `place` crosses the link.
 pub async fn admit<'a>(
     cluster: &'a Cluster,
     place: &Hash,
@@ -70,7 +70,7 @@ pub async fn admit<'a>(
     Some(cluster.pool().flow().window(direction).admit(bytes, round_trip).await)
 }
 
-/// A sort key that puts the site first with which a block would be done soonest. It is the default if nothing speaks against a node.
+/// A sort key that ranks sites by how soon they would finish a block. The default value means no penalty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Cost {
     overdue_at: Option<Instant>,
@@ -101,8 +101,8 @@ pub(crate) fn is_detour(cluster: &Cluster, node: NodeId, choices: &[NodeId]) -> 
     cluster.pool().bridge_to(node).is_some_and(|bridge| choices.contains(&bridge))
 }
 
-/// Whether a site of `others` has shown since `began` that it needs a fraction of the time that `node` is taking for a block of `bytes`.
-/// Then the bottleneck is not this link, which both share.
+/// Whether a site of `others` has shown since `began` that it needs a fraction of the time that `node` is taking for a block of `bytes`. If so,
+/// the bottleneck is not the local link, which both use.
 pub(crate) fn is_outrun(
     cluster: &Cluster,
     node: NodeId,

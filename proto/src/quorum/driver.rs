@@ -234,7 +234,7 @@ impl<R> Attempt<R> {
             RpcError::StaleEpoch { layout } => self.is_obsolete = self.cluster.learn_encoded(layout).await,
             RpcError::Remote { code: RemoteCode::NotReady, .. } => {
                 self.has_unready_node = true;
-                self.cluster.teach(node);
+                self.cluster.send_layout(node);
             }
             RpcError::StaleKeys { .. } => self.has_unready_node = true,
             _ => {}

@@ -1,4 +1,4 @@
-//! The calls of a change feed that are not ordinary quorum calls: sealing reads, waiting, and leases (`common/docs/change-feed.md`).
+//! The calls of a change feed that are not ordinary quorum calls: fencing reads, watches, and leases (`common/docs/change-feed.md`).
 
 use crate::cluster::Cluster;
 use crate::message::feed::{AwaitChange, EventPage, LeaseState, ReadEvents, Shard, UseLease, Watched};
@@ -23,13 +23,13 @@ use tokio::sync::Semaphore;
 const LEASE_DEADLINE: Duration = Duration::from_secs(2);
 /// Above a minute, so that a wait does not count for the node's latency.
 const AWAIT_DEADLINE: Duration = Duration::from_secs(65);
-/// How often a watch that cannot wait at the nodes makes its caller look for itself.
+/// How often the caller polls when the replicas cannot be watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The marks that the nodes of a write quorum had when they stored a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Receipt {
-    /// The merge of all.
+    /// The marks of all replies, merged.
     pub marks: Marks,
     lowest_generation: Option<u64>,
 }
@@ -81,7 +81,7 @@ fn is_unanimous(pages: &[(NodeId, EventPage)]) -> bool {
 /// Sends `read` to every write set, as a write is sent. If the replies of the quorum differ, the other nodes get a short time to answer too.
 pub async fn read_events(cluster: &Arc<Cluster>, read: ReadEvents) -> Result<Pages, QuorumError> {
     let (place, read) = (place_of(&read.shard.partition_key()), Arc::new(read));
-    // A late retry only closes the feed up to the same date again.
+    // A late retry only fences the feed up to the same date again.
     let mut driver = Driver::for_read(cluster);
     loop {
         let mut attempt = driver.attempt();
@@ -145,7 +145,7 @@ pub enum Wake {
     Unknown,
 }
 
-/// The places for waiting calls. They take a share of a connection's streams, so that they never hold up other calls.
+/// Limits concurrent watches to a fraction of a connection's streams, so that they never block other calls.
 #[derive(Clone)]
 pub struct WatchSlots(Arc<Semaphore>);
 

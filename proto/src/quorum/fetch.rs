@@ -2,8 +2,8 @@
 //!
 //! The nearest replica is called first, and the next one when it fails, returns corrupt data, has only a fragment, or is slow.
 //!
-//! A block that crosses the link first waits for room in its window, and is then fetched from the site with the shortest queue. A node that
-//! is delivering counts as slow only if another site has proved far faster. Otherwise a duplicate would only take bandwidth from it.
+//! A block that crosses the link first waits for space in its window, and is then fetched from the site with the shortest queue. A node that is
+//! sending counts as slow only if another site has proved far faster. Otherwise a duplicate would only take bandwidth from it.
 
 use crate::cluster::Cluster;
 use crate::error::{RemoteCode, RpcError};
@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The least pause of a node that has begun to send a block before another one is asked. TCP needs this long to recover from several losses.
+/// The minimum stall in the middle of a block before another node is called. TCP needs this long to recover from several losses.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 const ONLY_A_FRAGMENT: &str = "it has only one fragment of the block";
 
@@ -122,7 +122,7 @@ async fn gather<M: Message, T>(
         check(reply, body)
     };
     let found = loop {
-        match ask_replicas(cluster, (place, also), &message, length, &mut check).await {
+        match call_replicas(cluster, (place, also), &message, length, &mut check).await {
             Err(error) if has_reconnected(cluster, &error, began).await => {}
             found => break found?,
         }
@@ -133,7 +133,7 @@ async fn gather<M: Message, T>(
     Ok(found)
 }
 
-async fn ask_replicas<M: Message, T>(
+async fn call_replicas<M: Message, T>(
     cluster: &Arc<Cluster>,
     (place, also): (Hash, &[NodeId]),
     message: &Arc<M>,
@@ -147,12 +147,12 @@ async fn ask_replicas<M: Message, T>(
         let mut waiting = candidates(cluster, &layout, place).ok_or(QuorumError::NoLayout)?;
         waiting.splice(..0, also.iter().copied());
         waiting.retain(|node| *node != cluster.pool().local_id());
-        let (mut asked, mut bad, mut needs_another) = (Vec::<Asked>::new(), Vec::new(), true);
+        let (mut asked, mut bad, mut needs_another) = (Vec::<PendingCall>::new(), Vec::new(), true);
         while !attempt.is_obsolete() {
             if (std::mem::take(&mut needs_another) || asked.is_empty())
                 && let Some(node) = take_best(cluster, &layout, &place, &mut waiting, length.expected)
             {
-                let request = Asked { node, at: Instant::now(), answered: Arc::default() };
+                let request = PendingCall { node, at: Instant::now(), answered: Arc::default() };
                 let call = calls::unicast(cluster, layout.epoch, node, message, None);
                 attempt.add(node, with_body(cluster, &request, call, length));
                 asked.push(request);
@@ -172,7 +172,7 @@ async fn ask_replicas<M: Message, T>(
                 Ok(Ok(None)) => {
                     attempt.reject(node, RpcError::remote(RemoteCode::NotFound, ONLY_A_FRAGMENT));
                     spread(cluster, &place, &mut waiting);
-                    // A slow node that was asked earlier must not be the only hope for the second fragment.
+                    // Call another node unless one has begun to reply, so that the second fragment does not depend on a slow node alone.
                     needs_another = asked.iter().all(|request| request.answered.last().is_none());
                 }
                 Ok(Err(invalid)) => {
@@ -213,15 +213,15 @@ fn needs_repair(layout: &ActiveLayout, place: &Hash, node: NodeId, error: &RpcEr
     error.is_bad_copy() && !may_lack
 }
 
-/// A call that has not ended.
-struct Asked {
+/// A call in flight.
+struct PendingCall {
     node: NodeId,
     at: Instant,
-    /// When the head of its answer came.
+    /// When the head of its reply arrived.
     answered: Arc<Progress>,
 }
 
-impl Asked {
+impl PendingCall {
     /// Until the head comes, the node's progress with other blocks does not count: this one may hang on one of its disks. A head waits only
     /// for the socket's queue, which the stall timeout covers.
     fn overdue_at(&self, cluster: &Cluster, bytes: usize) -> Instant {
@@ -243,11 +243,11 @@ impl Asked {
 }
 
 /// Completes when each call is overdue, or outrun by one of `others`. A site that is outrun is then asked last for a while.
-async fn until_overdue(cluster: &Cluster, asked: &[Asked], others: &[NodeId], bytes: usize) {
+async fn until_overdue(cluster: &Cluster, asked: &[PendingCall], others: &[NodeId], bytes: usize) {
     if others.is_empty() {
         return std::future::pending().await;
     }
-    let is_outrun = |request: &&Asked| request.is_outrun(cluster, others, bytes);
+    let is_outrun = |request: &&PendingCall| request.is_outrun(cluster, others, bytes);
     let in_time = || asked.iter().filter(|request| !is_outrun(request));
     while let Some(at) = in_time().map(|request| request.overdue_at(cluster, bytes)).max()
         && at > Instant::now()
@@ -267,7 +267,7 @@ fn spread(cluster: &Cluster, place: &Hash, nodes: &mut [NodeId]) {
 /// Awaits a call and then its reply's whole body, and counts it in the node's backlog meanwhile.
 fn with_body<R: Send + 'static>(
     cluster: &Cluster,
-    request: &Asked,
+    request: &PendingCall,
     call: impl Future<Output = Result<(R, Body), RpcError>> + Send + 'static,
     length: Length,
 ) -> Call<(R, Bytes)> {

@@ -1,4 +1,4 @@
-//! Reads from whichever replicas can be reached, and tells which partitions have no quorum (`deploy/docs/offline-reads.md`).
+//! Reads from whichever replicas can be reached, and reports which partitions have no quorum (`deploy/docs/offline-reads.md`).
 //!
 //! Fewer replies than a read quorum may lack acknowledged writes. Nothing may be written, repaired or deleted because of them.
 
@@ -35,8 +35,8 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// Judges by the state of the connections, without a call. Unreachable nodes are dialled again at once, so that the end of an
-    /// outage shows without waiting for their back-off.
+    /// Derives the outage from the state of the connections, without a call. Unreachable nodes are dialled again at once, so that the end of an
+    /// outage is detected without waiting for their backoff.
     pub fn of(cluster: &Cluster) -> Self {
         let layout = cluster.layout();
         let layout = layout.read_layout();

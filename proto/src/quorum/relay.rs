@@ -4,8 +4,8 @@
 //! its reply. An acknowledgement therefore means the same as without relaying: each node of a quorum has said that the block is durable
 //! there. If relaying fails, the remaining node fetches its copy later, as after an outage.
 //!
-//! The block first waits for space in the link's window, and then goes through the site with the shortest queue, so that the uplinks of all
-//! other sites share the relaying. If that site cannot keep up and this link is full, the remaining nodes get only the reference.
+//! The block first waits for space in the link's window, and then goes through the site with the shortest queue, which spreads relaying over the
+//! uplinks of all other sites. If that site cannot keep up and this link is full, the remaining nodes get only the reference.
 //!
 //! If a node fails, stalls, or does not support relaying, the remaining nodes are sent their copies directly. Without a quorum in the end, or
 //! while the layout changes, the ordinary [`write_block`] decides. A node that has stalled is chosen last for a while, because the round-trip
@@ -49,7 +49,7 @@ use tokio::time::Instant;
 const MIN_PLANNED_BYTES: usize = 64 << 10;
 /// With `auto`, a single block is relayed if the link needs longer than this for it.
 const SLOW_BLOCK: Duration = Duration::from_millis(100);
-/// The least time that the other nodes get before a standby is sent the block. Its space is scarce.
+/// The minimum time that the other nodes get before a standby is sent the block, because a standby has little space.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long it is remembered that a node has declined to relay.
 const DECLINED_FOR: Duration = Duration::from_mins(1);
@@ -159,7 +159,7 @@ impl Relay {
         let layout = self.cluster.layout();
         let partition = layout.partition_of(&place_of_block(&put.block));
         let sets = layout.write_sets(partition).ok()?;
-        // While the layout changes there are two quorums to reach: rare, and not worth a plan.
+        // A layout change needs two quorums. That is too rare to be worth optimizing.
         let [set] = &sets[..] else { return None };
         if layout.has_shares(partition) {
             let class = codec::decode::<BlockRefRow>(&put.reference.bytes).ok()?.class;
@@ -186,37 +186,38 @@ impl Relay {
             BlockRelay::Auto => false,
         };
         let flow = self.cluster.pool().flow();
-        let is_thin =
+        let is_slow_link =
             flow.limits().upload.is_some() || flow.window(Upload).time_for(bytes) > Some(SLOW_BLOCK);
-        // One block alone does not fill a fast link, and two remote nodes of which the quicker counts answer sooner than one.
+        // A single block does not saturate a fast link, and the faster of two remote nodes replies sooner than one chosen in advance.
         let is_alone = self.in_progress.load(Ordering::Relaxed) <= bytes;
-        if !always && (bytes < MIN_PLANNED_BYTES || is_alone && !is_thin) {
+        if !always && (bytes < MIN_PLANNED_BYTES || is_alone && !is_slow_link) {
             return None;
         }
         let mut direct = set.to_vec();
         self.cluster.order(&mut direct);
         direct.sort_by_cached_key(|node| {
-            let cost = distance::cost(&self.cluster, *node, set, Upload, bytes + self.handicap(*node));
+            let cost = distance::cost(&self.cluster, *node, set, Upload, bytes + self.decline_penalty(*node));
             (self.cluster.preference(*node).down, cost)
         });
         let others = direct.split_off(self.cluster.write_quorum(set.len()).min(set.len()));
-        let standings: Vec<_> = direct.iter().map(|node| self.cluster.preference(*node)).collect();
-        if others.is_empty() || standings.iter().any(|preference| preference.down) {
+        let preferences: Vec<_> = direct.iter().map(|node| self.cluster.preference(*node)).collect();
+        if others.is_empty() || preferences.iter().any(|preference| preference.down) {
             return None;
         }
         // A node behind a bridge would relay the block back to it, or through this site's link.
-        let far = standings.iter().zip(&direct).position(|(s, node)| {
-            s.elsewhere
-                && (always || is_thin || s.round_trip >= NEAR)
+        let far = preferences.iter().zip(&direct).position(|(s, node)| {
+            s.is_other_zone
+                && (always || is_slow_link || s.round_trip >= NEAR)
                 && !is_detour(&self.cluster, *node, set)
                 && self.cluster.pool().bridge_to(*node).is_none_or(|bridge| flow.is_remote(bridge))
         })?;
         Some(Plan { epoch, relayer: Some(direct[far]), direct, others })
     }
 
-    /// The bytes that count as queued at `node` if it has declined to relay. Its uplink may be thin, and then another site should relay. But
-    /// that site may be the one that it cannot keep up with, so the other site gets only what it takes without delaying the client.
-    fn handicap(&self, node: NodeId) -> usize {
+    /// The extra bytes that count as queued at `node` if it has declined to relay. Its uplink may be slow, and then another site should relay.
+    /// But that site may itself be the bottleneck, so the penalty is limited: it gets only the blocks that it can take without delaying the
+    /// client.
+    fn decline_penalty(&self, node: NodeId) -> usize {
         let has_declined = self.declined.lock().get(&node).is_some_and(|at| at.elapsed() < DECLINED_FOR);
         if has_declined { self.in_progress.load(Ordering::Relaxed) } else { 0 }
     }
@@ -286,7 +287,7 @@ impl Relay {
         }
         match relayer {
             Some(_) if passed || others.is_empty() => {}
-            // Clients go first. The others fetch the block as a repair.
+            // Client traffic has priority, so the other nodes fetch the block later by repair.
             Some(relayer) if self.cluster.pool().flow().is_saturated() => {
                 self.declined.lock().insert(relayer, Instant::now());
                 self.send_reference(epoch, others, &put.reference);

@@ -13,11 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Encryption {
     pub(super) state: KeyState,
-    /// `None` if only an invitation tells of the generation.
+    /// `None` if the generation is known only from an invitation.
     pub(super) check: Option<Hash>,
     /// The removed gateways that each of its statements names. Concurrent rotations start the same generation.
     pub(super) excluded: Vec<BTreeSet<NodeId>>,
-    pub(super) shares: BTreeMap<NodeId, Vec<ByteBuf>>,
+    pub(super) wrapped_keys: BTreeMap<NodeId, Vec<ByteBuf>>,
 }
 
 impl Encryption {
@@ -41,8 +41,8 @@ impl Encryption {
         for statement in statements {
             match statement {
                 Statement::ShareKey { check, shares } if Some(*check) == this.check => {
-                    for (gateway, share) in shares {
-                        this.shares.entry(*gateway).or_default().push(share.clone());
+                    for (gateway, wrapped) in shares {
+                        this.wrapped_keys.entry(*gateway).or_default().push(wrapped.clone());
                     }
                 }
                 Statement::RetireKeys { check } if Some(*check) == this.check => {
@@ -54,11 +54,11 @@ impl Encryption {
         this
     }
 
-    /// A share counts only if it holds the key that the root key has announced.
+    /// Unwraps a gateway's key. A wrapped key counts only if it matches the check that the root key has announced.
     pub(super) fn ring_for(&self, gateway: &SigningKey) -> Option<Ring> {
-        let shares = self.shares.get(&gateway.id())?.iter();
-        shares
-            .filter_map(|share| wrapped_key::unwrap(share, self.state.newest, gateway))
+        let candidates = self.wrapped_keys.get(&gateway.id())?.iter();
+        candidates
+            .filter_map(|wrapped| wrapped_key::unwrap(wrapped, self.state.newest, gateway))
             .find(|ring| Some(ring.check()) == self.check)
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeSet;
 
-/// Bytes of a machine's name or zone.
+/// The maximum length of a machine's name or zone, in bytes.
 pub const MAX_NAME: usize = 63;
 /// An admission has the most: the invitation, a node, a gateway and the registrar.
 const MAX_SIGNATURES: usize = 4;
@@ -84,7 +84,7 @@ pub struct NewKey {
     pub state: KeyState,
     /// Identifies the generation's secret.
     pub check: Hash,
-    /// The gateways that had been removed. No gateway shares the key with them, even if it has not heard of their removal.
+    /// The gateways that had been removed. No gateway wraps the key for them, even if it has not heard of their removal.
     pub excluded: BTreeSet<NodeId>,
 }
 
@@ -107,8 +107,8 @@ pub enum Statement {
     RetireSecret,
     /// Encrypts the cluster, or rotates its keys. Signed by the root key.
     NewKey(NewKey),
-    /// The secret with this check, encrypted for each of these gateways. Signed by the root key or by a gateway, which cannot know
-    /// the check in advance, and so cannot make it seem that the others have a later key.
+    /// The secret with this check, wrapped for each of these gateways. Signed by the root key or by a gateway. A gateway cannot know the check
+    /// in advance, so it cannot pretend that the others already have a later key.
     ShareKey { check: Hash, shares: Vec<(NodeId, ByteBuf)> },
     /// All rows are sealed under the generation with this check, so earlier ones are rejected. Signed by the root key or by a gateway,
     /// which cannot know the check of a generation in advance.

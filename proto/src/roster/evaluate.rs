@@ -1,4 +1,4 @@
-//! Decides which entries have authority, and who is a member as a result.
+//! Decides which entries have authority, and derives the members from them.
 //!
 //! Entries are evaluated in four stages, and no stage changes the authority of an earlier one: the root key's entries, the
 //! admissions to its invitations, the gateways' entries, and the admissions to theirs. So the result depends only on the set of
@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Evaluation {
-    /// Those that have authority.
+    /// The entries that have authority.
     pub(super) entries: BTreeMap<Hash, Entry>,
-    /// Removed ones too.
+    /// Includes removed members.
     pub(super) members: BTreeMap<NodeId, RosterMember>,
     pub(super) invitations: BTreeMap<NodeId, Invited>,
     /// Revoked keys, each with those of its entries that stay valid.

@@ -1,5 +1,5 @@
-//! A node's Ed25519 key: made, kept in a file that only its owner may read, and shown as a self-signed
-//! certificate. The node id is the raw public key, so nobody can claim another's id.
+//! A node's Ed25519 key: its generation, its key file, which only the owner may read, and its self-signed certificate. The node ID is the raw
+//! public key, so a peer cannot claim another's ID.
 
 use crate::roster::SigningKey;
 use hayloft_common::file::replace_private;
@@ -27,7 +27,7 @@ pub enum IdentityError {
     NotEd25519,
 }
 
-/// A node's key and the certificate that shows it.
+/// A node's key and its self-signed certificate.
 pub struct Identity {
     id: NodeId,
     key: rcgen::KeyPair,
@@ -69,8 +69,7 @@ impl Identity {
         Self::from_pem(&fs::read_to_string(path).map_err(file)?)
     }
 
-    /// Writes the key file (mode 0600), whole or not at all also if the power goes; an existing file is
-    /// replaced. Blocks on file I/O.
+    /// Writes or replaces the key file (mode 0600), atomically even across a power loss. Blocks on file I/O.
     pub fn save(&self, path: &Path) -> Result<(), IdentityError> {
         replace_private(path, self.to_pem().as_bytes())
             .map_err(|source| IdentityError::File { path: path.to_owned(), source })
@@ -107,7 +106,7 @@ impl Identity {
     }
 }
 
-/// The name in every certificate; it means nothing, peers are known by key.
+/// The name in every certificate. It is a placeholder, because peers are identified by key.
 pub(crate) const TLS_NAME: &str = "hayloft";
 
 impl std::fmt::Debug for Identity {

@@ -198,8 +198,8 @@ impl Roster {
         self.state.encryption.state
     }
 
-    /// Starts the next key generation, and shares it with all gateways. Rows from generation `oldest` on stay valid until the
-    /// [`Roster::retirement`]: 1 for a new cluster, and otherwise that of the current state.
+    /// Starts the next key generation, and wraps its key for all gateways. Rows from generation `oldest` on stay valid until the
+    /// [`Roster::retirement`]. `oldest` is 1 for a new cluster, and otherwise that of the current state.
     pub fn with_new_key(
         &self,
         key: &RecoveryKey,
@@ -217,17 +217,17 @@ impl Roster {
         self.signed(&Statement::NewKey(new), &key.root_key())?.with_key_shared(key, entropy)
     }
 
-    /// Gives the newest key to the gateways that lack it, as after `Statement::Add`. Changes nothing without encryption.
+    /// Wraps the newest key for the gateways that lack it, as after `Statement::Add`. Changes nothing without encryption.
     pub fn with_key_shared(&self, key: &RecoveryKey, entropy: &dyn Entropy) -> Result<Self, RosterError> {
         let ring = key.ring(self.authority.cluster).at(self.key_state().newest);
-        match ring.and_then(|ring| self.sharing(&ring, entropy)) {
+        match ring.and_then(|ring| self.wrapping_statement(&ring, entropy)) {
             Some(statement) => self.signed(&statement, &key.root_key()),
             None => Ok(self.clone()),
         }
     }
 
-    /// The statement that gives `ring` to [`Roster::gateways_without_key`], if there are any.
-    pub(crate) fn sharing(&self, ring: &Ring, entropy: &dyn Entropy) -> Option<Statement> {
+    /// The statement that wraps `ring` for [`Roster::gateways_without_key`], if there are any.
+    pub(crate) fn wrapping_statement(&self, ring: &Ring, entropy: &dyn Entropy) -> Option<Statement> {
         let wrap =
             |gateway: &RosterMember| Some((gateway.id, wrapped_key::wrap(ring, gateway.id, entropy)?.into()));
         let shares: Vec<_> = self.gateways_without_key().filter_map(wrap).collect();
@@ -240,7 +240,7 @@ impl Roster {
         self.members().filter(|member| {
             member.role == MemberRole::Gateway
                 && encryption.state.is_encrypted()
-                && !encryption.shares.contains_key(&member.id)
+                && !encryption.wrapped_keys.contains_key(&member.id)
                 && !encryption.excluded.iter().any(|excluded| excluded.contains(&member.id))
         })
     }
@@ -256,7 +256,7 @@ impl Roster {
         self.removed_members().filter(|member| member.role == MemberRole::Gateway)
     }
 
-    /// The keys that were shared with a gateway.
+    /// The keys that were wrapped for a gateway.
     pub fn ring_for(&self, gateway: &SigningKey) -> Option<Ring> {
         self.state.encryption.ring_for(gateway)
     }

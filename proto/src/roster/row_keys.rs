@@ -31,20 +31,20 @@ impl Rejections {
     pub const RECENT: Duration = Duration::from_hours(1);
 }
 
-/// Shared by the calls of one quorum read. Replicas normally send the same bytes, so a long reply such as a listing is opened once.
+/// A cache for the calls of one quorum read. Replicas normally send the same bytes, so a long reply such as a listing is opened once.
 #[derive(Default)]
 pub(crate) struct OpenedReply(OnceLock<(Bytes, Bytes)>);
 
 impl OpenedReply {
-    /// A shorter reply is opened faster than it is remembered.
+    /// A shorter reply is cheaper to open again than to cache.
     const MIN_LEN: usize = 4 << 10;
 
-    /// The open form of an encoded reply, if another node has sent the same.
+    /// The opened copy of an encoded reply, if another node has sent the same bytes.
     pub(crate) fn get(&self, sealed: &Bytes) -> Option<&Bytes> {
         self.0.get().filter(|(known, _)| known == sealed).map(|(_, open)| open)
     }
 
-    /// Remembers a reply of which no row was rejected.
+    /// Caches a reply in which no row was rejected.
     pub(crate) fn set(&self, sealed: &Bytes, open: impl FnOnce() -> Bytes) {
         if sealed.len() >= Self::MIN_LEN {
             self.0.get_or_init(|| (sealed.clone(), open()));
@@ -54,7 +54,7 @@ impl OpenedReply {
 
 #[derive(Default)]
 pub(crate) struct Sealer {
-    /// The keys for the roster with this digest. `None` if it has no share for this gateway.
+    /// The keys for the roster with this digest. `None` if it has no wrapped key for this gateway.
     keys: Mutex<Option<(Hash, Option<Arc<Keys>>)>>,
     rejections: Mutex<BTreeMap<NodeId, Rejections>>,
 }
@@ -85,7 +85,7 @@ impl Sealer {
         let recent = all.get(&node).filter(|known| now.saturating_sub(known.last_at) < Rejections::RECENT);
         let first_at = recent.map_or(now, |known| known.first_at);
         all.insert(node, Rejections { count, last: row.clone(), last_at: now, first_at });
-        // A node can send any number of them.
+        // Logging is rate-limited, because a node can send any number of such rows.
         if count.is_power_of_two() {
             tracing::warn!(node = %node.short(), count, error = %row, "a storage node sent a row that failed authentication");
         }

@@ -1,4 +1,4 @@
-//! Who has authority over what, and that merging does not depend on order.
+//! Tests which signers have authority for which statements, and that merging does not depend on order.
 
 mod keys;
 
@@ -158,7 +158,7 @@ fn entries_of_another_cluster_are_rejected() {
 }
 
 #[test]
-fn the_stored_form_and_the_derived_keys_never_change() {
+fn the_encoding_and_the_derived_keys_never_change() {
     let roster = grown();
     let roster = roster.signed(&roster.removal(vec![id(21)]), &key(GATEWAY)).unwrap();
     let roster = roster.signed(&Statement::RetireSecret, &key(ROOT)).unwrap();
@@ -173,7 +173,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn members_that_hear_entries_in_any_order_agree_after_an_exchange(
+    fn members_that_receive_entries_in_any_order_converge_after_an_exchange(
         order in Just((0..9_usize).collect::<Vec<_>>()).prop_shuffle(),
         split in 0..9_usize,
     ) {

@@ -1,5 +1,5 @@
-//! Whom a running member trusts: the holders of the cluster secret, the members of its roster, or both while a cluster is
-//! being converted (`common/docs/membership.md`).
+//! The peers that a running member trusts: the holders of the cluster secret, the members of its roster, or both while a cluster is being
+//! converted (`common/docs/membership.md`).
 //!
 //! New roster entries take effect at once and are saved afterwards, so that a slow or full disk cannot delay a removal. Only
 //! an admission is saved first, because its registrar must never forget it and confirm a second one.
@@ -69,7 +69,7 @@ impl State {
     }
 }
 
-/// See the module's head.
+/// A member's credentials and its current roster.
 pub struct Trust {
     cluster: ClusterId,
     secret: Option<RpcSecret>,
@@ -117,7 +117,7 @@ impl Trust {
         Self { cluster, secret, key: None, state, store: None, saved, planted: OnceLock::new() }
     }
 
-    /// Fails for a daemon that nobody would accept, such as one whose key file was lost.
+    /// Fails for a daemon that no member would accept, such as one whose key file was lost.
     pub fn check_own_key(&self) -> Result<(), TrustError> {
         match self.key.as_ref().map(SigningKey::id) {
             Some(id) if self.role_of(id) == Err(Refusal::NotInRoster) => Err(TrustError::UnknownKey(id)),
@@ -167,11 +167,11 @@ impl Trust {
         self.state.wait_for(|state| state.digest() != known).await;
     }
 
-    /// Shares the cluster's keys with the gateways that have joined, if this member has them.
-    pub(crate) fn share_keys(&self, entropy: &dyn Entropy) -> Result<(), TrustError> {
+    /// Wraps the cluster's keys for the gateways that have joined, if this member has the keys.
+    pub(crate) fn distribute_keys(&self, entropy: &dyn Entropy) -> Result<(), TrustError> {
         let Some((roster, key)) = self.roster().zip(self.key()) else { return Ok(()) };
         let ring = roster.gateways_without_key().next().and_then(|_| roster.ring_for(key));
-        let statement = ring.and_then(|ring| roster.sharing(&ring, entropy));
+        let statement = ring.and_then(|ring| roster.wrapping_statement(&ring, entropy));
         statement.map_or(Ok(()), |statement| self.sign(&statement).map(drop))
     }
 
@@ -222,7 +222,7 @@ impl Trust {
         self.add(&known.unknown_entries(bytes)?)
     }
 
-    /// Merges the credential of a peer that is not authenticated yet. Only signatures count, so a stranger changes nothing.
+    /// Merges the credential of a peer that is not authenticated yet. That is safe, because only validly signed entries have an effect.
     pub(crate) fn learn_credential(&self, bytes: &[u8]) {
         if !bytes.is_empty()
             && self.roster().is_some()

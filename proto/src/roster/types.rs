@@ -21,7 +21,7 @@ pub struct RosterMember {
     pub role: MemberRole,
 }
 
-/// An invitation and what became of it.
+/// An invitation and its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invited {
     pub invitation: Invitation,
@@ -34,6 +34,6 @@ pub enum InvitationState {
     Open,
     Used(MachineKeys),
     Cancelled,
-    /// Its registrar confirmed two machines. Nobody can tell which was meant, so neither is a member.
+    /// Its registrar confirmed two machines. The intended one is unknown, so neither is a member.
     UsedTwice,
 }

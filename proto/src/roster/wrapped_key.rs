@@ -1,8 +1,8 @@
 //! Encrypts the cluster's keys for one gateway, so that they can travel in the roster, which every storage node reads.
 //!
-//! The construction is that of age's `ssh-ed25519` recipients: the gateway's Ed25519 key is mapped to X25519 (RFC 7748; Thormarker, "On
-//! using the same key pair for Ed25519 and an X25519 based KEM", 2021), and agrees with an ephemeral key on a single-use key for
-//! ChaCha20-Poly1305. A gateway therefore needs no second key, and need not run while its share is made.
+//! The construction is that of age's `ssh-ed25519` recipients: the gateway's Ed25519 key is mapped to X25519 (RFC 7748; Thormarker, "On using
+//! the same key pair for Ed25519 and an X25519 based KEM", 2021), and agrees with an ephemeral key on a single-use key for ChaCha20-Poly1305. A
+//! gateway therefore needs no second key, and need not be running when a key is wrapped for it.
 
 use super::key::SigningKey;
 use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
@@ -37,8 +37,8 @@ pub(super) fn wrap(ring: &Ring, gateway: NodeId, entropy: &dyn Entropy) -> Optio
     Some([ephemeral.as_ref(), &secret].concat())
 }
 
-pub(super) fn unwrap(share: &[u8], generation: Generation, gateway: &SigningKey) -> Option<Ring> {
-    let (ephemeral, ciphertext) = share.split_first_chunk::<32>()?;
+pub(super) fn unwrap(wrapped: &[u8], generation: Generation, gateway: &SigningKey) -> Option<Ring> {
+    let (ephemeral, ciphertext) = wrapped.split_first_chunk::<32>()?;
     let mut buffer = ciphertext.to_vec();
     let secret = cipher(&gateway.agreement_key()?, ephemeral, ephemeral, gateway.id())?
         .open_in_place(Nonce::assume_unique_for_key(NONCE), Aad::empty(), &mut buffer)

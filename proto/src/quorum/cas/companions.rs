@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 #[derive(Default)]
 pub struct CompanionRows {
     /// The stamp and the companion rows of each attempt that was sent.
-    tries: Vec<(Stamp, Vec<RowBytes>)>,
+    attempts: Vec<(Stamp, Vec<RowBytes>)>,
     /// The compensating rows to write if the operation fails after an attempt was sent.
     withdrawn: Vec<ObjectRow>,
     /// The restamped companions of the row on which the current attempt builds.
@@ -26,7 +26,7 @@ pub struct CompanionRows {
 impl CompanionRows {
     /// `tried` holds the stamp and the companion rows of the plain write that the operation continues, if any.
     pub fn new(tried: Option<(Stamp, Vec<RowBytes>)>) -> Self {
-        Self { tries: tried.into_iter().collect(), ..Self::default() }
+        Self { attempts: tried.into_iter().collect(), ..Self::default() }
     }
 
     /// Sets the compensating rows to write if no attempt takes effect, replacing those of any previous call.
@@ -37,20 +37,21 @@ impl CompanionRows {
     /// Records that the attempt with `ballot` builds on the unsettled `row`. Returns that row's companions, restamped, which must be on
     /// a quorum before the condition is evaluated.
     ///
-    /// `told` holds, for each node that replied, the stamp of its row and the companions that it reported.
+    /// `reported` holds, for each node that replied, the stamp of its row and its companions.
     pub fn build_on(
         &mut self,
         row: &CasRow,
-        told: Vec<(Stamp, Vec<RowBytes>)>,
+        reported: Vec<(Stamp, Vec<RowBytes>)>,
         ballot: Stamp,
     ) -> Vec<RowBytes> {
-        let of_it = told.into_iter().filter(|(stamp, _)| *stamp == row.stamp()).flat_map(|(_, rows)| rows);
+        let of_row =
+            reported.into_iter().filter(|(stamp, _)| *stamp == row.stamp()).flat_map(|(_, rows)| rows);
         let kept = match row {
             CasRow::Object(object) => object.kept(),
             CasRow::Alias(_) => None,
         };
         let stamps = [row.stamp(), row.stamp().before()];
-        self.found = restated(of_it.chain(kept.as_ref().map(bytes)), ballot.before(), |object| {
+        self.found = restamp_latest(of_row.chain(kept.as_ref().map(bytes)), ballot.before(), |object| {
             stamps.contains(&object.stamp)
         });
         self.found.clone()
@@ -63,7 +64,7 @@ impl CompanionRows {
 
     /// The rows to send in an accept that writes the new `rows` at `ballot`.
     pub fn write(&mut self, ballot: Stamp, mut rows: Vec<RowBytes>) -> Vec<RowBytes> {
-        self.tries.push((ballot, rows.get(1..).unwrap_or_default().to_vec()));
+        self.attempts.push((ballot, rows.get(1..).unwrap_or_default().to_vec()));
         rows.extend(self.found.iter().cloned());
         rows
     }
@@ -76,17 +77,17 @@ impl CompanionRows {
         rows.extend(self.found.iter().cloned());
         let withdrawn = |row: &ObjectRow| bytes(&ObjectRow { stamp: ballot, ..row.clone() });
         if let Accept::Earlier(stamp) = what
-            && let Some((_, companions)) = self.tries.iter().find(|(of, _)| *of == stamp)
+            && let Some((_, companions)) = self.attempts.iter().find(|(of, _)| *of == stamp)
         {
             // Writes that built on the attempt may have changed its live companions, so these are restamped only if its row is still
             // current. What the attempt deleted stays deleted, so its tombstones are restamped in either case.
-            let stands = found.stamp() == stamp;
-            rows.extend(restated(companions.iter().cloned(), ballot, |row| {
-                row.stamp == stamp && (stands || !row.is_live())
+            let is_current = found.stamp() == stamp;
+            rows.extend(restamp_latest(companions.iter().cloned(), ballot, |row| {
+                row.stamp == stamp && (is_current || !row.is_live())
             }));
             // Those writers may have seen a copy of the row without its companions. Sending the companions with their original stamps
             // fills that gap and cannot undo any later change.
-            rows.extend(companions.iter().filter(|row| !stands && row.table == TableId::Object).cloned());
+            rows.extend(companions.iter().filter(|row| !is_current && row.table == TableId::Object).cloned());
         }
         if what == Accept::Same && was_tried {
             rows.extend(self.withdrawn.iter().map(withdrawn));
@@ -101,7 +102,7 @@ fn bytes(row: &ObjectRow) -> RowBytes {
 
 /// Gives the object rows a new stamp, keeping only those that `counts` selects and only the latest state of each. Rows of other tables
 /// pass through unchanged.
-fn restated(
+fn restamp_latest(
     rows: impl Iterator<Item = RowBytes>,
     stamp: Stamp,
     counts: impl Fn(&ObjectRow) -> bool,
@@ -141,11 +142,11 @@ mod tests {
     #[test]
     fn a_version_that_was_withdrawn_does_not_come_back_with_the_next_write() {
         let (found, ballot) = (Stamp { micros: 5, writer: 7 }, Stamp { micros: 9, writer: 1 });
-        let told = [row(Slot::KEPT_NULL, found.before(), true), row(Slot::KEPT_NULL, found, false)];
-        for rows in [told.each_ref().map(bytes), [&told[1], &told[0]].map(bytes)] {
+        let reported = [row(Slot::KEPT_NULL, found.before(), true), row(Slot::KEPT_NULL, found, false)];
+        for rows in [reported.each_ref().map(bytes), [&reported[1], &reported[0]].map(bytes)] {
             let current = CasRow::Object(row(Slot::Null, found, false));
-            let told = vec![(found, rows.to_vec()), (found, rows.to_vec())];
-            let built_on = CompanionRows::default().build_on(&current, told, ballot);
+            let reported = vec![(found, rows.to_vec()), (found, rows.to_vec())];
+            let built_on = CompanionRows::default().build_on(&current, reported, ballot);
             assert_eq!(built_on, [bytes(&row(Slot::KEPT_NULL, ballot.before(), false))]);
         }
     }

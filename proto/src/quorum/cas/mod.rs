@@ -128,7 +128,7 @@ pub struct Operation {
     companion_rows: CompanionRows,
     receipt: Option<Receipt>,
     pauses: u32,
-    /// Of this step. It needs no retry window, because each retry begins by reading the row again.
+    /// The driver of the current step. It needs no retry window, because each retry begins by reading the row again.
     driver: Driver,
     /// The deadline of this step, after which a conflict is no longer retried.
     until: Duration,
@@ -303,7 +303,7 @@ impl Operation {
                     self.release();
                     return Ok(StepOutcome::Over(end));
                 }
-                Next::Again => self.ask().await?,
+                Next::Again => self.run_prepare().await?,
                 Next::Restart => {
                     self.pause().await?;
                     Next::Again
@@ -318,7 +318,7 @@ impl Operation {
                     let rows = rows.ok_or_else(|| self.failed(Why::Row("no row was supplied".into())))?;
                     self.accept(rows, Vec::new()).await?
                 }
-                // `ask` and `accept` handle both cases themselves, for as long as replies arrive.
+                // `run_prepare` and `accept` handle both cases themselves, for as long as replies arrive.
                 Next::Wait | Next::NoQuorum => return Err(self.failed(Why::Contended)),
             };
         }
@@ -336,7 +336,7 @@ impl Operation {
     }
 
     /// Starts a new attempt and runs its prepare phase.
-    async fn ask(&mut self) -> Result<Next, CasError> {
+    async fn run_prepare(&mut self) -> Result<Next, CasError> {
         loop {
             let mut attempt = self.driver.attempt();
             self.layout = attempt.layout().clone();
@@ -354,7 +354,7 @@ impl Operation {
             let (mut next, mut wait_for_all) = (Next::Wait, true);
             while next == Next::Wait {
                 let Some((node, result)) = attempt.next(Wait::fully_if(wait_for_all)).await else {
-                    next = self.silent();
+                    next = self.fail_silent_nodes();
                     break;
                 };
                 let Ok(reply) = result else {
@@ -385,13 +385,17 @@ impl Operation {
 
     /// If the row that was found is not settled, writes its companion rows to a quorum before the condition is evaluated. Otherwise the
     /// caller could read companion rows that are older than the row itself, and decide on them.
-    async fn build_on(&mut self, told: Vec<(Stamp, Vec<RowBytes>)>, is_judged: bool) -> Result<(), CasError> {
+    async fn build_on(
+        &mut self,
+        reported: Vec<(Stamp, Vec<RowBytes>)>,
+        will_evaluate: bool,
+    ) -> Result<(), CasError> {
         let Some(row) = self.proposer.row().filter(|_| !self.proposer.is_settled()) else {
             self.companion_rows.build_on_settled();
             return Ok(());
         };
-        let rows = self.companion_rows.build_on(row, told, self.proposer.ballot());
-        if rows.is_empty() || !is_judged {
+        let rows = self.companion_rows.build_on(row, reported, self.proposer.ballot());
+        if rows.is_empty() || !will_evaluate {
             return Ok(());
         }
         self.proposer.use_ballot();
@@ -413,7 +417,7 @@ impl Operation {
         let (mut next, mut wait_for_all) = (Next::Wait, true);
         while next == Next::Wait {
             let Some((node, result)) = attempt.next(Wait::fully_if(wait_for_all)).await else {
-                next = self.silent();
+                next = self.fail_silent_nodes();
                 break;
             };
             next = match result {
@@ -440,7 +444,7 @@ impl Operation {
     }
 
     /// Counts the nodes that have not replied as failed. After a refusal, they are given only a short time.
-    fn silent(&mut self) -> Next {
+    fn fail_silent_nodes(&mut self) -> Next {
         for node in self.nodes.clone() {
             let next = self.proposer.fail(node);
             if next != Next::Wait {
@@ -503,18 +507,18 @@ pub struct Outcome {
     pub row: Option<CasRow>,
 }
 
-/// Runs a complete conditional write. `judge` evaluates the condition on the current row, and `make` builds the new rows for a given
+/// Runs a complete conditional write. `evaluate` evaluates the condition on the current row, and `make` builds the new rows for a given
 /// stamp (see [`Operation::write`]).
 pub async fn compare_and_set(
     mut operation: Operation,
-    judge: impl Fn(Option<&CasRow>) -> Condition,
+    evaluate: impl Fn(Option<&CasRow>) -> Condition,
     make: impl Fn(Stamp) -> Vec<RowBytes>,
 ) -> Result<Outcome, CasError> {
     let mut found = operation.prepare().await?;
     loop {
         found = match found {
             StepOutcome::Over(end) => return Ok(Outcome { end, row: operation.row().cloned() }),
-            StepOutcome::Row if judge(operation.row()) == Condition::Holds => {
+            StepOutcome::Row if evaluate(operation.row()) == Condition::Holds => {
                 operation.write(make(operation.stamp()), Vec::new()).await?
             }
             StepOutcome::Row => operation.fail().await?,

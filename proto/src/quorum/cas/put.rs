@@ -32,7 +32,7 @@ pub enum Put {
 }
 
 /// Tracks which nodes may have stored each row of a plain write.
-struct Account {
+struct WriteHistory {
     stamp: Stamp,
     /// One entry per row.
     rows: Vec<Try>,
@@ -40,7 +40,7 @@ struct Account {
     before: Vec<NodeId>,
 }
 
-impl Account {
+impl WriteHistory {
     /// Records the start of a round in which the rows are sent to all nodes of `sets`.
     fn send(&mut self, sets: &Sets, nodes: &[NodeId], rows: usize) {
         let seen = |node: &NodeId| self.rows.iter().any(|row| row.may_be_at(*node));
@@ -100,14 +100,14 @@ async fn put_rounds(
 ) -> Result<Put, QuorumError> {
     let message = Arc::new(write);
     let all = message.rows.len();
-    let mut account = Account { stamp, rows: Vec::new(), before: Vec::new() };
+    let mut history = WriteHistory { stamp, rows: Vec::new(), before: Vec::new() };
     let mut driver = Driver::for_write(cluster);
     loop {
         let mut attempt = driver.attempt();
         let (sets, epoch) = (attempt.write_sets(&place)?, attempt.layout().epoch);
         let mut tracker = attempt.write_tracker(&sets);
         let nodes: Vec<NodeId> = tracker.nodes().collect();
-        account.send(&Sets { sets, version: attempt.layout().current.version }, &nodes, all);
+        history.send(&Sets { sets, version: attempt.layout().current.version }, &nodes, all);
         if let Some(after) = &after {
             for node in nodes {
                 attempt.add(node, after.start(epoch, node, &message));
@@ -119,7 +119,7 @@ async fn put_rounds(
         // A refusal does not end the loop. The remaining nodes get a short time to reply, to show whether any stored the write.
         while let Some((node, result)) = attempt.next(Wait::fully_if(newest.is_none())).await {
             if after.as_ref().is_some_and(|after| after.may_be_at(node)) {
-                account.before.push(node);
+                history.before.push(node);
             }
             match result {
                 Ok(reply) => {
@@ -127,7 +127,7 @@ async fn put_rounds(
                     for (row, outcome) in reply.outcomes.iter().enumerate() {
                         if let RowOutcome::Outdated(newer) = outcome {
                             outdated = outdated.max(Some(*newer));
-                            account.refused(row, node);
+                            history.refused(row, node);
                         }
                     }
                     newest = newest.max(outdated);
@@ -141,7 +141,7 @@ async fn put_rounds(
                 Err(error) => {
                     tracker.fail(node);
                     if !error.maybe_done() {
-                        (0..all).for_each(|row| account.refused(row, node));
+                        (0..all).for_each(|row| history.refused(row, node));
                     }
                     if tracker.state() == QuorumState::Impossible && newest.is_none() {
                         break;
@@ -156,7 +156,7 @@ async fn put_rounds(
         if let Some(newest) = newest.filter(|_| !attempt.is_obsolete()) {
             return Ok(Put::Outdated {
                 newest,
-                tried: Tried::new(account.stamp, account.rows, &message.rows),
+                tried: Tried::new(history.stamp, history.rows, &message.rows),
             });
         }
         // No node stores the rows before their block, which may take minutes.

@@ -117,7 +117,8 @@ pub(super) fn begin<'a>(
     ))
 }
 
-/// Rows are not staged then: after a crash, a node could not copy their block to a quorum without every other replica.
+/// Whether a replica of the block is out of space. Rows are not staged then, because after a crash a node would need every other replica to copy
+/// their block to a quorum.
 fn has_full_replica(cluster: &Cluster, block: &Hash) -> bool {
     let layout = cluster.layout();
     let nodes = layout.read_set(layout.partition_of(&place_of_block(block))).unwrap_or_default();

@@ -1,15 +1,15 @@
-//! The dots of a gateway's writes of K2V items.
+//! Assigns dots (a writer and a time, as in dotted version vectors) to a gateway's K2V writes.
 //!
-//! A gateway gives each write its dot and sends it to all replicas: so it is one value, however often and wherever it arrives,
-//! and who supersedes it has superseded all of it.
+//! The gateway assigns the dot before it sends a write to the replicas. The write is therefore one value, however often and wherever it arrives,
+//! and a later write supersedes all its copies.
 //!
-//! A context has one time for each writer, and covers all dots of that writer up to it. So who is shown a dot must be shown
-//! every earlier one of that writer that is still there. Replicas may have a write and lack the one before. That does no harm
-//! once the earlier write was on its quorum before a read that shows the later one began: the read meets it. So only what this
-//! gateway wrote to the same item within [`KEPT_FOR`] matters, and then one of these holds:
-//! - the client has seen that, and supersedes it;
-//! - it travels with the new write;
-//! - it is too large for that, and the new write gets a writer of its own.
+//! A context has one time for each writer, and covers all dots of that writer up to it. A client that reads a dot must therefore also read every
+//! earlier live dot of that writer. A replica may have a write and lack the previous one. That is harmless if the earlier write reached its
+//! quorum before the read began, because the quorums intersect. So only this gateway's writes to the same item within [`KEPT_FOR`] matter, and
+//! for each of them one of these holds:
+//! - the client has seen it, and supersedes it;
+//! - it is sent again with the new write;
+//! - it is too large for that, and the new write gets a new writer ID.
 
 use bytes::Bytes;
 use hayloft_common::env::Env;
@@ -21,19 +21,18 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Longer than any write and any read that it may meet are under way together.
+/// Longer than the combined lifetime of a write and a read that overlaps it.
 const KEPT_FOR: Duration = MESSAGE_LIFETIME.saturating_mul(2);
-/// Items that are remembered; beyond it the gateway becomes another writer, which has written nothing yet.
+/// The limit on remembered items. Beyond it, the gateway switches to a new writer ID, which has no history.
 const MAX_RECENT: usize = 1 << 20;
-/// Values that are kept to travel with later ones: of one item, and of all; each counts for [`OVERHEAD`] more.
-const KEPT_OF_ITEM: usize = 16 << 10;
+/// The limits on bytes kept to be sent again with later writes, per item and in total. Each value counts [`OVERHEAD`] bytes extra.
+const MAX_KEPT_PER_ITEM: usize = 16 << 10;
 const MAX_KEPT_BYTES: usize = 32 << 20;
 const OVERHEAD: usize = 32;
 
-/// An item's name in a few bytes.
+/// A truncated hash of an item's bucket, partition key and sort key.
 pub(super) type Key = [u8; 16];
 
-/// The name of an item.
 pub(super) fn key(bucket: &BucketId, partition_key: &str, sort_key: &str) -> Key {
     let length = partition_key.len() as u64;
     let name = [bucket.as_bytes(), &length.to_le_bytes(), partition_key.as_bytes(), sort_key.as_bytes()];
@@ -43,10 +42,10 @@ pub(super) fn key(bucket: &BucketId, partition_key: &str, sort_key: &str) -> Key
     key
 }
 
-/// What this writer did to an item lately.
+/// This writer's recent writes to one item.
 struct Recent {
     latest: u64,
-    /// Its values there that are not known to be superseded; `None`: too large.
+    /// Its values that are not known to be superseded. `None` if they are too large, or a write was refused.
     values: Option<Vec<(u64, Option<Bytes>)>>,
 }
 
@@ -60,7 +59,7 @@ fn size(values: &[(u64, Option<Bytes>)]) -> usize {
     values.iter().map(|(_, value)| OVERHEAD + value.as_ref().map_or(0, Bytes::len)).sum()
 }
 
-/// See the module's head.
+/// One gateway's writer ID and recent writes.
 pub(super) struct Dots {
     env: Env,
     state: Mutex<State>,
@@ -71,7 +70,7 @@ struct State {
     /// The time of the latest dot, of any writer.
     last: u64,
     recent: BTreeMap<Key, Recent>,
-    /// When the latest dot of an item was made, oldest first; with those that are not the latest any more.
+    /// When each dot was assigned, oldest first. It includes dots that are no longer their item's latest.
     made: VecDeque<(Duration, Key, u64)>,
     /// Bytes of all values kept.
     kept: usize,
@@ -83,13 +82,13 @@ impl Dots {
         Self { env, state }
     }
 
-    /// A write, as all that has to travel with it. `None` if the token leaves no room for a later dot.
+    /// Assigns a dot, and returns the write with the earlier values that must accompany it. `None` if the token allows no later dot.
     pub(super) fn write(&self, key: Key, seen: &Context, value: Option<Bytes>) -> Option<Item> {
         let (now, wall) = (self.env.now(), self.env.wall_millis());
         self.state.lock().write(now, wall, || WriterId(self.env.random_u64()), key, seen, value)
     }
 
-    /// Notes that a write was refused: it must not travel with others.
+    /// Records that a write was refused, so that it is not sent again with later ones.
     pub(super) fn refused(&self, key: &Key) {
         let mut state = self.state.lock();
         if let Some(recent) = state.recent.get_mut(key) {
@@ -114,12 +113,12 @@ impl State {
         seen: &Context,
         value: Option<Bytes>,
     ) -> Option<Item> {
-        self.forget(now);
-        // A token that has seen what was never written was made up.
+        self.expire(now);
+        // A token with a time that this writer has not reached is forged.
         if self.recent.len() >= MAX_RECENT || seen.get(self.writer) > self.last {
             *self = Self { last: self.last, ..Self::new(random()) };
         }
-        // Only for people who look at it; a clock that is years wrong only makes large times.
+        // The wall clock only makes times readable. A clock that is years off merely produces large ones.
         let time = wall_millis.min(MAX_TIME / 2).max(self.last + 1);
         let unseen = self.recent.get(&key).filter(|recent| seen.get(self.writer) < recent.latest);
         let (writer, mut item) = match unseen.map(|recent| &recent.values) {
@@ -135,18 +134,18 @@ impl State {
         }
         self.last = time;
         if writer == self.writer {
-            self.note(now, key, time, &item);
+            self.record(now, key, time, &item);
         }
         Some(item)
     }
 
-    /// Remembers what an item has of this writer.
-    fn note(&mut self, now: Duration, key: Key, latest: u64, item: &Item) {
+    /// Records this writer's values in an item.
+    fn record(&mut self, now: Duration, key: Key, latest: u64, item: &Item) {
         let values = item.writers().get(&self.writer).map(|state| &state.values[..]).unwrap_or_default();
         let bytes = size(values);
         let before = self.recent.get(&key).map_or(0, Recent::bytes);
-        let keeps = bytes <= KEPT_OF_ITEM && self.kept - before + bytes <= MAX_KEPT_BYTES;
-        // Copied: a value may be a small part of a large request.
+        let keeps = bytes <= MAX_KEPT_PER_ITEM && self.kept - before + bytes <= MAX_KEPT_BYTES;
+        // Copied, because a small value could otherwise keep a large request buffer alive.
         let copy =
             |(time, value): &(u64, Option<Bytes>)| (*time, value.as_deref().map(Bytes::copy_from_slice));
         let recent = Recent { latest, values: keeps.then(|| values.iter().map(copy).collect()) };
@@ -155,8 +154,8 @@ impl State {
         self.made.push_back((now, key, latest));
     }
 
-    /// Forgets items that were not written lately.
-    fn forget(&mut self, now: Duration) {
+    /// Drops the items that were not written within [`KEPT_FOR`].
+    fn expire(&mut self, now: Duration) {
         while let Some((_, key, latest)) = self.made.pop_front_if(|(made, ..)| *made + KEPT_FOR < now) {
             if self.recent.get(&key).is_some_and(|recent| recent.latest == latest)
                 && let Some(gone) = self.recent.remove(&key)
@@ -196,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_has_seen_stays_behind_and_what_it_has_not_travels_along() {
+    fn a_write_carries_only_the_earlier_values_that_its_client_has_not_seen() {
         let mut gateway = Gateway::new();
         let first = gateway.write(&Context::new(), b"1");
         let second = gateway.write(&first.context(), b"2");
@@ -209,9 +208,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_to_travel_or_was_refused_leaves_the_next_write_a_writer_of_its_own() {
+    fn a_write_after_an_unseen_large_value_gets_a_new_writer() {
         let mut gateway = Gateway::new();
-        let large = gateway.write(&Context::new(), &[0; KEPT_OF_ITEM]);
+        let large = gateway.write(&Context::new(), &[0; MAX_KEPT_PER_ITEM]);
         let small = gateway.write(&Context::new(), b"2");
         assert_eq!(values(&small), [b"2"]);
         assert_ne!(large.writers().keys().next(), small.writers().keys().next());
@@ -219,12 +218,12 @@ mod tests {
         assert_eq!(large.writers().keys().next(), again.writers().keys().next());
         assert!(gateway.state.kept > 0);
         gateway.now += 2 * KEPT_FOR;
-        gateway.state.forget(gateway.now);
+        gateway.state.expire(gateway.now);
         assert_eq!((gateway.state.kept, gateway.state.recent.len(), gateway.state.made.len()), (0, 0, 0));
     }
 
     #[test]
-    fn a_token_that_was_made_up_does_not_cover_what_is_written_later() {
+    fn a_forged_token_does_not_cover_later_writes() {
         let mut gateway = Gateway::new();
         let first = gateway.write(&Context::new(), b"1");
         let writer = *first.writers().keys().next().unwrap();
@@ -234,10 +233,10 @@ mod tests {
         assert!(item.is_newer_than(&forged));
     }
 
-    /// Replicas miss writes and get them late, in any order; reads ask two of three. Who supersedes what it was shown must
-    /// not supersede anything else.
+    /// Replicas miss writes and receive them late, in any order, and reads use two of three. A write must supersede only the values that its
+    /// client has read.
     #[test]
-    fn no_value_goes_that_nobody_was_shown() {
+    fn a_write_supersedes_only_values_that_its_client_has_read() {
         for seed in 0..300 {
             let mut draw = hayloft_common::hash::Hash::of(&u64::to_le_bytes(seed)).0.into_iter().cycle();
             let mut gateway = Gateway::new();
@@ -253,8 +252,9 @@ mod tests {
                 assert_eq!(there, alive, "seed {seed} step {step}");
                 let sees = draw.next().unwrap_or_default().is_multiple_of(2);
                 let seen = if sees { shown.context() } else { Context::new() };
-                // Some are too large to travel with the next.
-                let large = if draw.next().unwrap_or_default().is_multiple_of(4) { KEPT_OF_ITEM } else { 0 };
+                // Some values are too large to be sent again with the next write.
+                let large =
+                    if draw.next().unwrap_or_default().is_multiple_of(4) { MAX_KEPT_PER_ITEM } else { 0 };
                 let value = [vec![step], vec![0; large]].concat();
                 let item = gateway.write(&seen, &value);
                 if sees {

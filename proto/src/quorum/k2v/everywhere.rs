@@ -13,7 +13,7 @@ use hayloft_common::layout::{ActiveLayout, Partition, QuorumState, Tracker};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Entries asked of each node at once.
+/// The number of entries requested from each node per call.
 const PAGE: usize = 1000;
 
 /// The distinct read sets of a layout, with a tracker each.
@@ -27,7 +27,7 @@ fn trackers(cluster: &Cluster, layout: &ActiveLayout) -> Option<BTreeMap<Vec<Nod
 }
 
 /// Calls all nodes until the replies cover every partition. `refused` returns the partitions that a reply does not cover.
-async fn ask_all<M: Message>(
+async fn read_all_nodes<M: Message>(
     cluster: &Arc<Cluster>,
     message: M,
     refused: impl Fn(&M::Reply) -> &[Partition],
@@ -63,7 +63,7 @@ async fn ask_all<M: Message>(
 }
 
 /// The maximum of each count, because a node that lags behind usually counts less.
-fn most(a: K2vCounts, b: K2vCounts) -> K2vCounts {
+fn max_counts(a: K2vCounts, b: K2vCounts) -> K2vCounts {
     K2vCounts {
         entries: a.entries.max(b.entries),
         conflicts: a.conflicts.max(b.conflicts),
@@ -82,7 +82,7 @@ pub(super) async fn index(
     while !range.is_empty() {
         let left = query.limit.saturating_sub(page.entries.len()).saturating_add(1).min(PAGE);
         let ask = ReadK2vIndex { bucket, range: range.clone(), limit: left as u32 };
-        let replies = ask_all(cluster, ask, |reply| &reply.refused).await?;
+        let replies = read_all_nodes(cluster, ask, |reply| &reply.refused).await?;
         let ends = replies.iter().filter_map(|reply| reply.next.as_ref().map(|next| next.to_vec()));
         let next = if range.reverse { ends.max() } else { ends.min() };
         let is_inside = |key: &str| match &next {
@@ -94,7 +94,7 @@ pub(super) async fn index(
         for (key, counts) in replies.into_iter().flat_map(|reply| reply.entries) {
             if is_inside(&key) {
                 let known = merged.entry(key).or_default();
-                *known = most(*known, counts);
+                *known = max_counts(*known, counts);
             }
         }
         let mut merged: Vec<_> = merged.into_iter().collect();
@@ -116,11 +116,11 @@ pub(super) async fn index(
 
 /// The totals of a bucket's items.
 pub(super) async fn totals(cluster: &Arc<Cluster>, bucket: BucketId) -> Result<K2vCounts, K2vError> {
-    let replies = ask_all(cluster, ReadK2vTotals { bucket }, |reply| &reply.refused).await?;
+    let replies = read_all_nodes(cluster, ReadK2vTotals { bucket }, |reply| &reply.refused).await?;
     let mut of_partition: BTreeMap<Partition, K2vCounts> = BTreeMap::new();
     for (partition, counts) in replies.into_iter().flat_map(|reply| reply.totals) {
         let known = of_partition.entry(partition).or_default();
-        *known = most(*known, counts);
+        *known = max_counts(*known, counts);
     }
     let add = |a: K2vCounts, b: K2vCounts| K2vCounts {
         entries: a.entries + b.entries,

@@ -1,5 +1,5 @@
-//! Writing items: each write gets its dot here (see [`super::dots`]) and goes to all replicas at once, as a row with nothing
-//! but what is new. However often it is sent, it is one value.
+//! Writes items. Each write gets its dot here (see [`super::dots`]) and is sent to all replicas concurrently, as a row that holds only the
+//! change. Retries are idempotent.
 
 use super::K2v;
 use super::dots;
@@ -23,8 +23,8 @@ struct Writes {
 }
 
 impl K2v {
-    /// Writes items; durable on write quorums when it returns, but for those that it names as refused (a few nodes may have
-    /// them all the same). After any other error some may be written, now or later.
+    /// Writes items. On return they are durable on write quorums, except those reported as refused, which a few nodes may still have stored.
+    /// After any other error, some may have been written or may be written later.
     pub async fn insert(&self, bucket: BucketId, items: Vec<Insert>) -> Result<(), K2vError> {
         let (mut refused, mut of_item) = (Vec::new(), BTreeMap::<(String, String), Writes>::new());
         for (index, insert) in items.into_iter().enumerate() {
@@ -59,7 +59,7 @@ impl K2v {
                 row: RowBytes { table: TableId::K2vItem, bytes: codec::encode(&row) },
             });
         }
-        for row in spread(&self.cluster, rows, WriteMode::Put, None, &self.late).await? {
+        for row in spread(&self.cluster, rows, WriteMode::Put, None, &self.stragglers).await? {
             self.dots.refused(&keys[row]);
             refused.extend(indexes[row].iter().map(|index| (*index, K2vRefusal::TooLarge)));
         }

@@ -1,5 +1,4 @@
-//! K2V as a gateway calls it: each method is one quorum operation over the storage nodes, with retries, layout changes,
-//! merging and read repair inside.
+//! The gateway's K2V client. Each method is one quorum operation, and handles retries, layout changes, merging and read repair.
 //!
 //! ```text
 //! let k2v = K2v::new(cluster, max_polls);                      // one for a gateway; starts no task before the first poll
@@ -45,14 +44,14 @@ use session::Sessions;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-/// Bytes of rows that may be on their way to silent nodes.
-const LATE_BYTES: usize = 16 << 20;
+/// The limit on bytes of rows that stragglers may hold.
+const MAX_STRAGGLER_BYTES: usize = 16 << 20;
 
-/// See the module's head.
+/// The K2V client of one gateway.
 pub struct K2v {
     cluster: Arc<Cluster>,
     dots: Dots,
-    late: Arc<Stragglers>,
+    stragglers: Arc<Stragglers>,
     sessions: Arc<Sessions>,
     polls: AtomicUsize,
     max_polls: usize,
@@ -64,7 +63,7 @@ impl K2v {
         Arc::new(Self {
             dots: Dots::new(cluster.env().clone()),
             sessions: Sessions::new(cluster.clone()),
-            late: Arc::new(Stragglers::new(LATE_BYTES)),
+            stragglers: Arc::new(Stragglers::new(MAX_STRAGGLER_BYTES)),
             cluster,
             polls: AtomicUsize::new(0),
             max_polls,
@@ -74,16 +73,16 @@ impl K2v {
     fn reader(&self, bucket: BucketId, partition_key: &str, monotonic: bool) -> Reader {
         Reader {
             cluster: self.cluster.clone(),
-            late: self.late.clone(),
+            stragglers: self.stragglers.clone(),
             bucket,
             partition_key: partition_key.to_owned(),
             monotonic,
-            besides: None,
+            extra_node: None,
         }
     }
 
-    /// Items of one partition key, in the order asked for; `None` where nothing was ever written (or it is forgotten). Ends
-    /// early when they have more than [`MAX_PAGE_BYTES`], about, after one at least: ask for the others again.
+    /// Reads items of one partition key, in request order. An item that was never written, or was garbage collected, is `None`. The result ends
+    /// early after about [`MAX_PAGE_BYTES`], but has at least one item; the caller then requests the rest.
     pub async fn read(
         &self,
         bucket: BucketId,
@@ -104,18 +103,18 @@ impl K2v {
         self.reader(bucket, &query.partition_key, monotonic).range(query).await
     }
 
-    /// A page of the bucket's partition keys with their counts, which lag behind a little.
+    /// A page of the bucket's partition keys with their counts, which may lag slightly.
     pub async fn index(&self, bucket: BucketId, query: &IndexQuery) -> Result<IndexPage, K2vError> {
         everywhere::index(&self.cluster, bucket, query).await
     }
 
-    /// What the bucket's items come to; lags behind a little.
+    /// The totals of the bucket's items, which may lag slightly.
     pub async fn totals(&self, bucket: BucketId) -> Result<K2vCounts, K2vError> {
         everywhere::totals(&self.cluster, bucket).await
     }
 }
 
-/// What stands for an encoded row where it is not wanted itself.
+/// The hash that replaces an encoded row which a filter excludes.
 pub fn row_hash(encoded: &[u8]) -> u64 {
     hayloft_common::hash::Hash::of(encoded).top64()
 }

@@ -1,9 +1,9 @@
-//! Waiting for news of an item or a range: read a quorum; if there is nothing new, watch at the nodes that answered; when a
-//! watch fires, read again, with the node at which it fired among those asked.
+//! Long polls for changes of an item or a range. A poll reads a quorum and, if nothing is new, watches the nodes that replied. When a watch
+//! fires, it reads again, and includes the node at which it fired.
 //!
-//! Why nothing acknowledged is missed: a write is on a write quorum before it is acknowledged, so at one of the watched nodes,
-//! a read quorum. That node has it before it looks (when the watch is added), or commits it afterwards (and fires). A watch
-//! lives only under one layout epoch and one run of its node; when either ends, the poll begins anew.
+//! No acknowledged write is missed: it is on a write quorum, which intersects the read quorum of watched nodes. That node either has the write
+//! when the watch is added, or commits it afterwards and fires. A watch lasts for one layout epoch and one run of its node; when either ends,
+//! the poll starts over.
 
 use super::K2v;
 use super::range::MergedItem;
@@ -20,14 +20,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Bytes of items that one poll of a range answers with.
+/// The limit on bytes of items in the result of one range poll.
 pub const MAX_POLL_BYTES: usize = 32 << 20;
-/// After a wake-up without news, or a failed read.
+/// Backoff after a spurious wake-up or a failed read.
 const PAUSE: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_secs(1) };
-/// Polls whose node was lost come back spread over this time, in milliseconds.
-const SPREAD_MS: u64 = 250;
-/// Reads of a whole range whose pages came from different nodes.
-const MAX_RANGE_TRIES: usize = 4;
+/// The jitter, in milliseconds, with which polls retry after their watch was lost.
+const JITTER_MS: u64 = 250;
+/// The limit on attempts to read a range when no single node has served all its pages.
+const MAX_RANGE_ATTEMPTS: usize = 4;
 
 /// What a poll waits for.
 enum Target {
@@ -35,16 +35,16 @@ enum Target {
     Range { range: KeyRange, marker: Marker },
 }
 
-/// What it waited for.
-enum News {
+/// The change that ends a poll.
+enum Change {
     Item(Item),
     Range(RangeNews),
 }
 
-/// What a look at the nodes brought.
-enum Look {
-    News(News),
-    /// Nothing new by the word of these nodes, a read quorum.
+/// The result of one quorum read.
+enum ReadOutcome {
+    Change(Change),
+    /// These nodes, a read quorum, have nothing new.
     Nothing(Vec<NodeId>),
 }
 
@@ -60,20 +60,20 @@ impl Target {
         }
     }
 
-    async fn look(&mut self, reader: &Reader) -> Result<Look, K2vError> {
+    async fn read(&mut self, reader: &Reader) -> Result<ReadOutcome, K2vError> {
         match self {
             Self::Item { sort_key, seen } => {
                 let (items, nodes) = reader.items(std::slice::from_ref(sort_key)).await?;
                 let item = items.into_iter().flatten().find(|item| item.is_newer_than(seen));
-                Ok(item.map_or(Look::Nothing(nodes), |item| Look::News(News::Item(item))))
+                Ok(item.map_or(ReadOutcome::Nothing(nodes), |item| ReadOutcome::Change(Change::Item(item))))
             }
             Self::Range { range, marker } => {
                 let (next, items, nodes) = unseen(reader, range, marker).await?;
                 if !items.is_empty() {
-                    return Ok(Look::News(News::Range(RangeNews { marker: next, items })));
+                    return Ok(ReadOutcome::Change(Change::Range(RangeNews { marker: next, items })));
                 }
                 *marker = next;
-                Ok(Look::Nothing(nodes))
+                Ok(ReadOutcome::Nothing(nodes))
             }
         }
     }
@@ -95,12 +95,12 @@ impl K2v {
         if before >= self.max_polls { Err(K2vError::TooManyPolls) } else { Ok(admitted) }
     }
 
-    /// Polls that wait now.
+    /// The number of waiting polls.
     pub fn polls(&self) -> usize {
         self.polls.load(Ordering::Relaxed)
     }
 
-    /// The item, as soon as it is newer than `seen`; `None` after `timeout` without that.
+    /// Returns the item as soon as it is newer than `seen`, or `None` after `timeout`.
     pub async fn poll_item(
         &self,
         bucket: BucketId,
@@ -112,13 +112,13 @@ impl K2v {
     ) -> Result<Option<Item>, K2vError> {
         let target = Target::Item { sort_key: sort_key.to_owned(), seen };
         match self.wait(timeout, self.reader(bucket, partition_key, monotonic), target).await? {
-            Some(News::Item(item)) => Ok(Some(item)),
-            Some(News::Range(_)) | None => Ok(None),
+            Some(Change::Item(item)) => Ok(Some(item)),
+            Some(Change::Range(_)) | None => Ok(None),
         }
     }
 
-    /// Items of a range that `marker` has not seen, as soon as there are any, with the next marker; `None` after `timeout`
-    /// without that. Without a marker: at once, with all there are, deleted ones included.
+    /// Returns the items of a range that `marker` has not seen, and the next marker, as soon as there are any, or `None` after `timeout`.
+    /// Without a marker, it immediately returns all items, including deleted ones.
     pub async fn poll_range(
         &self,
         bucket: BucketId,
@@ -136,29 +136,29 @@ impl K2v {
         marker.check(reader.place(), &range)?;
         let target = Target::Range { marker: Marker { range: range.clone(), ..marker }, range };
         match self.wait(timeout, reader, target).await? {
-            Some(News::Range(news)) => Ok(Some(news)),
-            Some(News::Item(_)) | None => Ok(None),
+            Some(Change::Range(news)) => Ok(Some(news)),
+            Some(Change::Item(_)) | None => Ok(None),
         }
     }
 
-    /// Looks and watches in turn until a look brings news or the time is over.
+    /// Alternates between reading and watching, until a read finds a change or the timeout expires.
     async fn wait(
         &self,
         timeout: Duration,
         mut reader: Reader,
         mut target: Target,
-    ) -> Result<Option<News>, K2vError> {
+    ) -> Result<Option<Change>, K2vError> {
         let _admitted = self.admit()?;
         let env = self.cluster.env().clone();
         let end = env.now() + timeout;
         let mut pauses = 0;
         loop {
-            // A failed look ends the poll only when its time is over: nodes may be back by then.
-            let looked = target.look(&reader).await;
+            // A read without a quorum is retried until the timeout, because nodes may return by then.
+            let outcome = target.read(&reader).await;
             let left = end.saturating_sub(env.now());
-            let nodes = match looked {
-                Ok(Look::News(news)) => return Ok(Some(news)),
-                Ok(Look::Nothing(nodes)) => nodes,
+            let nodes = match outcome {
+                Ok(ReadOutcome::Change(news)) => return Ok(Some(news)),
+                Ok(ReadOutcome::Nothing(nodes)) => nodes,
                 Err(K2vError::Unavailable(error)) if !left.is_zero() => {
                     tracing::debug!(%error, "a poll is waiting for a quorum");
                     pauses += 1;
@@ -178,29 +178,29 @@ impl K2v {
             match woken {
                 Err(_) => return Ok(None),
                 Ok(Woken::Lost) => {
-                    let spread = Duration::from_millis(env.random_u64() % SPREAD_MS);
+                    let jitter = Duration::from_millis(env.random_u64() % JITTER_MS);
                     pauses += 1;
-                    tokio::time::sleep(spread + PAUSE.wait(pauses)).await;
+                    tokio::time::sleep(jitter + PAUSE.wait(pauses)).await;
                 }
                 Ok(Woken::Fired(node)) => {
-                    // Fired again and again without news: what that node has is not to be had from it.
-                    if reader.besides == Some(node) {
+                    // Back off if one node fires repeatedly, but reads do not return its change.
+                    if reader.extra_node == Some(node) {
                         pauses += 1;
                         tokio::time::sleep(PAUSE.wait(pauses)).await;
                     }
-                    reader.besides = Some(node);
+                    reader.extra_node = Some(node);
                 }
             }
         }
     }
 }
 
-/// What the logs of nodes have given, over the pages of one read.
+/// The node logs that served the pages of one read.
 #[derive(Default)]
 struct Logs {
     pages: usize,
-    /// The position at the first page, and the pages given.
-    given: BTreeMap<LogId, (u64, usize)>,
+    /// For each log, its position at its first page, and the number of pages that it served.
+    served: BTreeMap<LogId, (u64, usize)>,
     nodes: BTreeSet<NodeId>,
 }
 
@@ -208,15 +208,15 @@ impl Logs {
     fn page(&mut self, replies: &[(NodeId, crate::message::k2v::ReadK2vRangeReply)]) {
         self.pages += 1;
         for (node, reply) in replies {
-            let (_, pages) = self.given.entry(reply.log).or_insert((reply.position, 0));
+            let (_, pages) = self.served.entry(reply.log).or_insert((reply.position, 0));
             *pages += 1;
             self.nodes.insert(*node);
         }
     }
 
-    /// Those that gave every page: up to these positions all of the range was given.
+    /// The logs that served every page. The whole range was delivered up to these positions.
     fn whole(&self) -> BTreeMap<LogId, u64> {
-        let whole = self.given.iter().filter(|(_, (_, pages))| *pages == self.pages);
+        let whole = self.served.iter().filter(|(_, (_, pages))| *pages == self.pages);
         whole.map(|(log, (position, _))| (*log, *position)).take(MAX_MARKER_LOGS).collect()
     }
 }
@@ -225,9 +225,9 @@ fn too_large() -> K2vError {
     K2vError::RangeTooLarge { max: MAX_POLL_BYTES }
 }
 
-/// All of a range, and a marker that has seen it.
+/// Reads a whole range, and returns it with a marker that covers it.
 async fn whole_range(reader: &Reader, range: &KeyRange) -> Result<RangeNews, K2vError> {
-    for _ in 0..MAX_RANGE_TRIES {
+    for _ in 0..MAX_RANGE_ATTEMPTS {
         let (mut logs, mut items, mut bytes) = (Logs::default(), Items::new(), 0);
         let mut marker = Marker::new(reader.place(), range.clone());
         let mut rest = range.clone();
@@ -255,15 +255,15 @@ async fn whole_range(reader: &Reader, range: &KeyRange) -> Result<RangeNews, K2v
     Err(crate::quorum::QuorumError::LayoutMoving.into())
 }
 
-/// What a marker has not seen of a range, and the next marker.
+/// Reads the items of a range that a marker has not seen, and computes the next marker.
 async fn unseen(
     reader: &Reader,
     range: &KeyRange,
     marker: &Marker,
 ) -> Result<(Marker, Items, Vec<NodeId>), K2vError> {
-    let (mut want, mut tries) = (Want::Unseen, 0);
+    let (mut want, mut attempts) = (Want::Unseen, 0);
     'again: loop {
-        tries += 1;
+        attempts += 1;
         let (mut logs, mut items, mut bytes) = (Logs::default(), Items::new(), 0);
         let mut next = marker.clone();
         let mut rest = range.clone();
@@ -277,7 +277,7 @@ async fn unseen(
             }
             let all_fresh = page.replies.iter().all(|(_, reply)| reply.known && !reply.expired);
             if want == Want::Unseen && !all_fresh && fresh {
-                // A log that the marker does not speak of: compare all rows with those of one that it does.
+                // The marker has no valid position in some replica's log, so compare all its rows with those of a replica where it has.
                 want = Want::All;
                 continue 'again;
             }
@@ -288,11 +288,11 @@ async fn unseen(
             logs.page(&page.replies);
             for MergedItem { key, item, agree, seen } in page.items {
                 if seen {
-                    // Some of these logs have yet to get it.
+                    // Some of these logs do not have the item yet.
                     next.note(key.as_bytes(), item.context());
                     continue;
                 }
-                // What was given already, by this marker's word, comes again only with something new.
+                // An item that the marker lists as delivered is returned again only if it has changed.
                 if marker.seen_of(key.as_bytes()).is_some_and(|seen| !item.is_newer_than(seen)) {
                     continue;
                 }
@@ -309,13 +309,13 @@ async fn unseen(
             rest = rest.on_from(&end);
         }
         let whole = logs.whole();
-        if whole.is_empty() && tries < MAX_RANGE_TRIES {
+        if whole.is_empty() && attempts < MAX_RANGE_ATTEMPTS {
             continue 'again;
         }
         if whole.is_empty() {
             return Err(crate::quorum::QuorumError::LayoutMoving.into());
         }
-        // Items that all these logs have got need no mention any more.
+        // The marker no longer needs to list the items that all these logs have.
         let caught_up = caught_up.unwrap_or_default();
         let done: BTreeMap<&[u8], &Context> = marker
             .seen

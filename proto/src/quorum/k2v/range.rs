@@ -1,8 +1,8 @@
-//! Reading a range: a quorum's pages merged exactly.
+//! Range reads: merges the pages of a read quorum exactly.
 //!
-//! A page speaks for all its node's rows up to where it ends; the merge for all of them up to where the first one ends. A
-//! row that a node's filter leaves out is named by its hash: if all agree the merge would be left out too, and if not the
-//! item is read by key. So filters work on merged items, and rows that nobody wants hardly travel.
+//! A page covers all rows of its node up to its end, so the merge is complete up to the earliest end. A node returns a row that its filter
+//! excludes as a hash. If all hashes match, the merged row would be excluded too; otherwise the item is read by key. Filters therefore apply to
+//! merged items, and excluded rows cost little bandwidth.
 
 use super::read::{Reader, decode, merge_rows};
 use super::row_hash;
@@ -16,16 +16,16 @@ use hayloft_common::schema::{K2vItemRow, TableId};
 use hayloft_common::sealing::seal_row;
 use std::collections::BTreeMap;
 
-/// Rows asked for at once.
+/// The number of rows requested per call.
 const PAGE: usize = 1000;
 
 /// A merged item of a page.
 pub(super) struct MergedItem {
     pub(super) key: String,
     pub(super) item: Item,
-    /// All replicas that answered hold just that.
+    /// All replicas that replied hold exactly this state.
     pub(super) agree: bool,
-    /// The marker says that it was delivered as it is. Such an item is only given if a replica has not got that far.
+    /// According to the marker, this state was delivered. Such an item is returned only if some replica lacks it.
     pub(super) seen: bool,
 }
 
@@ -35,17 +35,17 @@ pub(super) struct Merged {
     pub(super) items: Vec<MergedItem>,
     /// The first key left out.
     pub(super) next: Option<Vec<u8>>,
-    /// Who answered, without entries.
+    /// The replies, without their entries.
     pub(super) replies: Vec<(NodeId, ReadK2vRangeReply)>,
 }
 
-/// What replicas sent of one key.
+/// Each replica's entry for one key.
 type Sent<'a> = Vec<Option<&'a K2vEntry>>;
 
 enum Verdict {
-    /// All say that it is not wanted (or was seen).
+    /// All replicas exclude it, or it has been delivered.
     LeftOut,
-    /// To be read by key.
+    /// It must be read by key.
     Unclear,
     Row(Box<K2vItemRow>, bool),
 }
@@ -65,18 +65,18 @@ fn hash_of(cluster: &Cluster, entry: &K2vEntry) -> u64 {
     }
 }
 
-/// The hash of a row that was delivered, by the marker's word.
+/// The hash of a row that the marker lists as delivered.
 fn seen_hash(cluster: &Cluster, sent: &Sent<'_>) -> Option<u64> {
     sent.iter().flatten().find(|entry| entry.seen).map(|entry| hash_of(cluster, entry))
 }
 
-/// The marker says that one of the replicas delivered what all of them show.
+/// Whether all replicas have the same row, and the marker shows that one of them has delivered it.
 fn is_seen(cluster: &Cluster, sent: &Sent<'_>) -> bool {
     let Some(seen) = seen_hash(cluster, sent) else { return false };
     sent.iter().all(|entry| entry.is_some_and(|entry| hash_of(cluster, entry) == seen))
 }
 
-fn judge(cluster: &Cluster, sent: &Sent<'_>, keep_hashes: bool) -> Result<Verdict, K2vError> {
+fn classify(cluster: &Cluster, sent: &Sent<'_>, keep_hashes: bool) -> Result<Verdict, K2vError> {
     if is_seen(cluster, sent) {
         return Ok(Verdict::LeftOut);
     }
@@ -100,7 +100,7 @@ fn judge(cluster: &Cluster, sent: &Sent<'_>, keep_hashes: bool) -> Result<Verdic
     Ok(merged.map_or(Verdict::LeftOut, |row| Verdict::Row(Box::new(row), agree)))
 }
 
-/// Whether a page that ends at `next` speaks for this key.
+/// Whether a page that ends at `next` covers this key.
 fn is_before(range: &KeyRange, key: &[u8], next: Option<&[u8]>) -> bool {
     match next {
         None => true,
@@ -110,7 +110,7 @@ fn is_before(range: &KeyRange, key: &[u8], next: Option<&[u8]>) -> bool {
 }
 
 impl Reader {
-    /// One page of a range, merged; `limit` is a wish. Without items it may still have a `next`.
+    /// Reads and merges one page of a range. `limit` is a hint. An empty page may still have a `next`.
     pub(super) async fn page(
         &self,
         range: &KeyRange,
@@ -140,16 +140,16 @@ impl Reader {
         }
         let (mut items, mut unclear, mut differing) = (BTreeMap::new(), Vec::new(), Vec::new());
         let mut delivered = Vec::new();
-        // Reads that never go back show what is gone, too, only when every later one will.
-        let doubtful = self.monotonic && !replies.lasting;
+        // A monotonic read may report an item as absent only if every later read will too.
+        let needs_write_back = self.monotonic && !replies.is_stable;
         for (key, sent) in &sent {
             let key = std::str::from_utf8(key).map_err(|e| K2vError::Damaged(e.to_string()))?.to_owned();
-            // In an answer of unseen rows, a row that one replica left out may be there, and older.
+            // In a reply of unseen rows, a replica may have omitted an older state of the row.
             let partial = want == Want::Unseen && sent.iter().any(Option::is_none);
-            match judge(&self.cluster, sent, doubtful)? {
+            match classify(&self.cluster, sent, needs_write_back)? {
                 Verdict::LeftOut => {}
                 Verdict::Row(row, agree) if !partial => {
-                    if !agree || doubtful {
+                    if !agree || needs_write_back {
                         differing.push((*row).clone());
                     }
                     items.insert(key, (row.item, agree, false));
@@ -193,7 +193,7 @@ impl Reader {
         Ok(Merged { items, next, replies: replies.all.into_iter().map(bare).collect() })
     }
 
-    /// Items of a range that a query wants.
+    /// Reads a page of the items that match a query.
     pub(super) async fn range(&self, query: &RangeQuery) -> Result<RangePage, K2vError> {
         let want = match (query.conflicts_only, query.tombstones) {
             (true, _) => Want::Conflicts,

@@ -1,5 +1,5 @@
-//! Reading items by key from a read quorum: merged, repaired in the background where replicas differ, and written back
-//! before the answer where reads must never go back.
+//! Reads items by key from a read quorum and merges them. If replicas differ, read repair runs in the background, or before the result is
+//! returned if reads are monotonic.
 
 use super::spread::{SpreadRow, spread};
 use super::types::{K2vError, MAX_PAGE_BYTES};
@@ -24,20 +24,20 @@ use std::time::Duration;
 #[derive(Clone)]
 pub(super) struct Reader {
     pub(super) cluster: Arc<Cluster>,
-    pub(super) late: Arc<Stragglers>,
+    pub(super) stragglers: Arc<Stragglers>,
     pub(super) bucket: BucketId,
     pub(super) partition_key: String,
-    /// What one read has shown, every later one shows.
+    /// Monotonic reads: a read never returns older data than an earlier one.
     pub(super) monotonic: bool,
-    /// A node whose answer is wanted besides those of the quorum.
-    pub(super) besides: Option<NodeId>,
+    /// A node to read from in addition to the quorum.
+    pub(super) extra_node: Option<NodeId>,
 }
 
 /// A quorum's replies.
 pub(super) struct Replies<T> {
     pub(super) all: Vec<(NodeId, T)>,
-    /// What all of them agree on will be met by every later read.
-    pub(super) lasting: bool,
+    /// The replies form a write quorum, so every later read sees what they agree on.
+    pub(super) is_stable: bool,
     pub(super) began: Duration,
 }
 
@@ -45,7 +45,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<K2vItemRow, K2vError> {
     codec::decode(bytes).map_err(|e| K2vError::Damaged(e.to_string()))
 }
 
-/// Merges what replicas sent of one row; and whether all sent the same.
+/// Merges the replicas' copies of one row. Also returns whether all were identical.
 pub(super) fn merge_rows<'a>(
     rows: impl IntoIterator<Item = Option<&'a [u8]>>,
 ) -> Result<(Option<K2vItemRow>, bool), K2vError> {
@@ -76,39 +76,38 @@ impl Reader {
     /// The replies of a read quorum to `message`.
     pub(super) async fn ask<M: Message + Clone>(&self, message: M) -> Result<Replies<M::Reply>, K2vError> {
         let (before, began) = (self.cluster.layout(), self.cluster.env().now());
-        let besides = self.besides.map(|node| {
+        let extra_node = self.extra_node.map(|node| {
             let (cluster, message, epoch) = (self.cluster.clone(), message.clone(), before.epoch);
             async move { (node, cluster.call_at(epoch, node, &message, Body::empty(), CALL_DEADLINE).await) }
         });
         let quorum = quorum::read(&self.cluster, self.place(), message);
-        let (mut all, besides) = match besides {
+        let (mut all, extra_node) = match extra_node {
             None => (quorum.await?, None),
-            Some(besides) => {
-                let (quorum, besides) = futures::join!(quorum, besides);
-                (quorum?, Some(besides))
+            Some(extra_node) => {
+                let (quorum, extra_node) = futures::join!(quorum, extra_node);
+                (quorum?, Some(extra_node))
             }
         };
-        let lasting = self.is_lasting(&before, all.len());
-        if let Some((node, Ok((reply, _)))) = besides
+        let is_stable = self.is_write_quorum(&before, all.len());
+        if let Some((node, Ok((reply, _)))) = extra_node
             && all.iter().all(|(other, _)| *other != node)
             && self.cluster.layout().epoch == before.epoch
         {
             all.push((node, reply));
         }
-        Ok(Replies { all, lasting, began })
+        Ok(Replies { all, is_stable, began })
     }
 
-    /// With `n` copies, replies that agree are proof for odd `n`: they are those of a write quorum. While the layout changes
-    /// nothing is.
-    fn is_lasting(&self, before: &ActiveLayout, replies: usize) -> bool {
+    /// Whether this many replies form a write quorum, as a read quorum does with an odd number of replicas. Never true during a layout change.
+    fn is_write_quorum(&self, before: &ActiveLayout, replies: usize) -> bool {
         let layout = self.cluster.layout();
         let sets = layout.write_sets(layout.partition_of(&self.place())).unwrap_or_default();
         let [set] = &sets[..] else { return false };
         layout.epoch == before.epoch && replies >= write_quorum(ConsistencyMode::Consistent, set.len())
     }
 
-    /// Items by key, in order; also who answered. Ends early when they have many bytes ([`MAX_PAGE_BYTES`]), but not before
-    /// the first.
+    /// Reads items by key, in order, and returns them with the nodes that replied. Ends early after [`MAX_PAGE_BYTES`], but returns at least one
+    /// item.
     pub(super) async fn items(
         &self,
         sort_keys: &[String],
@@ -129,7 +128,8 @@ impl Reader {
                 let row = |reply: &crate::message::k2v::ReadK2vItemsReply| reply.rows[index].clone();
                 let rows: Vec<_> = replies.all.iter().map(|(_, reply)| row(reply)).collect();
                 let (merged, agree) = merge_rows(rows.iter().map(|row| row.as_ref().map(|r| &r[..])))?;
-                if let Some(row) = merged.as_ref().filter(|_| !agree || (self.monotonic && !replies.lasting))
+                if let Some(row) =
+                    merged.as_ref().filter(|_| !agree || (self.monotonic && !replies.is_stable))
                 {
                     differing.push(row.clone());
                 }
@@ -142,7 +142,7 @@ impl Reader {
         Ok((items, nodes))
     }
 
-    /// Writes merged rows back to the replicas: before the answer if reads must never go back, else in the background.
+    /// Read repair: writes merged rows back to the replicas. A monotonic read waits for it; otherwise it runs in the background.
     pub(super) async fn repair(&self, rows: Vec<K2vItemRow>, began: Duration) -> Result<(), K2vError> {
         if rows.is_empty() {
             return Ok(());
@@ -152,19 +152,19 @@ impl Reader {
             row: RowBytes { table: TableId::K2vItem, bytes: codec::encode(row) },
         };
         let rows: Vec<SpreadRow> = rows.iter().map(row).collect();
-        let (cluster, late) = (self.cluster.clone(), self.late.clone());
+        let (cluster, stragglers) = (self.cluster.clone(), self.stragglers.clone());
         let is_late = cluster.env().now().saturating_sub(began) > REPAIR_MAX_AGE;
         if self.monotonic {
             if is_late {
                 return Err(quorum::QuorumError::LayoutMoving.into());
             }
-            spread(&cluster, rows, WriteMode::Merge, None, &late).await?;
+            spread(&cluster, rows, WriteMode::Merge, None, &stragglers).await?;
             return Ok(());
         }
         if !is_late {
             let env = cluster.env().clone();
             env.spawn("K2V read repair", async move {
-                if let Err(error) = spread(&cluster, rows, WriteMode::Merge, None, &late).await {
+                if let Err(error) = spread(&cluster, rows, WriteMode::Merge, None, &stragglers).await {
                     tracing::debug!(%error, "read repair of K2V items failed");
                 }
             });

@@ -1,9 +1,9 @@
-//! Watches at storage nodes: one session a node carries those of all polls of this gateway.
+//! Watches at storage nodes. One session per node carries the watches of all polls of this gateway.
 //!
-//! A session is a few calls under way: one that adds and removes watches (what comes meanwhile travels with the next), and
-//! two that wait for watches to fire, so that one is there while the other's answer is on its way. When a call fails, the
-//! node forgot the session, or the layout moves on, the session is over and all its watches are told that they are lost:
-//! their polls read again and watch again. So no firing is ever missed, only felt too often.
+//! A session has up to three calls in flight. One adds and removes watches; changes made meanwhile are batched into the next. Two wait for
+//! watches to fire, so that one is at the node while the other's reply is in transit. The session ends when a call fails, the node has dropped
+//! it, or the layout changes. All its watches are then reported as lost, and their polls read and watch again. A wake-up may therefore be
+//! spurious, but is never missed.
 
 use crate::cluster::Cluster;
 use crate::error::RpcError;
@@ -20,23 +20,23 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 
-/// For a call that waits: longer than nodes let it wait, and so long that it does not count as a node's usual latency.
+/// Longer than a node holds a long poll, and long enough that the call does not count for the node's latency.
 const POLL_DEADLINE: Duration = Duration::from_secs(65);
-/// Calls that wait at a node at the same time.
+/// The number of concurrent long polls at one node.
 const POLLS_PER_NODE: usize = 2;
 
-/// What a poll hears of its watch.
+/// The pending notifications of one watch.
 #[derive(Default)]
-struct News {
+struct Notifications {
     /// Nodes at which it fired.
     fired: Vec<NodeId>,
-    /// A node does not watch any more.
+    /// A node has dropped the watch.
     lost: bool,
 }
 
 #[derive(Default)]
 struct Waiter {
-    news: Mutex<News>,
+    notifications: Mutex<Notifications>,
     wake: Notify,
 }
 
@@ -52,7 +52,7 @@ struct State {
     nodes: BTreeMap<NodeId, mpsc::UnboundedSender<Command>>,
 }
 
-/// See the module's head.
+/// One gateway's sessions with all nodes.
 pub(super) struct Sessions {
     cluster: Arc<Cluster>,
     state: Mutex<State>,
@@ -65,7 +65,7 @@ pub(super) enum Woken {
     Lost,
 }
 
-/// A watch at some nodes; dropping it takes it off.
+/// A watch that is registered at some nodes. Dropping it removes the watch.
 pub(super) struct Watching {
     sessions: Arc<Sessions>,
     id: u64,
@@ -78,7 +78,7 @@ impl Sessions {
         Arc::new(Self { cluster, state: Mutex::default() })
     }
 
-    /// Watches at nodes; `watch` makes what is sent, from the watch's number.
+    /// Registers a watch at `nodes`. `watch` builds it from its ID.
     pub(super) fn watch(
         self: &Arc<Self>,
         nodes: Vec<NodeId>,
@@ -106,15 +106,15 @@ impl Sessions {
         commands
     }
 
-    fn tell(&self, ids: impl IntoIterator<Item = u64>, what: Woken) {
+    fn notify(&self, ids: impl IntoIterator<Item = u64>, what: Woken) {
         let state = self.state.lock();
         for waiter in ids.into_iter().filter_map(|id| state.waiters.get(&id)) {
-            let mut news = waiter.news.lock();
+            let mut notifications = waiter.notifications.lock();
             match what {
-                Woken::Fired(node) => news.fired.push(node),
-                Woken::Lost => news.lost = true,
+                Woken::Fired(node) => notifications.fired.push(node),
+                Woken::Lost => notifications.lost = true,
             }
-            drop(news);
+            drop(notifications);
             waiter.wake.notify_one();
         }
     }
@@ -125,11 +125,11 @@ impl Watching {
     pub(super) async fn woken(&self) -> Woken {
         loop {
             {
-                let mut news = self.waiter.news.lock();
-                if let Some(node) = news.fired.pop() {
+                let mut notifications = self.waiter.notifications.lock();
+                if let Some(node) = notifications.fired.pop() {
                     return Woken::Fired(node);
                 }
-                if std::mem::take(&mut news.lost) {
+                if std::mem::take(&mut notifications.lost) {
                     return Woken::Lost;
                 }
             }
@@ -150,7 +150,7 @@ impl Drop for Watching {
     }
 }
 
-/// Serves a node's watches, session after session.
+/// Serves the watches at one node, and starts a new session whenever one has ended.
 async fn run(
     sessions: Weak<Sessions>,
     cluster: Arc<Cluster>,
@@ -171,7 +171,7 @@ async fn run(
                 cluster.learn_encoded(layout).await;
             }
         }
-        sessions.tell(session.all(), Woken::Lost);
+        sessions.notify(session.all(), Woken::Lost);
     }
 }
 
@@ -184,7 +184,7 @@ struct Session {
     number: u64,
     epoch: u64,
     begun: bool,
-    /// At the node, or on the way there.
+    /// The watches that have been sent to the node.
     watched: BTreeSet<u64>,
     add: BTreeMap<u64, Arc<K2vWatch>>,
     remove: BTreeSet<u64>,
@@ -233,7 +233,7 @@ impl Session {
         commands: &mut mpsc::UnboundedReceiver<Command>,
     ) -> Result<(), RpcError> {
         loop {
-            // A node of a newer epoch ends the session, too: whoever still has the older one is not waited for.
+            // A newer local epoch ends the session too, without waiting for a node that still has the older one.
             if self.cluster.layout().epoch != self.epoch {
                 return Err(RpcError::remote(crate::error::RemoteCode::NotReady, "the layout has changed"));
             }
@@ -242,8 +242,7 @@ impl Session {
             if self.change.is_none() && self.waits.is_empty() {
                 return Ok(());
             }
-            // Biased: what ends a call first. Commands can't starve the calls: they come from a queue that is emptied
-            // below, and calls are looked at first.
+            // Biased, so that finished calls are handled first. Commands cannot starve them, and each pass drains the command queue.
             tokio::select! { biased;
                 done = poll_change(&mut self.change) => {
                     self.change = None;
@@ -253,7 +252,7 @@ impl Session {
                         self.watched.remove(id);
                     }
                     if let Some(sessions) = sessions.upgrade() {
-                        sessions.tell(refused, Woken::Lost);
+                        sessions.notify(refused, Woken::Lost);
                     }
                 }
                 Some(done) = self.waits.next() => {
@@ -262,7 +261,7 @@ impl Session {
                         self.watched.remove(id);
                     }
                     if let Some(sessions) = sessions.upgrade() {
-                        sessions.tell(fired, Woken::Fired(self.node));
+                        sessions.notify(fired, Woken::Fired(self.node));
                     }
                 }
                 Some(command) = commands.recv() => {
@@ -275,7 +274,7 @@ impl Session {
         }
     }
 
-    /// Sends what is to be added and removed, unless that is under way.
+    /// Sends the pending additions and removals, unless such a call is in flight.
     fn start_change(&mut self) {
         if self.change.is_some() || (self.add.is_empty() && self.remove.is_empty()) {
             return;
@@ -299,7 +298,7 @@ impl Session {
         }));
     }
 
-    /// Waits at the node while it watches anything.
+    /// Keeps long polls open at the node while it has watches.
     fn start_waits(&mut self) {
         while self.begun && !self.watched.is_empty() && self.waits.len() < POLLS_PER_NODE {
             let (cluster, node, epoch) = (self.cluster.clone(), self.node, self.epoch);
@@ -311,7 +310,7 @@ impl Session {
     }
 }
 
-/// The change under way; never ready without one.
+/// Awaits the call in flight. Never completes if there is none.
 async fn poll_change(change: &mut Option<Change>) -> Result<WatchK2vReply, RpcError> {
     match change {
         Some(change) => change.await,

@@ -27,7 +27,7 @@ pub struct SpreadRow {
     pub row: RowBytes,
 }
 
-/// Calls to one node at a time, for many rows.
+/// The limit on concurrent calls to one node.
 const PARALLEL: usize = 4;
 
 /// The nodes that get each row under one layout.
@@ -57,7 +57,7 @@ impl Plan {
         Some(Self { rows: of_node, trackers })
     }
 
-    fn note(&mut self, node: NodeId, ok: bool) {
+    fn record(&mut self, node: NodeId, ok: bool) {
         for tracker in &mut self.trackers {
             if ok {
                 tracker.ok(node)
@@ -89,7 +89,7 @@ pub async fn spread(
         let epoch = attempt.layout().epoch;
         let mut plan = Plan::new(cluster, attempt.layout(), &rows).ok_or(QuorumError::NoLayout)?;
         if let Some((node, _)) = held.filter(|(_, held_at)| *held_at == epoch) {
-            plan.note(node, true);
+            plan.record(node, true);
             plan.rows.remove(&node);
         }
         for (node, indexes) in std::mem::take(&mut plan.rows) {
@@ -98,7 +98,7 @@ pub async fn spread(
         while QuorumState::of_all(&plan.trackers) == QuorumState::Pending
             && let Some((node, result)) = attempt.next(Wait::Fully).await
         {
-            plan.note(node, result.is_ok());
+            plan.record(node, result.is_ok());
             refused.extend(result.unwrap_or_default());
         }
         if QuorumState::of_all(&plan.trackers) == QuorumState::Reached {

@@ -1,4 +1,4 @@
-//! What a gateway asks and gets.
+//! The requests, results and errors of the K2V client.
 
 use crate::message::k2v::{K2vCounts, K2vRefusal};
 use crate::quorum::QuorumError;
@@ -14,7 +14,7 @@ pub struct RangeQuery {
     pub partition_key: String,
     /// [`KeyRange::new`] of `prefix`, `start`, `end`, `reverse`; [`KeyRange::one`] for a single item.
     pub range: KeyRange,
-    /// Most items; `None`: as many as fit in [`MAX_PAGE_BYTES`].
+    /// The maximum number of items. `None`: as many as fit in [`MAX_PAGE_BYTES`].
     pub limit: Option<usize>,
     /// Only items with several distinct values.
     pub conflicts_only: bool,
@@ -22,7 +22,7 @@ pub struct RangeQuery {
     pub tombstones: bool,
 }
 
-/// Items of a page together, in bytes: beyond it a page ends, with `next`.
+/// The size of its items, in bytes, after which a page ends with `next`.
 pub const MAX_PAGE_BYTES: usize = 8 << 20;
 
 /// Sort keys with their items, in order.
@@ -45,11 +45,11 @@ pub struct IndexQuery {
 pub struct IndexPage {
     /// Partition keys with at least one item that is not deleted.
     pub entries: Vec<(String, K2vCounts)>,
-    /// The first left out; `None` when the range is exhausted.
+    /// The first key of the next page; `None` when the range is exhausted.
     pub next: Option<String>,
 }
 
-/// What a poll of a range brought.
+/// The result of a range poll.
 #[derive(Clone, Debug)]
 pub struct RangeNews {
     /// For the next poll.
@@ -69,13 +69,13 @@ pub enum K2vError {
     Refused(Vec<(usize, K2vRefusal)>),
     #[error(transparent)]
     Marker(#[from] MarkerError),
-    /// A node sent what can't be read.
+    /// A node's reply cannot be decoded.
     #[error("cannot decode a storage node's response: {0}")]
     Damaged(String),
-    /// What a poll of a range would answer with.
+    /// The result of a range poll would exceed the size limit.
     #[error("the range has more than {max} bytes of changes: poll a smaller range")]
     RangeTooLarge { max: usize },
-    /// More pollers than this gateway takes.
+    /// This gateway's limit on waiting polls is reached.
     #[error("too many polls are waiting at this gateway; try again later")]
     TooManyPolls,
 }

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 const SECOND: u8 = 12;
 const THIRD: u8 = 32;
 
-/// Makes shares reproducible.
+/// Makes wrapped keys reproducible.
 struct Fixed;
 
 impl Entropy for Fixed {
@@ -59,12 +59,12 @@ fn without(roster: &Roster, gateway: u8) -> Roster {
     roster.signed(&roster.removal(vec![id(gateway)]), &key(ROOT)).unwrap()
 }
 
-fn shared_by(roster: &Roster, gateway: u8) -> Roster {
-    let sharing = roster.sharing(&roster.ring_for(&key(gateway)).unwrap(), &Fixed).unwrap();
-    roster.signed(&sharing, &key(gateway)).unwrap()
+fn wrapped_by(roster: &Roster, gateway: u8) -> Roster {
+    let statement = roster.wrapping_statement(&roster.ring_for(&key(gateway)).unwrap(), &Fixed).unwrap();
+    roster.signed(&statement, &key(gateway)).unwrap()
 }
 
-/// The roster as a node presents it that hides some statements.
+/// The roster as presented by a node that withholds some statements.
 fn hiding(roster: &Roster, is_hidden: fn(&Statement) -> bool) -> Roster {
     let shown = roster.entries().filter(|entry| !is_hidden(&entry.statement().unwrap()));
     Roster::new(roster.authority()).with_entries(shown.cloned().collect()).unwrap()
@@ -103,7 +103,7 @@ fn every_gateway_gets_the_key_and_no_node_does() {
 }
 
 #[test]
-fn a_generated_identity_opens_its_share_also_after_it_was_saved() {
+fn a_generated_identity_unwraps_its_key_before_and_after_it_is_saved() {
     let generated = Identity::generate().unwrap();
     let loaded = Identity::from_pem(&generated.to_pem()).unwrap();
     let roster = with_gateway(&encrypted(), generated.id()).with_key_shared(&recovery(), &Fixed).unwrap();
@@ -113,7 +113,7 @@ fn a_generated_identity_opens_its_share_also_after_it_was_saved() {
 }
 
 #[test]
-fn a_share_opens_only_unchanged_and_only_for_its_gateway() {
+fn a_wrapped_key_opens_only_unchanged_and_only_for_its_gateway() {
     let (ring, gateway) = (ring(1), key(GATEWAY));
     let wrapped = wrapped_key::wrap(&ring, gateway.id(), &Fixed).unwrap();
     assert_eq!(wrapped_key::unwrap(&wrapped, 1, &gateway).unwrap().secret(), ring.secret());
@@ -136,14 +136,14 @@ fn a_gateway_that_joins_gets_the_key_from_another_gateway_or_from_the_recovery_k
     let joined = with_invited(&encrypted());
     assert_eq!(ids(joined.gateways_without_key()), BTreeSet::from([id(THIRD)]));
     assert_eq!(held_by(&joined, THIRD), None);
-    for roster in [shared_by(&joined, SECOND), joined.with_key_shared(&recovery(), &Fixed).unwrap()] {
+    for roster in [wrapped_by(&joined, SECOND), joined.with_key_shared(&recovery(), &Fixed).unwrap()] {
         assert_eq!(held_by(&roster, THIRD), Some(1));
-        assert!(roster.sharing(&ring(1), &Fixed).is_none());
+        assert!(roster.wrapping_statement(&ring(1), &Fixed).is_none());
     }
 }
 
 #[test]
-fn a_share_of_another_secret_is_not_used() {
+fn a_wrapped_key_with_another_secret_is_not_used() {
     let roster = with_gateway(&encrypted(), id(THIRD));
     let wrong = wrapped_key::wrap(&Ring::new(1, [1; 32]), id(THIRD), &Fixed).unwrap();
     let statement = Statement::ShareKey { check: ring(1).check(), shares: vec![(id(THIRD), wrong.into())] };
@@ -151,13 +151,13 @@ fn a_share_of_another_secret_is_not_used() {
 }
 
 #[test]
-fn only_the_root_key_starts_a_generation_and_nodes_neither_share_nor_retire() {
+fn only_the_root_key_starts_a_generation_and_nodes_neither_wrap_nor_retire_keys() {
     let roster = with_gateway(&rotated(&encrypted()), id(THIRD));
     let new = NewKey { state: state(3, PLAINTEXT), check: Hash([1; 32]), excluded: BTreeSet::new() };
     for (statement, signer) in [
         (Statement::NewKey(new.clone()), GATEWAY),
         (Statement::NewKey(new), NODE),
-        (roster.sharing(&ring(2), &Fixed).unwrap(), NODE),
+        (roster.wrapping_statement(&ring(2), &Fixed).unwrap(), NODE),
         (roster.retirement().unwrap(), NODE),
     ] {
         let result = roster.signed(&statement, &key(signer));
@@ -166,7 +166,7 @@ fn only_the_root_key_starts_a_generation_and_nodes_neither_share_nor_retire() {
 }
 
 #[test]
-fn a_wrong_recovery_key_neither_rotates_nor_shares() {
+fn a_wrong_recovery_key_neither_rotates_nor_wraps_keys() {
     let (roster, wrong) = (with_gateway(&encrypted(), id(THIRD)), RecoveryKey::new([1; 20]));
     assert!(matches!(roster.with_new_key(&wrong, 1, &Fixed), Err(RosterError::OtherAuthority)));
     assert!(roster.with_key_shared(&wrong, &Fixed).is_err());
@@ -194,7 +194,7 @@ fn a_removed_gateway_gets_no_later_key_even_from_one_that_missed_the_removal() {
     assert_eq!([GATEWAY, SECOND].map(|member| held_by(&roster, member)), [Some(2), None]);
     let deceived = hiding(&roster, |statement| matches!(statement, Statement::Remove { .. }));
     assert!(deceived.member(id(SECOND)).is_some());
-    assert!(deceived.sharing(&ring(2), &Fixed).is_none());
+    assert!(deceived.wrapping_statement(&ring(2), &Fixed).is_none());
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn what_a_gateway_signed_before_its_removal_does_not_affect_the_next_generation(
 
 #[test]
 fn concurrent_rotations_start_one_generation_and_show_that_another_is_needed() {
-    let base = shared_by(&with_gateway(&encrypted(), id(THIRD)), GATEWAY);
+    let base = wrapped_by(&with_gateway(&encrypted(), id(THIRD)), GATEWAY);
     let [a, b] = [SECOND, THIRD].map(|gateway| rotated(&without(&base, gateway)));
     let roster = a.merged(&b.encode()).unwrap();
     assert_eq!(roster.digest(), b.merged(&a.encode()).unwrap().digest());
@@ -247,7 +247,7 @@ fn a_retirement_ends_only_the_change_that_it_names() {
 
 #[test]
 fn a_registrar_cannot_hide_from_an_invited_gateway_that_the_cluster_is_encrypted() {
-    let roster = shared_by(&with_invited(&retired(&rotated(&rotated(&grown())))), GATEWAY);
+    let roster = wrapped_by(&with_invited(&retired(&rotated(&rotated(&grown())))), GATEWAY);
     let credential = Roster::decode(&roster.credential(id(THIRD))).unwrap();
     let without_new_keys = hiding(&roster, |statement| matches!(statement, Statement::NewKey(_)));
     for shown in [credential, without_new_keys] {
@@ -268,7 +268,7 @@ fn only_the_invitation_of_a_gateway_sets_the_key_state() {
 
 /// A conversion, a new gateway, and the removal of another, with every statement about keys.
 fn history() -> Roster {
-    let joined = shared_by(&with_invited(&retired(&rotated(&grown()))), SECOND);
+    let joined = wrapped_by(&with_invited(&retired(&rotated(&grown()))), SECOND);
     retired(&rotated(&without(&joined, SECOND)))
 }
 
@@ -296,13 +296,14 @@ fn the_order_in_which_key_statements_arrive_does_not_matter() {
 }
 
 #[test]
-fn statements_shares_and_what_the_recovery_key_opens_keep_their_form() {
+fn statements_wrapped_keys_and_sealed_values_keep_their_encoding() {
     let mut golden = Golden::new(include_str!("../../../tests/golden/keys.txt"));
     golden.check_written("roster", &history().encode(), |bytes| {
         Roster::decode(bytes).is_ok_and(|roster| roster.encode() == bytes && is_end_of_history(&roster))
     });
     golden.check_written("share", &wrapped_key::wrap(&ring(1), id(GATEWAY), &Fixed).unwrap(), |bytes| {
-        wrapped_key::unwrap(bytes, 1, &key(GATEWAY)).is_some_and(|shared| shared.check() == ring(1).check())
+        wrapped_key::unwrap(bytes, 1, &key(GATEWAY))
+            .is_some_and(|unwrapped| unwrapped.check() == ring(1).check())
     });
     let sealed = Keys::new(&ring(1), 1).seal(b"context", b"value").unwrap();
     golden.check_written("sealed under the recovery key", &sealed.0, |bytes| {
