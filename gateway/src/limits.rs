@@ -7,7 +7,7 @@ use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, DEFAULT_INLINE_MAX, MAX_ROW_BLO
 use hayloft_common::planted::PlantedBugs;
 use std::time::Duration;
 
-/// Blocks that one upload has in flight, unless the link is full. Over distance it has more (`proto::flow::window`).
+/// Blocks that one upload has in flight, unless the link is full. Over distance it has more (`proto::transport::flow_control::window`).
 pub const MIN_PUT_WINDOW: usize = 3;
 /// Blocks of one version that are read and stored again at once, because a new reference alone would not make them safe.
 pub const PUT_AGAIN_BLOCKS_IN_FLIGHT: usize = 4;

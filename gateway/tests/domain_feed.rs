@@ -120,7 +120,7 @@ async fn of_racing_creations_only_the_winners_have_events_whatever_the_clocks_sa
         (0..3).for_each(|replica| store.set_stale(replica, 100));
         store.set_page(3);
         let (reading, _, mut reader) = opened(&store).await;
-        reading.feed.set_seal_delay(Duration::ZERO);
+        reading.feed.set_fence_delay(Duration::ZERO);
         let writers = [0, YEARS_10_MS, -YEARS_10_MS].map(|offset| gateway_at(&store, offset));
         let write = |(n, writer): (usize, &Arc<Gateway>)| {
             let (writer, bucket) = (writer.clone(), bucket.clone());

@@ -17,7 +17,7 @@ const REMOVED: &str = "events=s3%3AObjectRemoved%3A%2A";
 /// A gateway with the bucket `bucket`. It runs fewer requests at once than it admits polls.
 async fn world() -> World {
     let world = world_with(|config| config.max_requests = MAX_POLLS - 1).await;
-    world.gateway.feed.set_seal_delay(Duration::from_millis(20));
+    world.gateway.feed.set_fence_delay(Duration::from_millis(20));
     world.client.send(ask("PUT", "/bucket")).await.expect(200);
     world
 }
@@ -342,7 +342,7 @@ async fn a_replication_configuration_needs_a_target_and_can_be_deleted() {
 #[tokio::test]
 async fn a_listener_gets_the_events_of_every_index_shard_and_can_resume() {
     let world = world_with(|_| {}).await;
-    world.gateway.feed.set_seal_delay(Duration::from_millis(20));
+    world.gateway.feed.set_fence_delay(Duration::from_millis(20));
     let new = NewBucket {
         global_alias: Some("bucket".into()),
         allow: Some((KeyId(world.client.key.clone()), Permissions::ALL)),

@@ -258,7 +258,7 @@ fn plant_amnesia(engine: &dyn Engine, planted: PlantedBugs) -> Result<(), crate:
         tables::promise::clear(engine)?;
     }
     if planted.has(PlantedBug::SealNotDurable) {
-        tables::feed::forget_seals(engine)?;
+        tables::feed::forget_fences(engine)?;
     }
     Ok(())
 }

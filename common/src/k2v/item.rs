@@ -2,7 +2,7 @@
 //!
 //! Of each writer: everything up to a time is superseded ([`WriterState::up_to`]), and the values above it are there, each
 //! with its dot's time. A reader that sees a dot of a writer sees all earlier ones of that writer that are still there (how that
-//! is ensured: `proto::k2v::dots`), so a context needs one time per writer.
+//! is ensured: `proto::quorum::k2v::dots`), so a context needs one time per writer.
 //!
 //! Writers that have no value left are remembered so that what was superseded stays so wherever it turns up, up to
 //! [`K2V_WRITERS`] in all. What that costs: `common/docs/k2v-causality.md`, "A writer is one run of a gateway".

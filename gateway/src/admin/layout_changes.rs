@@ -2,7 +2,7 @@
 //! (`common/docs/design.md`, "Layout").
 //!
 //! The pure parts (the computation, what may follow what) are in `common::layout`, the agreement among the storage
-//! nodes in `proto::agree`. A layout that is applied is introduced, or queued behind the change under way; the storage
+//! nodes in `proto::membership::layout_consensus`. A layout that is applied is introduced, or queued behind the change under way; the storage
 //! nodes carry it on from there. Guarantee: of several that apply a version, whatever they computed, at most one is
 //! told that it was its own. An epoch lost to a storage node that only carries the change on is no conflict: the
 //! same is tried again on top of it.

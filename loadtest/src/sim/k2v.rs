@@ -2,7 +2,7 @@
 //! followers that poll ranges with a marker through whatever happens. What they see is judged by [`crate::check::causal`].
 //!
 //! Every value is a number of its own, so that a reader knows whose write it is. Requests enter above the protocol of
-//! gateways (`proto::k2v`), as tasks of a gateway: they die with it.
+//! gateways (`proto::quorum::k2v`), as tasks of a gateway: they die with it.
 
 use super::clients::{BUCKET, Failure};
 use super::knobs::rng;

@@ -87,7 +87,7 @@ fn a_feed_costs_a_round_trip_only_in_the_first_write_of_a_gateway() {
     on_a_cluster(|site| async move {
         let now = Duration::ZERO;
         put(&site, "key", 100, None, now).await.1.unwrap();
-        let feed = FeedKnobs { readers: 1, seal_delay: Duration::from_secs(1), ..FeedKnobs::default() };
+        let feed = FeedKnobs { readers: 1, fence_delay: Duration::from_secs(1), ..FeedKnobs::default() };
         let consumers = Consumers::start_with(&site, feed).await.unwrap();
         let trips = async |len, condition| {
             let (took, done) = put(&site, "key", len, condition, now).await;

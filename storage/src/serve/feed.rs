@@ -1,4 +1,4 @@
-//! Handlers for change feeds: sealing and reading, counting, waiting for a change, and leases (`common/docs/change-feed.md`).
+//! Handlers for change feeds: fencing and reading, counting, waiting for a change, and leases (`common/docs/change-feed.md`).
 
 use super::{Answer, Request, Service, reply};
 use crate::commit::Job;
@@ -18,7 +18,7 @@ impl Service {
         self.node.control.check_place(&place_of(&shard.partition_key()))
     }
 
-    /// The job passes through the commit queue even if it raises nothing, so every event that was stored below the seal is durable and in
+    /// The job passes through the commit queue even if it raises nothing, so every event that was stored below the fence is durable and in
     /// the snapshot. It then writes nothing to disk.
     pub(super) async fn read_events(&self, request: Request<ReadEvents>) -> Answer {
         let Request { epoch, message: read, .. } = request;

@@ -193,8 +193,8 @@ impl Tables {
     }
 }
 
-/// Resets the seals of all feeds, which is the planted bug `SealNotDurable`. The stored hashes stay, so anti-entropy does not notice.
-pub fn forget_seals(engine: &dyn Engine) -> Result<(), MetaError> {
+/// Resets the fences of all feeds, which is the planted bug `SealNotDurable`. The stored hashes stay, so anti-entropy does not notice.
+pub fn forget_fences(engine: &dyn Engine) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     engine.snapshot().scan(FEED, &KeyRange::all(), Direction::Forward, &mut |key, value| {
         if let Ok(stored) = Stored::parse(TableId::Feed, key, value)

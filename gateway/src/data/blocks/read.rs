@@ -2,7 +2,7 @@
 //!
 //! Each block is requested from the nearest node. If it is missing or corrupt there, another node is tried; a slow request is
 //! hedged. When less than half of a block is needed, only that slice is transferred (`common::slice`). Separate tasks
-//! prefetch a window of blocks, which follows the link and the client's speed (`proto::flow`).
+//! prefetch a window of blocks, which follows the link and the client's speed (`proto::transport::flow_control`).
 //!
 //! Memory is always claimed for the block that the client is waiting for, and for further blocks only while plenty is free. A raw
 //! block is never copied, a compressed one once; a block costs about five allocations. A block list in manifest rows is read in

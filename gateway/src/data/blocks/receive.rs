@@ -6,7 +6,7 @@
 //! and its stored form is claimed before a block is started. Bodies known to be small have their own budget, so they never
 //! queue behind large ones. A block costs two or three allocations, plus those of the RPC.
 //!
-//! Each block takes one round trip, and a window of them (`proto::flow`) is in flight while the body arrives, so the upload
+//! Each block takes one round trip, and a window of them (`proto::transport::flow_control`) is in flight while the body arrives, so the upload
 //! ends one round trip after the last byte. A manifest (more than `MAX_ROW_BLOCKS` blocks) is written while the last blocks are
 //! in flight.
 //!

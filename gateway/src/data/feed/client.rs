@@ -20,8 +20,8 @@ use std::time::Duration;
 
 /// How often the holder of a lease renews it.
 pub const LEASE_RENEWAL: Duration = Duration::from_secs(3);
-/// How long a reader waits before it seals a date that it has seen. A write that travels for longer needs a second round trip.
-const SEAL_DELAY: Duration = Duration::from_secs(1);
+/// How long a reader waits before it fences a date that it has seen. A write that travels for longer needs a second round trip.
+const FENCE_DELAY: Duration = Duration::from_secs(1);
 
 /// The feeds of all buckets. A gateway has one instance.
 pub struct Feed {
@@ -32,7 +32,7 @@ pub struct Feed {
     pub(super) dates: Mutex<BTreeMap<Shard, Dates>>,
     /// What each feed looked like when this gateway last trimmed it.
     pub(super) trimmed: Mutex<BTreeMap<Shard, TrimInputs>>,
-    pub(super) seal_delay: Mutex<Duration>,
+    pub(super) fence_delay: Mutex<Duration>,
     /// Identifies this process as the holder of leases.
     holder: OnceLock<u64>,
 }
@@ -72,13 +72,13 @@ pub(super) fn decode(bytes: &[u8]) -> Result<FeedRow, DomainError> {
 
 impl Feed {
     pub(crate) fn new(env: Env, store: Arc<dyn Store>, planted: PlantedBugs) -> Self {
-        let (dates, trimmed, seal_delay) = (Mutex::default(), Mutex::default(), Mutex::new(SEAL_DELAY));
-        Self { env, store, planted, dates, trimmed, seal_delay, holder: OnceLock::new() }
+        let (dates, trimmed, fence_delay) = (Mutex::default(), Mutex::default(), Mutex::new(FENCE_DELAY));
+        Self { env, store, planted, dates, trimmed, fence_delay, holder: OnceLock::new() }
     }
 
     /// For tests: a shorter delay makes late events common.
-    pub fn set_seal_delay(&self, delay: Duration) {
-        *self.seal_delay.lock() = delay;
+    pub fn set_fence_delay(&self, delay: Duration) {
+        *self.fence_delay.lock() = delay;
     }
 
     /// Opens the feed if it is closed. Every write that begins after this returns has an event after the cursor. Two round trips.

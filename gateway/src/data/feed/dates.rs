@@ -1,4 +1,4 @@
-//! Chooses the dates of one shard's events so that they usually arrive above the seal. A wrong choice only costs a round trip.
+//! Chooses the dates of one shard's events so that they usually arrive above the fence. A wrong choice only costs a round trip.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ const LEAD_TIME: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Dates {
-    /// The highest date that was issued, or seen sealed.
+    /// The highest date that was issued, or seen fenced.
     last: u64,
     /// Microseconds by which dates are ahead of the clock, until `lead_until` by the monotonic clock.
     lead: u64,
@@ -23,11 +23,11 @@ impl Dates {
         first
     }
 
-    pub(super) fn note_seal(&mut self, sealed: u64) {
+    pub(super) fn note_fence(&mut self, sealed: u64) {
         self.last = self.last.max(sealed);
     }
 
-    /// After a late event: dates the next ones `margin` above the seal, which may itself be far ahead of this gateway's clock.
+    /// After a late event: dates the next ones `margin` above the fence, which may itself be far ahead of this gateway's clock.
     pub(super) fn lead_by(&mut self, margin: Duration, sealed: u64, wall_micros: u64, now: Duration) {
         self.lead = sealed.saturating_sub(wall_micros).saturating_add(margin.as_micros() as u64);
         self.lead_until = now + LEAD_TIME;
@@ -42,7 +42,7 @@ mod tests {
     fn dates_are_unique_and_stay_above_the_seal_whatever_the_clock_says() {
         let (mut dates, now) = (Dates::default(), Duration::ZERO);
         assert_eq!([dates.issue(3, 100, now), dates.issue(1, 50, now)], [100, 103]);
-        dates.note_seal(900);
+        dates.note_fence(900);
         assert_eq!(dates.issue(1, 200, now), 901);
     }
 

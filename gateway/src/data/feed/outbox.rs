@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// How often events are sent alone, each time dated further ahead, before the write is reported as having an unknown outcome.
 const MAX_ANNOUNCEMENTS: u32 = 8;
-/// The least that a gateway dates ahead after a late event. It exceeds the steps in which readers raise the seal.
+/// The least that a gateway dates ahead after a late event. It exceeds the steps in which readers raise the fence.
 const MIN_LEAD: Duration = Duration::from_millis(500);
 
 tokio::task_local! {
@@ -93,7 +93,7 @@ impl Feed {
     fn learn(&self, shard: Shard, receipt: &Receipt) {
         let mut dates = self.dates.lock();
         if receipt.is_open() {
-            dates.entry(shard).or_default().note_seal(receipt.marks.sealed);
+            dates.entry(shard).or_default().note_fence(receipt.marks.sealed);
         } else {
             dates.remove(&shard);
         }

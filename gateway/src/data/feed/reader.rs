@@ -1,6 +1,6 @@
 //! Reads a shard's events in order of their dates (`common/docs/change-feed.md`, "Reading").
 //!
-//! A reader never looks at a wall clock. It notes when it first saw each date, and seals that date a little later.
+//! A reader never looks at a wall clock. It notes when it first saw each date, and fences that date a little later.
 
 use super::client::{Feed, highest, read_object};
 use super::page::{self, Merged};
@@ -21,11 +21,11 @@ use std::time::Duration;
 const PAGE_EVENTS: u32 = 1000;
 /// The page size while an undecided event blocks the reader, which then asks for the same events again and again.
 const BLOCKED_PAGE_EVENTS: u32 = 16;
-/// The least time between two reads, unless there is a backlog. Each read that raises the seal costs a sync.
+/// The least time between two reads, unless there is a backlog. Each read that raises the fence costs a sync.
 const PACE: Duration = Duration::from_millis(250);
 /// How long the writer of an undecided event has to withdraw it.
 const RESOLVE_DELAY: Duration = Duration::from_secs(20);
-/// The bounds of what [`Backoff`] adds to the seal delay, and for how long.
+/// The bounds of what [`Backoff`] adds to the fence delay, and for how long.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
 const BACKOFF_LIFETIME: Duration = Duration::from_mins(1);
@@ -74,8 +74,8 @@ impl Sightings {
     }
 }
 
-/// Lengthens the seal delay for a writer whose events reach one node much later than another. The reader would otherwise see each of them on
-/// the first node, and seal it on the second before it arrives there. Such a writer announces the same change again and again.
+/// Lengthens the fence delay for a writer whose events reach one node much later than another. The reader would otherwise see each of them on
+/// the first node, and fence it on the second before it arrives there. Such a writer announces the same change again and again.
 #[derive(Debug, Default)]
 struct Backoff {
     recent: VecDeque<(Stamp, Hash)>,
@@ -167,7 +167,7 @@ impl Reader {
     }
 
     fn request(&self, now: Duration) -> ReadEvents {
-        let delay = *self.feed.seal_delay.lock() + self.backoff.extra(now);
+        let delay = *self.feed.fence_delay.lock() + self.backoff.extra(now);
         let sealed = self.marks.sealed.max(self.sightings.as_of(now, delay));
         // Raised only when necessary, because a slow writer can then no longer refuse its write.
         let overdue = if self.is_blocked { self.sightings.as_of(now, RESOLVE_DELAY) } else { 0 };
@@ -176,7 +176,7 @@ impl Reader {
         ReadEvents { shard: self.shard, raise, after: self.cursor.date, limit }
     }
 
-    /// Seals and reads one page. `None` if the cursor cannot move yet.
+    /// Fences and reads one page. `None` if the cursor cannot move yet.
     async fn read(&mut self) -> Result<Option<Batch>, DomainError> {
         let began = self.feed.env.now();
         let request = self.request(began);
@@ -209,7 +209,7 @@ impl Reader {
     /// The batch that reports lost events, if the marks show that there may be some.
     async fn gap(&self) -> Result<Option<Batch>, DomainError> {
         let (from, marks) = (self.cursor.date, self.marks);
-        // A cursor above the seal is not one of this feed, or the nodes were restored from an older snapshot.
+        // A cursor above the fence is not one of this feed, or the nodes were restored from an older snapshot.
         let (cursor, to) =
             if marks.generation != self.cursor.generation || !marks.is_open() || from > marks.sealed {
                 let cursor = self.feed.open_above(self.shard, marks).await?;

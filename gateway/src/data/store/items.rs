@@ -1,6 +1,6 @@
 //! The storage nodes as the pipelines for items see them: each method is one quorum operation.
 //!
-//! The real version is `proto::k2v`'s driver.
+//! The real version is `proto::quorum::k2v`'s driver.
 
 use crate::data::error::DomainError;
 use async_trait::async_trait;
@@ -25,7 +25,7 @@ impl From<K2vError> for DomainError {
     }
 }
 
-/// See `proto::k2v` for what each promises. `monotonic`: what one read has shown every later one shows.
+/// See `proto::quorum::k2v` for what each promises. `monotonic`: what one read has shown every later one shows.
 #[async_trait]
 pub trait K2vStore: Send + Sync + 'static {
     async fn insert(&self, bucket: BucketId, items: Vec<Insert>) -> Result<(), K2vError>;

@@ -59,7 +59,7 @@ impl Consumers {
         let world = &site.world;
         let front = world.front(0).context("the first gateway is down")?;
         let shared = Arc::new(Shared::new(site.clone(), knobs, front.gateway.control.resolve(BUCKET).await?));
-        world.on_gateway_start(move |front| front.gateway.feed.set_seal_delay(knobs.seal_delay));
+        world.on_gateway_start(move |front| front.gateway.feed.set_fence_delay(knobs.fence_delay));
         let (targets, mut tasks) = Targets::start(&shared).await?;
         let mut readers = Vec::new();
         for shard in Shard::all(&shared.bucket.row) {

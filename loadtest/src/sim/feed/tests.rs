@@ -27,7 +27,7 @@ fn with_consumers<T>(bug: Option<Bug>, feed: FeedKnobs, test: impl AsyncFnOnce(&
     })
 }
 
-/// The object is replaced during its upload. No event can mend the copy, because readers have stopped sealing. Returns the size of
+/// The object is replaced during its upload. No event can mend the copy, because readers have stopped fencing. Returns the size of
 /// the copy.
 async fn replaced_during_its_upload(site: &Site, consumers: &Consumers) -> Option<u64> {
     let store = &consumers.targets.store;
@@ -36,7 +36,7 @@ async fn replaced_during_its_upload(site: &Site, consumers: &Consumers) -> Optio
     assert!(site.put("t", 0, KEY, 10, 0).await);
     tokio::time::sleep(10 * SECOND).await;
     assert_eq!(store.current(KEY), None);
-    site.world.on_gateway_start(|front| front.gateway.feed.set_seal_delay(Duration::from_hours(1)));
+    site.world.on_gateway_start(|front| front.gateway.feed.set_fence_delay(Duration::from_hours(1)));
     assert!(site.put("t", 0, KEY, 20, 0).await);
     tokio::time::sleep(40 * SECOND).await;
     store.current(KEY).map(|(size, _)| size)
@@ -87,8 +87,8 @@ async fn hold_a_layout_change(world: &World) -> Vec<Link> {
     links
 }
 
-/// A reader seals a date far ahead after the new nodes have copied the feed. When they have taken over, a gateway whose clock is
-/// behind that date writes. Returns how many new nodes got the seal from the reader, and the keys that it reads afterwards.
+/// A reader fences a date far ahead after the new nodes have copied the feed. When they have taken over, a gateway whose clock is
+/// behind that date writes. Returns how many new nodes got the fence from the reader, and the keys that it reads afterwards.
 async fn sealed_during_a_layout_change(site: Site) -> (usize, Vec<String>) {
     let (world, front) = (&site.world, site.world.front(0).unwrap());
     let phase = || front.membership.cluster().layout().phase;
@@ -124,6 +124,6 @@ fn a_seal_must_reach_the_new_nodes_of_a_layout_change() {
     let (sealed, keys) = run(None);
     assert!(sealed >= 2, "only {sealed} new nodes have the seal");
     assert_eq!(keys, ["behind", "last"]);
-    // Whether an event is then lost depends on whether the nodes copy the seal before the write arrives.
+    // Whether an event is then lost depends on whether the nodes copy the fence before the write arrives.
     assert_eq!(run(Some(Bug::SealOldSetOnly)).0, 0);
 }

@@ -8,8 +8,8 @@ const CENTURY: Duration = Duration::from_hours(100 * 365 * 24);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::sim) struct FeedKnobs {
-    /// How old events are when readers seal them. With zero, many events are late.
-    pub(in crate::sim) seal_delay: Duration,
+    /// How old events are when readers fence them. With zero, many events are late.
+    pub(in crate::sim) fence_delay: Duration,
     /// Consumers subscribe while clients work, instead of before.
     pub(in crate::sim) starts_late: bool,
     /// Direct readers of each shard.

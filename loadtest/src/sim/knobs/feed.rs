@@ -19,7 +19,7 @@ impl Knobs {
             return;
         }
         let drawn = FeedKnobs {
-            seal_delay: Duration::from_millis(pick(random, &[0, 0, 100, 1_000])),
+            fence_delay: Duration::from_millis(pick(random, &[0, 0, 100, 1_000])),
             starts_late: random.random_bool(0.3),
             readers: random.random_range(1..=2),
             trimming: pick(random, &[Never, Never, Never, ReadEvents, Beyond(1), Beyond(10)]),

@@ -4,7 +4,7 @@
 //!
 //! - [`superseded`] is for a version that this node saw replaced. A read quorum and the local row determine the current state. Before
 //!   the version is declared garbage, its replacement is written to a write quorum, so that a late copy of the old row cannot win
-//!   again. The row is read with the protocol of conditional writes (`proto::cas::look`), because such a write could otherwise find the
+//!   again. The row is read with the protocol of conditional writes (`proto::quorum::cas::look`), because such a write could otherwise find the
 //!   old version on some node and rewrite it above its replacement.
 //! - [`committed`] is for a version of which only references were seen. It counts as abandoned only if *every* replica of the deciding
 //!   row replies that it does not have the version. A commit that timed out may have reached a single node, from which it would spread.
