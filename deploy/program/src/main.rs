@@ -268,7 +268,6 @@ fn report(connection: &ctl::Connection, report: ctl::Report) -> anyhow::Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory as _;
 
     #[test]
     fn every_command_and_option_has_help() {
