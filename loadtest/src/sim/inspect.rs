@@ -31,6 +31,10 @@ use hayloft_storage::tables::stored::Stored;
 use hayloft_storage::workers::repair::backlog::incomplete_partitions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// For the trim worker to get to an entry that is due.
+const TRIM_PASS: Duration = Duration::from_secs(10);
 
 /// Everything all nodes hold. `Err`: the cluster is not at rest yet, or cannot be read.
 pub(super) async fn cluster(world: &World, with_blocks: bool) -> anyhow::Result<ClusterView> {
@@ -172,6 +176,11 @@ async fn look_at(
             && (world.knobs.keeps_tombstones()
                 || view.rows.get(&(*table, key.clone())).is_some_and(|row| row.stays))
         {
+            continue;
+        }
+        // Every block scan queues the copies that are too small to be coded. `check::copies` finds those that should be trimmed.
+        let age = Duration::from_millis(node.env.wall_millis().abs_diff(entry.queued_ms));
+        if matches!(entry.work, Work::TrimBlock { .. }) && age < world.knobs.workers.block_grace + TRIM_PASS {
             continue;
         }
         if let Work::CheckBlock { block } | Work::TrimBlock { block } = &entry.work {

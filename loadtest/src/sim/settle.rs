@@ -44,6 +44,7 @@ pub(super) async fn converge(world: &World, ledger: &Ledger, start: Duration) {
             }
             return;
         }
+        world.log.event("t", format!("not at rest: {} findings, such as {}", wrong.len(), wrong[0]));
         if world.log.now() >= end {
             break wrong;
         }

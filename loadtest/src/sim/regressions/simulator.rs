@@ -1,13 +1,16 @@
 //! Situations in which the simulator's supervisor or checks could blame a correct cluster.
 
 use super::{MINUTE, SECOND, add_nodes, is_serving, scenario, wait_for_second_layout, wait_until};
+use crate::check;
 use crate::history::Outcome;
 use crate::sim::content::Named;
 use crate::sim::knobs::Knobs;
 use crate::sim::net::HostId;
+use crate::sim::options::Redundancy;
 use crate::sim::quiet::BLOCK;
 use crate::sim::{faults, health, inspect};
 use hayloft_common::schema::TableId;
+use hayloft_storage::tables::queue::{self, Kind};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -99,5 +102,26 @@ fn the_health_check_stops_a_zone_of_the_layout_and_not_a_simulated_site() {
         health::check(&site).await;
         let stopped: Vec<HostId> = world.storage_hosts().filter(|host| !world.is_up(*host)).collect();
         assert!(matches!(stopped[..], [0, 5] | [1, 3] | [2, 4]), "{stopped:?}");
+    });
+}
+
+#[test]
+fn a_block_that_every_scan_queues_for_trimming_is_no_leak() {
+    let change = |knobs: &mut Knobs| {
+        knobs.redundancy = Redundancy::Coding;
+        (knobs.workers.scrub_interval, knobs.workers.block_grace) = (MINUTE, 30 * SECOND);
+    };
+    scenario(change, |site| async move {
+        let world = &site.world;
+        let is_queued = || {
+            !queue::read(&*world.metadata_view(0).unwrap(), &Kind::TrimBlock.range(), 1).unwrap().is_empty()
+        };
+        // Too large to be inline, and too small to be coded.
+        assert!(site.put("t", 0, "small", 8 << 10, 0).await);
+        wait_until("the upload has queued the block", MINUTE, is_queued).await;
+        wait_until("the block is left whole", 5 * MINUTE, || !is_queued()).await;
+        wait_until("a scan queues it again", 5 * MINUTE, is_queued).await;
+        let view = inspect::cluster(world, true).await.unwrap();
+        assert_eq!([check::copies(&view), check::leaks(&view, false)].concat(), Vec::<String>::new());
     });
 }
