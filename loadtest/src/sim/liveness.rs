@@ -4,6 +4,9 @@
 //! The bound: a silent node costs one hedge delay and is then passed over, a lost connection one more try; each of the
 //! steps of a request may meet that once, and blocks go three at a time. Nothing may wait for the time-out of a call.
 //!
+//! A write that must learn the outcome of its earlier attempt waits for every replica (`common/docs/conditional-writes.md`). Tiny limits
+//! can queue the calls to a distant node for seconds without any fault, so the bound includes the latency of the slowest healthy node.
+//!
 //! Behind NAT, a quorum counts as healthy only if none of its connections can lead through a bridge that faults strike.
 
 use super::world::World;
@@ -24,6 +27,16 @@ pub(super) fn is_due(world: &World, gateway: usize) -> bool {
     knobs.victims.is_some() && !knobs.may_fail(knobs.storage.len() + gateway) && !bridge_may_fail
 }
 
+pub(super) fn bound(world: &World, gateway: usize, bytes: u64) -> Duration {
+    let blocks = bytes / world.knobs.domain.block_size as u64 + 1;
+    let front = world.front(gateway);
+    let latency = |host| front.as_ref()?.membership.cluster().pool().peer_stats(world.id(host)).p95;
+    let slowest = world.storage_hosts().filter(|host| !world.knobs.may_fail(*host)).filter_map(latency).max();
+    BASE + PER_BLOCK * u32::try_from(blocks).unwrap_or(u32::MAX)
+        + world.knobs.queueing_time()
+        + slowest.unwrap_or_default()
+}
+
 /// Notes it if a request that was due was not served, or too late. `bytes` is what it moves.
 pub(super) fn judge(
     world: &World,
@@ -36,8 +49,7 @@ pub(super) fn judge(
     if !is_due(world, gateway) {
         return;
     }
-    let blocks = bytes / world.knobs.domain.block_size as u64 + 1;
-    let bound = BASE + PER_BLOCK * u32::try_from(blocks).unwrap_or(u32::MAX) + world.knobs.queueing_time();
+    let bound = bound(world, gateway, bytes);
     let failed = error.filter(|error| {
         // Contention is up to the other clients, and too much at once up to this one's small limits.
         let own = matches!(

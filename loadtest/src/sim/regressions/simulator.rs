@@ -8,7 +8,7 @@ use crate::sim::knobs::Knobs;
 use crate::sim::net::HostId;
 use crate::sim::options::Redundancy;
 use crate::sim::quiet::BLOCK;
-use crate::sim::{faults, health, inspect};
+use crate::sim::{faults, health, inspect, liveness};
 use hayloft_common::schema::TableId;
 use hayloft_storage::tables::queue::{self, Kind};
 use std::time::Duration;
@@ -124,4 +124,27 @@ fn a_block_that_every_scan_queues_for_trimming_is_no_leak() {
         let view = inspect::cluster(world, true).await.unwrap();
         assert_eq!([check::copies(&view), check::leaks(&view, false)].concat(), Vec::<String>::new());
     });
+}
+
+#[test]
+fn only_a_slow_node_without_faults_extends_the_liveness_bound() {
+    const GATEWAY: HostId = 3;
+    const VICTIM: HostId = 2;
+    scenario(
+        |knobs| knobs.victims = Some(vec![VICTIM]),
+        |site| async move {
+            let world = &site.world;
+            let bound_with_slow = async |host| {
+                world.network.heal_all();
+                world.network.set_extra(GATEWAY, host, 3 * SECOND);
+                for _ in 0..20 {
+                    assert!(site.put("t", 0, "key", 100, 0).await);
+                    sleep(SECOND).await;
+                }
+                liveness::bound(world, 0, 0)
+            };
+            assert!(bound_with_slow(VICTIM).await < 18 * SECOND);
+            assert!(bound_with_slow(1).await > 18 * SECOND);
+        },
+    );
 }
