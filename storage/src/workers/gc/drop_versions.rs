@@ -74,6 +74,8 @@ impl Worker for DropVersions {
             return Ok(Next::After(turn.look()));
         }
         let mut state = self.0.lock().await;
+        // A running download reads the manifest as it goes, so it needs the same grace as the blocks.
+        state.versions.manifest_delay = background.settings.block_grace;
         let errors = report.status().errors;
         // Uploads first: their parts are versions to drop.
         if !state.uploads_seen {

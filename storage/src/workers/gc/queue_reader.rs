@@ -79,6 +79,7 @@ fn look(
     from: Option<Vec<u8>>,
     now_ms: u64,
     ripe_after: &dyn Fn(Partition) -> Option<Duration>,
+    manifest_delay: Duration,
     most: Most,
 ) -> Result<QueuePage, TablesError> {
     let mut seen = QueuePage::default();
@@ -120,6 +121,8 @@ fn look(
                 return Step::Next;
             }
         };
+        let has_manifest = matches!(entry.work, Work::DropVersion { manifest_chunks: 1.., .. });
+        let after = if has_manifest { after + manifest_delay } else { after };
         if entry.queued_ms > now_ms.saturating_add(MAX_TIME_AHEAD.as_millis() as u64) {
             seen.ahead.push((key.clone(), entry));
         } else if u128::from(now_ms.saturating_sub(entry.queued_ms)) >= after.as_millis() {
@@ -146,11 +149,13 @@ pub(super) struct QueueReader {
     next: Option<Vec<u8>>,
     /// Counted in the present pass.
     seen: u64,
+    /// Added to the delay of dropping a version whose block list is in manifest rows.
+    pub(super) manifest_delay: Duration,
 }
 
 impl QueueReader {
     pub(super) fn new(kind: Kind) -> Self {
-        Self { kind, next: None, seen: 0 }
+        Self { kind, next: None, seen: 0, manifest_delay: Duration::ZERO }
     }
 
     /// The next ripe entries of partitions that are this node's and that `choose` accepts. They stay in the queue; the
@@ -163,7 +168,7 @@ impl QueueReader {
         most: Most,
         choose: impl Fn(Partition) -> bool + Send + 'static,
     ) -> Result<Ripe, WorkerError> {
-        let (kind, from) = (self.kind, self.next.take());
+        let (kind, from, manifest_delay) = (self.kind, self.next.take(), self.manifest_delay);
         let now_ms = node.env.wall_millis();
         let seen = pull::reading(node, move |node| {
             let layout = node.control.cluster.layout();
@@ -171,7 +176,7 @@ impl QueueReader {
                 let mine = node.control.is_member(partition) && choose(partition);
                 mine.then(|| turn.of(&layout, node.id, partition)).flatten()
             };
-            look(&*node.rows.engine.snapshot(), kind, from, now_ms, &after, most)
+            look(&*node.rows.engine.snapshot(), kind, from, now_ms, &after, manifest_delay, most)
         })
         .await?;
         self.seen += seen.waiting + seen.ripe.len() as u64;
@@ -252,7 +257,7 @@ mod tests {
         let (mut from, mut blocks, mut waiting, mut ahead, mut damaged) = (None, vec![], 0, 0, 0);
         for _ in 0..100 {
             let most = Most { entries: 1, bytes: 1000 };
-            let seen = look(&engine, Kind::CheckBlock, from, 1000, &after, most).unwrap();
+            let seen = look(&engine, Kind::CheckBlock, from, 1000, &after, Duration::ZERO, most).unwrap();
             blocks.extend(seen.ripe.into_iter().map(|(_, entry)| entry.work));
             waiting += seen.waiting;
             ahead += seen.ahead.len();
