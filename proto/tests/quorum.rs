@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::config::BlockRelay;
-use hayloft_common::env::Env;
+use hayloft_common::env::{Clock, Env};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
@@ -345,11 +345,26 @@ async fn a_write_waits_seconds_for_a_node_that_is_not_ready_while_another_is_dow
     assert!(nodes[2].epochs.lock().unwrap().is_empty());
 }
 
+/// Follows tokio's paused time.
+struct PausedClock(tokio::time::Instant);
+
+impl Clock for PausedClock {
+    fn wall_micros(&self) -> u64 {
+        Env::real().clock.wall_micros()
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.0.elapsed()
+    }
+}
+
 /// Garbage collection of tombstones relies on this.
 #[tokio::test(start_paused = true)]
 async fn no_write_of_rows_begins_an_attempt_after_the_call_deadline() {
     for is_plain_put in [false, true] {
-        let (cluster, nodes) = cluster().await;
+        let clock = Arc::new(PausedClock(tokio::time::Instant::now()));
+        let env = Env { net: Arc::new(MemoryNet::default()), clock, ..Env::real() };
+        let (cluster, nodes) = cluster_with(env, None).await;
         for node in &nodes {
             node.set(Manner::SlowToRefuse);
         }

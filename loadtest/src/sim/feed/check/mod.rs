@@ -5,7 +5,7 @@ mod tests;
 
 use crate::check::{Fault, Violation};
 use crate::history::Outcome;
-use hayloft_common::schema::feed::{ChangeKind, Cursor, Event};
+use hayloft_common::schema::feed::{Change, ChangeKind, Cursor, Event};
 use hayloft_common::stamp::Stamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -156,13 +156,27 @@ pub(super) fn disorder(before: Cursor, events: &[Event], after: Cursor) -> Optio
     }
 }
 
+/// Readers deliver an attempt's event that is still undecided after this long.
+const RESOLVE_DELAY: Duration = Duration::from_secs(20);
+
+/// Whether `event` differs only by its version from another that describes `write`, which took long enough for that.
+fn is_of_overdue_attempt(event: &Event, write: &Write, events: &[Event]) -> bool {
+    let is_right = |other: &Event| {
+        let with_its_version = Change { version: other.change.version.clone(), ..event.change.clone() };
+        other.cause.request_id == event.cause.request_id
+            && other.change == with_its_version
+            && describes(other, write)
+    };
+    write.end.saturating_sub(write.start) > RESOLVE_DELAY && events.iter().any(is_right)
+}
+
 /// Events that belong to no write, to a refused one, or that describe theirs wrongly.
 pub(super) fn wrong_events(writes: &[Write], events: &[Event]) -> Vec<Violation> {
     let judge = |event: &Event| {
         let what = match write_of_event(writes, event).map(|position| &writes[position]) {
             None => format!("an event of no client's write: {event:?}"),
             Some(write) if write.outcome == Outcome::Refused => format!("an event of the refused {write}"),
-            Some(write) if !describes(event, write) => {
+            Some(write) if !describes(event, write) && !is_of_overdue_attempt(event, write, events) => {
                 format!("{:?} does not describe {write}", event.change)
             }
             Some(_) => return None,

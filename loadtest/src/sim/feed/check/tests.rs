@@ -2,7 +2,7 @@
 
 use super::*;
 use Outcome::{Acked, Refused, Unknown};
-use hayloft_common::schema::feed::{Cause, Change};
+use hayloft_common::schema::feed::Cause;
 
 const KEY: &str = "key";
 
@@ -108,6 +108,16 @@ fn an_event_must_describe_a_write_that_was_not_refused() {
         change(&mut event.change);
         assert!(is_wrong(event));
     }
+}
+
+#[test]
+fn only_a_slow_write_may_also_have_an_event_with_the_version_of_an_earlier_attempt() {
+    let mut attempt = event(0, 1);
+    attempt.change.version = Some("attempt".into());
+    let (both, slow) = ([attempt, event(0, 2)], puts(&[(1, 30, Acked)]));
+    assert!(wrong_events(&slow, &both).is_empty());
+    assert_eq!(wrong_events(&slow, &both[..1]).len(), 1);
+    assert_eq!(wrong_events(&puts(&[(1, 19, Acked)]), &both).len(), 1);
 }
 
 #[test]
