@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Checks that modules import only what the tables in the crates' README.md allow, and no files or folders each other in a loop.
+"""Checks that modules import only what the tables in the crates' README.md allow, and that imports form no loop.
 
-The third column of a table under "Modules" names what a module may import: modules of its own crate (`codec id`; within a folder,
-its name may be left out), of others
-(`common::{env, id}`, or `common` for all of it), "all above" for every row above it, "all" for everything. What stands in
-brackets is for readers. What is "free for all" may be imported by every module. Tests may import what they like.
+The third column of a table under "Modules" names what a module may import: modules of its own crate (`codec id`; the name
+of its own folder may be left out), of others (`common::{env, id}`, or `common` for all of it), "all above" for every row
+above it, "all" for everything. What stands in brackets is for readers. What is "free for all" may be imported by every
+module. Tests may import what they like.
 
 An import is a path, in a `use` or elsewhere. A name that a module passes on is an import of the file in which it stands.
 
@@ -269,7 +269,7 @@ def loops(edges: dict[Path, set[Path]]) -> list[list[Path]]:
 
 
 def folder_loops(edges: dict[Path, set[Path]]) -> Iterator[str]:
-    """Describes the loops among the entries of each layered folder, counting a subfolder as one. Its own `mod.rs` is left out."""
+    """Describes the loops among the entries of each layered folder, except its `mod.rs`. A subfolder counts as one."""
     siblings: dict[Path, set[Path]] = {}
     examples: dict[tuple[Path, Path], str] = {}
     for path, imported in sorted(edges.items()):
@@ -348,7 +348,7 @@ def check(house: House) -> Iterator[str]:
                     yield f"{crate}/README.md: the table of modules has no row for `{'::'.join(path[1:])}`"
                 continue
             for other in sorted(imported) if not rules[row].everything else ():
-                # A row does not cover the modules below it that have rows of their own. What stands at a crate's top is free.
+                # A row does not cover modules below it that have their own rows. A crate's top is free for all.
                 lengths = range(len(row_of(other, rules)), len(other) + 1)
                 if len(other) > 1 and not any(other[:length] in rules[row].allowed | free for length in lengths):
                     file = own[path].file.relative_to(ROOT)
