@@ -11,7 +11,7 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 
-/// What an answer depends on.
+/// The `Vary` header of CORS responses.
 const VARIES_BY: HeaderValue =
     HeaderValue::from_static("Origin, Access-Control-Request-Headers, Access-Control-Request-Method");
 
@@ -32,7 +32,7 @@ pub enum CorsError {
     Lookup(#[from] DomainError),
 }
 
-/// Answers a browser that asks before it sends a request.
+/// Handles a preflight request.
 pub(crate) async fn preflight(
     gateway: &Gateway,
     bucket: Option<&str>,
@@ -57,7 +57,7 @@ pub(crate) async fn preflight(
     Ok(response)
 }
 
-/// The page that a request comes from, if a browser says so.
+/// The origin and method of a cross-origin request.
 pub(crate) struct Page {
     origin: String,
     method: String,
@@ -73,9 +73,9 @@ impl Page {
         (request.method != Method::OPTIONS).then_some(Self { origin, method })
     }
 
-    /// Lets the page see an answer, be it an error, if the bucket's rules do.
+    /// Adds CORS headers to a response, even an error, if a bucket rule matches.
     pub(crate) async fn admit(&self, gateway: &Gateway, bucket: &str, out: &mut HeaderMap) {
-        // Without rules nothing is said, and the browser keeps the answer to itself.
+        // Without rules no headers are set, so the browser hides the response.
         if let Ok(Some(cors)) = rules(gateway, bucket).await {
             out.insert(VARY, VARIES_BY);
             if let Some(rule) = cors.rule_for(&self.origin, &self.method, &[]) {
@@ -107,7 +107,7 @@ fn admit(rule: &CorsRule, origin: &str, out: &mut HeaderMap) {
     out.insert(VARY, VARIES_BY);
 }
 
-/// Sets a header from text; text that can't stand in a header is left out.
+/// Sets a header, unless the text is not a valid header value.
 fn set(out: &mut HeaderMap, name: HeaderName, text: &str) {
     if let Ok(value) = HeaderValue::from_str(text) {
         out.insert(name, value);

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// Marks every response that may be out of date, errors included.
 const STALE: &str = "x-hayloft-stale";
-/// How long a finding about the quorums is used, and how often a read that waits asks for a new one.
+/// How long a quorum check is cached, and how often a waiting read repeats it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A write is refused only if there is still no quorum after this long. A node may be back before the gateway has dialled it again.
 const RECONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -33,13 +33,13 @@ pub(crate) trait BucketHandler: Handler {
     fn refuse_write(&self, request: &Parts, info: &RequestInfo) -> Option<Response<ResponseBody>>;
 }
 
-/// What the ports of a gateway share for offline reads.
+/// The offline-read state common to a gateway's ports.
 pub(crate) struct Offline {
     cluster: Arc<Cluster>,
     ordinary: Arc<Gateway>,
     /// Reads from the reachable replicas.
     stale: Arc<Gateway>,
-    /// The last finding, and when it was made.
+    /// The time and result of the last quorum check.
     last: Mutex<Option<(Duration, Outage)>>,
 }
 
@@ -48,7 +48,7 @@ impl Offline {
         Arc::new(Self { cluster, ordinary, stale, last: Mutex::default() })
     }
 
-    /// The handler of a port, made of what `handler` builds over each of the two gateways.
+    /// Builds a port's handler by calling `handler` for each of the two gateways.
     pub(crate) fn port<H>(self: &Arc<Self>, handler: impl Fn(Arc<Gateway>) -> H) -> WithOfflineReads<H> {
         let (ordinary, stale) = (handler(self.ordinary.clone()), handler(self.stale.clone()));
         WithOfflineReads { ordinary, stale, offline: self.clone() }
@@ -108,7 +108,7 @@ fn without_body(head: &Parts) -> Request<RequestBody> {
 }
 
 impl<H: BucketHandler> WithOfflineReads<H> {
-    /// Reads from a quorum while there may be one. A read that is under way when the quorum is lost starts again.
+    /// Reads from a quorum if possible. A read in flight when the quorum is lost is restarted.
     async fn read(
         &self,
         bucket: String,
@@ -123,7 +123,7 @@ impl<H: BucketHandler> WithOfflineReads<H> {
                 if response.status() != StatusCode::SERVICE_UNAVAILABLE {
                     return response;
                 }
-                // A monotonic read also needs a write quorum, and the last finding may be older than the outage.
+                // A monotonic read also needs a write quorum, and the cached check may predate the outage.
                 if !Outage::of(&self.offline.cluster).stops_some_writes() {
                     return response;
                 }

@@ -1,4 +1,4 @@
-//! The request pipeline that S3 and K2V share.
+//! The request pipeline common to S3 and K2V.
 //!
 //! Each step can refuse the request: the head is parsed once, the API finds the operation, the signature authenticates the
 //! caller, and the API [authorizes](crate::api::authorize) and runs the operation. Each API renders errors in its own format.
@@ -19,11 +19,11 @@ use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response, Version, header};
 use std::sync::Arc;
 
-/// An interface behind the door.
+/// An API that the pipeline serves.
 pub trait Api: Send + Sync + 'static {
-    /// What a request's head asks for.
+    /// The result of routing.
     type Operation: Send;
-    /// An error in the interface's own form.
+    /// The API's own error type.
     type Failure: From<FrontError> + std::fmt::Display + Send;
 
     /// Finds the operation.
@@ -41,11 +41,11 @@ pub trait Api: Send + Sync + 'static {
         request: Accepted<Self::Operation>,
     ) -> BoxFuture<'_, Result<Response<ResponseBody>, Self::Failure>>;
 
-    /// The answer to a request that failed.
+    /// Renders an error response.
     fn answer(&self, failure: Self::Failure, context: ErrorContext<'_>) -> Response<ResponseBody>;
 }
 
-/// Why a request does not come through the door.
+/// Why the pipeline rejects a request.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum FrontError {
     #[error("Couldn't parse the specified URI: {0}.")]
@@ -62,18 +62,18 @@ pub enum FrontError {
     NoHost,
 }
 
-/// What an error says about where it happened.
+/// The request details in an error response.
 #[derive(Debug, Clone, Copy)]
 pub struct ErrorContext<'a> {
     /// The path as sent.
     pub path: &'a str,
     pub request_id: &'a str,
     pub region: &'a str,
-    /// The answer can't have a body.
+    /// The response must have no body.
     pub is_head: bool,
 }
 
-/// A request's head, taken apart.
+/// A parsed request head.
 #[derive(Debug)]
 pub struct Head {
     pub method: Method,
@@ -82,7 +82,7 @@ pub struct Head {
     pub path: String,
     /// Without the parameters of a presigned URL.
     pub query: Query,
-    /// Those of them that stand for headers.
+    /// The presigned URL's parameters that stand for headers.
     pub hoisted: Vec<(String, String)>,
     pub headers: HeaderMap,
 }
@@ -91,7 +91,7 @@ pub struct Head {
 #[derive(Clone)]
 pub(crate) struct Known(pub(crate) Caller);
 
-/// A request whose caller is known.
+/// An authenticated request.
 pub struct Accepted<O> {
     pub operation: O,
     pub caller: Caller,
@@ -102,7 +102,7 @@ pub struct Accepted<O> {
     pub info: RequestInfo,
 }
 
-/// An interface with its door: the handler of a port.
+/// The handler of a port: the pipeline around an API.
 pub struct Front<A> {
     api: A,
     gateway: Arc<Gateway>,
@@ -134,7 +134,7 @@ impl<A: Api> Front<A> {
             return Err(FrontError::NoHost.into());
         }
         if presigned::is_version_2(&signed_query) && !self.auth.version_2 {
-            // Named before its parameters are refused one by one.
+            // Report this first, or its parameters would be rejected one by one.
             return Err(FrontError::Auth(AuthError::UnsupportedMechanism).into());
         }
         if parts.method == Method::OPTIONS {

@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 /// Longest request, in bytes.
 const MAX_BODY: usize = 64 << 10;
-/// Seconds that credentials may last, and do if nobody says.
+/// The allowed and default lifetimes, in seconds.
 const ROLE: (RangeInclusive<u64>, u64) = (900..=43_200, 3600);
 const TOKEN: (RangeInclusive<u64>, u64) = (900..=129_600, 43_200);
 
@@ -61,7 +61,7 @@ impl<H: Handler> WithSts<H> {
             }
             text.extend_from_slice(&piece);
         }
-        // Other services than S3 sign the body's hash without sending it.
+        // Except for S3, clients sign the body's hash without sending it.
         let hash = HeaderValue::from_str(&auth::sigv4::sha256_hex(&text)).ok();
         parts.headers.remove("x-amz-content-sha256");
         parts.headers.extend(hash.map(|hash| (http::HeaderName::from_static("x-amz-content-sha256"), hash)));
@@ -98,7 +98,7 @@ impl<H: Handler> WithSts<H> {
             return Err(S3Error::new(Code::AccessDenied, text));
         }
 
-        // Parameters may be in the URL too. Ignoring one, such as a policy, would hand out more than was asked for.
+        // Parameters may be in the URL too. Ignoring one, such as a policy, would grant more than was requested.
         let in_url = parts.uri.query().unwrap_or_default();
         let form =
             String::from_utf8(text).ok().and_then(|text| Query::parse(&format!("{in_url}&{text}")).ok());
@@ -140,7 +140,7 @@ impl<H: Handler> WithSts<H> {
     }
 }
 
-/// A request whose caller is known.
+/// An authenticated request.
 struct Ask<'a> {
     form: Query,
     key: &'a KeyRow,
@@ -226,7 +226,7 @@ fn write(xml: &mut XmlWriter, made: &Credentials, until_secs: u64) {
         .close("Credentials");
 }
 
-/// An error in the form of this service.
+/// An error in STS's format.
 fn refusal(error: &S3Error, id: &str) -> XmlWriter {
     let mut xml = XmlWriter::document();
     xml.open("ErrorResponse").open("Error");

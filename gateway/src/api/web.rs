@@ -31,11 +31,11 @@ use std::sync::Arc;
 pub struct Web {
     pub gateway: Arc<Gateway>,
     pub env: Env,
-    /// `BUCKET.web.example.org` names a bucket below it; any other host is a bucket's name itself.
+    /// Buckets are served as `BUCKET.web.example.org`. Any other host is itself the bucket's name.
     pub root_domain: Option<String>,
 }
 
-/// A visit under way.
+/// One website request.
 struct Visit<'a> {
     gateway: &'a Arc<Gateway>,
     parts: &'a Parts,
@@ -46,10 +46,10 @@ struct Visit<'a> {
     requester: Requester,
 }
 
-/// What a visitor gets instead of a page.
+/// A redirect or error instead of a page.
 enum Detour {
     Redirect(RedirectTarget),
-    /// A `Location` as it is.
+    /// A verbatim `Location`.
     Location(StatusCode, String),
     Error(S3Error),
 }
@@ -133,7 +133,7 @@ impl Visit<'_> {
                 Ok(self.response(&self.parts.headers, open, &permit).await?)
             }
             Err(error) if [Code::NoSuchKey, Code::AccessDenied].contains(&error.code) && key == path => {
-                // A folder is asked for without its last slash.
+                // The path may be a folder without its trailing slash.
                 let folder = format!("{path}/");
                 match self.open(&self.site.key_of(&folder)).await {
                     Ok(_) => Err(Detour::Location(StatusCode::FOUND, folder_location(&folder))),
@@ -177,7 +177,7 @@ impl Visit<'_> {
         let plain = page(&error, self.info);
         let Some(document) = &self.site.error_document else { return plain };
         let Ok((open, permit)) = self.open(&document.key).await else { return plain };
-        // Conditions and ranges are about the page that was asked for.
+        // Conditions and ranges apply only to the requested page.
         match self.response(&HeaderMap::new(), open, &permit).await {
             Ok(mut document) => {
                 *document.status_mut() = plain.status();
@@ -212,7 +212,7 @@ fn redirect(visit: &Visit<'_>, to: &RedirectTarget) -> Response<ResponseBody> {
     moved(status, &format!("{protocol}://{host}/{start}{rest}"))
 }
 
-/// A rule's text as it was written, with only the characters encoded that no URL can hold.
+/// A rule's text, with only the characters encoded that are invalid in a URL.
 fn url_text(text: &str) -> String {
     let piece =
         |c: char| if c.is_ascii_graphic() { c.to_string() } else { percent::encode(&c.to_string(), false) };
@@ -236,7 +236,7 @@ fn moved(status: StatusCode, to: &str) -> Response<ResponseBody> {
     response
 }
 
-/// A small page that says what is wrong. Texts in it may come from visitors, so they stay text.
+/// A minimal error page. Its text may come from visitors, so it is escaped.
 fn page(error: &S3Error, info: &RequestInfo) -> Response<ResponseBody> {
     let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let text = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");

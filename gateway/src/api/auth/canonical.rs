@@ -5,7 +5,7 @@ use crate::http::percent;
 use crate::http::query::Query;
 use http::HeaderMap;
 
-/// Everything of a request that may be signed.
+/// The parts of a request that a signature can cover.
 #[derive(Debug, Clone, Copy)]
 pub struct Signable<'a> {
     pub method: &'a str,
@@ -26,11 +26,11 @@ pub struct Missing(pub String);
 /// How the path and the query enter the canonical request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CanonicalForm {
-    /// Decoded and encoded again: what the specification says.
+    /// Decoded and re-encoded, as the specification requires.
     Encoded,
-    /// As sent: what clients do that leave characters such as `!` or `(` unencoded.
+    /// As sent, for clients that leave characters such as `!` or `(` unencoded.
     Raw,
-    /// As sent, and encoded once more: what the specification says for services other than S3, and `k2v-client` does.
+    /// As sent, then encoded again, as specified for services other than S3. `k2v-client` does this.
     Twice,
     /// As `Encoded`, but the values of a repeated parameter stay in the order sent, as in MinIO's Go client.
     ValuesAsSent,
@@ -85,7 +85,7 @@ fn canonical_query(query: &Query, form: CanonicalForm) -> String {
     joined.join("&")
 }
 
-/// All values of a header, joined by commas, each trimmed and with runs of spaces made one.
+/// All values of a header, comma-joined, each trimmed and with repeated spaces collapsed.
 fn header_value(out: &mut Vec<u8>, request: Signable<'_>, name: &str) -> Result<(), Missing> {
     if name == "host" {
         out.extend_from_slice(request.host.as_bytes());

@@ -1,19 +1,17 @@
 //! The `aws-chunked` encoding of a body, signed or not, with or without trailers, as a pure decoder:
 //! bytes in, payload out.
 //!
-//! Payload is handed on before its chunk's signature was checked, so that a chunk of any size needs no
-//! memory. That is safe because the body ends in an error if a signature does not hold, and nothing becomes
-//! visible of a body that does not end well.
+//! Payload is passed on before its chunk's signature is verified, so chunks need no buffering. This is safe because a bad signature ends the
+//! body with an error, and a failed body is never committed.
 
 use super::sigv4::{self, SigningKey};
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
-/// Longest line between chunks, in bytes: a chunk's head or a trailer.
+/// The maximum length of a chunk header or trailer, in bytes.
 const MAX_LINE: usize = 4096;
-/// Most trailers.
 const MAX_TRAILERS: usize = 8;
-/// SHA-256 of nothing.
+/// SHA-256 of the empty string.
 const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 /// The trailer that signs the others.
 const TRAILER_SIGNATURE: &str = "x-amz-trailer-signature";
@@ -34,7 +32,7 @@ pub enum ChunkError {
     Incomplete,
 }
 
-/// Signs chunk after chunk, each over the signature before it.
+/// Verifies chunk signatures. Each is chained to the previous one.
 #[derive(Debug, Clone)]
 pub struct ChunkSigner {
     key: SigningKey,
@@ -44,7 +42,7 @@ pub struct ChunkSigner {
 }
 
 impl ChunkSigner {
-    /// Starts from the signature of the request's head. `date` as in `x-amz-date`.
+    /// Starts from the request's seed signature. `date` as in `x-amz-date`.
     pub fn new(key: SigningKey, date: &str, scope: &str, seed: &str) -> Self {
         Self { key, date_and_scope: format!("{date}\n{scope}"), previous: seed.to_owned() }
     }
@@ -74,18 +72,18 @@ impl ChunkSigner {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Before or in a chunk's head line.
+    /// Before or in a chunk header.
     Head,
-    /// In a chunk's data, so many bytes before its end.
+    /// In a chunk's data, with this many bytes left.
     Data(u64),
-    /// In the line end behind a chunk's data.
+    /// In the line ending after a chunk's data.
     DataEnd,
-    /// In the trailers. S3's documentation ends a trailer with a line feed and an empty line, and some clients do so:
-    /// behind the empty line comes what is left, the trailers' signature or the last line.
+    /// In the trailers. S3's documentation and some clients end a trailer with a line feed and an empty line, so an empty line may be followed
+    /// by the trailer signature or the last line.
     Trailers,
     /// In the signature of trailers that ended with an empty line.
     TrailerSignature,
-    /// In the empty line behind the last chunk or the trailers. Some clients leave it out; all that counts was checked.
+    /// In the final empty line. Some clients omit it, which is safe because everything has been verified.
     LastLine,
     Done,
 }
@@ -96,12 +94,12 @@ pub struct ChunkDecoder {
     signer: Option<ChunkSigner>,
     /// Names that `x-amz-trailer` announced, in lower case; `None`: the encoding has no trailers.
     announced: Option<Vec<String>>,
-    /// Payload that is still to come.
+    /// Payload bytes remaining.
     left: u64,
     state: State,
     line: Vec<u8>,
     hash: Sha256,
-    /// The signature in the head of the chunk under way.
+    /// The signature in the current chunk's header.
     signature: String,
     trailers: Vec<(String, String)>,
     trailer_signature: Option<String>,
@@ -123,7 +121,7 @@ impl ChunkDecoder {
         }
     }
 
-    /// Takes bytes from `input` until there is payload to hand on; `None` when all were taken.
+    /// Consumes `input` until it yields payload. `None` once it is exhausted.
     pub fn decode(&mut self, input: &mut Bytes) -> Result<Option<Bytes>, ChunkError> {
         while !input.is_empty() {
             if let State::Data(left) = self.state {
@@ -143,7 +141,7 @@ impl ChunkDecoder {
         Ok(None)
     }
 
-    /// To be called at the end of the body: the trailers, unless the body is incomplete.
+    /// Call at the end of the body. Returns the trailers, or fails if the body is incomplete.
     pub fn finish(mut self) -> Result<Vec<(String, String)>, ChunkError> {
         if self.line.is_empty() {
             if matches!(self.state, State::Trailers | State::TrailerSignature) {
@@ -159,7 +157,7 @@ impl ChunkDecoder {
         Ok(self.trailers)
     }
 
-    /// Collects a line; returns it without its end once it is whole.
+    /// Buffers a line, and returns it without its line ending once complete.
     fn take_line(&mut self, input: &mut Bytes) -> Result<Option<String>, ChunkError> {
         let end = input.iter().position(|b| *b == b'\n');
         let piece = input.split_to(end.map_or(input.len(), |at| at + 1));
@@ -369,7 +367,7 @@ mod tests {
         assert_eq!(trailers, [("x-amz-checksum-crc32c".into(), "sOO8/Q==".into())]);
     }
 
-    /// As S3's documentation writes them, and minio-go sends them: a line feed and an empty line behind each trailer.
+    /// As S3 documents and minio-go sends them: a line feed and an empty line after each trailer.
     #[test]
     fn trailers_may_end_with_an_empty_line() {
         let (sum, signature) = TRAILERS.split_once("\r\n").unwrap();

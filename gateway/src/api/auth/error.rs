@@ -64,7 +64,7 @@ pub struct Signed {
     pub string_to_sign: String,
 }
 
-/// What a client needs to find out why its signature is another.
+/// The details that a client needs to debug a signature mismatch.
 #[derive(Debug, Clone)]
 pub struct SignatureMismatch {
     pub access_key: String,

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 use std::ops::RangeInclusive;
 
-/// Fields that no condition has to name.
+/// Fields that need no policy condition.
 const FREE: [&str; 5] = ["policy", "x-amz-signature", "signature", "awsaccesskeyid", "file"];
 
 /// A form's fields before its file, names in lower case, in their order.
@@ -47,13 +47,13 @@ pub struct Signed<'a> {
 
 #[derive(Debug)]
 enum Kind {
-    /// As good as the newer one here: the policy covers all fields.
+    /// As secure as version 4 here: the policy covers all fields.
     Version2,
     Version4(Credential),
 }
 
 impl<'a> Signed<'a> {
-    /// `None`: nobody signed it.
+    /// `None` if the form is unsigned.
     pub fn of(fields: &'a Fields) -> Result<Option<Self>, AuthError> {
         let malformed = |text: &str| AuthError::MalformedQuery(text.to_owned());
         let Some(policy) = field(fields, "policy") else { return Ok(None) };
@@ -123,7 +123,7 @@ impl<'a> Signed<'a> {
     }
 }
 
-/// Checks a form against its policy; how large its file may be.
+/// Checks a form against its policy. Returns the allowed file sizes.
 pub fn check(fields: &Fields, bucket: &str, now_ms: u64) -> Result<RangeInclusive<u64>, FormError> {
     let malformed = |text: &str| FormError::Malformed(text.to_owned());
     let text = BASE64.decode(field(fields, "policy").unwrap_or_default());
@@ -171,7 +171,7 @@ pub fn check(fields: &Fields, bucket: &str, now_ms: u64) -> Result<RangeInclusiv
         let found = value_of(&name).unwrap_or_default();
         let holds = match kind.as_str() {
             "eq" => found == wanted,
-            // A field of several types may be a list.
+            // The field may list several content types.
             "starts-with" if name == "content-type" => {
                 found.split(',').all(|one| one.trim().starts_with(wanted))
             }

@@ -1,4 +1,4 @@
-//! Signatures of requests that we send to other stores.
+//! Signs outgoing requests to other stores.
 
 use super::canonical::{CanonicalForm, Signable, canonical_request};
 use super::error::Signed;
@@ -7,10 +7,10 @@ use crate::http::query::Query;
 use crate::http::{date, percent};
 use http::{HeaderName, HeaderValue, Request, header};
 
-/// The bodies are not hashed: that would take reading them twice.
+/// Bodies are not hashed, to avoid reading them twice.
 const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 
-/// Signs in the name of a key of another store.
+/// Signs with an access key of another store.
 #[derive(Clone)]
 pub struct Signer {
     pub access_key: String,
@@ -48,7 +48,7 @@ impl Signer {
             headers: request.headers(),
             host,
         };
-        // All that is named is there.
+        // Cannot fail: every signed header is present.
         let canonical =
             canonical_request(signable, CanonicalForm::Encoded, &names, UNSIGNED).unwrap_or_default();
         let signed = Signed::new(canonical, now_secs, &credential);

@@ -1,7 +1,6 @@
-//! The body as it was signed: decoded and verified while it streams.
+//! Decodes the request body and verifies it against the signature while it streams.
 //!
-//! The stream it makes ends without an error only if the whole payload came and is what was signed. Memory:
-//! one piece of the network's.
+//! The stream ends without an error only if the payload is complete and matches the signature. It buffers one network read.
 
 use super::chunked::{ChunkDecoder, ChunkError, ChunkSigner};
 use crate::data::{Body, BodyError, BodyFault};
@@ -20,7 +19,6 @@ use std::task::{Context, Poll, ready};
 pub enum Payload {
     /// Its SHA-256 is part of the signature.
     Hashed([u8; 32]),
-    /// Not at all.
     Unsigned,
     /// In the aws-chunked encoding; `signer` checks each chunk. With trailers if `trailers`.
     Chunked { signer: Option<ChunkSigner>, trailers: bool },
@@ -33,12 +31,12 @@ impl Payload {
     }
 }
 
-/// Where a checksum that comes as a trailer goes.
+/// Receives a checksum that is sent as a trailer.
 #[derive(Debug, Clone)]
 pub struct TrailerSink {
     /// The trailer's name, in lower case.
     pub name: &'static str,
-    /// Bytes of the digest.
+    /// The digest's length in bytes.
     pub digest_len: usize,
     pub slot: Arc<OnceLock<Vec<u8>>>,
 }
@@ -93,7 +91,7 @@ impl Verified {
                     .ok_or_else(|| {
                         fault(BodyFault::BadTrailer, "the checksum in the trailer is malformed")
                     })?;
-                // Set once: this is the end of the one body.
+                // Cannot be set already: a body ends only once.
                 let _ = sink.slot.set(digest);
                 Ok(())
             }

@@ -10,7 +10,7 @@ use super::sigv4::{ALGORITHM, Credential, SigningKey, parse_signature, parse_sig
 use crate::http::query::Query;
 use crate::http::{date, percent};
 
-/// Longest validity: seven days, in seconds.
+/// The maximum validity in seconds: seven days.
 pub const MAX_EXPIRES: u64 = 7 * 24 * 3600;
 
 /// The parameters that make a presigned URL.
@@ -79,9 +79,9 @@ impl Presigned {
     }
 }
 
-/// An address by which anybody may read an object for a while.
+/// A presigned GET URL for an object.
 pub struct Link<'a> {
-    /// What clients call the S3 port by.
+    /// The public URL of the S3 port.
     pub at: &'a PublicUrl,
     pub region: &'a str,
     pub bucket: &'a str,
@@ -92,7 +92,7 @@ pub struct Link<'a> {
 }
 
 impl Link<'_> {
-    /// Signs it in the name of a key.
+    /// Returns the URL, signed with an access key.
     pub fn sign(&self, (id, secret): (&str, &str), now_secs: u64) -> String {
         let date = date::amz(now_secs);
         let credential = Credential {
@@ -124,7 +124,7 @@ impl Link<'_> {
             headers: &http::HeaderMap::new(),
             host: &self.at.host,
         };
-        // No header but the host is signed, and that is there.
+        // Cannot fail: only the host header is signed.
         let canonical = canonical_request(request, CanonicalForm::Encoded, &["host"], "UNSIGNED-PAYLOAD");
         let signed = Signed::new(canonical.unwrap_or_default(), now_secs, &credential);
         let signature = SigningKey::derive(secret, &credential).sign(&signed.string_to_sign);
@@ -132,7 +132,7 @@ impl Link<'_> {
     }
 }
 
-/// Whether a query tries to be a presigned URL of version 4.
+/// Whether a query looks like a version 4 presigned URL.
 pub fn is_presigned(query: &Query) -> bool {
     query.has("X-Amz-Signature") || query.has("X-Amz-Algorithm") || query.has("X-Amz-Credential")
 }

@@ -1,17 +1,17 @@
 //! The public URL of a port, for when a reverse proxy changes it.
 
-/// The host and the beginning of the path that clients use.
+/// The host and path prefix that clients use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublicUrl {
     /// `https`, or `http`.
     pub scheme: String,
     pub host: String,
-    /// Without a slash at its end.
+    /// Without a trailing slash.
     pub path: String,
 }
 
 impl PublicUrl {
-    /// Reads `https://example.org/s3`.
+    /// Parses `https://example.org/s3`.
     pub fn parse(url: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
         let (host, path) =
@@ -20,7 +20,7 @@ impl PublicUrl {
         (!host.is_empty()).then(|| Self { scheme: scheme.to_ascii_lowercase(), host: host.to_owned(), path })
     }
 
-    /// As a browser sends it, so that a signature over the host holds: in lower case, and without the scheme's default port.
+    /// Lower-cases the host and drops the default port, as browsers do, so that a signature over the host matches.
     #[must_use]
     pub fn normalized(self) -> Self {
         let default_port = if self.scheme == "https" { ":443" } else { ":80" };

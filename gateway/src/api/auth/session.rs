@@ -9,20 +9,20 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use hayloft_common::policy::{Policy, PolicyError};
 use serde::{Deserialize, Serialize};
 
-/// In front of a token: the form of what follows.
+/// The token's prefix: its format version.
 const FORM: &str = "H1";
 
 /// Longest session policy, in bytes, as in AWS. It is parsed for every request.
 pub const MAX_POLICY: usize = 2048;
 
-/// What a token says.
+/// The contents of a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
-    /// The id of the key that made it.
+    /// The id of the parent key.
     pub key: String,
     /// Seconds since the epoch.
     pub until_secs: u64,
-    /// What it may do of what the key may; empty: all.
+    /// Restricts the key's permissions. Empty: no restriction.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub policy: String,
 }
@@ -35,7 +35,7 @@ pub struct Credentials {
     pub token: String,
 }
 
-/// A token that was not checked yet.
+/// A parsed but unverified token.
 #[derive(Debug)]
 pub struct Claimed<'a> {
     pub session: Session,
@@ -43,14 +43,14 @@ pub struct Claimed<'a> {
     code: &'a str,
 }
 
-/// A session that the caller proved, with its policy read.
+/// A verified session, with its policy parsed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Narrowed {
     policy: Option<Policy>,
     until_secs: u64,
 }
 
-/// The code, the id and the secret that go with a text.
+/// Derives the MAC, access key id and secret for a token's text.
 fn derive(secret: &str, text: &str) -> (String, String, String) {
     let sign = |purpose: &str| hmac(&hmac(secret.as_bytes(), purpose.as_bytes()), text.as_bytes());
     let code = BASE64.encode(&sign("hayloft session")[..24]);
@@ -59,14 +59,14 @@ fn derive(secret: &str, text: &str) -> (String, String, String) {
 }
 
 impl Session {
-    /// Makes the credentials. `secret`: the key's.
+    /// Derives the credentials from the parent key's `secret`.
     pub fn credentials(&self, secret: &str) -> Credentials {
         let text = BASE64.encode(serde_json::to_vec(self).unwrap_or_default());
         let (code, id, secret) = derive(secret, &text);
         Credentials { id, secret, token: format!("{FORM}.{text}.{code}") }
     }
 
-    /// Reads its policy.
+    /// Parses the session policy.
     pub fn narrowed(&self) -> Result<Narrowed, PolicyError> {
         let policy = (!self.policy.is_empty()).then(|| Policy::of_caller(self.policy.as_bytes()));
         Ok(Narrowed { policy: policy.transpose()?, until_secs: self.until_secs })
@@ -84,7 +84,7 @@ impl<'a> Claimed<'a> {
         (session.policy.len() <= MAX_POLICY).then_some(Self { session, text, code })
     }
 
-    /// The secret that goes with it, if the token was made with the key's and for this id.
+    /// The session's secret, if the token was issued with the parent key's `secret` for this id.
     pub fn secret(&self, secret: &str, id: &str) -> Option<String> {
         let (code, real_id, derived) = derive(secret, self.text);
         (equal(&code, self.code) && real_id == id).then_some(derived)

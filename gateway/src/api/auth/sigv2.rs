@@ -58,12 +58,12 @@ pub const PARAMETERS: [&str; 3] = ["AWSAccessKeyId", "Expires", "Signature"];
 pub struct Claim {
     pub access_key: String,
     pub signature: String,
-    /// When the URL ends, in seconds since the epoch; `None`: it stands in the header.
+    /// The URL's expiry in seconds since the epoch. `None` for a header signature.
     pub expires: Option<u64>,
 }
 
 impl Claim {
-    /// Reads `AWS AKID:signature`.
+    /// Parses `AWS AKID:signature`.
     pub fn of_header(header: &str) -> Result<Self, AuthError> {
         let malformed =
             || AuthError::MalformedHeader("expecting \"AWS <YOUR-AKID>:<SIGNATURE>\".".to_owned());
@@ -83,7 +83,7 @@ impl Claim {
         Ok(Self { access_key, signature, expires: Some(expires) })
     }
 
-    /// Whether it was made with this secret. `bucket`: the one that the host names.
+    /// Verifies the signature. `bucket` is the virtual-hosted bucket, if any.
     pub fn is_by(&self, secret: &str, request: Signable<'_>, bucket: Option<&str>) -> bool {
         let holds = |request, is_signed| {
             let text = string_to_sign(request, self.expires, bucket, is_signed);

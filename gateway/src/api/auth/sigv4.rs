@@ -98,7 +98,7 @@ impl Authorization {
     }
 }
 
-/// Parses `host;x-amz-date`: lower-case, unique, `host` among them; sorted on the way.
+/// Parses and sorts `host;x-amz-date`. Names must be lower case, unique and include `host`.
 pub fn parse_signed_headers(text: &str) -> Option<Vec<String>> {
     let mut names: Vec<String> = text.split(';').map(str::to_owned).collect();
     names.sort_unstable();
@@ -151,7 +151,7 @@ impl std::fmt::Debug for SigningKey {
     }
 }
 
-/// Signing keys of late, with the secrets they were derived from: each serves a whole day.
+/// An LRU cache of signing keys, with their secrets. Each key is valid for a day.
 #[derive(Debug, Clone)]
 pub struct SigningKeys(Arc<Mutex<LruCache<Credential, (String, SigningKey)>>>);
 
@@ -186,7 +186,7 @@ impl Signed {
     }
 }
 
-/// Compares without telling by its duration where the difference is.
+/// Constant-time comparison.
 pub fn equal(ours: &str, theirs: &str) -> bool {
     ours.len() == theirs.len()
         && ours.bytes().zip(theirs.bytes()).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0

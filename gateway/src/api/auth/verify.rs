@@ -1,6 +1,6 @@
-//! Authentication of a request's head: one function, in the order in which S3 answers.
+//! Authenticates a request from its head, with the checks in the same order as S3.
 //!
-//! After it the caller is known, and so is how the body must be verified.
+//! The result identifies the caller and says how the body must be verified.
 
 use super::canonical::{self, CanonicalForm, Signable};
 use super::chunked::ChunkSigner;
@@ -21,26 +21,25 @@ use http::header::{AUTHORIZATION, DATE};
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// `x-amz-*` headers that need not be signed: they ask for nothing, or are covered otherwise.
+/// `x-amz-*` headers that need not be signed: they have no effect, or are covered otherwise.
 const MAY_BE_UNSIGNED: [&str; 3] = ["x-amz-content-sha256", "x-amz-user-agent", "x-amz-cf-id"];
 /// Headers that the user of a presigned URL may add, as in S3. They are refused without the SSE-C algorithm, which is signed.
 const MAY_BE_ADDED_TO_URL: [&str; 2] =
     ["x-amz-server-side-encryption-customer-key", "x-amz-server-side-encryption-customer-key-md5"];
 
-/// What signatures are checked against.
 #[derive(Debug, Clone)]
 pub struct AuthConfig {
     /// `s3` or `k2v`.
     pub service: &'static str,
-    /// Our region: what answers name. Signatures may name any: they are checked with the one that their scope names.
+    /// The region that responses report. A signature may use any: it is verified with the one in its scope.
     pub region: String,
-    /// How far clocks may be apart, in seconds.
+    /// The maximum clock skew, in seconds.
     pub max_skew_secs: u64,
-    /// Whether signatures of version 2 are taken.
+    /// Whether version 2 signatures are accepted.
     pub version_2: bool,
-    /// Hosts below it name buckets; version 2 signs those.
+    /// The domain of virtual-hosted buckets, whose names version 2 signs.
     pub root_domain: Option<String>,
-    /// What clients call us by, if a proxy changes that on the way.
+    /// The public URL, if a proxy rewrites the host or path.
     pub public: Option<PublicUrl>,
     pub(crate) keys: SigningKeys,
 }
@@ -73,7 +72,7 @@ pub trait KeyLookup: Send + Sync {
 #[async_trait]
 impl KeyLookup for Gateway {
     async fn find(&self, id: &str) -> Result<Option<Arc<KeyRow>>, DomainError> {
-        // Nothing is asked for ids that no key can have.
+        // Skip the lookup for a malformed id.
         if !KeyId::is_possible(id) {
             return Ok(None);
         }
@@ -88,7 +87,7 @@ impl KeyLookup for Gateway {
 /// The authenticated sender of a request, and how its body was signed.
 #[derive(Debug, Clone)]
 pub struct Caller {
-    /// `None`: nobody signed the request.
+    /// `None` if the request is unsigned.
     pub key: Option<Arc<KeyRow>>,
     /// The restrictions of temporary credentials on the key's permissions.
     pub session: Option<Arc<Narrowed>>,
@@ -116,7 +115,6 @@ impl SignatureVersion {
 }
 
 impl Caller {
-    /// Nobody in particular.
     pub fn anonymous() -> Self {
         Self { key: None, session: None, payload: Payload::Unsigned, proof: Proof::None, signature: None }
     }
@@ -139,7 +137,7 @@ impl Caller {
     }
 }
 
-/// Where the signature stood.
+/// Where the request carried its signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Proof {
     None,
@@ -155,13 +153,13 @@ pub enum Proof {
     Operator,
 }
 
-/// The parts of both kinds of signature.
+/// The fields common to header and query signatures.
 struct Claim {
     credential: Credential,
     signed_headers: Vec<String>,
     signature: String,
     date_secs: u64,
-    /// As it stands in the canonical request.
+    /// As it appears in the canonical request.
     payload_hash: String,
     /// When a presigned URL expires. `None`: the signature is in a header.
     expires_secs: Option<u64>,
@@ -208,10 +206,10 @@ pub async fn authenticate(
     Ok(Caller { key: Some(key), session, payload, proof, signature: Some(SignatureVersion::V4) })
 }
 
-/// A key, what a session leaves of its rights, and that session's secret.
+/// A key, with the restrictions and secret of a session, if any.
 type Credentials = (Arc<KeyRow>, Option<Arc<Narrowed>>, Option<String>);
 
-/// The key that an id means; with a security token, the one that the session was made with.
+/// Looks up the key for an id or, with a security token, the session's parent key.
 async fn credentials(
     now_secs: u64,
     request: RequestHead<'_>,
@@ -302,7 +300,7 @@ fn check_skew(config: &AuthConfig, server_secs: u64, request_secs: u64) -> Resul
     Ok(())
 }
 
-/// Nobody: what such a caller may do is for the bucket to say.
+/// An anonymous caller. The bucket's policy and ACLs decide its access.
 fn anonymous(headers: &HeaderMap) -> Result<Caller, AuthError> {
     let payload = plain_payload(headers)?.ok_or(AuthError::Anonymous)?;
     Ok(Caller { payload, ..Caller::anonymous() })
@@ -352,7 +350,7 @@ fn query_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> 
         ));
     }
     parsed.check_time(now_secs, config.max_skew_secs)?;
-    // The body is usually not known when the URL is made. A hash that is sent all the same is verified.
+    // The body is usually unknown when the URL is signed. If a hash is sent anyway, it is verified.
     let (in_header, in_query) =
         (unique(request.headers, "x-amz-content-sha256"), request.query.get("X-Amz-Content-Sha256"));
     let is_signed = parsed.signed_headers.iter().any(|name| name == "x-amz-content-sha256");
@@ -408,7 +406,7 @@ fn check_scope(config: &AuthConfig, credential: &Credential, presigned: bool) ->
     Ok(())
 }
 
-/// Every `x-amz-*` header must be signed, or a third party could add a meaning.
+/// Every `x-amz-*` header must be signed, or a third party could alter the request.
 fn check_headers_signed(headers: &HeaderMap, claim: &Claim) -> Result<(), AuthError> {
     let mut unsigned: Vec<&str> = headers
         .keys()
@@ -461,7 +459,7 @@ fn check_signature(
     let normalized = config.public.iter().map(|url| Cow::Owned(url.clone().normalized()));
     for url in config.public.iter().map(Cow::Borrowed).chain(normalized) {
         let PublicUrl { host, path, .. } = &*url;
-        // What a proxy made of it was signed otherwise.
+        // The client signed the public host and path, which a proxy has rewritten.
         let (raw_path, decoded) = (format!("{path}{}", request.raw_path), format!("{path}{}", request.path));
         let public = Signable { raw_path: &raw_path, path: &decoded, host, ..request };
         for form in [CanonicalForm::Encoded, CanonicalForm::Raw, CanonicalForm::ValuesAsSent] {

@@ -23,7 +23,7 @@ pub(super) fn all_actions(access: &CallerAccess, values: Values<'_>) -> Result<A
     };
     let if_new = Values { assumed: Some((&Fact::Header("if-none-match"), "*")), ..values };
     match decide(values) {
-        // A caller who may only create objects gets the condition added, so that any program works with such a key.
+        // For a caller who may only create objects, `If-None-Match: *` is added, so that any program works with such a key.
         Err(_) if request.overwrites() => decide(if_new).map(|_| Answer::IfNew),
         decided => decided,
     }
@@ -65,7 +65,7 @@ pub(super) fn action_within(
     let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object };
     if let Some(policy) = session(request) {
         let called = &access.bucket.name;
-        // A denial holds under every name of the bucket; otherwise an alias would get around it.
+        // A denial applies under every name of the bucket; otherwise an alias would bypass it.
         let is_denied =
             |name: &String| name != called && policy.evaluate(name, &query, evaluation) == Verdict::Denied;
         if policy.evaluate(called, &query, evaluation) != Verdict::Allowed
@@ -81,7 +81,7 @@ pub(super) fn action_within(
         && access.rules.acl_allows_writes(query.key);
     let is_given = action.right.is_in(access.given) || is_part_of_write;
     match access.rules.evaluate(&query, access.given, is_given, evaluation) {
-        // The ACL of the object that an upload replaces has no say about the new one.
+        // The ACL of the object that an upload replaces does not apply to the new one.
         (Answer::CheckObjectAcl, _) if is_upload => (Answer::No, None),
         answer => answer,
     }

@@ -1,7 +1,7 @@
-//! Effective access: what a caller could do in a bucket, found by putting imagined requests to the real decision.
+//! Effective access: what a caller could do in a bucket, found by authorizing simulated requests.
 //!
-//! One request is made for each set of objects that the policy tells apart. Values that only a real request has, such as its
-//! address, are assumed once for the caller and once against; if the answers differ, the access is conditional.
+//! One request is simulated for each set of objects that the policy distinguishes. Values that only a real request has, such as its address,
+//! are assumed once at best and once at worst; if the results differ, the access is conditional.
 
 use super::decide::action_within;
 use super::request::{AccessRequest, Action, Requester, Values};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// Regions examined for one action. It bounds the work that a bucket's owner can cause with a long policy.
 const MAX_REGIONS: usize = 64;
-/// Stands among the conditions of a grant whose policy has more regions than that.
+/// Added to a grant's conditions if the policy has more regions than that.
 const TOO_MANY_REGIONS: &str = "the object key";
 
 const GET: Action = Action { name: "s3:GetObject", right: Right::Read };
@@ -171,13 +171,13 @@ impl<'a> Probe<'a> {
     }
 }
 
-/// The condition values of an imagined request.
+/// The condition values of a simulated request.
 struct Imagined<'a> {
     request: &'a AccessRequest,
     /// The object's key, or the listing's prefix.
     sample: Option<&'a str>,
     if_new: bool,
-    /// The unknown keys that the policy asked for.
+    /// The unknown condition keys that the policy used.
     unknown: RefCell<BTreeSet<String>>,
 }
 

@@ -98,7 +98,7 @@ async fn copy_source_values(
     };
     let aliases = match &found {
         Ok(access) => decide::names(access, request).collect(),
-        // The source's own authorization reports that.
+        // Reported when the source itself is authorized.
         Err(NotAuthorized::Denied { .. } | NotAuthorized::Failed(DomainError::NoSuchBucket { .. })) => {
             Vec::new()
         }
@@ -114,13 +114,13 @@ pub async fn authorize_in(
     admitted: &Admitted,
     request: AccessRequest,
 ) -> Result<Permit, NotAuthorized> {
-    // A batch must not keep its thread from other requests.
+    // Yield, so that a batch does not starve other requests.
     tokio::task::consume_budget().await;
     let decision = decide(gateway, admitted.0.clone(), &request).await?;
     Ok(Permit { request, decision, issued: Instant::now() })
 }
 
-/// Authorizes ListBuckets or CreateBucket. No bucket has a say in these: only a session policy can deny them.
+/// Authorizes ListBuckets or CreateBucket. No bucket policy applies: only a session policy can deny them.
 pub fn authorize_without_bucket(request: &AccessRequest) -> Result<(), NotAuthorized> {
     let values = Values { request, version: None, existing_tags: &[], assumed: None };
     let evaluation = Evaluation::new(&values, request.max_steps);
@@ -134,7 +134,7 @@ pub fn authorize_without_bucket(request: &AccessRequest) -> Result<(), NotAuthor
     actions.find(|action| !is_allowed(action)).map_or(Ok(()), |action| Err(request.denied(*action)))
 }
 
-/// A bucket in which something could allow a request. It is no permission.
+/// A bucket in which a request could be allowed. It grants no access.
 #[derive(Debug)]
 pub struct Admitted(CallerAccess);
 
@@ -219,7 +219,7 @@ async fn decide(
         existing_tags: Vec::new(),
         awaits_acl: AtomicBool::new(false),
     };
-    // What is missing is reported only after the decision, and only to callers who may know.
+    // A missing resource is reported only after the decision, and only to callers who may know.
     let mut found = Ok(());
     if request.snapshot.is_some() || decision.needs_tags(request) {
         if !decide::could_allow(&decision.access, request, request.action) {
@@ -290,7 +290,7 @@ impl Decision {
         Ok(())
     }
 
-    /// Lets the object's ACL decide, unless the operation will do that. An origin is never asked for a caller who has no other right.
+    /// Checks the object's ACL, unless the operation will. The origin is never queried for a caller with no other right.
     async fn read_acl(&self, gateway: &Gateway, request: &AccessRequest) -> Result<(), DomainError> {
         let (bucket, key) = (&self.access.bucket, request.object.as_deref().unwrap_or_default());
         let denied = || request.denied(request.action).into();
@@ -382,7 +382,7 @@ impl Permit {
         self.decision.answer == Answer::IfNew
     }
 
-    /// Whether the caller may also perform `action` on the same resource: for what an operation adds only if it is allowed.
+    /// Whether the caller may also perform `action` on the same resource. For optional parts of an operation.
     pub fn allows(&self, action: Action) -> bool {
         let values = self.decision.values(&self.request);
         decide::allows(self.access(), values, action, self.request.object.as_deref())
@@ -409,8 +409,8 @@ impl Permit {
         self.request.denied(self.request.action)
     }
 
-    /// Decides again if rights may have changed since. Called when a body has arrived, before it is committed: the
-    /// client chooses how long that takes.
+    /// Authorizes again if permissions may have changed. Called between receiving a body and committing it, because the client controls how
+    /// long the upload takes.
     pub async fn confirm(&self, gateway: &Gateway) -> Result<(), NotAuthorized> {
         if self.issued.elapsed() < CONTROL_REFRESH {
             return Ok(());

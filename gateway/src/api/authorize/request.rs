@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderValue, header};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-/// An action in the language of policies.
+/// A policy action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Action {
     /// Such as `s3:PutObject`.

@@ -1,19 +1,19 @@
-//! In which form an item is answered: what `Accept` says.
+//! Content negotiation: picks an item's format from `Accept`.
 
 use http::{HeaderMap, header};
 
-/// The forms that a client takes.
+/// The formats that a client accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     /// A JSON list of all values.
     Json,
-    /// The one value as it is.
+    /// The single raw value.
     Raw,
-    /// The one value as it is, or a JSON list if there are several.
+    /// The single raw value, or a JSON list if there are several.
     Either,
 }
 
-/// `None`: neither is taken (406). Without the header: JSON. Ranges such as `*/*` take what they say (RFC 9110, 12.5.1).
+/// `None` if neither is acceptable (406). The default is JSON. Media ranges such as `*/*` are honoured (RFC 9110, 12.5.1).
 pub fn form(headers: &HeaderMap) -> Option<Form> {
     let mut values = headers.get_all(header::ACCEPT).iter().peekable();
     if values.peek().is_none() {
@@ -38,7 +38,7 @@ pub fn form(headers: &HeaderMap) -> Option<Form> {
     }
 }
 
-/// `q=0`: not this.
+/// Whether the parameter is `q=0`: not acceptable.
 fn refuses(parameter: &str) -> bool {
     let weight = parameter.split_once('=').filter(|(name, _)| name.trim().eq_ignore_ascii_case("q"));
     weight.is_some_and(|(_, value)| value.trim().parse::<f32>().is_ok_and(|weight| weight <= 0.0))

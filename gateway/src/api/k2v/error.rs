@@ -1,6 +1,6 @@
-//! K2V's errors: a status, a code for programs and a text for people, as JSON; and the one map to them.
+//! K2V errors: a status, a code and a message as JSON, and the mapping from other errors.
 //!
-//! What S3 can answer too (authentication, rights, buckets, overload) has S3's codes and statuses.
+//! Errors in common with S3 (authentication, access, buckets, overload) use S3's codes and statuses.
 
 use crate::api::pipeline::FrontError;
 use crate::api::s3::error::S3Error;
@@ -32,18 +32,18 @@ impl K2vFailure {
         Self { status, code, message: message.into(), token: None }
     }
 
-    /// 400: the request makes no sense.
+    /// 400: a malformed request.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(400, "InvalidRequest", message)
     }
 
-    /// 501: something that this server does not know or can't do.
+    /// 501: an unknown or unsupported feature.
     pub fn not_implemented(what: impl std::fmt::Display) -> Self {
         let text = format!("This server does not implement {what}; nothing was done.");
         Self::new(501, "NotImplemented", text)
     }
 
-    /// The answer to a request for `path`.
+    /// The error response for `path`.
     pub fn response(self, path: &str, region: &str) -> Response<ResponseBody> {
         let body = ErrorBody {
             code: self.code.into(),

@@ -1,4 +1,4 @@
-//! The JSON of K2V. Fields that nobody knows are refused; values are read from base64 and written to it without a copy.
+//! K2V's JSON bodies. Unknown fields are rejected. Values are base64, converted without an extra copy.
 
 use super::error::{K2vFailure, K2vResult};
 use crate::data::{K2vDelete, K2vSearch, RangePoll, RangeSeen};
@@ -12,12 +12,11 @@ use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 use std::fmt;
 
-/// A body as JSON.
 pub fn parse<T: DeserializeOwned>(body: &[u8]) -> K2vResult<T> {
     serde_json::from_slice(body).map_err(|e| K2vFailure::invalid(format!("invalid JSON body: {e}")))
 }
 
-/// An answer as JSON.
+/// Serializes a response.
 pub fn write<T: Serialize>(value: &T, size: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(size);
     // Writing these types into memory can't fail.
@@ -25,7 +24,7 @@ pub fn write<T: Serialize>(value: &T, size: usize) -> Vec<u8> {
     out
 }
 
-/// A value in base64; `null` is a deletion, but it must be said.
+/// A base64 value. A deletion needs an explicit `null`.
 fn value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Bytes>, D::Error> {
     struct Text;
     impl<'de> Visitor<'de> for Text {
@@ -74,7 +73,7 @@ impl BatchItem {
         self.v.is_none()
     }
 
-    /// The write; `index` is its place in the batch, for errors.
+    /// `index` is the item's position in the batch, for errors.
     pub fn into_insert(self, index: usize) -> K2vResult<Insert> {
         let seen = match &self.ct {
             None => Context::new(),
@@ -87,7 +86,7 @@ impl BatchItem {
     }
 }
 
-/// A search of a ReadBatch, as it comes and as it is repeated in the answer.
+/// A ReadBatch search. The response echoes it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Search {
@@ -126,7 +125,7 @@ impl From<&Search> for K2vSearch {
     }
 }
 
-/// A range of a DeleteBatch, as it comes and as it is repeated in the answer.
+/// A DeleteBatch range. The response echoes it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Delete {
@@ -217,7 +216,7 @@ impl Serialize for Entries<'_> {
     }
 }
 
-/// A search with what it found.
+/// A search with its results.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct SearchResult<'a> {
@@ -228,7 +227,6 @@ struct SearchResult<'a> {
     next_start: Option<&'a str>,
 }
 
-/// The answer to a ReadBatch.
 pub struct ReadBatchResponse<'a>(pub &'a [Search], pub &'a [RangePage]);
 
 impl Serialize for ReadBatchResponse<'_> {
@@ -242,7 +240,6 @@ impl Serialize for ReadBatchResponse<'_> {
     }
 }
 
-/// The answer to a PollRange.
 pub struct PollRangeResponse<'a>(pub &'a RangeSeen);
 
 impl Serialize for PollRangeResponse<'_> {
@@ -257,7 +254,7 @@ impl Serialize for PollRangeResponse<'_> {
     }
 }
 
-/// What a ReadIndex asked for, as it is repeated in the answer.
+/// The ReadIndex parameters that the response echoes.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub struct IndexQuestion<'a> {
     pub prefix: Option<&'a str>,
@@ -267,7 +264,7 @@ pub struct IndexQuestion<'a> {
     pub reverse: bool,
 }
 
-/// The answer to a ReadIndex.
+/// The ReadIndex response.
 pub struct Index<'a>(pub IndexQuestion<'a>, pub &'a IndexPage);
 
 impl Serialize for Index<'_> {

@@ -1,10 +1,10 @@
-//! The K2V interface: from an HTTP request to a call of the domain, and back.
+//! The K2V API: translates HTTP requests into `data` calls and back.
 //!
-//! After the steps that all interfaces share ([`crate::api::pipeline`]) come headers, rights, operation. Nothing of the body is read
-//! before the last. Every error is JSON ([`error`]).
+//! The common steps ([`crate::api::pipeline`]) are followed by header validation, authorization and the operation. Only the operation reads
+//! the body. Every error is JSON ([`error`]).
 //!
-//! Polls give their place among the requests under way to others while they wait, and end early (304, as when nothing
-//! came) when the gateway stops: their client goes on with the same token or marker at another one.
+//! A waiting poll releases its request slot. When the gateway stops, polls end early with 304, as on a timeout, and the client resumes with
+//! the same token or marker at another gateway.
 
 pub mod accept;
 pub mod error;
@@ -32,7 +32,6 @@ use tokio_util::sync::CancellationToken;
 /// The handler of the K2V port.
 pub type K2vApi = Front<K2v>;
 
-/// The interface itself.
 pub struct K2v {
     gateway: Arc<Gateway>,
     /// Ends polls.
@@ -40,7 +39,7 @@ pub struct K2v {
 }
 
 impl K2vApi {
-    /// `auth` must be for the service `k2v`. `stop`: the gateway ends.
+    /// `auth` must be for the service `k2v`. `stop` signals shutdown.
     pub fn new(gateway: Arc<Gateway>, env: Env, auth: AuthConfig, stop: CancellationToken) -> Self {
         Self::of(K2v { gateway: gateway.clone(), stop }, gateway, env, auth)
     }
@@ -50,7 +49,7 @@ impl Api for K2v {
     type Operation = (Operation, Target);
     type Failure = K2vFailure;
 
-    /// Parameters of presigned URLs that stand for headers ask for nothing that K2V has.
+    /// Headers hoisted from a presigned URL are ignored: K2V has no use for them.
     fn find(&self, head: &Head) -> K2vResult<(Operation, Target)> {
         let target = Target::of(&head.path, &head.query)?;
         Ok((route::route(&head.method, &target, &head.query)?, target))
@@ -103,8 +102,7 @@ impl Api for K2v {
     }
 }
 
-/// Refuses conditions, and checksums of the body that nobody would verify. Other headers pass, as in S3: signers and proxies
-/// add their own.
+/// Rejects preconditions and checksums, which K2V would not verify. Other headers pass, as in S3, because signers and proxies add their own.
 fn check_headers(headers: &HeaderMap) -> K2vResult<()> {
     let asks = |name: &str| {
         name.starts_with("x-amz-checksum-")

@@ -1,4 +1,4 @@
-//! The operations, one function each: parameters in, a call of the domain, an answer out.
+//! The K2V operations. Each parses its parameters, calls `data` and responds.
 
 use super::accept::{self, Form};
 use super::error::{K2vFailure, K2vResult, TOKEN};
@@ -14,17 +14,17 @@ use http::{HeaderValue, Response, StatusCode, header};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// How long a poll waits, if it does not say, and at most, in seconds.
+/// The default and maximum poll timeouts, in seconds.
 const POLL_SECS: u64 = 300;
 const MAX_POLL_SECS: u64 = 600;
 /// Longest body of a PollRange: three keys and a marker, each byte of the keys an escape such as `\u0001`.
 const MAX_POLL_BODY: usize = 128 << 10;
-/// What is made of a JSON body: the text, what is parsed of it, and what is sent to nodes.
+/// Copies of a JSON body in memory: the text, the parsed form, and the messages to nodes.
 const JSON_TIMES: usize = 3;
 
 type Answer = K2vResult<Response<ResponseBody>>;
 
-/// An operation on a bucket that the caller has the right for.
+/// An authorized operation on a bucket.
 pub(super) struct Call<'a> {
     pub(super) gateway: &'a Gateway,
     pub(super) bucket: &'a Bucket,
@@ -63,7 +63,7 @@ impl K2vRequest {
     }
 }
 
-/// A poll's time; more than the most is the most: a poll may end early at any time.
+/// A poll's timeout. Capping it is safe, because a poll may always end early.
 fn poll_time(asked: Option<u64>) -> Duration {
     Duration::from_secs(asked.unwrap_or(POLL_SECS).min(MAX_POLL_SECS))
 }
@@ -80,7 +80,7 @@ fn json_answer(body: Bytes) -> Response<ResponseBody> {
     response
 }
 
-/// An item in the form that the client takes.
+/// Returns an item in the negotiated format.
 fn item_answer(item: Claimed<Item>, form: Form) -> Answer {
     let token = item.get().context().to_token();
     let values = item.get().values();
@@ -107,7 +107,7 @@ fn item_answer(item: Claimed<Item>, form: Form) -> Answer {
             response
         }
     };
-    // A token is base64, which stands in a header.
+    // Cannot fail: a token is base64.
     if let Ok(token) = HeaderValue::from_str(&token) {
         response.headers_mut().insert(TOKEN, token);
     }
@@ -135,7 +135,7 @@ impl Call<'_> {
         item_answer(item, form)
     }
 
-    /// Polls until the gateway stops; without a place among the requests under way, if it `waits`.
+    /// Runs a poll, ending it on shutdown. Releases the request slot if it `waits`.
     async fn waiting<T, E: Into<K2vFailure>>(
         &self,
         request: &K2vRequest,
@@ -146,7 +146,7 @@ impl Call<'_> {
             request.slot.release();
         }
         tokio::select! {
-            biased; // Stopping goes first; it happens once, so it starves nothing.
+            biased; // Shutdown has priority. It happens once, so it starves nothing.
             () = self.stop.cancelled() => Ok(None),
             polled = poll => polled.map_err(Into::into),
         }
@@ -222,7 +222,7 @@ impl Call<'_> {
             .enumerate()
             .map(|(index, item)| item.into_insert(index))
             .collect::<K2vResult<Vec<_>>>()?;
-        // The text is done with; its claim stays for what was made of it.
+        // Drop the text, but keep its memory reserved for the parsed items.
         let claimed = body.map(drop);
         self.gateway.items.insert_batch(self.bucket, inserts).await?;
         drop(claimed);

@@ -1,4 +1,4 @@
-//! A request of K2V once it is authenticated and routed.
+//! An authenticated and routed K2V request.
 
 use super::error::{K2vFailure, K2vResult};
 use super::route::{Operation, Target};

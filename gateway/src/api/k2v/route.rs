@@ -1,4 +1,4 @@
-//! From method, path and query to an operation: one table, and nothing that it does not know passes.
+//! Routes a K2V request by its method, path and query. Unknown parameters are rejected.
 
 use super::error::{K2vFailure, K2vResult};
 use crate::api::authorize::Action;
@@ -61,15 +61,14 @@ pub struct Target {
 }
 
 impl Target {
-    /// `/bucket` or `/bucket/partition-key`. The empty partition key is that of a path which ends behind the bucket's
-    /// slash, if the query speaks of items.
+    /// Parses `/bucket` or `/bucket/partition-key`. `/bucket/` means the empty partition key if the query has `sort_key` or `poll_range`.
     pub fn of(raw_path: &str, query: &Query) -> K2vResult<Self> {
         let decode = |text: &str| {
             percent::decode(text, false)
                 .map_err(|e| K2vFailure::new(400, "InvalidURI", format!("invalid path: {e}")))
         };
         let rest = raw_path.strip_prefix('/').unwrap_or(raw_path);
-        // Cut before decoding: an encoded slash belongs to the name.
+        // Split before decoding: an encoded slash is part of the name.
         let (bucket, key) = match rest.split_once('/') {
             Some((bucket, key)) => (bucket, Some(key)),
             None => (rest, None),

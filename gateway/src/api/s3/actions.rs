@@ -28,7 +28,7 @@ const GRANTS: [&str; 5] = [
     "x-amz-grant-write",
     "x-amz-grant-write-acp",
 ];
-/// Canned ACLs that give nobody anything. Many clients send one with every write, so they need no action of their own.
+/// Canned ACLs that grant no access. Many clients send one with every write, so they need no action of their own.
 const PRIVATE_ACLS: [&str; 3] = ["private", "bucket-owner-full-control", "bucket-owner-read"];
 /// Headers that say how a new object is stored.
 const STORAGE: [&str; 5] = [

@@ -26,7 +26,7 @@ const LISTING_PARAMETERS: [&str; 8] = [
     "fetch-owner",
     "key-marker",
 ];
-/// Headers that show the write of an object, where the request would otherwise create a bucket.
+/// Headers that indicate an object write, where the request would otherwise create a bucket.
 const OBJECT_HEADERS: [&str; 2] = ["x-amz-copy-source", "x-amz-sdk-checksum-algorithm"];
 
 /// Refuses a request whose path lacks the bucket, because the client has put that into the host name. It would otherwise run as an
@@ -55,7 +55,7 @@ pub(super) fn check(method: &Method, level: Level, query: &Query, headers: &Head
     Err(S3Error::new(Code::InvalidRequest, text))
 }
 
-/// Whether an error can come from taking a key for a bucket, or a bucket for the service.
+/// Whether an error can result from mistaking a key for a bucket, or a bucket for the service.
 pub(super) fn is_symptom(error: &S3Error) -> bool {
     matches!(error.code, Code::NoSuchBucket | Code::InvalidBucketName | Code::MalformedXML)
 }

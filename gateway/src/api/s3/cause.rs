@@ -5,7 +5,7 @@ use super::request::S3Request;
 use crate::api::auth::Proof;
 use hayloft_common::schema::feed::Cause;
 
-/// Marks a write of another cluster's replication. Such writes are not replicated further, which ends loops.
+/// Marks a write replicated from another cluster. Such writes are not replicated further, which prevents loops.
 pub(super) const REPLICA: &str = "x-hayloft-replica";
 
 /// The cause of the writes of `request`, which the client sent as `operation`.

@@ -81,7 +81,7 @@ pub fn encode(digest: &[u8]) -> String {
     BASE64.encode(digest)
 }
 
-/// As it is shown: base64, with `-N` behind if it was made of the checksums of N parts.
+/// Formats a checksum as base64, with the suffix `-N` if it is a composite of N parts.
 pub fn display(checksum: &Checksum, parts: usize) -> String {
     let text = encode(&checksum.value);
     match checksum.kind {
@@ -90,7 +90,7 @@ pub fn display(checksum: &Checksum, parts: usize) -> String {
     }
 }
 
-/// What a request with a body says about its checksum.
+/// The checksum declared for a request body.
 #[derive(Debug, Clone, Default)]
 pub struct BodyChecksum {
     pub request: Option<ChecksumRequest>,
@@ -147,7 +147,7 @@ fn stated_algorithm(headers: &HeaderMap) -> S3Result<Option<ChecksumAlgorithm>> 
     parse_algorithm(value.to_str().unwrap_or_default()).map(Some)
 }
 
-/// A value that is no digest of the algorithm can't match the data, so it gets the code of a mismatch.
+/// A malformed digest cannot match the data, so it gets the error code of a mismatch.
 fn bad_value(algorithm: ChecksumAlgorithm) -> S3Error {
     S3Error::new(Code::BadDigest, format!("Value for {} header is invalid.", header(algorithm)))
 }
@@ -183,7 +183,7 @@ pub fn header_value(headers: &HeaderMap) -> S3Result<Option<(ChecksumAlgorithm, 
 fn announced_trailer(headers: &HeaderMap, trailers: bool) -> S3Result<Option<ChecksumAlgorithm>> {
     let mut values = headers.get_all("x-amz-trailer").iter();
     let Some(value) = values.next() else {
-        // An encoding with trailers but none announced: it then carries none.
+        // The encoding allows trailers, but none is declared.
         return Ok(None);
     };
     let text = value.to_str().unwrap_or_default().trim().to_ascii_lowercase();

@@ -37,7 +37,7 @@ pub(super) fn result(permit: &Permit, done: S3Result<S3Response>) -> S3Result<S3
     Ok(response)
 }
 
-/// Replaces an operation's error if it would show what exists to a caller who may not know.
+/// Replaces an operation's error if it would reveal whether an object exists to a caller who may not know.
 pub fn error(permit: &Permit, error: S3Error) -> S3Error {
     let request = permit.request();
     let is_hidden = match error.code {

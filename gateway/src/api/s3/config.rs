@@ -8,9 +8,9 @@ use std::sync::Arc;
 #[derive(Debug, Clone)]
 pub struct S3Config {
     pub auth: AuthConfig,
-    /// Hosts below it name buckets.
+    /// The domain of virtual-hosted buckets.
     pub root_domain: Option<String>,
-    /// What becomes of headers and parameters that nothing here knows.
+    /// How unknown headers and parameters are handled.
     pub unknown: Unknown,
     pub polls: Arc<Polls>,
 }

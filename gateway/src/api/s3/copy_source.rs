@@ -17,11 +17,11 @@ pub struct CopySource {
 /// Parses `/bucket/key?versionId=ID`, percent-encoded, with or without the first slash.
 pub fn parse_copy_source(text: &str) -> S3Result<CopySource> {
     let name = COPY_SOURCE;
-    // A question mark in the key is encoded: a bare one begins the query.
+    // A question mark in the key is encoded, so a literal one starts the query.
     let (path, version) = text.split_once("?versionId=").map_or((text, None), |(p, v)| (p, Some(v)));
     let invalid = |_| S3Error::argument(name, text, "Invalid version id specified");
     let version = version.map(|version| version.parse().map_err(invalid)).transpose()?;
-    // As in a query: S3 takes `+` for a space here.
+    // S3 decodes `+` as a space here, as in a query.
     let path = percent::decode(path, true)
         .map_err(|e| S3Error::argument(name, text, format!("Invalid copy source encoding: {e}.")))?;
     let path = path.strip_prefix('/').unwrap_or(&path);

@@ -1,4 +1,4 @@
-//! S3 errors: their codes, statuses and XML, and the mapping from domain and authentication errors.
+//! S3 errors: their codes, statuses and XML, and the mapping from `data` and authentication errors.
 
 use super::xml::XmlWriter;
 use crate::api::auth::{AuthError, names_customer_key};
@@ -20,12 +20,11 @@ macro_rules! codes {
         pub enum Code { $($name,)* }
 
         impl Code {
-            /// As it stands in the XML.
+            /// As it appears in the XML.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)* }
             }
 
-            /// The HTTP status that goes with it.
             pub fn status(self) -> u16 {
                 match self { $(Self::$name => $status,)* }
             }
@@ -110,7 +109,7 @@ codes! {
     XAmzContentSHA256Mismatch = 400,
 }
 
-/// An error as S3 answers it.
+/// An S3 error response.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{}: {message}", code.name())]
 pub struct S3Error {
@@ -118,7 +117,7 @@ pub struct S3Error {
     pub message: String,
     /// More elements of the XML, such as `Key`.
     pub fields: Vec<(&'static str, String)>,
-    /// Headers that go with it.
+    /// Extra response headers.
     pub headers: Vec<(HeaderName, String)>,
 }
 
@@ -136,13 +135,13 @@ impl S3Error {
         self
     }
 
-    /// Adds a header to the answer.
+    /// Adds a response header.
     pub fn with_header(mut self, name: HeaderName, value: impl Into<String>) -> Self {
         self.headers.push((name, value.into()));
         self
     }
 
-    /// 501: something we know and can't do, or don't know; named, so that the user can leave it out.
+    /// 501 for an unsupported or unknown feature. It is named, so that the user can leave it out.
     pub fn not_implemented(what: impl std::fmt::Display) -> Self {
         Self::new(Code::NotImplemented, format!("This server does not implement {what}; nothing was done."))
     }
@@ -192,7 +191,7 @@ impl S3Error {
                 headers.insert(name, value);
             }
         }
-        // An answer without a body has no other way to say it, and SDKs look for it there.
+        // A HEAD response has no body to carry the region, and SDKs look for this header.
         if context.is_head
             && let Ok(region) = HeaderValue::from_str(context.region)
         {

@@ -10,7 +10,7 @@ use serde::Serialize;
 /// The name of the record which says that events were dropped before delivery.
 pub const GAP: &str = "hayloft:Gap";
 
-/// What a record says besides the event.
+/// A record's context: the fields that do not come from the event.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
     pub bucket: &'a str,

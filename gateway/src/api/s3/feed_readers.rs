@@ -1,4 +1,4 @@
-//! Shares one reader of a shard's change feed among the listeners of a gateway.
+//! One reader of a shard's change feed serves all listeners of a gateway.
 //!
 //! A task reads the feed and keeps the latest batches, whatever the listeners do. A listener whose cursor is older than these,
 //! because it resumed or is slow, uses a reader of its own until it has caught up.
@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// What a shared reader keeps of the past. It always keeps its last batch.
+/// Limits on a shared reader's history. It always keeps its last batch.
 const RECENT_BATCHES: usize = 64;
 const RECENT_EVENTS: usize = 2000;
 /// The events that a listener takes at once, and so holds while its client is slow. Events of one date stay together.
@@ -111,15 +111,15 @@ impl Drop for SharedReader {
 struct Recent {
     start: Cursor,
     batches: VecDeque<Arc<Batch>>,
-    /// The last gap that moved the cursor back, as happens when the nodes are restored from a snapshot. It concerns all listeners.
+    /// The last gap that moved the cursor back, as happens when the nodes are restored from a snapshot. It affects all listeners.
     rewind: Option<Arc<Batch>>,
 }
 
 enum Lookup {
     Found(Arc<Batch>),
-    /// The shared reader will find what follows the cursor.
+    /// The shared reader has not passed the cursor yet.
     NotYet,
-    /// It will not: the cursor is too old, or of another generation of the feed.
+    /// The cursor is too old for the shared reader, or from another generation of the feed.
     Elsewhere,
 }
 

@@ -24,9 +24,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 
-/// Most bytes of field values before the file, as in S3.
+/// The limit on bytes of field values before the file, as in S3.
 const MAX_VALUES: usize = 20 << 10;
-/// Most bytes of any kind before the file's content. They are read before the sender is known.
+/// The limit on all bytes before the file's content, which are read before authentication.
 const MAX_PREAMBLE: usize = 32 << 10;
 /// Fields that are headers of PutObject, besides those that begin with `x-amz-`.
 const HEADERS: [&str; 9] = [
@@ -54,7 +54,7 @@ const NOT_HEADERS: [&str; 8] = [
 /// Headers of the POST request itself that are kept. No signature covers them, so each can only make the write fail.
 const KEPT: [&str; 3] = ["if-match", "if-none-match", "x-amz-expected-bucket-owner"];
 
-/// What is needed to answer a form.
+/// The data for a form's response.
 pub(super) struct Reply {
     fields: Fields,
     bucket: String,
@@ -114,7 +114,7 @@ pub(super) async fn unpack(
     })
 }
 
-/// Reads the fields, and returns them with the file. The parser buffers whatever it is given, so the limit is below it.
+/// Reads the fields, and returns them with the file. The parser buffers all its input, so the limit applies to that input.
 async fn read_preamble(body: RequestBody, boundary: String) -> S3Result<(Fields, Field<'static>)> {
     let allowance = Arc::new(AtomicUsize::new(MAX_PREAMBLE));
     let mut parsing = pin!(read_fields(Multipart::new(rationed(body, allowance.clone()), boundary)));
@@ -127,7 +127,7 @@ async fn read_preamble(body: RequestBody, boundary: String) -> S3Result<(Fields,
     parsed
 }
 
-/// A body that pauses when `allowance` bytes have been taken. It wakes nobody then: the reader has to watch the allowance.
+/// A body that pauses after `allowance` bytes. It registers no waker then, so the reader must check the allowance.
 fn rationed(mut body: RequestBody, allowance: Arc<AtomicUsize>) -> RequestBody {
     let mut rest = Bytes::new();
     let next = move |task: &mut std::task::Context<'_>| {
@@ -246,7 +246,7 @@ impl Reply {
 mod tests {
     use super::*;
 
-    /// `start`, then `piece` without end; and the count of bytes that were taken.
+    /// `start`, then `piece` forever, and a count of the bytes read.
     fn endless(start: &'static str, piece: Vec<u8>) -> (RequestBody, Arc<AtomicUsize>) {
         let taken = Arc::new(AtomicUsize::new(0));
         let counter = taken.clone();

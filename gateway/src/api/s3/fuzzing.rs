@@ -59,7 +59,7 @@ pub fn presigned_query(bytes: &[u8]) {
     }
 }
 
-/// The aws-chunked encoding. The first byte chooses the kind, the second where the wire cuts.
+/// The aws-chunked encoding. The first byte selects the variant, the second the read size.
 pub fn chunked_body(bytes: &[u8]) {
     let [kind, piece, rest @ ..] = bytes else { return };
     let length = 1000;

@@ -7,7 +7,7 @@ use hayloft_common::limits::MAX_USER_METADATA;
 use hayloft_common::schema::ObjectMetadata;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-/// Stored as sent and given back.
+/// Stored and returned verbatim.
 const CONTENT: [&str; 6] = [
     "cache-control",
     "content-disposition",
@@ -24,7 +24,7 @@ pub const TAGS: &str = "x-amz-tagging";
 pub const LOCK_MODE: &str = "x-amz-object-lock-mode";
 pub const LOCK_UNTIL: &str = "x-amz-object-lock-retain-until-date";
 pub const LOCK_HOLD: &str = "x-amz-object-lock-legal-hold";
-/// Where the website sends visitors of the object.
+/// The object's website redirect.
 pub const REDIRECT: &str = "x-amz-website-redirect-location";
 /// In the response to HeadBucket, so that a migration can tell when a bucket is given itself as its origin.
 pub const BUCKET_ID: &str = "x-hayloft-bucket-id";
@@ -83,7 +83,7 @@ pub fn redirect(headers: &HeaderMap) -> S3Result<Option<String>> {
     Err(S3Error::new(Code::InvalidRedirectLocation, text))
 }
 
-/// All values of a header as one text.
+/// All values of a header, comma-joined.
 fn joined(headers: &HeaderMap, name: &str) -> S3Result<Option<String>> {
     if !has(headers, name) {
         return Ok(None);
@@ -97,7 +97,7 @@ fn joined(headers: &HeaderMap, name: &str) -> S3Result<Option<String>> {
     Ok((!values.is_empty()).then(|| values.join(",")))
 }
 
-/// aws-chunked is a matter of the transfer: it is never given back. What else was sent comes back as it was.
+/// Removes `aws-chunked`, which only describes the transfer. Other encodings are kept.
 fn without_aws_chunked(value: &str) -> String {
     if !value.to_ascii_lowercase().contains("aws-chunked") {
         return value.to_owned();
@@ -110,11 +110,11 @@ fn without_aws_chunked(value: &str) -> String {
     left.join(",")
 }
 
-/// Puts stored headers on an answer, then `response-*` parameters over them.
+/// Sets the stored headers on a response, then applies `response-*` overrides.
 pub fn to_answer(metadata: &ObjectMetadata, query: &Query, out: &mut HeaderMap) -> S3Result<()> {
     out.insert(header::CONTENT_TYPE, HeaderValue::from_static(DEFAULT_TYPE));
     for (name, value) in metadata.response_headers() {
-        // Stored by us or by another version: what is no header is left out rather than failing the read.
+        // Another version may have stored an invalid header. Skip it rather than fail the read.
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes()))
         {
             out.insert(name, value);
@@ -130,7 +130,7 @@ pub fn to_answer(metadata: &ObjectMetadata, query: &Query, out: &mut HeaderMap) 
     Ok(())
 }
 
-/// A header with an HTTP date, in seconds since the epoch; one that can't be read is left out (RFC 9110).
+/// Parses an HTTP date header into seconds since the epoch. An invalid one is ignored (RFC 9110).
 pub fn date_of(headers: &HeaderMap, name: &str) -> Option<u64> {
     headers.get(name).and_then(|v| v.to_str().ok()).and_then(date::parse_http)
 }

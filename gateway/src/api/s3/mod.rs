@@ -1,8 +1,8 @@
-//! The S3 API: translates HTTP requests into domain calls, and their results into responses.
+//! The S3 API: translates HTTP requests into `data` calls, and their results into responses.
 //!
-//! A request passes the steps that all APIs share ([`crate::api::pipeline`]), then authorization ([`actions`]) and header validation, and then runs
-//! its operation. Only the operation reads object data. Unsupported features that would change the result are rejected with an error that
-//! names them ([`route`], [`strict`]).
+//! A request passes the common steps ([`crate::api::pipeline`]), then authorization ([`actions`]) and header validation, and then runs its
+//! operation. Only the operation reads object data. Unsupported features that would change the result are rejected with an error that names
+//! them ([`route`], [`strict`]).
 //!
 //! The crate s3s (0.14.1) is not used. It only reads the system clock, ignores parameters and headers that its model lacks, trusts unsigned
 //! headers, and cannot verify K2V signatures. After working around that, it would only provide the XML of about twenty small documents.
@@ -65,7 +65,6 @@ use std::sync::Arc;
 /// The handler of the S3 port.
 pub type S3Api = Front<S3>;
 
-/// The interface itself.
 pub struct S3 {
     gateway: Arc<Gateway>,
     config: Arc<S3Config>,
@@ -114,7 +113,7 @@ impl S3 {
     }
 }
 
-/// What a request's head asks for.
+/// A routed request.
 pub struct Asked {
     row: &'static Row,
     target: Target,
@@ -238,7 +237,7 @@ impl Api for S3 {
     }
 }
 
-/// What a path and a host name.
+/// The bucket and key, from the path and host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Target {
     bucket: String,
@@ -256,7 +255,7 @@ impl Target {
         if let Some(bucket) = vhost::bucket_of_host(host, root_domain) {
             return Ok(Self { bucket, object: decode(rest)? });
         }
-        // Cut before decoding: an encoded slash belongs to the name.
+        // Split before decoding: an encoded slash is part of the name.
         let (bucket, object) = rest.split_once('/').unwrap_or((rest, ""));
         Ok(Self { bucket: decode(bucket)?, object: decode(object)? })
     }
@@ -270,9 +269,8 @@ impl Target {
     }
 }
 
-/// Whether a parameter of a presigned URL tells of the body, which is not known when the URL is made: SDKs put the
-/// checksum of an empty one there. Such parameters are signed, and mean nothing else. (`x-amz-content-sha256` is checked
-/// with the signature.)
+/// Whether a presigned URL's parameter describes the body. The body is unknown at signing, so SDKs put the checksum of an empty one there.
+/// Such parameters are signed but otherwise ignored. (`x-amz-content-sha256` is checked with the signature.)
 fn is_of_body(parameter: &str) -> bool {
     match parameter.strip_prefix("x-amz-checksum-") {
         Some(kind) => !matches!(kind, "algorithm" | "type" | "mode"),
@@ -280,7 +278,7 @@ fn is_of_body(parameter: &str) -> bool {
     }
 }
 
-/// Puts the parameters of a presigned URL that stand for headers among the headers.
+/// Adds a presigned URL's header parameters to the headers.
 fn hoist(parameters: &[(String, String)], headers: &mut HeaderMap) -> S3Result<()> {
     for (name, value) in parameters.iter().filter(|(name, _)| !is_of_body(name)) {
         let invalid = || S3Error::argument(name, value, "The query parameter is not a valid HTTP header.");

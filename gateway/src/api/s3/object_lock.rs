@@ -36,7 +36,7 @@ fn until(text: &str, now_ms: u64) -> S3Result<u64> {
     if date > now_ms { Ok(date) } else { Err(past()) }
 }
 
-/// What the headers of a write ask for.
+/// The lock in a write's headers.
 pub(super) fn of_request(headers: &HeaderMap, now_ms: u64) -> S3Result<Lock> {
     let retention = match (text_of(headers, LOCK_MODE)?, text_of(headers, LOCK_UNTIL)?) {
         (None, None) => None,

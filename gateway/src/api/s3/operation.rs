@@ -10,14 +10,14 @@ pub enum Level {
     Object,
 }
 
-/// Who may ask for an operation.
+/// Who may call an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Who {
-    /// Any key: it concerns no bucket that is there already.
+    /// Any key: no existing bucket is involved.
     Key,
     /// The signer of a form, which is then authorized as a PutObject.
     Form,
-    /// Keys with this right on the bucket, and whom its policy lets.
+    /// Keys with this right on the bucket, and callers its policy allows.
     Right(Right),
 }
 
@@ -29,13 +29,13 @@ pub struct Operation {
     pub level: Level,
     /// The query parameters (`name`, or `name=value`) of which any selects it.
     pub selected_by: &'static [&'static str],
-    /// Headers (`name`, or `name=start of its value`) without which it is not meant.
+    /// Required headers (`name`, or `name=value prefix`).
     pub with: &'static [&'static str],
     /// The other query parameters that it takes.
     pub takes: &'static [&'static str],
     /// The headers that it can't honour, if any.
     pub lacks: &'static [&'static [Lacking]],
-    /// What a caller must be allowed to do, in the words of bucket policies.
+    /// The policy action that the caller needs.
     pub action: &'static str,
     pub caller: Who,
 }
@@ -55,7 +55,7 @@ impl Operation {
         Self { name, method: "", level, selected_by: &[], with: &[], takes: &[], lacks: &[], action, caller }
     }
 
-    /// The right of a key that allows it; none where any key may, or its body says who asks.
+    /// The key right that allows it. `None` if any key may, or a form identifies the caller.
     pub fn right(&self) -> Option<Right> {
         match self.caller {
             Who::Right(right) => Some(right),
@@ -63,7 +63,7 @@ impl Operation {
         }
     }
 
-    /// Whether it makes, changes or deletes a bucket, not only what is in it.
+    /// Whether it creates, changes or deletes a bucket, as opposed to its contents.
     pub fn changes_bucket(&self) -> bool {
         self.level == Level::Bucket && ["PUT", "DELETE"].contains(&self.method)
     }
@@ -79,7 +79,7 @@ impl Operation {
         format!("{verb} the bucket \"{bucket}\" with {}", self.name)
     }
 
-    /// Whether a write of objects makes one, or only prepares that.
+    /// For object writes: whether it creates the object, or only prepares an upload.
     pub fn creates(&self) -> Option<bool> {
         let prepares = ["CreateMultipartUpload", "UploadPart", "UploadPartCopy"];
         (self.action == "s3:PutObject").then(|| !prepares.contains(&self.name))
@@ -92,7 +92,7 @@ impl Operation {
             && self.name != "AbortMultipartUpload"
     }
 
-    /// Whether it may take longer than clients wait for the head of an answer.
+    /// Whether it may take longer than clients wait for response headers.
     pub fn may_take_long(&self) -> bool {
         ["CopyObject", "UploadPartCopy", "CompleteMultipartUpload"].contains(&self.name)
     }
@@ -110,11 +110,11 @@ impl std::fmt::Debug for Operation {
     }
 }
 
-/// A header by which S3 changes what an operation does, and we can't.
+/// An unsupported header that would change an operation's behaviour.
 #[derive(Debug)]
 pub struct Lacking {
-    /// In lower case. `*` at the end stands for any end: what S3 adds to such a family later is refused too.
+    /// In lower case. A trailing `*` is a wildcard, so that headers S3 adds to the family later are rejected too.
     pub header: &'static str,
-    /// Values that ask for nothing, in any case.
+    /// Values without effect, case-insensitive.
     pub harmless: &'static [&'static str],
 }

@@ -15,7 +15,7 @@ use hayloft_common::schema::setting::{
     Setting as _, Tagging, Website,
 };
 
-/// An operation, and what runs it.
+/// An operation and its handler.
 pub(super) struct Row {
     pub(super) operation: Operation,
     pub(super) function: Function,
@@ -29,7 +29,7 @@ const fn but(header: &'static str, harmless: &'static [&'static str]) -> Lacking
     Lacking { header, harmless }
 }
 
-/// How an object is to be kept. `strict` exempts the supported storage classes, and the encryption headers that exist today.
+/// Storage options. `strict` exempts the supported storage classes, and the encryption headers that exist today.
 const KEEPING: &[Lacking] = &[
     lacking("x-amz-object-lock-event-*"),
     lacking("x-amz-server-side-encryption*"),
@@ -37,21 +37,21 @@ const KEEPING: &[Lacking] = &[
 ];
 const CUSTOMER_KEY: &[Lacking] = &[lacking("x-amz-server-side-encryption-customer-*")];
 const SOURCE: &[Lacking] = &[lacking("x-amz-copy-source-server-side-encryption-customer-*")];
-/// A part of an object would take the place of the whole.
+/// Ignoring it would replace the whole object with a fragment.
 const RANGE: &[Lacking] = &[lacking("content-range")];
 const OFFSET: &[Lacking] = &[lacking("x-amz-write-offset-bytes")];
 const DATES: &[Lacking] = &[lacking("if-modified-since"), lacking("if-unmodified-since")];
 const ETAGS: &[Lacking] = &[lacking("if-match"), lacking("if-none-match")];
 const ABSENCE: &[Lacking] = &[lacking("if-none-match")];
-/// Of directory buckets.
+/// For directory buckets.
 const OTHER_CONDITIONS: &[Lacking] = &[lacking("x-amz-if-match-*")];
-/// Nothing was ever archived, so nothing is being restored.
+/// Objects are never archived, so none has a restore status.
 const ATTRIBUTES: &[Lacking] = &[but("x-amz-optional-object-attributes", &["RestoreStatus"])];
 const NEW_BUCKET: &[Lacking] = &[
     but("x-amz-bucket-object-lock-enabled", &["false", "true"]),
     but("x-amz-bucket-namespace", &["global"]),
 ];
-/// The parameters of a read object.
+/// The parameters of an object read.
 const READING: [&str; 8] = [
     "versionId",
     "partNumber",
@@ -88,8 +88,7 @@ const fn or_none(lists: &'static [&'static [&'static str]]) -> &'static [&'stati
     if let [list, ..] = lists { list } else { &[] }
 }
 
-/// Rows: method, level, name; what selects it, what else it takes, what it lacks; its action, the right that allows it
-/// (`Key`: that of any key), its function.
+/// Each row: method, level, name; selectors, other parameters, unsupported headers; action, required right (`Key`: any key), handler.
 macro_rules! operations {
     ($(
         $method:ident $level:ident $name:ident
@@ -113,7 +112,7 @@ macro_rules! operations {
     };
 }
 
-/// All but those of bucket settings.
+/// All operations except generic bucket settings.
 pub(super) static OPERATIONS: &[Row] = operations! {
     GET Service ListBuckets
         takes ["max-buckets", "prefix", "continuation-token", "bucket-region"],
@@ -237,7 +236,7 @@ pub(super) static OPERATIONS: &[Row] = operations! {
         ("s3:DeleteObject", Write) => delete::one;
 };
 
-/// An operation on a setting of buckets.
+/// An operation on a bucket setting.
 const fn of_setting(
     (name, method): (&'static str, &'static str),
     selected_by: &'static [&'static str],
@@ -263,8 +262,8 @@ const fn to_delete(put: &'static str) -> &'static str {
     if matches!(put.as_bytes(), b"s3:PutBucketWebsite") { "s3:DeleteBucketWebsite" } else { put }
 }
 
-/// Rows: a setting's type, the operations that read, write and delete it, their action behind `s3:Get` and `s3:Put`, and what is
-/// answered while it is not set.
+/// Each row: a setting's type; its get, put and delete operations; the action's suffix after `s3:Get` and `s3:Put`; and the response when it
+/// is not set.
 macro_rules! settings {
     ($($setting:ident: $get:ident $put:ident $($delete:ident)? ($action:literal) $unset:expr;)*) => {
         &[$(&[
@@ -299,7 +298,7 @@ pub(super) static SETTINGS: &[&[Row]] = settings! {
         Missing(Code::ReplicationConfigurationNotFoundError, "The replication configuration was not found");
 };
 
-/// Settings that we lack: they are never set. Programs that read them all go on when that is said in S3's words.
+/// Unsupported settings. They are reported as unset, as in S3, so that programs that read all settings keep working.
 pub(super) static NEVER_SET: &[&[Row]] = &[&[of_setting(
     ("GetBucketLogging", "GET"),
     &["logging"],
@@ -316,7 +315,7 @@ pub fn all() -> impl Iterator<Item = &'static Operation> {
     rows().map(|row| &row.operation)
 }
 
-/// The parameters that choose an operation of S3, be it ours or one that we lack.
+/// All S3 subresource parameters, supported or not.
 pub const SUB_RESOURCES: &[&str] = &[
     "abac",
     "accelerate",

@@ -1,11 +1,11 @@
-//! The state that long-running S3 requests share: listeners, and reads that wait for an object.
+//! The common state of long-running S3 requests: listeners, and reads that wait for an object.
 
 use super::feed_readers::FeedReaders;
 use hayloft_common::env::Env;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// One for a gateway.
+/// One per gateway.
 pub struct Polls {
     pub(super) env: Env,
     pub(super) stop: CancellationToken,
@@ -13,7 +13,7 @@ pub struct Polls {
 }
 
 impl Polls {
-    /// `env` tells the cluster's time. All waiting requests end when `stop` is cancelled.
+    /// `env` supplies the cluster's time. All waiting requests end when `stop` is cancelled.
     pub fn new(env: Env, stop: CancellationToken) -> Arc<Self> {
         Arc::new(Self { readers: FeedReaders::new(env.clone()), env, stop })
     }

@@ -50,12 +50,12 @@ pub struct S3Request {
 }
 
 impl S3Request {
-    /// The key that signed it, for operations that only keys have.
+    /// The signing key. Fails if the request has none.
     pub fn key(&self) -> S3Result<&Arc<KeyRow>> {
         self.requester.caller.key.as_ref().ok_or_else(|| AuthError::Anonymous.into())
     }
 
-    /// The condition of a write, and which call of the client makes it: SDKs say so, the same for each try.
+    /// A write's precondition, with an idempotency token from the SDK's invocation id, which retries keep.
     pub fn condition(&self) -> S3Result<Option<Condition>> {
         Ok(condition::of_write(&self.headers)?.map(|holds| self.with_call(holds)))
     }
@@ -127,20 +127,20 @@ impl S3Request {
         S3Error::argument("partNumber", text, "Part number must be an integer between 1 and 10000, inclusive")
     }
 
-    /// `uploadId`; one that we can't have made does not exist.
+    /// `uploadId`. A malformed one is reported as NoSuchUpload.
     pub fn upload_id(&self) -> S3Result<UploadId> {
         let text = self.query.get("uploadId").unwrap_or_default();
         text.parse().map_err(|_| DomainError::NoSuchUpload { upload: text.to_owned() }.into())
     }
 
-    /// The version that is asked for.
+    /// The requested version.
     pub fn version(&self) -> S3Result<Option<VersionName>> {
         let Some(text) = self.query.get("versionId") else { return Ok(None) };
         let invalid = |_| S3Error::argument("versionId", text, "Invalid version id specified");
         text.parse().map(Some).map_err(invalid)
     }
 
-    /// The payload's announced length, if it is.
+    /// The payload's declared length, if any.
     fn announced_length(&self) -> S3Result<Option<u64>> {
         let name = if self.payload.is_chunked() { "x-amz-decoded-content-length" } else { "content-length" };
         let Some(text) = self.header(name)? else { return Ok(None) };
@@ -162,10 +162,10 @@ impl S3Request {
         matches!(self.payload, Payload::Chunked { trailers: true, .. })
     }
 
-    /// What is to be checked of the data of an object or part. Nothing of the body is read.
+    /// The checks for an object's or part's data. Does not read the body.
     pub fn checks(&self) -> S3Result<(BodyChecks, Option<TrailerSink>)> {
         let length = self.announced_length()?;
-        // A body in chunks of HTTP's own tells its length by its end.
+        // With HTTP chunked encoding, the length is known only at the end.
         let is_open = self.headers.contains_key("transfer-encoding") && !self.payload.is_chunked();
         if length.is_none() && !is_open {
             let text = "You must provide the Content-Length HTTP header.";
@@ -190,8 +190,7 @@ impl S3Request {
         }
     }
 
-    /// Reads the whole body, at most `limit` bytes, and verifies it. `digest_needed`: refuse a body that nothing
-    /// protects.
+    /// Reads the whole body, at most `limit` bytes, and verifies it. With `digest_needed`, it must be signed or have a checksum.
     pub(super) async fn read_xml(
         &mut self,
         limit: usize,

@@ -73,7 +73,7 @@ fn wrong_method(method: &Method, level: Level) -> S3Error {
         .with_header(ALLOW, allowed.join(", "))
 }
 
-/// The refusal of a request whose method we have for such a place, but not with this query.
+/// The error for a supported method and level with an unsupported query.
 fn unknown(method: &Method, query: &Query) -> S3Error {
     let name = query.iter().next().map_or("no sub-resource", |parameter| parameter.0);
     S3Error::not_implemented(format_args!("{method} requests of this kind with `{name}`"))

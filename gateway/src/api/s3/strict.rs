@@ -137,7 +137,7 @@ mod tests {
         }
     }
 
-    /// What was seen on the wire, or in the sources, of SDKs and proxies.
+    /// Seen in the traffic or sources of SDKs and proxies.
     #[test]
     fn what_others_add_to_every_call_passes() {
         for Operation { name: operation, .. } in operations::all() {
@@ -163,7 +163,7 @@ mod tests {
                 assert_eq!(ask(operation, name, value), Ok(()), "{operation:?} {name}");
             }
         }
-        // What belongs to other operations is ignored, as in S3.
+        // Headers of other operations are ignored, as in S3.
         for (operation, name, value) in [
             ("UploadPart", "x-amz-meta-a", "1"),
             ("UploadPart", "x-amz-acl", "public-read"),

@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Names that are told apart. Clients choose them, so there must be an end; the rest counts as `other`.
+/// Limits metric cardinality, because clients choose the names. The rest count as `other`.
 const MAX_NAMES: usize = 100;
 const LONGEST: usize = 64;
 
-/// Headers of `x-amz-…` that some operation honours or refuses by name, or that say nothing about the request. `*`: any end.
+/// `x-amz-…` headers that some operation honours or rejects by name, or that have no effect. `*` is a wildcard.
 const KNOWN: [&str; 44] = [
     "acl",
     "api-version",
@@ -70,7 +70,7 @@ fn is_known(header: &str) -> bool {
     })
 }
 
-/// See the module's head.
+/// The policy for unknown names.
 #[derive(Debug, Clone, Default)]
 pub struct Unknown {
     rule: UnknownNames,
@@ -83,11 +83,11 @@ impl Unknown {
         Self { rule, metrics, seen: Arc::default() }
     }
 
-    /// Refuses, or notes, what `operation` does not know.
+    /// Rejects or counts the names that `operation` does not know.
     pub fn check(&self, operation: &Operation, headers: &HeaderMap, query: &Query) -> S3Result<()> {
         let headers = headers.keys().map(http::HeaderName::as_str).filter(|name| !is_known(name));
         let parameters = query.iter().map(|(name, _)| name);
-        // SDKs write the operation's name into its address.
+        // SDKs add the operation's name to the URL.
         let parameters = parameters.filter(|name| *name != "x-id" && !operation.knows(name));
         for name in headers.chain(parameters) {
             if self.rule == UnknownNames::Refuse {

@@ -1,6 +1,6 @@
 //! Compares a version in the origin with its local copy: metadata, tags, lock and ACL, and on request the content.
 //!
-//! Both sides are read anew. Nothing that the fill concluded is taken as evidence that something arrived.
+//! Both sides are read again. The fill's own results are not trusted.
 
 use super::probe::ACL_DENIED;
 use crate::api::s3::headers::DEFAULT_TYPE;
@@ -130,7 +130,7 @@ impl Comparer<'_> {
             self.warnings.lock().insert(ACL_DENIED.to_owned());
         }
         let changed_here = match self.origin.mark_in(&here) {
-            // If the origin still has what arrived, any difference was made here afterwards.
+            // If the origin is unchanged since the import, any difference is a later local change.
             Some(mark) => mark == self.origin.mark(&there),
             None => self.is_later(ours, about.head.version.modified_ms),
         };

@@ -1,4 +1,4 @@
-//! Compares, uploads and deletes single objects in a bucket of another store. Export and replication share it.
+//! Compares, uploads and deletes single objects in a bucket of another store. Used by export and replication.
 
 use super::compare::{digest, tags, user_headers};
 use crate::api::s3::headers::REDIRECT;
@@ -50,7 +50,7 @@ impl Copier {
         Self { objects: gateway.objects.clone(), overlay: gateway.overlay.clone(), bucket, other, to }
     }
 
-    /// The bucket's origin, if that is the other store. Later writes there are then in no other place, and must be kept.
+    /// The bucket's origin, if that is the other store. Later writes there are then the only copy, and must be kept.
     pub(crate) async fn origin(&self) -> Result<Option<Origin>, DomainError> {
         Ok(self.overlay.origin(&self.bucket).await?.filter(|origin| origin.is_at(&self.to)))
     }

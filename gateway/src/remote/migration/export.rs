@@ -194,7 +194,7 @@ impl Export<'_> {
         };
         self.note_omissions(&head);
         let update = self.copier.update(key, &head).await;
-        // A client's concurrent write is no failure of the export, and has an event of its own.
+        // A client's concurrent write is not an export failure, and has its own event.
         if update.is_err() && !is_unchanged(Some(&head), self.head(key).await?.as_ref()) {
             return Ok(Update::Sent { bytes: 0 });
         }
@@ -210,7 +210,7 @@ impl Export<'_> {
     ) -> Result<Option<String>, DomainError> {
         let origin = self.gateway.control.read_settings(self.bucket.id()).await?.get::<setting::Origin>()?;
         let list = ListRequest { start: start.clone(), max: PAGE, ..ListRequest::default() };
-        // Objects that have not arrived yet belong to the bucket too.
+        // Include objects that are not migrated yet.
         let mut here = if origin.is_some_and(|origin| !origin.is_filled) {
             self.gateway.overlay.list(self.bucket, list).await?
         } else {
@@ -289,7 +289,7 @@ impl Export<'_> {
         };
         let done: Result<Outcome, DomainError> = update.await;
         let Err(error) = done else { return done };
-        // A client's concurrent write or deletion is no failure of the export.
+        // A client's concurrent write or deletion is not an export failure.
         match self.head(&ours.key).await? {
             None => Ok(Outcome::Gone),
             Some(head) if head.version.etag != ours.version.etag => Ok(Outcome::Different { bytes: 0 }),

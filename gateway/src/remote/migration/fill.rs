@@ -1,8 +1,7 @@
-//! The background copy of everything that a bucket's origin has.
+//! Copies a bucket's origin in the background.
 //!
-//! Gateways divide the keys by hash among those that have sent a heartbeat lately. None remembers how far it came: each round lists the
-//! origin again and fetches what is missing. A bucket is filled when every gateway's last round found nothing to do under the same
-//! division.
+//! Gateways with a recent heartbeat divide the keys by hash. There is no checkpoint: each round lists the origin again and fetches what is
+//! missing. A bucket is filled when every gateway's last round found nothing to do under the same division.
 
 use super::origin;
 use super::progress::{self, Progress};
@@ -24,20 +23,20 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Between two looks for buckets that are to be filled.
+/// The interval between checks for buckets to fill.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest pause between two rounds. Otherwise it is as long as the last round took.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 /// The pause doubles up to this while rounds only fail, since each lists the whole origin.
 const MAX_BACKOFF: Duration = Duration::from_mins(10);
-/// Objects that a gateway fetches at once. Memory for uploads is claimed for each, so that clients come first when it gets scarce.
+/// Objects that a gateway fetches at once. Each reserves upload memory, so that clients have priority when it is scarce.
 const CONCURRENT_FETCHES: usize = 32;
-/// Failures that a gateway's progress names.
+/// The limit on failures listed in the progress.
 const NAMED_FAILURES: usize = 20;
 
 /// When a bucket whose rounds only fail is tried again.
 struct Backoff {
-    /// Any change of these ends the backoff: it may be the operator's remedy.
+    /// Any change to these ends the backoff: it may be the operator's fix.
     settings: Vec<Option<Vec<u8>>>,
     pause: Duration,
     until: Duration,
@@ -54,7 +53,7 @@ fn relevant(settings: &SettingsRow) -> Vec<Option<Vec<u8>>> {
     numbers.iter().map(|number| settings.document(*number).map(<[u8]>::to_vec)).collect()
 }
 
-/// Runs for as long as the gateway exists. `name` stays the same across restarts, so that a restarted gateway continues with its share.
+/// Runs for the gateway's lifetime. `name` is stable across restarts, so that a restarted gateway keeps its assigned keys.
 pub async fn watch(gateway: Weak<Gateway>, env: Env, name: String) {
     let mut filler = Filler { env, me: progress::number_of(&name), backoffs: BTreeMap::new() };
     let mut pause = POLL_INTERVAL;
@@ -232,7 +231,7 @@ impl Round<'_> {
         Ok(Some(alive))
     }
 
-    /// Whether a key is in this gateway's share now.
+    /// Whether a key is now assigned to this gateway.
     fn is_mine(&self, key: &str) -> bool {
         let members = &self.state.lock().members;
         let index = usize::from(Hash::of(key.as_bytes()).as_bytes()[0]) % members.len().max(1);
@@ -243,7 +242,7 @@ impl Round<'_> {
     async fn copy_all(&self) -> Result<(), DomainError> {
         let remote = &*self.origin.remote;
         let has_versions = if self.is_versioned { remote.keeps_versions().await } else { Ok(false) };
-        // A bucket with versioning promises that an overwrite or deletion can be undone, also if the object had not arrived yet.
+        // Versioning guarantees that an overwrite or deletion can be undone, even if the object was not migrated yet.
         let keeps_superseded = self.is_versioned && matches!(has_versions, Ok(false));
         let (mut start, mut tokens) = (ListStart::Beginning, Tokens::new());
         loop {
@@ -272,7 +271,7 @@ impl Round<'_> {
         let keys = page.keys().cloned().collect();
         let local = versions_of(&self.gateway.objects, &self.bucket, keys).await?;
         page.retain(|key, history| local.get(key).is_none_or(|local| whole && !is_complete(history, local)));
-        // The share is looked at when a key's turn comes, so that a gateway that joins takes over at once.
+        // Assignment is checked as each key comes up, so that a joining gateway takes over at once.
         let work = page.into_iter().filter(|(key, _)| self.is_mine(key));
         let work = work.map(|(key, history)| self.copy_key(key, whole.then_some(history)));
         stream::iter(work).boxed().buffer_unordered(CONCURRENT_FETCHES).collect::<()>().await;

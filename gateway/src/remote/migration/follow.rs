@@ -24,7 +24,7 @@ fn position_of(cursors: &[Cursor]) -> String {
     cursors.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Switches the feed on, and returns its present position. `None` while members of an earlier release rule it out.
+/// Enables the feed, and returns its current position. `None` while members run a release without feeds.
 pub(super) async fn open(gateway: &Gateway, bucket: &Bucket) -> Result<Option<String>, DomainError> {
     match gateway.control.open_feed(bucket.id()).await {
         Ok(cursors) => Ok(Some(position_of(&cursors))),

@@ -14,10 +14,10 @@ use hayloft_proto::admin::{BucketOrigin, OtherStore};
 
 /// After a verification that passed within this time, removing the origin only compares the listings again.
 const VERIFICATION_VALID_MS: u64 = 60 * 60 * 1000;
-/// Differences that a refusal names.
+/// The limit on differences in an error.
 const NAMED_DIFFERENCES: usize = 3;
 
-/// The stored form of another store's address and key.
+/// Converts another store's address and key to the stored setting.
 pub fn setting_of(store: OtherStore) -> Result<Origin, DomainError> {
     let OtherStore {
         endpoint,
@@ -78,7 +78,7 @@ pub async fn set(
     if dry_run {
         return Ok(initial_status(origin, warnings));
     }
-    // What gateways found in the previous origin says nothing about this one.
+    // Results for the previous origin do not apply to this one.
     let settings = gateway.control.read_settings(bucket.id()).await?;
     for (number, mut done) in progress::of_gateways(&settings.row) {
         (done.idle_with, done.failures) = (None, Vec::new());
@@ -95,7 +95,7 @@ pub async fn set(
     status(gateway, bucket.id()).await
 }
 
-/// Writes the setting, and waits until all gateways follow it.
+/// Writes the setting, and waits until all gateways apply it.
 async fn publish(gateway: &Gateway, bucket: BucketId, origin: &Origin) -> Result<(), DomainError> {
     progress::write(gateway, bucket, Origin::NUMBER, origin).await?;
     tokio::time::sleep(CONTROL_TOLD).await;
@@ -111,7 +111,7 @@ pub async fn status(gateway: &Gateway, bucket: BucketId) -> Result<BucketOrigin,
     let origin = settings.active_origin()?.cloned().ok_or(MigrationError::NoOrigin)?;
     let (gateways, findings) = (progress::of_gateways(&settings.row), progress::findings(&settings.row));
     let mut failures: Vec<String> = gateways.values().flat_map(|done| done.failures.clone()).collect();
-    // A gateway that is gone leaves its last failures behind.
+    // A departed gateway leaves its last failures behind.
     failures.retain(|_| !origin.is_filled);
     failures.sort_unstable();
     failures.dedup();
@@ -153,7 +153,7 @@ pub async fn remove(gateway: &Gateway, bucket: &Bucket, force: bool) -> Result<B
 
 /// Deletes what a removed origin leaves: delete markers in a bucket without versioning, whiteouts, progress, and the setting itself.
 pub(super) async fn clean_up(gateway: &Gateway, bucket: &Bucket) -> Result<(), DomainError> {
-    // A gateway that still asks the origin would bring back what was deleted here.
+    // A gateway that still reads the origin would resurrect deleted objects.
     tokio::time::sleep(2 * CONTROL_TOLD).await;
     // The records are needed again if an origin was set meanwhile.
     let is_removed = async || {

@@ -1,4 +1,4 @@
-//! The state of a migration that gateways share. It is kept among the bucket's settings, under numbers that no setting has.
+//! The migration state common to all gateways. It is stored with the bucket's settings, under reserved numbers.
 
 use crate::data::{DomainError, Gateway, Lease, LeaseRecord};
 use hayloft_common::hash::Hash;
@@ -24,7 +24,7 @@ pub(super) struct Progress {
     pub(super) idle_with: Option<Vec<u16>>,
 }
 
-/// A gateway whose lease has expired loses its share of the keys to the others.
+/// When a gateway's lease expires, its keys are reassigned to the others.
 impl LeaseRecord for Progress {
     const TTL: Duration = Duration::from_mins(1);
     const RENEW_INTERVAL: Duration = Duration::from_secs(10);
@@ -49,7 +49,7 @@ pub(super) struct Findings {
     pub(super) contents_differed: bool,
 }
 
-/// The number of a gateway's [`Progress`]. Two that get the same number both do that share of the work.
+/// The number of a gateway's [`Progress`]. Two gateways with the same number duplicate each other's work.
 pub(super) fn number_of(gateway_name: &str) -> u16 {
     let hash = Hash::of(gateway_name.as_bytes());
     MIGRATION_LEASES.start

@@ -183,7 +183,7 @@ impl Page<'_> {
         self.comparer.gateway.overlay.whiteouts.contains(self.comparer.bucket.id(), key).await
     }
 
-    /// Whether `ours` is an earlier version in the origin that became current here, because a client deleted what was above it.
+    /// Whether `ours` is an earlier version in the origin that became current here, because a client deleted the newer ones.
     async fn is_uncovered(&self, ours: &VersionEntry) -> Result<bool, DomainError> {
         if !self.is_versioned || !self.has_whiteout(&ours.key).await? {
             return Ok(false);

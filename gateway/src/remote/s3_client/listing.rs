@@ -64,7 +64,7 @@ impl S3Bucket {
     ) -> Result<Sorted, DomainError> {
         let (mut start, mut tokens) = (ListStart::After(after.to_owned()), Tokens::new());
         while !self.is_unordered() {
-            // A whole page even for few entries: another order shows only where its keys meet in one page.
+            // Request a full page even for few entries: a different order is detectable only within a page.
             let Listing { mut entries, next } =
                 self.list_page(prefix, delimiter, &start, MAX_LIST_PAGE).await?;
             if self.is_unordered() {

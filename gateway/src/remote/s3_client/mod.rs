@@ -39,13 +39,13 @@ pub struct S3Connector {
     env: Env,
     keys: SigningKeys,
     part_size: u64,
-    /// By the certificates that they trust; `None` for the machine's.
+    /// Keyed by trusted CA certificates; `None` for the system's.
     clients: Mutex<BTreeMap<Option<String>, Client>>,
     learned: Mutex<Buckets>,
 }
 
 impl S3Connector {
-    /// `env`: with the cluster's time, since signatures hold for minutes.
+    /// `env` must use the cluster's time, since signatures expire in minutes.
     pub fn new(env: Env) -> Self {
         Self::with_part_size(env, PART_SIZE)
     }
@@ -171,7 +171,7 @@ impl S3Bucket {
         }
     }
 
-    /// Whether the store has ACLs, judged by the bucket's. A store without them refuses the subresource, or ignores it.
+    /// Probes the bucket's ACL for ACL support. A store without it rejects or ignores the subresource.
     async fn has_acls(&self) -> Result<bool, DomainError> {
         if let Some(known) = self.http.learned.lock().has_acls {
             return Ok(known);

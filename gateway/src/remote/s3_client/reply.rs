@@ -18,7 +18,7 @@ use hayloft_common::stamp::Stamp;
 use http::{HeaderMap, header};
 use std::ops::Range;
 
-/// User metadata that an object may bring along. Other stores allow more than S3's 2 KiB: R2 8 KiB, Ceph more.
+/// The limit on imported user metadata. Other stores allow more than S3's 2 KiB: R2 8 KiB, Ceph more.
 const MAX_METADATA: usize = 16 << 10;
 const CUSTOMER_ALGORITHM: &str = "x-amz-server-side-encryption-customer-algorithm";
 
@@ -42,7 +42,7 @@ fn version(modified_ms: u64, size: u64, etag: String) -> ObjectVersion {
     }
 }
 
-/// An object, and which of its bytes come.
+/// An object's metadata, and the byte range in the response.
 pub(super) fn head(headers: &HeaderMap) -> Result<(RemoteHead, Range<u64>), DomainError> {
     // No customer key is ever sent, so such a response cannot hold the plaintext.
     if headers.contains_key(CUSTOMER_ALGORITHM) {
@@ -79,7 +79,7 @@ pub(super) fn head(headers: &HeaderMap) -> Result<(RemoteHead, Range<u64>), Doma
     Ok((RemoteHead { head: ObjectHead::new(version, Stamp::ZERO), has_tags, md5 }, bytes))
 }
 
-/// Whether a response holds other bytes than are stored: those have a known length and a strong ETag.
+/// Whether the body differs from the stored bytes, which have a known length and a strong ETag.
 pub(super) fn is_transformed(headers: &HeaderMap) -> bool {
     !headers.contains_key(header::CONTENT_LENGTH)
         || text(headers, "etag").is_some_and(|etag| etag.starts_with("W/"))
@@ -122,7 +122,7 @@ pub(super) fn reported_md5(headers: &HeaderMap) -> Option<[u8; 16]> {
     md5(headers, &etag_of(text(headers, "etag")?))
 }
 
-/// The MD5 of an object, where its `ETag` is that: not of parts, nor of what is encrypted with a key.
+/// An object's MD5, if its `ETag` is one: not for multipart, SSE-KMS or SSE-C objects.
 fn md5(headers: &HeaderMap, etag: &str) -> Option<[u8; 16]> {
     let is_encrypted = text(headers, "x-amz-server-side-encryption").is_some_and(|kind| kind != "AES256")
         || headers.contains_key(CUSTOMER_ALGORITHM);
@@ -150,7 +150,7 @@ pub(super) fn error_code(xml: &[u8]) -> Option<String> {
     Some(root.child_text("Code").unwrap_or_default().trim().to_owned())
 }
 
-/// What an error says.
+/// An error response's message.
 pub(super) fn message(xml: &[u8]) -> String {
     let said = parse(xml).ok().and_then(|root| {
         Some(format!("{} ({})", root.child_text("Message")?, root.child_text("Code").unwrap_or("?")))
@@ -158,14 +158,14 @@ pub(super) fn message(xml: &[u8]) -> String {
     said.unwrap_or_else(|| String::from_utf8_lossy(xml).chars().take(200).collect())
 }
 
-/// A text in an element of a list.
+/// A field of a listing entry, URL-decoded if needed.
 fn name_in(root: &Element, element: &Element, field: &str) -> Result<String, DomainError> {
     let name = element.child_text(field).ok_or_else(|| unexpected(format!("its listing lacks a {field}")))?;
     let is_encoded = root.child_text("EncodingType") == Some("url");
     if is_encoded { percent::decode(name, true).map_err(unexpected) } else { Ok(name.to_owned()) }
 }
 
-/// What a list says of an object or of a version.
+/// Parses a listed object or version.
 fn listed(element: &Element) -> Result<ObjectVersion, DomainError> {
     let size = element.child_text("Size").and_then(|size| size.trim().parse().ok());
     let size = size.ok_or_else(|| unexpected("its listing lacks a Size"))?;
@@ -185,7 +185,7 @@ fn is_truncated(root: &Element) -> Result<bool, DomainError> {
     }
 }
 
-/// Whether a bucket keeps versions, or did.
+/// Whether versioning is enabled or suspended.
 pub(super) fn keeps_versions(xml: &[u8]) -> Result<bool, DomainError> {
     match document(xml, "VersioningConfiguration")?.child_text("Status").map(str::trim) {
         Some("Enabled" | "Suspended") => Ok(true),
@@ -218,7 +218,7 @@ pub(super) fn versions(xml: &[u8]) -> Result<(Vec<RemoteVersion>, Option<Version
     Ok((versions, Some(VersionMarker { key: name_in(&root, &root, "NextKeyMarker")?, version })))
 }
 
-/// A page of objects and rolled-up prefixes, as the store orders them.
+/// A page of objects and common prefixes, in the store's order.
 pub(super) fn list(xml: &[u8]) -> Result<Listing<ObjectEntry>, DomainError> {
     let root = document(xml, "ListBucketResult")?;
     let mut entries = Vec::new();

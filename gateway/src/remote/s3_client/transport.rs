@@ -23,7 +23,7 @@ const WRITE_ATTEMPTS: u32 = 6;
 const BACKOFF: Duration = Duration::from_millis(400);
 /// Error codes that are worth a retry whatever their status. S3 may send them with status 200.
 const TRANSIENT_CODES: [&str; 4] = ["InternalError", "SlowDown", "ServiceUnavailable", "RequestTimeout"];
-/// Error codes by which a store says that no object can have a key.
+/// Error codes by which a store rejects an object key as invalid.
 const NAME_CODES: [&str; 5] = [
     "InvalidObjectName",
     "InvalidURI",
@@ -117,16 +117,16 @@ impl Reply {
     }
 }
 
-/// What a store's responses have shown about a bucket. It is shared by all connections to that bucket.
+/// What a store's responses have shown about a bucket. All connections to that bucket use it.
 #[derive(Default)]
 pub(super) struct Learned {
     /// The region that a redirect named.
     region: Option<String>,
-    /// Keys are listed in another order than by bytes.
+    /// Keys are not listed in byte order.
     pub(super) is_unordered: bool,
     /// An upload got an ETag that is not its MD5, as with SSE-KMS.
     pub(super) has_opaque_etags: bool,
-    /// A multipart upload got another ETag than S3 computes from its parts.
+    /// A multipart upload's ETag differed from the one S3 computes.
     pub(super) has_own_multipart_etags: bool,
     pub(super) has_acls: Option<bool>,
 }

@@ -31,11 +31,11 @@ const GRANTS: [(&str, Permission); 5] = [
     ("x-amz-grant-write-acp", Permission::WriteAcp),
 ];
 
-/// The ACL that a request's headers ask for, if they do.
+/// The ACL in a request's headers, if any.
 fn of_request(headers: &HeaderMap, owner: &str) -> S3Result<Option<AccessList>> {
     let canned = match text_of(headers, HEADER)? {
         None => None,
-        // The owner of a bucket owns what is in it.
+        // The bucket's owner already owns its objects.
         Some(OWNER_FULL_CONTROL | OWNER_READ) => Some(CannedAcl::Private),
         Some(other) => Some(CannedAcl::named(other).ok_or_else(|| match other {
             "aws-exec-read" | "log-delivery-write" => {
@@ -80,7 +80,7 @@ fn grantee_of(kind: &str, value: &str) -> S3Result<Grantee> {
     }
 }
 
-/// Whether it can be the id of an access key, and stand in the text of a list.
+/// Whether it is a valid access key id, and safe in a serialized ACL.
 fn is_id(id: &str) -> bool {
     !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
@@ -230,7 +230,7 @@ pub(super) fn check_ownership(controls: &OwnershipControls, acl: &AccessList) ->
     Ok(())
 }
 
-/// Refuses an ACL that the bucket does not take, or that is for keys that are not there.
+/// Rejects an ACL that the bucket does not allow, or that names unknown keys.
 async fn check(cx: &Context, acl: &AccessList) -> S3Result<()> {
     if let Some(access) = &cx.access {
         access.rules.takes_acl(acl).map_err(|refusal| match refusal {
@@ -312,7 +312,7 @@ pub(in crate::api::s3) async fn get_object(cx: Context, bucket: Arc<Bucket>) -> 
     Ok(response)
 }
 
-/// The ACL that is put, by headers or by a document.
+/// The ACL to set, from the headers or the body.
 async fn wanted(cx: &mut Context, owner: &str) -> S3Result<AccessList> {
     let body = cx.read_xml(MAX_BODY, false).await?;
     let acl = match of_request(&cx.request.headers, owner)? {
@@ -372,7 +372,7 @@ mod tests {
         Ok(acl.map(|acl| acl.to_string()))
     }
 
-    /// Whether a list was read, and as this.
+    /// Whether the parsed ACL equals `acl`.
     fn is(read: Read, acl: &str) -> bool {
         read == Ok(Some(acl.to_owned()))
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 const KNOWN: [&str; 5] = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"];
 
-/// A page of parts: behind which number, and how many.
+/// A page of parts: the marker and the limit.
 struct Page {
     after: u64,
     max: usize,
@@ -63,7 +63,7 @@ fn document(head: &ObjectHead, wanted: &[&str], page: &Page) -> XmlWriter {
     let parts = version.detail.as_ref().map_or(&[][..], |d| &d.parts);
     let mut xml = XmlWriter::with_root("GetObjectAttributesResponse");
     if wanted.contains(&"ETag") {
-        // Without quotes here, alone of all places.
+        // S3 omits the quotes here, and only here.
         xml.text("ETag", &version.etag);
     }
     let sum = head.checksum();

@@ -1,7 +1,7 @@
 //! An S3 request that has been authorized: the only argument from which an operation can run.
 //!
-//! [`Context`] has private fields and one constructor, which authorizes the request. Bodies that count for the decision
-//! are read and parsed here, and the operation gets them from the context, so it runs what was judged.
+//! [`Context`] has private fields and one constructor, which authorizes the request. Bodies that affect the decision are parsed here, and the
+//! operation gets them from the context, so it runs exactly what was authorized.
 
 use crate::api::auth::AuthError;
 use crate::api::authorize::{self, AccessRequest, Action, NotAuthorized, Permit};
@@ -25,7 +25,7 @@ use std::sync::Arc;
 const MAX_DELETE_BODY: usize = 8 << 20;
 /// Longest body of the other operations that are authorized by their body.
 const MAX_BODY: usize = 64 << 10;
-/// Steps of policy evaluation that the entries of one DeleteObjects share.
+/// The policy evaluation budget for all entries of one DeleteObjects.
 const MAX_BATCH_STEPS: usize = 64 * MAX_STEPS;
 /// GET operations that a snapshot lacks: it has one version of each object, no uploads and no events.
 const NOT_IN_SNAPSHOTS: [&str; 4] =
@@ -195,7 +195,7 @@ impl Context {
         Ok(())
     }
 
-    /// Judges each entry as a DeleteObject of its own.
+    /// Authorizes each entry as a separate DeleteObject.
     async fn authorize_batch(&mut self) -> S3Result<()> {
         let of_version = [on_version(Action { name: "s3:DeleteObject", right: Right::Write })];
         self.admit(&of_version).await?;
@@ -243,7 +243,7 @@ impl Context {
         let wanted = self.access_request(&Document::Tags(tags))?;
         let permit =
             authorize::authorize(&self.gateway, wanted).await.map_err(|error| self.refusal(error))?;
-        // The first permit's conditions are those of the write.
+        // The write uses the first permit's conditions, so it cannot become create-only now.
         if permit.is_create_only() { Err(self.refusal(permit.denied())) } else { Ok(()) }
     }
 

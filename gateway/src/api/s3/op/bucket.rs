@@ -81,7 +81,7 @@ pub(in crate::api::s3) async fn create(cx: Context) -> S3Result<S3Response> {
     Ok(response)
 }
 
-/// The settings that CreateBucket asks for, validated and in their stored form, so that a refusal leaves no bucket behind.
+/// The settings that CreateBucket asks for, validated and encoded first, so that a refusal leaves no bucket behind.
 async fn initial_settings(cx: &Context) -> S3Result<Vec<(u16, Vec<u8>)>> {
     fn stored<S: Setting>(setting: &S) -> S3Result<(u16, Vec<u8>)> {
         Ok((S::NUMBER, encode(setting).map_err(setting::refused)?))

@@ -1,4 +1,4 @@
-//! Helpers on [`Context`] that several operations share.
+//! Helpers on [`Context`] for several operations.
 
 use super::authorized::Context;
 use crate::api::auth::AuthError;
@@ -17,7 +17,7 @@ use hayloft_common::schema::ObjectMetadata;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 
 impl Context {
-    /// Refuses an object that its ACL or its tags close to the caller.
+    /// Fails if the object's ACL or tags deny the caller access.
     pub(super) fn check_object(&self, head: &ObjectHead) -> S3Result<()> {
         self.permit()?.check_object(head.metadata()).map_err(|error| self.refusal(error))
     }
@@ -41,7 +41,7 @@ impl Context {
         self.request.requester.key_id()
     }
 
-    /// The object's key, if it is one.
+    /// The object's key, checked for length.
     pub(super) fn object_key(&self) -> Result<&str, DomainError> {
         let len = self.request.object.len();
         if len > MAX_OBJECT_KEY {
@@ -52,7 +52,7 @@ impl Context {
 }
 
 impl Context {
-    /// Says which version an answer is about, where there can be several.
+    /// Sets `x-amz-version-id`, unless the bucket is unversioned.
     pub(super) async fn tell_version(
         &self,
         headers: &mut HeaderMap,
@@ -68,7 +68,7 @@ impl Context {
         Ok(())
     }
 
-    /// The error for an object that is not there, with the delete marker that is there instead.
+    /// The error for a missing object, with its delete marker's headers if it has one.
     pub(super) async fn missing(&self, bucket: &Bucket, error: DomainError) -> S3Error {
         let DomainError::NoSuchKey { key } = &error else { return error.into() };
         let marker = match self.gateway.control.versioning_mode(bucket.id()).await {
@@ -86,34 +86,34 @@ impl Context {
     }
 }
 
-/// Says which version was made, if it is kept.
+/// Reports the new version's id, unless it is null.
 pub(super) fn set_new_version(headers: &mut HeaderMap, version: VersionName) {
     if version != VersionName::Null {
         set(headers, "x-amz-version-id", &version.to_string());
     }
 }
 
-/// Says when the object will go, if it will.
+/// Sets `x-amz-expiration`, if the object expires.
 pub(super) fn set_expiry(headers: &mut HeaderMap, expiry: Option<&str>) {
     if let Some(expiry) = expiry {
         set(headers, "x-amz-expiration", expiry);
     }
 }
 
-/// Makes a write one of a new name, for a caller who may do no other.
+/// Reports a failed precondition as a denial, for a create-only caller.
 pub(super) fn only_new(running: Running) -> Running {
     Box::pin(async move {
         running.await.map_err(|error| if error.code == Code::PreconditionFailed { not_new() } else { error })
     })
 }
 
-/// For who may write new names only.
+/// The error for a create-only caller.
 fn not_new() -> S3Error {
     let text = "Access Denied: you may only create new objects, and this key already exists.";
     S3Error::new(Code::AccessDenied, text)
 }
 
-/// The same whatever exists.
+/// A denial that reveals nothing.
 fn denied(request: &S3Request) -> S3Error {
     if request.requester.caller.key.is_none() {
         return AuthError::Anonymous.into();
@@ -121,7 +121,7 @@ fn denied(request: &S3Request) -> S3Error {
     S3Error::new(Code::AccessDenied, "Access Denied").with("BucketName", &request.bucket)
 }
 
-/// Refuses a request whose client takes the bucket for somebody else's.
+/// Denies a request whose expected bucket owner does not match.
 pub(super) fn check_owner(request: &S3Request, header: &'static str) -> S3Result<()> {
     match request.header(header)? {
         Some(wanted) if wanted != ACCOUNT && wanted != owner(request).0 => Err(denied(request)),
@@ -129,7 +129,7 @@ pub(super) fn check_owner(request: &S3Request, header: &'static str) -> S3Result
     }
 }
 
-/// Answers when other gateways have heard of a setting, for those on which what is written rests.
+/// Delays the response until a setting that writes depend on has reached the other gateways.
 pub(super) async fn told(response: S3Response) -> S3Result<S3Response> {
     tokio::time::sleep(CONTROL_TOLD).await;
     Ok(response)
@@ -142,14 +142,14 @@ pub(super) fn xml_response(xml: XmlWriter) -> S3Response {
     response
 }
 
-/// An answer without a body.
+/// A response without a body.
 pub(super) fn empty(status: StatusCode) -> S3Response {
     let mut response = Response::new(ResponseBody::Empty);
     *response.status_mut() = status;
     response
 }
 
-/// Sets a header from text; text that can't stand in a header is left out.
+/// Sets a header, unless the text is not a valid header value.
 pub(super) fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
     if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
         headers.insert(HeaderName::from_static(name), value);
@@ -160,7 +160,7 @@ pub(super) fn set_etag(headers: &mut HeaderMap, etag: &str) {
     set(headers, "etag", &["\"", etag, "\""].concat());
 }
 
-/// `x-amz-checksum-…` and its type. `parts`: of a multipart object.
+/// Sets `x-amz-checksum-…` and its type. `parts` is the part count.
 pub(super) fn set_checksum(headers: &mut HeaderMap, sum: Option<&Checksum>, parts: usize) {
     if let Some(sum) = sum {
         set(headers, checksum::header(sum.algorithm), &checksum::display(sum, parts));
@@ -176,13 +176,13 @@ pub(super) fn write_checksum(xml: &mut XmlWriter, sum: Option<&Checksum>, parts:
     }
 }
 
-/// Id and name of the owner: the only one there is, for the caller, is himself. Strangers are told of nobody.
+/// The owner's id and name. Callers see themselves as the owner; anonymous ones see `anonymous`.
 pub(super) fn owner(request: &S3Request) -> (&str, &str) {
     let key = request.requester.caller.key.as_deref();
     key.map_or(("anonymous", "anonymous"), |key| (key.id.0.as_str(), key.name.value.as_str()))
 }
 
-/// `<Owner>`, or what else `element` says.
+/// Writes the owner as `element`.
 pub(super) fn write_owner(xml: &mut XmlWriter, element: &str, request: &S3Request) {
     let (id, name) = owner(request);
     xml.open(element).text("ID", id).text("DisplayName", name).close(element);

@@ -19,7 +19,7 @@ use crate::http::{date, range};
 use hayloft_common::schema::{Encryption, ObjectMetadata};
 use std::sync::Arc;
 
-/// Finds the source and judges its conditions.
+/// Opens the source and evaluates its preconditions.
 async fn open_source(cx: &Context) -> S3Result<(Permit, CopySource, ObjectHead)> {
     let request = &cx.request;
     let source = parse_copy_source(request.header(COPY_SOURCE)?.unwrap_or_default())?;
@@ -50,7 +50,7 @@ async fn open_source(cx: &Context) -> S3Result<(Permit, CopySource, ObjectHead)>
     }
 }
 
-/// A directive: whether it says REPLACE.
+/// Whether a directive header is REPLACE.
 fn replaces(cx: &Context, name: &str) -> S3Result<bool> {
     match cx.request.header(name)? {
         None | Some("COPY") => Ok(false),
@@ -108,14 +108,14 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     Ok(response)
 }
 
-/// Whether a copy names an algorithm, or gets another mode than its source has. No mode is the same as `AES256`.
+/// Whether a copy names an algorithm, or its mode differs from the source's. No mode counts as `AES256`.
 fn changes_encryption(cx: &Context, source: &ObjectHead, mode: Option<&Encryption>) -> bool {
     let of_source = source.metadata().encryption();
     cx.encryption.algorithm().is_some()
         || mode.unwrap_or(&Encryption::Aes256) != of_source.as_ref().unwrap_or(&Encryption::Aes256)
 }
 
-/// Says which version was copied, where there can be several.
+/// Reports the source's version id, unless its bucket is unversioned.
 async fn tell_source(
     cx: &Context,
     response: &mut S3Response,

@@ -41,7 +41,7 @@ pub(in crate::api::s3) async fn many(mut cx: Context, bucket: Arc<Bucket>) -> S3
         }
     }
     let mut xml = XmlWriter::with_root("DeleteResult");
-    // Noted first, because the keys may be deleted although the client goes away.
+    // Logged first, because the keys may be deleted even if the client disconnects.
     let record = access_log::current();
     if let Some(record) = &record {
         let pending = allowed.iter().map(|deletion| (&deletion.key, deletion.version, "Unknown"));

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 const MAX_BODY: usize = 64 << 10;
 
-/// Reports what new objects get, which may be more than is set.
+/// Reports the effective encryption of new objects, which may exceed the stored setting.
 pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let control = &cx.gateway.control;
     let stored = control.setting::<BucketEncryption>(&bucket).await?;
@@ -84,7 +84,7 @@ impl Context {
         }
     }
 
-    /// Says how the object that a response is about is encrypted.
+    /// Adds the encryption headers to a response.
     pub(super) fn report_encryption(&self, response: &mut S3Response, status: &EncryptionStatus) {
         self.encryption.report(response.headers_mut(), status, self.gateway.control.disks_are_encrypted());
     }

@@ -53,7 +53,7 @@ async fn get_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
     Ok(response)
 }
 
-/// The answer to a read: as much of the object as the headers ask for.
+/// The response to a read: the object, or the requested range.
 ///
 /// It waits for the first block, so that a client gets an error if that cannot be read. Once the status is sent, a failure can only
 /// close the connection.
@@ -97,7 +97,7 @@ async fn head_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
     Ok(response)
 }
 
-/// When the object will go, if it is not read by its version.
+/// The `x-amz-expiration` value, unless a version or snapshot is read.
 async fn expiry(cx: &Context, bucket: &Bucket, head: &ObjectHead) -> S3Result<Option<String>> {
     let is_latest = !cx.request.query.has("versionId") && cx.snapshot.is_none();
     let Some(rules) = lifecycle::of(&cx.gateway, bucket).await?.filter(|_| is_latest) else {
@@ -107,7 +107,7 @@ async fn expiry(cx: &Context, bucket: &Bucket, head: &ObjectHead) -> S3Result<Op
     Ok(lifecycle::expiry(&rules, cx.object_key()?, written, head.metadata()))
 }
 
-/// Checks the parameters; returns the part that is asked for.
+/// Validates the parameters, and returns the requested part number.
 fn prepare(cx: &Context) -> S3Result<Option<u16>> {
     let request = &cx.request;
     let part = request.part_to_read()?;
@@ -118,7 +118,7 @@ fn prepare(cx: &Context) -> S3Result<Option<u16>> {
     Ok(part)
 }
 
-/// The conditions of a request that reads.
+/// The preconditions of a read.
 pub(super) fn conditions(headers: &HeaderMap, prefix: &str) -> S3Result<Conditions> {
     let name =
         |end: &'static str| if prefix.is_empty() { Cow::from(end) } else { [prefix, end].concat().into() };
@@ -131,14 +131,14 @@ pub(super) fn conditions(headers: &HeaderMap, prefix: &str) -> S3Result<Conditio
     })
 }
 
-/// The answer without its body, and the bytes that make it up, if there are to be any.
+/// The response without its body, and the byte range to send, if any.
 fn answer_head(
     asked: &HeaderMap,
     query: &Query,
     head: &ObjectHead,
 ) -> S3Result<(S3Response, Option<std::ops::Range<u64>>)> {
     let version = &head.version;
-    // With room for those that every answer gets.
+    // Preallocated for the headers of every response.
     let mut headers = HeaderMap::with_capacity(12);
     set_etag(&mut headers, &version.etag);
     set(&mut headers, "last-modified", &date::http(version.modified_ms));
@@ -187,7 +187,7 @@ fn answer_head(
 /// The range to send; `None`: everything.
 fn choose(asked: &HeaderMap, head: &ObjectHead, modified_secs: u64) -> S3Result<Option<ByteRange>> {
     if let Some(PartView { offset, size, .. }) = head.part {
-        // An empty part can't be told in a Content-Range.
+        // Content-Range cannot express an empty part.
         return Ok((size > 0).then(|| ByteRange { first: offset, last: offset + size - 1 }));
     }
     let Some(text) = text_of(asked, "range")? else { return Ok(None) };
@@ -203,7 +203,7 @@ fn choose(asked: &HeaderMap, head: &ObjectHead, modified_secs: u64) -> S3Result<
     }
     let size = head.version.size;
     if size == 0 && matches!(spec, RangeSpec::Suffix(1..)) {
-        // The last bytes of nothing are all of it.
+        // A suffix of an empty object is the whole object.
         return Ok(None);
     }
     range::resolve(spec, size).map(Some).map_err(|_| {
@@ -214,7 +214,7 @@ fn choose(asked: &HeaderMap, head: &ObjectHead, modified_secs: u64) -> S3Result<
     })
 }
 
-/// The checksum of what is sent: the object's, or the part's. There is none of any other range.
+/// Sets the checksum of the object or the requested part. Other ranges have none.
 fn set_checksums(headers: &mut HeaderMap, head: &ObjectHead, range: Option<ByteRange>) {
     let Some(detail) = &head.version.detail else { return };
     let whole = range.is_none_or(|r| r.len() == head.version.size);
@@ -223,7 +223,7 @@ fn set_checksums(headers: &mut HeaderMap, head: &ObjectHead, range: Option<ByteR
     }
     let Some(view) = head.part else { return };
     let part = detail.parts.iter().find(|p| p.number == view.number).or_else(|| {
-        // Parts may be counted rather than numbered.
+        // The number may be a position rather than a part number.
         detail.parts.get(usize::from(view.number).wrapping_sub(1))
     });
     if let (Some(sum), Some(value)) = (head.checksum(), part.and_then(|p| p.checksum.as_ref())) {

@@ -54,7 +54,7 @@ pub(super) async fn of(gateway: &Gateway, bucket: &Bucket) -> S3Result<Option<Li
     Ok(gateway.control.settings(bucket.id()).await?.get::<Lifecycle>()?)
 }
 
-/// What an answer says of when an object will go, and by which rule. `written`: its size and when that was.
+/// The `x-amz-expiration` value: date and rule. `written` is the object's size and modification time.
 pub(super) fn expiry(
     rules: &Lifecycle,
     key: &str,

@@ -32,7 +32,7 @@ impl Page {
         })
     }
 
-    /// A key, or a piece of one, as it stands in the answer.
+    /// A key or prefix, URL-encoded if requested.
     fn name(&self, text: &str) -> String {
         if self.url { percent::encode(text, false) } else { text.to_owned() }
     }

@@ -59,7 +59,7 @@ pub(in crate::api::s3) async fn listen(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let mut response = Response::new(ResponseBody::Stream { stream: first.chain(lines).boxed(), left: None });
     set(response.headers_mut(), "content-type", "application/x-ndjson");
     set(response.headers_mut(), "cache-control", "no-store");
-    // Otherwise nginx holds lines back.
+    // Otherwise nginx buffers the stream.
     set(response.headers_mut(), "x-accel-buffering", "no");
     Ok(response)
 }

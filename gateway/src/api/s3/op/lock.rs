@@ -31,7 +31,7 @@ pub(in crate::api::s3) async fn put_configuration(cx: Context, bucket: Arc<Bucke
     told(setting::put::<ObjectLock>(cx, bucket).await?).await
 }
 
-/// Whether a new bucket is to have an object lock. Fails where it could not be stored.
+/// Whether CreateBucket requests Object Lock. Fails if the cluster cannot store it.
 pub(super) fn is_wanted(cx: &Context) -> S3Result<bool> {
     let wanted = cx.request.header(IN_NEW_BUCKET)?.is_some_and(|value| value.eq_ignore_ascii_case("true"));
     if wanted {
@@ -40,7 +40,7 @@ pub(super) fn is_wanted(cx: &Context) -> S3Result<bool> {
     Ok(wanted)
 }
 
-/// Gives a new bucket its object lock, and the versions that this rests on.
+/// Enables Object Lock on a new bucket, and the versioning that it needs.
 pub(super) async fn begin_bucket(cx: &Context, bucket: &Bucket) -> S3Result<()> {
     let versioning = Versioning { status: VersioningStatus::Enabled, mfa_delete: None };
     let lock = ObjectLock { object_lock_enabled: Enabled::Enabled, rule: None };
@@ -58,7 +58,7 @@ async fn configuration(cx: &Context, bucket: &Bucket) -> S3Result<Option<ObjectL
     Ok(cx.gateway.control.settings(bucket.id()).await?.get()?)
 }
 
-/// Refuses locks where versions are not kept for long enough.
+/// Fails unless the bucket has Object Lock enabled.
 async fn check_bucket(cx: &Context, bucket: &Bucket) -> S3Result<ObjectLock> {
     let missing = || S3Error::new(Code::InvalidRequest, "Bucket is missing Object Lock Configuration");
     configuration(cx, bucket).await?.ok_or_else(missing)

@@ -1,4 +1,4 @@
-//! The S3 operations. Each is a function that parses its parameters, calls the domain and builds the response.
+//! The S3 operations. Each is a function that parses its parameters, calls `data` and builds the response.
 
 pub(super) mod acl;
 pub(super) mod attributes;
@@ -41,9 +41,9 @@ use crate::api::auth::AuthError;
 use crate::data::{Bucket, Gateway, caused_by};
 use std::sync::Arc;
 
-/// What runs an operation.
+/// An operation's handler.
 pub(super) enum Function {
-    /// Gets a request that concerns no bucket that is there already.
+    /// For operations that need no existing bucket.
     Alone(fn(Context) -> Running),
     OnBucket(fn(Context, Arc<Bucket>) -> Running),
 }
@@ -66,7 +66,7 @@ pub(super) async fn run(
         .and_then(|()| config.unknown.check(operation, &request.headers, &request.query))
         .and_then(|()| Requested::of(operation, &request.headers, request.requester.is_confidential()));
     let cx = match Context::authorize(gateway, config, request).await {
-        // As in S3, a denial comes before any complaint about the request.
+        // As in S3, a denial takes precedence over validation errors.
         Err(error) if error.code == Code::AccessDenied => return Err(error),
         authorized => {
             let encryption = supported?;

@@ -60,7 +60,7 @@ pub(in crate::api::s3) async fn create(cx: Context, bucket: Arc<Bucket>) -> S3Re
     Ok(response)
 }
 
-/// Says when a lifecycle rule will abort the upload, and which.
+/// Reports which lifecycle rule will abort the upload, and when.
 fn set_abort_rule(headers: &mut HeaderMap, rules: Option<&Lifecycle>, upload: &UploadRef) {
     let aged = Aged { key: &upload.key, size: 0, tags: None, since_ms: upload.created_ms() };
     if let Some((when, rule)) = rules.and_then(|rules| rules.first_to_abort(&aged)) {
@@ -93,7 +93,7 @@ pub(in crate::api::s3) async fn list_parts(cx: Context, bucket: Arc<Bucket>) -> 
     let max = request.page("max-parts")?;
     let url = request.url_encoding()?;
     let after = request.number("part-number-marker")?.unwrap_or(0);
-    // Behind the highest number there is nothing, however far behind.
+    // A marker beyond the highest part number lists nothing.
     let after = u16::try_from(after).unwrap_or(MAX_PARTS).min(MAX_PARTS);
     let target = target(&cx, bucket)?;
     let listing = cx.gateway.objects.list_parts(&target, after, max).await?;
@@ -209,7 +209,7 @@ async fn check_upload(
     kind: Option<ChecksumKind>,
 ) -> S3Result<()> {
     let listing = match cx.gateway.objects.list_parts(target, MAX_PARTS, 1).await {
-        // An earlier try may have completed it, and its answer got lost.
+        // An earlier attempt may have completed it, and its response was lost.
         Err(DomainError::NoSuchUpload { .. }) => return Ok(()),
         listing => listing?,
     };
@@ -224,8 +224,8 @@ async fn check_upload(
     if kind.is_some() && kind != found.map(|f| f.1) {
         return mismatch(Code::BadDigest, "type");
     }
-    // An upload begun without a checksum may still have parts with one (SDKs add it unasked): those named for the
-    // parts are then compared with what each part came with.
+    // An upload created without a checksum may still have parts with one, which SDKs add by default. Each listed checksum is then compared
+    // with the part's stored one.
     if found.zip(of_parts).is_some_and(|((of_upload, _), of_parts)| of_upload != of_parts) {
         return mismatch(Code::InvalidRequest, "algorithm");
     }

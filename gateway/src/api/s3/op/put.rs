@@ -22,7 +22,7 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Longest body that is read only to be dropped.
+/// The largest body that is drained after a refusal.
 const MAX_DROPPED: u64 = 8 << 20;
 
 pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
@@ -35,13 +35,13 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let condition = cx.request.condition()?;
     let (mut checks, trailer) = cx.request.checks()?;
     checks.customer_key = cx.encryption.customer_key().cloned();
-    // Forms name the algorithm under this name, with or without a value.
+    // Forms name the algorithm in this field, with or without a checksum.
     let named = cx.request.header("x-amz-checksum-algorithm")?.and_then(ChecksumAlgorithm::by_name);
-    // An SSE-C object gets no checksum unasked: the customer's key does not cover it.
+    // An SSE-C object gets no default checksum: the customer's key does not cover it.
     if let Some(algorithm) = named.or(checks.customer_key.is_none().then_some(USUAL_CHECKSUM)) {
         checks.checksum.get_or_insert(ChecksumRequest { algorithm, expected: Expected::Unknown });
     }
-    // Until here nothing of the body was read: a refusal comes before it.
+    // The body is still unread, so refusals up to here precede it.
     let (waits, length) = (is_waiting(&cx.request), checks.length.unwrap_or(u64::MAX));
     let rules = lifecycle::of(&cx.gateway, &bucket).await?.map(|rules| (rules, key.clone(), stored.clone()));
     let class = storage_class::requested(&cx.request.headers)?;
@@ -60,7 +60,7 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     Ok(response)
 }
 
-/// Gives `store` the request's body. If it refuses the request without having read all of it, a short rest is read and dropped.
+/// Passes the request's body to `store`. If that refuses the request before reading all of it, a short body is drained.
 pub(super) async fn with_body<T, F: Future<Output = Result<T, DomainError>>>(
     cx: Context,
     length: u64,
@@ -92,13 +92,13 @@ fn confirmed(
     body.chain(stream::once(end).filter_map(std::future::ready)).boxed()
 }
 
-/// Whether the client sends its body only when it is asked to.
+/// Whether the client waits for `100 Continue`.
 fn is_waiting(request: &S3Request) -> bool {
     let expect = request.headers.get("expect").map(http::HeaderValue::as_bytes);
     expect.is_some_and(|expect| expect.eq_ignore_ascii_case(b"100-continue"))
 }
 
-/// Whether the request was refused for what is there, not for what was sent.
+/// Whether stored state, not the body, caused the refusal.
 fn is_refusal(error: &DomainError) -> bool {
     matches!(
         error,
@@ -113,7 +113,7 @@ fn is_refusal(error: &DomainError) -> bool {
     )
 }
 
-/// A body, and the same again for what is left of it when nobody reads the first any more.
+/// Returns the body, and a second handle for draining what remains of it.
 fn shared(body: Body) -> (impl Stream<Item = Result<Bytes, BodyError>>, Arc<Mutex<Body>>) {
     let rest = Arc::new(Mutex::new(body));
     let body = rest.clone();

@@ -11,16 +11,16 @@ use http::StatusCode;
 use std::any::Any;
 use std::sync::Arc;
 
-/// Longest document: what is stored is shorter.
+/// The limit on the XML, which is longer than the stored encoding.
 const MAX_BODY: usize = 4 * MAX_SETTING;
 
-/// What is answered for a setting that is not set.
+/// The response for a setting that is not set.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::api::s3) enum Unset {
     Missing(Code, &'static str),
     /// An empty document.
     Empty,
-    /// A document that says only this: an element and its text.
+    /// A document with one element and its text.
     Says(&'static str, &'static str),
 }
 
@@ -60,7 +60,7 @@ pub(in crate::api::s3) async fn put<S: Setting>(cx: Context, bucket: Arc<Bucket>
     put_completed(cx, bucket, |_: &mut S| {}).await
 }
 
-/// The same for a setting in which `complete` adds what was left out.
+/// As `put`, but `complete` fills in omitted values.
 pub(super) async fn put_completed<S: Setting>(
     mut cx: Context,
     bucket: Arc<Bucket>,

@@ -1,4 +1,4 @@
-//! `x-hayloft-wait` on GetObject and HeadObject: the read is repeated at each change of the object, until it has news.
+//! `x-hayloft-wait` on GetObject and HeadObject: a long poll that repeats the read whenever the object changes.
 //!
 //! Every attempt is an ordinary read with a new authorization, and only its redacted result decides whether to wait. A caller
 //! therefore learns nothing, not even from the timing, that polling would not show.
@@ -31,7 +31,7 @@ pub(super) async fn read(mut cx: Context, attempt: Attempt) -> S3Result<S3Respon
     let mut watch = cx.gateway.objects.watch(cx.permit()?.bucket(), cx.object_key()?);
     let mut poll = None;
     loop {
-        // The answer is never older than the deadline.
+        // The final read starts after the deadline.
         let is_last = Instant::now() >= deadline || stop.is_cancelled();
         let permit = cx.permit()?.clone();
         let done = conceal::result(&permit, attempt(&cx, permit.bucket()).await);

@@ -11,7 +11,7 @@ use hayloft_common::limits::{MAX_LIST_PAGE, MAX_PARTS};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteRequest {
     pub objects: Vec<DeletedObject>,
-    /// Only failures are answered.
+    /// Only failures are reported.
     pub quiet: bool,
 }
 
@@ -20,7 +20,7 @@ pub struct DeleteRequest {
 pub struct DeletedObject {
     pub key: String,
     pub version: Option<VersionName>,
-    /// What must hold of it.
+    /// The entry's precondition.
     pub holds: Option<Precondition>,
     /// The `ETag` of the condition as it was sent, for policies.
     pub etag: Option<String>,

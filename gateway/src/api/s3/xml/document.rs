@@ -21,7 +21,7 @@ pub fn read_setting<S: Setting>(bytes: &[u8]) -> S3Result<S> {
     read_document(bytes, S::ELEMENT)
 }
 
-/// The stored form of a bucket setting of whatever kind.
+/// Converts the XML of any bucket setting to its stored encoding.
 pub fn encode_setting(bytes: &[u8], kind: &Kind) -> S3Result<Vec<u8>> {
     let root = root(bytes, kind.element)?;
     let document = kind.encode(&mut <dyn erased_serde::Deserializer<'_>>::erase(Same(vec![&root])));
@@ -33,8 +33,8 @@ pub fn read_document<T: DeserializeOwned>(bytes: &[u8], element: &str) -> S3Resu
     read(&root(bytes, element)?).map_err(S3Error::malformed_xml)
 }
 
-/// Parses the body of CreateBucket and returns its tags. Any location will do: a store of one's own has no regions, and clients
-/// name the one of their settings.
+/// Parses the body of CreateBucket and returns its tags. Any location is accepted: a self-hosted store has no regions, and clients send their
+/// configured one.
 pub fn parse_create_bucket(bytes: &[u8]) -> S3Result<TagSet> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "PascalCase")]
@@ -63,7 +63,7 @@ pub fn write_setting<S: Setting>(setting: &S) -> Result<XmlWriter, serde_json::E
     Ok(xml)
 }
 
-/// Reads what the children of `root` say.
+/// Deserializes the children of `root`.
 fn read<T: DeserializeOwned>(root: &Element) -> Result<T, String> {
     T::deserialize(Same(vec![root])).map_err(|error| error.to_string())
 }
@@ -202,7 +202,7 @@ impl<'de> SeqAccess<'de> for Items<'de> {
 
 struct Fields<'a> {
     left: Vec<&'a Element>,
-    /// Those of the name that was given last.
+    /// The elements for the last key returned.
     value: Same<'a>,
 }
 

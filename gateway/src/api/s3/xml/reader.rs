@@ -4,12 +4,11 @@
 use quick_xml::Reader;
 use quick_xml::events::{BytesRef, Event};
 
-/// Deepest nesting.
 const MAX_DEPTH: usize = 8;
-/// Most elements: 10,000 parts of up to 8 elements.
+/// Enough for 10,000 parts of up to 8 elements.
 const MAX_ELEMENTS: usize = 100_000;
 
-/// Why bytes are not the XML we take.
+/// Why a document is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum XmlError {
     #[error("it is not UTF-8")]

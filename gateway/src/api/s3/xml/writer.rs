@@ -1,6 +1,6 @@
 //! Writes XML: elements without attributes (but the namespace), everything escaped.
 
-/// The namespace of S3's answers.
+/// The namespace of S3 responses.
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
 /// A document being written. Elements must be closed in order by the caller.
@@ -33,7 +33,7 @@ impl XmlWriter {
         self
     }
 
-    /// Opens an element given with its attributes, which are the caller's to keep well-formed.
+    /// Opens an element with attributes. The caller must keep them well-formed.
     pub fn raw_open(&mut self, name_and_attributes: &'static str) -> &mut Self {
         self.open(name_and_attributes)
     }
@@ -86,8 +86,8 @@ impl XmlWriter {
     }
 }
 
-/// Escapes text for element content. Control characters become numeric references, as S3 writes them: XML 1.0
-/// has no way to say them, and `encoding-type=url` is the clean one.
+/// Escapes text for element content. Control characters become numeric references, as in S3. XML 1.0 forbids them; `encoding-type=url` avoids
+/// the problem.
 fn escape(out: &mut String, text: &str) {
     use std::fmt::Write as _;
     for c in text.chars() {
