@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe::Receiver;
 
-/// The name of this daemon as a program of its own.
+/// The name of the standalone binary.
 pub const NAME: &str = "hayloft-gateway";
 
 /// The Hayloft gateway: serves S3 from the storage nodes of a cluster. It keeps no state.
@@ -37,8 +37,8 @@ pub struct Arguments {
     clock_offset_ms: i64,
 }
 
-/// Raises the soft limit of open files to the hard one: each connection is one, and the usual soft limit of 1,024 is for
-/// programs that use `select`.
+/// Raises the soft limit on open files to the hard one. Each connection needs a descriptor, and the usual 1,024 exists for programs that use
+/// `select`.
 fn allow_many_connections() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
@@ -72,7 +72,7 @@ async fn check_files(config: &GatewayConfig) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the daemon, or what the arguments say.
+/// Runs the daemon, or only checks its configuration.
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     file::keep_private();
     let loaded = GatewayConfig::open(&arguments.config)?;
@@ -96,7 +96,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
             .transpose()?;
         let release = async {
             if let Some(mut pipe) = supervisor {
-                // A broken pipe has ended too.
+                // An error counts as end of input.
                 let _ = pipe.read_to_end(&mut Vec::new()).await;
             }
         };

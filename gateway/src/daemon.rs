@@ -1,7 +1,7 @@
-//! Builds a gateway from its parts, in order, and stops it in reverse: the only file that knows all.
+//! Builds a gateway from its parts, and stops them in reverse order. Only this file depends on all of them.
 //!
-//! [`start`] takes the seams from the caller, so that the simulator runs the same gateway on a simulated network and
-//! clock; [`run`] gives it the operating system's and waits for the signal to stop.
+//! [`start`] takes its environment from the caller, so that the simulator runs the same gateway on a simulated network and clock. [`run`] uses
+//! the operating system's, and waits for the signal to stop.
 
 use crate::admin::console::{BesideAdmin, Console, Setup};
 use crate::admin::health::{Monitor, set_gauges};
@@ -62,10 +62,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Between looks at the certificate files.
+/// The poll interval for the certificate files.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What a gateway is made of below its HTTP ports.
+/// The inputs of a gateway without its HTTP ports.
 pub struct Parts {
     pub env: Env,
     pub secure: Arc<dyn Secure>,
@@ -80,7 +80,7 @@ pub struct Parts {
 
 /// A gateway without its ports.
 pub struct Core {
-    /// With the cluster's time.
+    /// Its wall clock is the cluster's time.
     pub env: Env,
     pub gateway: Arc<Gateway>,
     pub membership: Arc<Membership>,
@@ -93,7 +93,7 @@ pub struct Core {
 /// How long a gateway that starts may wait for a layout and for the cluster's keys before it opens the S3 port.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts what lies below the ports: transport, gossip, domain, and the pass that converts and rotates.
+/// Starts the layers below the ports: transport, gossip, the data layer and the reseal job.
 pub fn start(parts: Parts) -> Core {
     let Parts { env, secure, trust, zone, mode, storage_peers, domain, rpc } = parts;
     let member = Member::with_trust(trust, Role::Gateway);
@@ -104,7 +104,7 @@ pub fn start(parts: Parts) -> Core {
     let cluster = Cluster::new(env.clone(), pool, zone, mode, empty, Arc::new(NoLayoutStore));
     let membership = Membership::new(cluster.clone(), None, storage_peers, StagedChanges::default());
     membership.start();
-    // The order of writes does not depend on the time of day: the own clock does, and never steps.
+    // Writes are ordered by the local clock, because the cluster's time can step.
     let order = HybridClock::new(env.clone());
     let (late, polls) = (domain.block_ram_buffer_max / 12, domain.k2v.max_polls);
     env.spawn("usage report", hayloft_proto::membership::usage_report::run(cluster.clone()));
@@ -129,9 +129,8 @@ pub fn with_cluster_time(env: Env, membership: Arc<Membership>) -> Env {
     Env { clock: Arc::new(ClusterClock { own: env.clock.clone(), membership }), ..env }
 }
 
-/// The cluster's time: a gateway is stateless and stands anywhere, so its own clock is the one most likely wrong. What
-/// is compared with the world (signatures, expiry, `Last-Modified`) follows the median of the storage nodes' clocks;
-/// before the first of them was heard, its own.
+/// The cluster's time. A stateless gateway can run anywhere, so its clock is the most likely to be wrong. Signatures, expiry and
+/// `Last-Modified` use the median of the storage nodes' clocks, or the local clock until one of them has responded.
 struct ClusterClock {
     own: Arc<dyn Clock>,
     membership: Arc<Membership>,
@@ -155,7 +154,7 @@ impl Clock for ClusterClock {
 /// Their requests do not count as traffic.
 const OPERATOR_PORTS: [&str; 2] = ["admin", "console"];
 
-/// Requests of a port in metrics.
+/// Records a port's requests in the metrics.
 struct Observed(ApiMetrics, Arc<Traffic>);
 
 impl Observer for Observed {
@@ -214,7 +213,7 @@ impl Ports {
         let mut config = server_config(api, &self.limits, &self.proxies);
         config.access_log.clone_from(&self.access_log);
         config.max_connections += more_connections;
-        // Polls are many by nature, and often of one application.
+        // Long polls are numerous, and often come from one application.
         config.max_of_one += more_connections;
         let server = Server::bind(self.env.clone(), addr, config, tls, handler, observer);
         let server =
@@ -225,8 +224,7 @@ impl Ports {
     }
 }
 
-/// Runs a gateway as its configuration says, until `stop` is ready. It follows what can change meanwhile. Only the operators' ports
-/// open before `release` is ready.
+/// Runs a gateway until `stop`, and applies configuration reloads. Only the operators' ports open before `release` is ready.
 pub async fn run(
     mut newest: watch::Receiver<Arc<GatewayConfig>>,
     bandwidth_file: PathBuf,
@@ -396,13 +394,13 @@ fn trust(config: &GatewayConfig, identity: &Identity, env: &Env) -> anyhow::Resu
     Ok(trust)
 }
 
-/// Tells this gateway from others, and stays when it is restarted.
+/// Identifies this gateway, across restarts.
 fn instance_name(config: &GatewayConfig) -> String {
     let machine = rustix::system::uname();
     format!("{:?} {} {}", config.zone, machine.nodename().to_string_lossy(), config.s3_api.api_bind_addr)
 }
 
-/// Opens the admin port and the console's, if there are to be any. What may change of them follows `newest`.
+/// Opens the admin and console ports, if configured. Their reloadable settings follow `newest`.
 async fn operator_ports(
     config: &GatewayConfig,
     core: &Core,
@@ -535,7 +533,7 @@ fn admin(
     }
 }
 
-/// Brings the gauges of cluster and buffers up to date before each scrape.
+/// Updates the cluster and buffer gauges before each scrape.
 fn sample_cluster(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig) -> Result<(), MetricError> {
     let gauges = ClusterMetrics::new(metrics)?;
     let buffers = BlockBufferMetrics::new(metrics)?;

@@ -1,23 +1,22 @@
-//! Sizes and counts of a gateway, and how they relate (checked when compiled). What an operator may set is
-//! in `common::config::GatewayConfig`; [`DomainConfig`] is the part of it that the domain layer reads. Times on which safety
-//! rests: `common::times`.
+//! A gateway's size and count limits, with compile-time checks of their relations. Operator settings are in `common::config::GatewayConfig`;
+//! [`DomainConfig`] is the part that the data layer reads. Safety-critical timeouts are in `common::times`.
 
 use hayloft_common::config::{BlockRelay, Compression, GatewayConfig, K2vApiConfig};
 use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, DEFAULT_INLINE_MAX, MAX_ROW_BLOCKS};
 use hayloft_common::planted::PlantedBugs;
 use std::time::Duration;
 
-/// Blocks that one upload has in flight, unless the link is full. Over distance it has more (`proto::transport::flow_control::window`).
+/// Blocks that one upload has in flight, unless the link is full. With high latency it has more (`proto::transport::flow_control::window`).
 pub const MIN_PUT_WINDOW: usize = 3;
 /// Blocks of one version that are read and stored again at once, because a new reference alone would not make them safe.
 pub const PUT_AGAIN_BLOCKS_IN_FLIGHT: usize = 4;
 /// Blocks that one download fetches ahead of its client, the one being sent included. The same exceptions apply.
 pub const MIN_GET_WINDOW: usize = 4;
-/// Work on no more bytes than this is done in line: handing it to another thread and back costs as much.
+/// Work on up to this many bytes runs inline, because a thread handoff would cost as much.
 pub const IN_LINE_BYTES: usize = 64 << 10;
 /// Blocks that may wait for one upload's digests.
 pub const DIGEST_QUEUE: usize = 2;
-/// How long a block waits at most to be digested together with those of other uploads. Its own upload goes on meanwhile.
+/// How long a block waits at most to be digested together with those of other uploads. Its own upload continues meanwhile.
 pub const DIGEST_GATHER: Duration = Duration::from_millis(30);
 /// The maximum number of attempts of a write that conflicts with others. Each is stamped above the newest stamp seen.
 pub const MAX_WRITE_ATTEMPTS: usize = 12;
@@ -32,63 +31,63 @@ pub const MEMORY_WAIT: Duration = Duration::from_secs(20);
 pub const UPLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The data that resets a stall timeout. A slow mobile link transfers it in a second.
 pub const MIN_PROGRESS_BYTES: usize = 64 << 10;
-/// Memory for XML bodies that are read whole and for what is parsed from them: of signed requests, of anonymous ones.
+/// Memory for buffered XML bodies and their parsed form, for signed and for anonymous requests.
 pub const DOCUMENT_MEMORY: usize = 96 << 20;
 pub const ANONYMOUS_DOCUMENT_MEMORY: usize = 24 << 20;
-/// Read repairs under way at once; a further one is left to anti-entropy.
+/// Concurrent read repairs. Further ones are left to anti-entropy.
 pub const MAX_REPAIRS: usize = 64;
-/// Rows, and bytes of rows (about), of one write-back.
+/// The rows and approximate bytes in one write-back batch.
 pub const WRITE_BACK_ROWS: usize = 500;
 pub const WRITE_BACK_BYTES: usize = 512 << 10;
 /// References in one message.
 pub const REFER_BATCH: usize = 1024;
-/// Calls to different partitions under way at once, of one operation on many rows, references or prefixes.
+/// Concurrent calls to different partitions, in one operation on many rows, references or prefixes.
 pub const FAN_OUT: usize = 16;
-/// Pages a listing reads for one answer when it meets nothing but tombstones; then it answers short.
+/// The rounds after which a listing that finds only tombstones returns a short page.
 pub const LIST_MAX_ROUNDS: usize = 256;
-/// Fewest entries that a listing asks a node for: behind the last key there may be many tombstones.
+/// The fewest entries that a listing requests from a node, because many tombstones may follow the last key.
 pub const LIST_MIN_READ: usize = 100;
-/// A used control record is read again this often.
+/// The refresh interval of control records in use.
 pub const CONTROL_REFRESH: Duration = Duration::from_secs(1);
-/// After so long all gateways that use a control record have read it again.
+/// After this long, every gateway that uses a control record has refreshed it.
 pub const CONTROL_TOLD: Duration = CONTROL_REFRESH.saturating_add(Duration::from_millis(250));
-/// Control records that are kept fresh in one round.
+/// Control records refreshed per round.
 pub const CONTROL_REFRESH_BATCH: usize = 64;
-/// Keys that are asked for at once because this gateway does not know them.
+/// Concurrent lookups of uncached access keys.
 pub const KEY_LOOKUPS: usize = 32;
-/// A count of what a bucket with quotas holds is made anew after so long, if it is written to.
+/// A write to a bucket with quotas refreshes a usage count older than this.
 pub const QUOTA_COUNT_AGE: Duration = Duration::from_secs(10);
 /// Longest wait for writes in progress to release their quota reservations before a write is refused.
 pub const QUOTA_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// What an open upload said of its checksums is remembered for so long.
+/// How long an open upload's checksum settings are cached.
 pub const UPLOAD_SUMS_AGE: Duration = Duration::from_hours(24);
-/// Blocks in remembered lists of parts that came through this gateway (80 bytes each; see `objects::complete`).
+/// The capacity, in blocks, of the cache of parts that this gateway stored (80 bytes each; see `objects::complete`).
 pub const PART_MEMORY_BLOCKS: usize = 64 << 10;
 
 /// Whole objects that are fetched from an origin at once because clients read ranges of them.
 pub const BACKGROUND_FETCHES: usize = 16;
 
-/// Bytes of items, as they are and in base64, in one answer of K2V, about: beyond it searches are answered short.
+/// The approximate size limit of a K2V response, raw plus base64. Searches beyond it are truncated.
 pub const MAX_K2V_ANSWER: usize = 16 << 20;
-/// Searches of one ReadBatch that are made at once.
+/// Concurrent searches of one ReadBatch.
 pub const K2V_RANGES_AT_ONCE: usize = 4;
 /// Single items of one partition key that are read at once.
 pub const K2V_SINGLES: usize = 50;
-/// Bytes of markers and the like that a poll may wait with, on average.
+/// The average memory per waiting poll, for markers and keys.
 pub const K2V_POLL_MEMORY: usize = 4 << 10;
-/// Partition keys in one page of an index, if the client names no limit, and at most.
+/// The default and maximum number of partition keys in an index page.
 pub const K2V_INDEX_PAGE: usize = 1000;
 pub const MAX_K2V_INDEX_PAGE: usize = 10_000;
 
 const _: () = assert!(DIGEST_QUEUE >= 1 && MIN_PUT_WINDOW >= 1 && MIN_GET_WINDOW >= 1);
 const _: () = assert!(PART_MEMORY_BLOCKS >= MAX_ROW_BLOCKS);
 
-/// What the domain layer reads of the configuration.
+/// The configuration that the data layer reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DomainConfig {
     /// Bytes of a block before compression.
     pub block_size: usize,
-    /// Objects up to this many bytes travel inside their row.
+    /// Objects up to this many bytes are stored inline in their row.
     pub inline_max: usize,
     /// zstd's level; `None` never compresses.
     pub compression: Option<i32>,
@@ -108,7 +107,6 @@ pub struct DomainConfig {
     pub disks_are_encrypted: bool,
     /// Empty except in tests and the simulator.
     pub planted: PlantedBugs,
-    /// Limits of K2V.
     pub k2v: K2vApiConfig,
 }
 

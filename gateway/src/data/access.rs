@@ -10,7 +10,7 @@ use hayloft_common::schema::setting::{
 };
 use hayloft_common::schema::{Permissions, SettingsRow};
 
-/// What the bucket's ACL allows.
+/// The actions that the bucket's ACL can allow.
 const OF_BUCKETS: &[(&str, Permission)] = &[
     ("s3:ListBucket", Permission::Read),
     ("s3:ListBucketVersions", Permission::Read),
@@ -21,7 +21,7 @@ const OF_BUCKETS: &[(&str, Permission)] = &[
     ("s3:GetBucketAcl", Permission::ReadAcp),
     ("s3:PutBucketAcl", Permission::WriteAcp),
 ];
-/// What an object's own ACL allows.
+/// The actions that an object's own ACL can allow.
 const OF_OBJECTS: &[&str] = &[
     "s3:GetObject",
     "s3:GetObjectVersion",
@@ -39,18 +39,18 @@ pub struct Rules {
     policy: Option<Policy>,
     block: PublicAccessBlock,
     acl: AccessList,
-    /// Whether its ACLs, and those of its objects, are switched off.
+    /// Whether the ACLs of the bucket and its objects are disabled.
     without_acls: bool,
 }
 
-/// Whether a caller may do something.
+/// The authorization decision for one action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     Yes,
     No,
-    /// If the object's own ACL says so ([`Rules::opens`]).
+    /// Allowed if the object's own ACL grants it ([`Rules::opens`]).
     CheckObjectAcl,
-    /// If nothing is written over: as `If-None-Match: *` says.
+    /// Allowed if it overwrites nothing, as with `If-None-Match: *`.
     IfNew,
 }
 
@@ -62,12 +62,12 @@ pub enum Basis {
     BucketAcl,
 }
 
-/// Why an ACL is not taken.
+/// Why an ACL is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AclRefusal {
-    /// The bucket has none.
+    /// The bucket has ACLs disabled.
     SwitchedOff,
-    /// It would open something in a bucket that must stay closed.
+    /// It is public, and the bucket blocks public ACLs.
     Public,
 }
 
@@ -147,19 +147,19 @@ impl Rules {
         self.policy.as_ref().is_some_and(|policy| policy.could_allow(query))
     }
 
-    /// Whether the bucket's policy has to know an object's tags.
+    /// Whether the bucket's policy depends on object tags.
     pub fn ask_for_tags(&self) -> bool {
         self.policy.as_ref().is_some_and(Policy::asks_for_tags)
     }
 
-    /// Whether what a public policy allows is kept from callers that have no right of their own.
+    /// Whether a public policy's grants are withheld from a caller without permissions of its own.
     fn is_restricted(&self, given: Permissions) -> bool {
         self.block.restrict_public_buckets
             && !given.any()
             && self.policy.as_ref().is_some_and(Policy::is_public)
     }
 
-    /// Whether an ACL gives that to a caller with this key, or with none.
+    /// Whether `acl` grants `permission` to `key`, which is `None` for an anonymous caller.
     pub fn opens(&self, acl: &AccessList, permission: Permission, key: Option<&str>) -> bool {
         !self.without_acls
             && if self.block.ignore_public_acls {
@@ -180,7 +180,7 @@ impl Rules {
         }
     }
 
-    /// Whether such a policy may be put.
+    /// Whether the public access block permits this policy.
     pub fn takes_policy(&self, policy: &Policy) -> bool {
         !(self.block.block_public_policy && policy.is_public())
     }

@@ -1,4 +1,4 @@
-//! The errors of domain operations. Each API maps them to its own codes in one function; nothing here depends on HTTP.
+//! The errors of the data layer. Each API maps them to its own codes in one function; nothing here depends on HTTP.
 
 use crate::data::blocks::body::BodyError;
 use crate::data::blocks::checksum::ChecksumAlgorithm;

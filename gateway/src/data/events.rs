@@ -17,22 +17,22 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// The bucket. Ids of others are random.
+/// The hidden bucket. Other buckets have random ids.
 const HOME: BucketId = BucketId(*b"hayloft's events");
 const PARTITION: &str = "events";
 const KEPT: Duration = Duration::from_hours(30 * 24);
-/// Between two looks for events that are too old.
+/// The interval between deletions of expired events.
 const FORGETTING: Duration = Duration::from_hours(12);
-/// Events that wait to be written; the oldest are given up beyond it. (The log has them all.)
+/// The limit on queued events. Beyond it the oldest are dropped, and remain only in the process log.
 const MOST_WAITING: usize = 1000;
-/// Several gateways see the same within such a time.
+/// The window in which equal observations of several gateways are deduplicated.
 const SAME_MS: u64 = 60_000;
 
-/// Of one gateway.
+/// A gateway's event queue.
 pub struct Events {
     env: Env,
     waiting: Mutex<VecDeque<(String, Event)>>,
-    /// Held while some are written.
+    /// Held during a flush. Holds the time of the last expiry.
     writing: tokio::sync::Mutex<Option<Duration>>,
 }
 
@@ -41,7 +41,7 @@ impl Events {
         Self { env, waiting: Mutex::default(), writing: tokio::sync::Mutex::default() }
     }
 
-    /// Notes that somebody changed something.
+    /// Records an administrative change.
     pub fn changed(&self, who: &str, what: String) {
         let now_ms = self.env.wall_millis();
         let mark = format!("{:08x}", self.env.random_u64() as u32);
@@ -52,7 +52,7 @@ impl Events {
         );
     }
 
-    /// Notes what other gateways may see as well.
+    /// Records an event that other gateways may observe too.
     pub fn seen(&self, kind: EventKind, what: String) {
         let now_ms = self.env.wall_millis();
         let mark = Hash::of(format!("{kind:?} {what}").as_bytes()).to_string();
@@ -72,7 +72,7 @@ impl Events {
         waiting.push_back((format!("{} {mark}", write_iso(place_ms)), event));
     }
 
-    /// Writes down what waits, and forgets what is too old.
+    /// Flushes the queue, and deletes expired events.
     pub async fn write(&self, items: &Items) -> ItemResult<()> {
         let mut forgotten = self.writing.lock().await;
         let home = Bucket::system(HOME);
@@ -96,10 +96,10 @@ impl Events {
         Ok(())
     }
 
-    /// The newest, or those from the position where an earlier list ended; in descending order of time.
+    /// Lists events, newest first, optionally from where an earlier page ended.
     ///
-    /// An event's position is its time and its mark. That is also its key, except for observations, which are all stored at the
-    /// start of their minute. So those of the minute in which the page ends are read separately.
+    /// An event's position is its time and a suffix. That is also its key, except for observations, which are all stored at the start of their
+    /// minute. Those of the minute in which the page ends are therefore read separately.
     pub async fn list(&self, items: &Items, before: Option<&str>, limit: usize) -> ItemResult<EventList> {
         let limit = limit.max(1);
         let all = K2vSearch { partition_key: PARTITION.into(), reverse: true, ..K2vSearch::default() };
@@ -129,7 +129,7 @@ async fn read_into(
     let pages = items.read_batch(&Bucket::system(HOME), &[search]).await?;
     let Some(page) = pages.get().first() else { return Ok(None) };
     for (key, item) in &page.items {
-        // Several gateways may have written one event: the earliest counts. Forms of later releases are skipped.
+        // If several gateways wrote one event, the earliest wins. Formats of later releases are skipped.
         let written =
             item.values().into_iter().flatten().filter_map(|json| serde_json::from_slice(json).ok());
         if let Some(event) = written.min_by(|a: &Event, b| a.at.cmp(&b.at)) {

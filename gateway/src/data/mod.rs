@@ -1,8 +1,8 @@
-//! The data layer: what the APIs may do. [`Control`] has keys, buckets and their settings, [`Objects`] has objects and uploads, and
+//! The data layer: the operations behind the APIs. [`Control`] has keys, buckets and their settings, [`Objects`] has objects and uploads, and
 //! [`Items`] has K2V items. During a migration, [`Overlay`] merges the objects with those of an origin.
 //!
-//! They build on typed quorum operations (`rows`), the blocks of versions (`blocks`), and the storage nodes behind a seam ([`store`]).
-//! Nothing here knows HTTP or XML. These rules hold throughout:
+//! They build on typed quorum operations (`rows`), the blocks of versions (`blocks`), and the storage nodes behind a trait ([`store`]). Nothing
+//! here knows HTTP or XML. These rules hold throughout:
 //!
 //! - An operation that fails leaves what was visible before. One that succeeds is durable on a write quorum.
 //! - Every version id is used by one attempt only, because a deleted block reference cannot be restored.
@@ -70,7 +70,7 @@ use std::time::Duration;
 
 const EVENTS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// One for a gateway, shared by all requests.
+/// The data layer of one gateway, used by all requests.
 pub struct Gateway {
     pub control: Arc<Control>,
     pub objects: Objects,
@@ -95,15 +95,14 @@ impl BodyMemory {
 }
 
 impl Gateway {
-    /// A gateway's operations over `store`. Starts the task that keeps used control records fresh; it ends with the
-    /// gateway.
+    /// Builds the data layer over `store`. Starts the task that refreshes control records, which ends with the gateway.
     pub fn new(env: Env, store: Arc<dyn Store>, config: DomainConfig) -> Arc<Self> {
         let clock = HybridClock::new(env.clone());
         Self::with_clock(env, clock, store, config)
     }
 
-    /// As [`Gateway::new`], but `clock` orders the writes. `env` may tell the cluster's time, which may step back
-    /// when nodes come and go; what orders writes must follow one clock only.
+    /// As [`Gateway::new`], but `clock` orders the writes. `env` may use the cluster's time, which can step back when nodes join or leave,
+    /// whereas write order must follow a single clock.
     pub fn with_clock(
         env: Env,
         clock: HybridClock,
@@ -144,7 +143,7 @@ impl Gateway {
         Arc::new(Self { control, objects, overlay, items, events, feed, memory })
     }
 
-    /// Writes events down as they come, for as long as the gateway is there.
+    /// Flushes the event log periodically until the gateway is dropped.
     pub async fn keep_events(gateway: Weak<Self>) {
         while let Some(gateway) = gateway.upgrade() {
             if let Err(error) = gateway.events.write(&gateway.items).await {
@@ -163,8 +162,8 @@ impl Gateway {
         gateway.upgrade()
     }
 
-    /// Claims memory for a body of which `received` bytes have arrived. Nothing is claimed for what is only announced,
-    /// so an idle connection holds none. Small bodies are bounded by the number of requests alone.
+    /// Claims memory for a body of which `received` bytes have arrived. Nothing is claimed for the declared length, so an idle connection holds
+    /// none. Small bodies are bounded by the number of requests alone.
     pub async fn reserve_body_memory(
         &self,
         body_memory: &mut BodyMemory,

@@ -1,5 +1,5 @@
-//! Every operation can be awaited in a task: its future is `Send` whatever the lifetimes of its arguments. (Closures
-//! over borrowed values in streams break this only where the future is boxed, so it is checked here.)
+//! Checks at compile time that every operation's future is `Send`, whatever the lifetimes of its arguments. Closures over borrowed values in
+//! streams can break this, which otherwise shows only where the future is boxed.
 
 use super::*;
 use hayloft_common::k2v::Context;

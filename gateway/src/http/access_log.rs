@@ -17,13 +17,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Bytes of lines that may wait for the writer.
+/// The limit on queued bytes.
 const MAX_QUEUED_BYTES: usize = 16 << 20;
-/// Requests whose lines are written together.
+/// The most requests per write.
 const BATCH: usize = 4096;
-/// Between two writes.
+/// The pause between writes.
 const PAUSE: Duration = Duration::from_millis(50);
-/// For the last lines, when the gateway stops.
+/// How long shutdown waits for the last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 tokio::task_local! {

@@ -1,12 +1,12 @@
 //! Keeps an HTTP/1 client from timing out while the gateway holds back its upload.
 //!
-//! A client starts its timer for the response when its last byte has entered a socket buffer. With ten uploads on a thin link, the
-//! buffers of both ends hold more than a minute of data. Three measures prevent timeouts:
+//! A client starts its timer for the response when its last byte has entered a socket buffer. With ten uploads on a slow link, the buffers of
+//! both ends hold more than a minute of data. Three measures prevent timeouts:
 //!
 //! - The receive buffer of an upload that is held back is made small, so that less is accepted than can be sent soon.
 //! - A client that sent `Expect: 100-continue`, as the AWS CLI and boto3 do, gets a second interim response, one byte at a time. Each byte
 //!   restarts its timer. It is a single response because some clients accept only a few.
-//! - Such a client has a timeout for sending too, and is woken only when a third of its send buffer has drained. If the link is too thin for
+//! - Such a client has a timeout for sending too, and is woken only when a third of its send buffer has drained. If the link is too slow for
 //!   that, the receive buffer is enlarged to take the rest of a part. The client then only waits for the response.
 
 use super::body::ReadToEnd;

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-/// Why a request's body can't be read on.
+/// Why reading a request body failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     #[error("the client sent too little data in {0} s")]
@@ -28,7 +28,7 @@ pub enum ReadError {
 /// A request's body: chunks in order, then the end or one error.
 pub type RequestBody = BoxStream<'static, Result<Bytes, ReadError>>;
 
-/// How much of a request's body was read, and whether to its end, for as long as somebody may ask.
+/// The progress of reading a request body. It outlives the body.
 #[derive(Debug, Clone, Default)]
 pub struct ReadToEnd(Arc<ReadState>);
 
@@ -59,7 +59,7 @@ impl ReadToEnd {
     }
 }
 
-/// The body of a request that hyper received; fails when too little comes in `stall`.
+/// Wraps a request body from hyper. It fails if too little arrives within `stall`.
 pub fn incoming(body: Incoming, stall: Duration) -> (RequestBody, ReadToEnd) {
     let ended = ReadToEnd::default();
     ended.note(body.is_end_stream());
@@ -92,7 +92,7 @@ impl Stream for IncomingStream {
                                 self.ended.0.bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
                                 return Poll::Ready(Some(Ok(data)));
                             }
-                            // Trailers of HTTP itself mean nothing in S3.
+                            // S3 does not use HTTP trailers.
                             _ => {}
                         },
                     }
@@ -107,12 +107,11 @@ impl Stream for IncomingStream {
     }
 }
 
-/// An answer's body.
 pub enum ResponseBody {
     Empty,
     Full(Bytes),
-    /// A stream of exactly `left` more bytes, if that is known. Ending early breaks the connection, so
-    /// that the client never takes a cut answer for a whole one.
+    /// A stream of exactly `left` more bytes, if known. Ending early breaks the connection, so that the client never mistakes a truncated
+    /// response for a complete one.
     Stream {
         stream: BoxStream<'static, io::Result<Bytes>>,
         left: Option<u64>,

@@ -1,4 +1,4 @@
-//! The HTTP/1.1 client for other servers: plain or TLS, over the network seam, with a pool of reusable connections.
+//! The HTTP/1.1 client for other servers: plain or TLS, over `Env`'s network, with a pool of reusable connections.
 
 use super::body::ResponseBody;
 use bytes::Bytes;
@@ -24,24 +24,24 @@ use tokio_rustls::TlsConnector;
 const CONNECTING: Duration = Duration::from_secs(10);
 /// A request fails after this long without progress in either direction. Stores may take long before they answer.
 const STALL_TIMEOUT: Duration = Duration::from_mins(1);
-/// A request's body is handed to the connection in pieces of at most this size, so that progress shows on a slow link too.
+/// A request's body is handed to the connection in chunks of at most this size, so that progress shows on a slow link too.
 const PIECE: usize = 64 << 10;
-/// Connections to one server that are kept, and for how long. Most servers close theirs after a minute.
+/// The limits on idle connections per server and on their age. Most servers close theirs after a minute.
 const KEPT: usize = 64;
 const KEPT_FOR: Duration = Duration::from_secs(25);
 
-/// A server of the web.
+/// An HTTP(S) server.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Remote {
     tls: bool,
-    /// As it stands in the `Host` header.
+    /// The value of the `Host` header.
     pub host: String,
-    /// What all its paths begin with; no slash at the end.
+    /// The base path, without a trailing slash.
     pub path: String,
 }
 
 impl Remote {
-    /// Reads `https://example.org:9000/path`.
+    /// Parses `https://example.org:9000/path`.
     pub fn parse(url: &str) -> Option<Self> {
         let url = url.trim();
         let (scheme, rest) = url.split_once("://")?;
@@ -73,7 +73,7 @@ impl Remote {
     }
 }
 
-/// Why no answer came.
+/// Why no response arrived.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
     #[error("cannot connect to {host}: {reason}")]
@@ -84,7 +84,7 @@ pub enum ClientError {
     Broken { host: String, reason: String },
 }
 
-/// An answer's body. It ends with an error if it is cut short.
+/// A response body. It ends with an error if truncated.
 pub type Received = BoxStream<'static, io::Result<Bytes>>;
 
 type Sender = SendRequest<ResponseBody>;
@@ -95,7 +95,7 @@ type Idle = Mutex<BTreeMap<Remote, Vec<(Duration, Sender)>>>;
 pub struct Client {
     env: Env,
     idle: Arc<Idle>,
-    /// `None`: the machine's authorities are trusted.
+    /// `None` trusts the system's CAs.
     tls: Option<Arc<ClientConfig>>,
     trust_advice: &'static str,
 }
@@ -111,7 +111,7 @@ static TLS: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
     Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())
 });
 
-/// The same request once more, if its body is at hand.
+/// Clones a request, unless its body is a stream.
 fn copy(request: &Request<ResponseBody>) -> Option<Request<ResponseBody>> {
     let body = match request.body() {
         ResponseBody::Empty => ResponseBody::Empty,
@@ -142,7 +142,7 @@ fn tls_failure(error: &io::Error, advice: &str) -> String {
     }
 }
 
-/// The same body, which sets `has_progressed` whenever the connection takes a piece of it.
+/// Wraps a body to set `has_progressed` whenever the connection takes a chunk.
 fn watched(body: ResponseBody, has_progressed: Arc<AtomicBool>) -> ResponseBody {
     let ResponseBody::Stream { stream, left } = body else { return body };
     let split = |piece: io::Result<Bytes>| {
@@ -172,8 +172,7 @@ impl Client {
         Ok(Self { tls: Some(Arc::new(config)), ..Self::new(env) })
     }
 
-    /// Sends a request, whose URI is a path with its query. A server may close a connection just when it is used again: what can be
-    /// sent twice then is.
+    /// Sends a request whose URI is a path and query. The server may have just closed a pooled connection, so a replayable request is retried.
     pub async fn send(
         &self,
         remote: &Remote,
@@ -189,7 +188,7 @@ impl Client {
                 continue;
             }
             let Some(again) = copy(&request) else {
-                // It must get through at once: on a connection that is surely open.
+                // A stream cannot be replayed, so it needs a new connection.
                 break;
             };
             match timeout(STALL_TIMEOUT, sender.send_request(request)).await {
@@ -247,7 +246,7 @@ impl Client {
         Ok(sender)
     }
 
-    /// Keeps the connection when the body has been read.
+    /// Returns the connection to the pool once the body has been read.
     fn received(&self, remote: &Remote, sender: Sender, response: Response<Incoming>) -> Response<Received> {
         let (env, idle, remote) = (self.env.clone(), self.idle.clone(), remote.clone());
         response.map(|body| {
@@ -318,7 +317,7 @@ mod tests {
             loop {
                 let mut stream = listener.accept().await.unwrap().stream;
                 *count.lock() += 1;
-                // Two answers, and then it closes without a word.
+                // Two responses, then it closes without notice.
                 for _ in 0..2 {
                     let mut head = Vec::new();
                     while !head.ends_with(b"\r\n\r\n") {

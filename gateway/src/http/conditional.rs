@@ -10,7 +10,7 @@ pub struct Conditions {
     pub if_unmodified_since: Option<u64>,
 }
 
-/// What the conditions say about an object.
+/// The result of evaluating the conditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Proceed,
@@ -26,12 +26,12 @@ impl Conditions {
         *self == Self::default()
     }
 
-    /// Judges an object that exists. `etag` is without quotes; `modified_secs` in seconds since the epoch
-    /// (HTTP dates know no fractions).
+    /// Evaluates the conditions on an existing object. `etag` has no quotes. `modified_secs` is in whole seconds since the epoch, like HTTP
+    /// dates.
     pub fn judge(&self, etag: &str, modified_secs: u64) -> Verdict {
         // A matching ETag overrides the date, in both pairs.
         if let Some(wanted) = &self.if_match {
-            // A weak tag says of no bytes that they are these.
+            // `If-Match` uses strong comparison, so weak tags never match.
             if !matches_any(wanted, etag, false) {
                 return Verdict::Failed("If-Match");
             }

@@ -1,12 +1,12 @@
-//! The three ways S3 writes a moment: `Last-Modified` (IMF-fixdate), ISO 8601 with milliseconds in XML,
-//! and the basic form of signatures. Whole functions over numbers; no clock here.
+//! S3's three date formats: IMF-fixdate in `Last-Modified`, ISO 8601 with milliseconds in XML, and the basic format in signatures. Pure
+//! functions.
 
 pub use hayloft_common::date::write_iso as iso;
 use jiff::Timestamp;
 use jiff::fmt::strtime;
 use jiff::tz::{Offset, TimeZone};
 
-/// `Sun, 06 Nov 1994 08:49:37 GMT`; fractions are cut off. Moments past the year 9999 read as its end.
+/// `Sun, 06 Nov 1994 08:49:37 GMT`; fractions are truncated. Times after the year 9999 are clamped.
 pub fn http(millis: u64) -> String {
     jiff::fmt::rfc2822::DateTimePrinter::new()
         .timestamp_to_rfc9110_string(&moment(millis))
@@ -27,7 +27,7 @@ fn moment(millis: u64) -> Timestamp {
     i64::try_from(millis).ok().and_then(|m| Timestamp::from_millisecond(m).ok()).unwrap_or(Timestamp::MAX)
 }
 
-/// Reads `19941106T084937Z`: seconds since the epoch.
+/// Parses `19941106T084937Z` to seconds since the epoch.
 pub fn parse_amz(text: &str) -> Option<u64> {
     let bytes = text.as_bytes();
     if bytes.len() != 16 || bytes[8] != b'T' || bytes[15] != b'Z' {
@@ -54,7 +54,7 @@ pub fn parse_amz(text: &str) -> Option<u64> {
     seconds(date)
 }
 
-/// Reads an HTTP date in any of the three forms of RFC 9110 §5.6.7, or ISO 8601: seconds since the epoch.
+/// Parses the three HTTP date formats (RFC 9110 §5.6.7) or ISO 8601 to seconds since the epoch.
 pub fn parse_http(text: &str) -> Option<u64> {
     let text = text.trim();
     if let Ok(moment) = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text) {

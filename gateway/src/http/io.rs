@@ -22,27 +22,26 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::CancellationToken;
 
-/// How long a closing connection still swallows what the client sends.
+/// How long a closing connection discards incoming data.
 const LINGER: Duration = Duration::from_secs(2);
-/// How much it swallows at most: on a fast link a refused client could otherwise cost gigabytes of reading.
+/// The most it discards. On a fast link a refused client could otherwise cost gigabytes of reading.
 const LINGER_BYTES: usize = 64 << 20;
 
-/// What asks a client for its body.
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
-/// What the requests of a connection and its byte stream know of each other.
+/// The state common to a connection's requests and its byte stream.
 #[derive(Debug)]
 pub struct Activity {
-    /// Requests under way.
+    /// Requests in progress.
     requests: AtomicUsize,
-    /// All that ever began.
+    /// Requests started so far.
     begun: AtomicUsize,
     opened: Instant,
     /// When the last request ended, in milliseconds since `opened`.
     ended: AtomicU64,
-    /// The connection is to close as soon as it can.
+    /// Asks the connection to close as soon as it can.
     pub(super) closing: CancellationToken,
-    /// hyper has bytes of an answer that are not written.
+    /// Whether hyper has unwritten response bytes.
     writing: AtomicBool,
     /// Bytes of interim responses, which go before anything else that is written.
     interim: Mutex<Vec<u8>>,
@@ -51,7 +50,7 @@ pub struct Activity {
     on_idle: Arc<Notify>,
 }
 
-/// One request under way; ends when dropped.
+/// Marks a request as in progress until dropped.
 pub struct Active(Arc<Activity>);
 
 impl Activity {
@@ -76,8 +75,8 @@ impl Activity {
         Active(Arc::clone(self))
     }
 
-    /// Asks for the body of the request that has just come, before its answer. Not if the answer before is still being
-    /// written: this would fall into its middle, and a client that sends one request behind the other waits for nothing.
+    /// Queues `100 Continue`, unless the previous response is still being written. It would corrupt that response, and a pipelining client does
+    /// not wait for it.
     pub fn send_continue(&self) {
         if !self.writing.load(Ordering::Relaxed) {
             self.send_interim(CONTINUE);
@@ -100,7 +99,7 @@ impl Activity {
         self.requests.load(Ordering::Relaxed) == 0
     }
 
-    /// Since when nothing is under way.
+    /// When the connection became idle, if it is.
     pub(super) fn idle_since(&self) -> Option<Instant> {
         let ended = Duration::from_millis(self.ended.load(Ordering::Relaxed));
         self.is_idle().then(|| self.opened + ended)
@@ -153,7 +152,7 @@ impl Watchdog {
     }
 }
 
-/// See the module's head.
+/// The idle, header and stall timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub idle: Duration,
@@ -161,10 +160,10 @@ pub struct Limits {
     pub stall: Duration,
 }
 
-/// What an HTTP/2 connection begins with, and no request of HTTP/1 does.
+/// The start of the HTTP/2 preface. No HTTP/1 request begins with it.
 const HTTP_2: &[u8] = b"PRI ";
 
-/// See the module's head.
+/// A byte stream with timeouts and lingering close.
 pub struct ConnectionIo {
     inner: BoxStream,
     activity: Arc<Activity>,
@@ -172,9 +171,9 @@ pub struct ConnectionIo {
     idling: Watchdog,
     /// Since the first byte of a request.
     head: Watchdog,
-    /// The requests for which these two run no more.
+    /// The request count when these two timers were last disarmed.
     begun: usize,
-    /// HTTP/2 has no heads to wait for; its connections begin with `PRI`.
+    /// The matched bytes of the HTTP/2 preface. HTTP/2 has no header timeout.
     greeting: usize,
     writing: StallTimer,
     linger: Watchdog,
@@ -218,7 +217,7 @@ impl ConnectionIo {
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client reads the response too slowly")))
     }
 
-    /// Writes what goes before the answer.
+    /// Writes pending interim responses.
     fn poll_interim(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             let mut interim = self.activity.interim.lock();
@@ -359,7 +358,7 @@ mod tests {
         assert!(tokio::time::timeout(IDLE * 10, io.read(&mut byte)).await.is_err());
         assert!(!activity.closing.is_cancelled(), "a request is under way");
         drop(busy);
-        // Longer than a head may take: none has begun.
+        // Exceeds the header timeout, which has not started.
         assert!(tokio::time::timeout(HEAD * 2, io.read(&mut byte)).await.is_err());
         assert!(!activity.closing.is_cancelled());
         assert!(tokio::time::timeout(IDLE, io.read(&mut byte)).await.is_err());

@@ -1,8 +1,7 @@
-//! What every HTTP port of the gateway shares: the server, bodies, and the plain rules of HTTP that S3
-//! builds on (ranges, conditions, dates, query strings, host names).
+//! The HTTP layer of every port: the server, bodies, and the parts of HTTP that S3 builds on (ranges, conditions, dates, query strings, host
+//! names).
 //!
-//! Knows nothing of signatures, buckets' contents or quorums. All but `server`, `tls`, `io` and `body`
-//! is made of plain functions.
+//! It knows nothing of signatures, bucket contents or quorums. The parts that S3 builds on are pure functions.
 
 pub mod access_log;
 pub mod acme;

@@ -1,9 +1,9 @@
-//! What the server tells about each request: one hook, implemented by the telemetry of the daemon.
+//! The server's per-request hook, which the daemon's telemetry implements.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A request that is over: its last byte was sent, or the client went away.
+/// A finished request: its last byte was sent, or the client disconnected.
 #[derive(Debug, Clone)]
 pub struct Finished {
     /// The port's interface: `s3`, `k2v`, `web`, `admin`.
@@ -11,29 +11,29 @@ pub struct Finished {
     /// The operation, such as `GetObject`; `Unknown` if the request was refused before it was known.
     pub endpoint: &'static str,
     pub status: u16,
-    /// From the request's head to the answer's head.
+    /// From the request headers to the response headers.
     pub latency: Duration,
-    /// From the request's head to the last byte of the answer.
+    /// From the request headers to the last byte of the response.
     pub duration: Duration,
-    /// Bytes of the answer's body that were handed to the connection.
+    /// Bytes of the response body that were handed to the connection.
     pub bytes_sent: u64,
     /// Bytes of the request's body that were read.
     pub bytes_received: u64,
 }
 
-/// Receives what happens on a server; must be quick.
+/// Receives a server's request events. It must not block.
 pub trait Observer: Send + Sync + 'static {
-    /// A request's head was read.
+    /// A request's headers were read.
     fn started(&self, api: &'static str);
     /// The request is over. Called once for each `started`.
     fn finished(&self, request: &Finished);
 }
 
-/// What passed through all ports since the gateway started.
+/// Totals over all ports since the gateway started.
 #[derive(Debug, Default)]
 pub struct Traffic {
     pub requests: AtomicU64,
-    /// Answered with 500 or more.
+    /// Responses with status 500 or above.
     pub failures: AtomicU64,
     pub received: AtomicU64,
     pub sent: AtomicU64,
@@ -48,7 +48,7 @@ impl Traffic {
     }
 }
 
-/// Sees nothing.
+/// Ignores all events.
 pub struct NoObserver;
 
 impl Observer for NoObserver {

@@ -33,7 +33,7 @@ fn address(entry: &str) -> Option<IpAddr> {
     bare.parse().ok().or_else(|| entry.parse::<SocketAddr>().ok().map(|address| address.ip()))
 }
 
-/// Puts the client in the place of a trusted proxy.
+/// Replaces a trusted proxy's address, scheme and host by the client's.
 pub(super) fn see_through(proxies: &[Network], parts: &mut Parts, peer: &mut String, tls: &mut bool) {
     if !is_one(proxies, peer) {
         return;

@@ -39,7 +39,7 @@ impl Query {
         names.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0])
     }
 
-    /// Takes out all parameters for which `pick` answers true.
+    /// Removes and returns the parameters for which `pick` is true.
     pub fn take(&mut self, mut pick: impl FnMut(&str) -> bool) -> Vec<(String, String)> {
         let (taken, left) = std::mem::take(&mut self.0).into_iter().partition(|(n, _)| pick(n));
         self.0 = left;

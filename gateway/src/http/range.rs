@@ -1,7 +1,7 @@
 //! The `Range` request header: one range of bytes, as pure functions.
 //!
-//! Several ranges, other units and malformed text are ignored and the whole object is sent, as RFC 9110
-//! §14.2 allows and S3 does; a range that can't be met is an error (416).
+//! Several ranges, other units and malformed text are ignored and the whole object is sent, as RFC 9110 §14.2 allows and S3 does; an
+//! unsatisfiable range is an error (416).
 
 /// What a `Range` header asks for, before the size is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub enum RangeSpec {
     Suffix(u64),
 }
 
-/// A range that was met: `first..=last`, never empty.
+/// A resolved range: `first..=last`, never empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ByteRange {
     pub first: u64,
@@ -25,7 +25,7 @@ impl ByteRange {
         self.last - self.first + 1
     }
 
-    /// Never: there is no empty range. Here because `len` is.
+    /// Always false. It exists to accompany `len`.
     pub fn is_empty(&self) -> bool {
         false
     }
@@ -38,7 +38,7 @@ pub struct Unsatisfiable {
     pub size: u64,
 }
 
-/// Reads a `Range` header; `None` if it is to be ignored.
+/// Parses a `Range` header; `None` if it is to be ignored.
 pub fn parse(header: &str) -> Option<RangeSpec> {
     let (unit, spec) = header.split_once('=')?;
     if !unit.trim().eq_ignore_ascii_case("bytes") {
@@ -47,7 +47,7 @@ pub fn parse(header: &str) -> Option<RangeSpec> {
     parse_spec(spec)
 }
 
-/// Reads `first-last`, `first-` or `-count`.
+/// Parses `first-last`, `first-` or `-count`.
 fn parse_spec(spec: &str) -> Option<RangeSpec> {
     let (first, last) = spec.split_once('-')?;
     if first.is_empty() {

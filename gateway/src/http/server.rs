@@ -1,8 +1,7 @@
-//! The HTTP server of every port: HTTP/1.1 and HTTP/2, plain or over TLS, on the network seam.
+//! The HTTP server of every port: HTTP/1.1 and HTTP/2, plain or TLS, over `Env`'s network.
 //!
-//! It guarantees limits (connections, requests, header bytes, idle, stall and handshake times), an
-//! `x-amz-request-id` and a date on each answer, a span and one report to the [`Observer`] per request, and
-//! a shutdown that lets requests finish. What a request means is the [`Handler`]'s business.
+//! It enforces limits (connections, requests, header bytes, and idle, stall and handshake timeouts), adds `x-amz-request-id` and a date to each
+//! response, gives each request a span and one report to the [`Observer`], and shuts down gracefully. The [`Handler`] interprets requests.
 
 use super::access_log::{self, AccessLog, Details, Record};
 use super::backpressure::Backpressure;
@@ -38,7 +37,7 @@ use tokio_util::task::TaskTracker;
 use tracing::Instrument as _;
 use tracing::field::Empty;
 
-/// The header that names a request in answers and logs.
+/// The header that identifies a request in responses and logs.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 
 /// Limits of one port.
@@ -48,27 +47,27 @@ pub struct ServerConfig {
     pub api: &'static str,
     /// Open connections; more wait in the listener's queue.
     pub max_connections: usize,
-    /// Those of one address, unless it is a proxy's.
+    /// Connections per client address. Trusted proxies are exempt.
     pub max_of_one: usize,
-    /// Proxies that are believed.
+    /// Trusted reverse proxies.
     pub proxies: Vec<Network>,
-    /// Requests under way; more are refused with `SlowDown`.
+    /// Concurrent requests; more are refused with `SlowDown`.
     pub max_requests: usize,
-    /// Bytes of a request's head.
+    /// The size limit of request headers.
     pub max_header_bytes: usize,
-    /// For the head of a request, and for the TLS handshake.
+    /// For request headers, and for the TLS handshake.
     pub header_timeout: Duration,
     /// For a connection without a request.
     pub idle_timeout: Duration,
     /// For the next 64 KiB of a body, in either direction.
     pub stall_timeout: Duration,
-    /// How long requests may go on after shutdown began.
+    /// How long requests may continue after shutdown began.
     pub shutdown_grace: Duration,
     pub access_log: Option<Arc<AccessLog>>,
 }
 
 impl ServerConfig {
-    /// Usual limits for the interface `api`.
+    /// The default limits for `api`.
     pub fn new(api: &'static str) -> Self {
         Self {
             api,
@@ -86,7 +85,7 @@ impl ServerConfig {
     }
 }
 
-/// What a handler learns besides the request.
+/// The context that a handler gets with a request.
 #[derive(Debug, Clone)]
 pub struct RequestInfo {
     /// 16 hex digits.
@@ -97,16 +96,15 @@ pub struct RequestInfo {
     pub tls: bool,
     /// `1.2` or `1.3`, if the client's TLS connection ends here.
     pub tls_version: Option<&'static str>,
-    /// Its place among the requests under way.
     pub slot: Slot,
 }
 
-/// A request's place among those that are under way at once.
+/// A request's permit under the concurrency limit.
 #[derive(Debug, Clone, Default)]
 pub struct Slot(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
 
 impl Slot {
-    /// Gives the place to others: for a request that will wait for long, and is limited by other means.
+    /// Releases the permit early, for a long wait that has a limit of its own.
     pub fn release(&self) {
         self.0.lock().take();
     }
@@ -115,16 +113,15 @@ impl Slot {
 /// Why the server itself refuses a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// Too many requests are under way.
+    /// Too many requests are in progress.
     Overloaded,
-    /// The head is larger than allowed.
     HeadersTooLarge,
 }
 
-/// Answers the requests of a port. Dropping the future means that the client went away.
+/// Handles the requests of a port. The future is dropped if the client disconnects.
 ///
-/// Not an `async_trait`: under the lifetimes that it adds, the compiler proves anew for every future below that it is `Send`, which
-/// for a whole interface takes seconds in every build.
+/// Not an `async_trait`: its added lifetimes make the compiler prove again that every nested future is `Send`, which takes seconds per API in
+/// every build.
 pub trait Handler: Send + Sync + 'static {
     fn handle(
         &self,
@@ -132,7 +129,7 @@ pub trait Handler: Send + Sync + 'static {
         info: RequestInfo,
     ) -> BoxFuture<'_, Response<ResponseBody>>;
 
-    /// The answer to a request that the server refuses.
+    /// The response to a request that the server refuses.
     fn refuse(
         &self,
         request: &http::request::Parts,
@@ -157,7 +154,7 @@ struct Shared {
 }
 
 impl Server {
-    /// Listens on `addr` (`host:port`; port 0 draws one).
+    /// Listens on `addr` (`host:port`; port 0 picks a free one).
     pub async fn bind(
         env: Env,
         addr: &str,
@@ -182,7 +179,7 @@ impl Server {
         let ServerConfig { max_connections, max_of_one, proxies, .. } = &shared.config;
         let limiter = ConnectionLimiter::new(*max_connections, *max_of_one, proxies.clone());
         let connections = TaskTracker::new();
-        // Ends what is left after the grace time.
+        // Aborts the remaining connections after the grace period.
         let kill = CancellationToken::new();
         loop {
             let accepted = tokio::select! {
@@ -196,7 +193,7 @@ impl Server {
                 }
                 Ok((accepted, Some(admission))) => {
                     let tls = tls.as_ref().map(|t| t.current());
-                    // Tokens of its own: they are looked at, under their lock, whenever the connection moves.
+                    // Child tokens avoid contention: each poll of the connection takes their lock.
                     let (ours, stop, kill) = (Arc::clone(&shared), stop.child_token(), kill.child_token());
                     let task = connections.track_future(async move {
                         let serve = serve_connection(ours, accepted, tls, (&admission, stop));
@@ -216,7 +213,7 @@ impl Server {
                 }
             }
         }
-        // Nobody may connect any more, and another process may take the port.
+        // Refuses new connections, and frees the port for another process.
         drop(listener);
         connections.close();
         if tokio::time::timeout(shared.config.shutdown_grace, connections.wait()).await.is_err() {
@@ -239,7 +236,7 @@ async fn next_connection(
     Ok((accepted, admission))
 }
 
-/// hyper's tasks go through the task seam.
+/// Spawns hyper's tasks through `Env`.
 #[derive(Clone)]
 struct EnvExecutor(Env);
 
@@ -326,7 +323,7 @@ async fn serve_connection(
     }
 }
 
-/// Whether the client waits to be asked for its body.
+/// Whether the client waits for `100 Continue`.
 fn expects_continue(request: &Request<Incoming>) -> bool {
     let expect = request.headers().get(header::EXPECT).map(HeaderValue::as_bytes);
     request.version() == http::Version::HTTP_11
@@ -338,9 +335,9 @@ fn protocol(env: &Env, config: &ServerConfig) -> auto::Builder<EnvExecutor> {
     builder
         .http1()
         .timer(TokioTimer::new())
-        // Ours does not run while a connection waits for its next request.
+        // `ConnectionIo` has its own, which does not run between requests.
         .header_read_timeout(None)
-        // hyper answers 431 by itself when a head does not fit; also the size of one read of a body.
+        // hyper returns 431 if the headers exceed this. It is also the size of one body read.
         .max_buf_size((2 * config.max_header_bytes).max(64 << 10))
         .max_headers(256)
         .auto_date_header(false);
@@ -349,7 +346,7 @@ fn protocol(env: &Env, config: &ServerConfig) -> auto::Builder<EnvExecutor> {
         .timer(TokioTimer::new())
         .max_header_list_size(u32::try_from(2 * config.max_header_bytes).unwrap_or(u32::MAX))
         .max_concurrent_streams(128)
-        // As large as the line needs, and no larger: what a client may send unasked is memory that nobody counts.
+        // Sizes the window to the link, because what a client sends ahead counts against no memory budget.
         .adaptive_window(true)
         .max_send_buf_size(256 << 10)
         .keep_alive_interval(Duration::from_secs(20))
@@ -381,7 +378,7 @@ async fn serve_request(
         finished: Finished {
             api: config.api,
             endpoint: "Unknown",
-            // As nginx counts clients that went away before the answer.
+            // nginx's status for a client that disconnected before the response.
             status: 499,
             latency: Duration::ZERO,
             duration: Duration::ZERO,
@@ -393,7 +390,7 @@ async fn serve_request(
         _slot: info.slot.clone(),
         _active: active,
     };
-    // What log lines of the request begin with; a trace gets the rest.
+    // The fields set here prefix log lines. The rest are only for traces.
     let span = tracing::info_span!(
         "request",
         id = %info.id,
@@ -429,8 +426,7 @@ async fn serve_request(
     };
     let headers = response.headers_mut();
     if is_http_1 && !read_to_end.get() {
-        // What comes next may be the rest of this body, or the next request of a client that was to wait (`Expect:
-        // 100-continue`) and now sends no body: the one must not be taken for the other.
+        // The next bytes could be the rest of this body or, after `Expect: 100-continue`, a new request. Closing avoids confusing them.
         headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     if let Ok(id) = HeaderValue::from_str(&id) {
@@ -465,7 +461,7 @@ fn access_record(parts: &http::request::Parts, info: &RequestInfo) -> Record {
     Record::new(Details { request_id, client, method, path, user_agent, ..Details::default() }.into())
 }
 
-/// Bytes of a request's head, about as sent in HTTP/1.1.
+/// The approximate size of the request headers in HTTP/1.1.
 fn head_bytes(parts: &http::request::Parts) -> usize {
     let uri = parts.uri.path_and_query().map_or(0, |p| p.as_str().len());
     parts.headers.iter().fold(uri, |sum, (name, value)| sum + name.as_str().len() + value.len() + 4)
@@ -478,7 +474,7 @@ struct Report {
     finished: Finished,
     record: Option<Record>,
     read: ReadToEnd,
-    _slot: Slot, // Held until the answer is sent, if the handler does not give it away.
+    _slot: Slot, // Held until the response is sent, unless the handler releases it.
     _active: Active,
 }
 
@@ -493,7 +489,7 @@ impl Drop for Report {
     }
 }
 
-/// An answer's body that counts its bytes and carries the report.
+/// A response body that counts its bytes and carries the report.
 pub struct TrackedBody {
     inner: ResponseBody,
     report: Report,

@@ -1,7 +1,6 @@
 //! TLS of the HTTP ports: certificate and key from PEM files, read again when they change, or from the ACME client.
 //!
-//! A changed pair that can't be used is reported and the old one stays in force: a botched renewal must
-//! not take the service down.
+//! A changed pair that can't be used is reported and the old one stays in use: a failed renewal must not take the service down.
 
 use arc_swap::ArcSwap;
 use hayloft_common::env::Env;
@@ -35,7 +34,7 @@ pub enum TlsError {
     Stopping,
 }
 
-/// Where certificate chain and private key lie.
+/// The paths of the certificate chain and private key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
     pub certificate: PathBuf,
@@ -52,13 +51,13 @@ pub enum Renewal {
     Automatic { failure: Option<String> },
 }
 
-/// The certificate in force.
+/// The certificate in use.
 pub struct Tls {
     renewal: Mutex<Renewal>,
     current: ArcSwap<ServerConfig>,
-    /// When the certificate ends, in seconds since the epoch.
+    /// When the certificate expires, in seconds since the epoch.
     ends: AtomicU64,
-    /// Of the files, if the certificate comes from files.
+    /// The hash of the files, if the certificate comes from files.
     fingerprint: Mutex<Option<Hash>>,
 }
 
@@ -103,12 +102,12 @@ impl Tls {
         self.current.load_full()
     }
 
-    /// When the certificate ends, in seconds since the epoch; `None` if it does not say, or there is none yet.
+    /// When the certificate expires, in seconds since the epoch. `None` if unknown, or if there is none yet.
     pub fn ends_secs(&self) -> Option<u64> {
         Some(self.ends.load(Ordering::Relaxed)).filter(|ends| *ends > 0)
     }
 
-    /// Reads the files again; true if they had changed and are in force now.
+    /// Reloads the files. Returns true if they changed and are now in use.
     pub async fn reload(&self, env: &Env, files: &TlsFiles) -> Result<bool, TlsError> {
         let Pair { config, fingerprint, ends } = read(env, files).await?;
         if self.fingerprint.lock().replace(fingerprint) == Some(fingerprint) {
@@ -119,7 +118,7 @@ impl Tls {
         Ok(true)
     }
 
-    /// Looks at the files every `interval` until `stop`.
+    /// Polls the files every `interval` until `stop`.
     pub async fn watch(
         self: Arc<Self>,
         env: Env,
@@ -152,7 +151,7 @@ impl Tls {
     }
 }
 
-/// What is made of the files.
+/// A parsed certificate and key.
 struct Pair {
     config: ServerConfig,
     fingerprint: Hash,

@@ -1,4 +1,4 @@
-//! Which bucket a host name means: `<bucket>.<root domain>` (virtual-host style), or none (path style).
+//! Maps a host name to a bucket: `<bucket>.<root domain>` (virtual-host style), or none (path style).
 
 /// The bucket named by `host` (as in the `Host` header, with or without port), if the host lies directly
 /// below `root_domain` (with or without a leading dot). Names are compared without regard to case.

@@ -1,4 +1,4 @@
-//! The body of a request, and what is checked of it. No HTTP: an API makes these.
+//! Request bodies and their integrity checks. Independent of HTTP: the API layer builds them.
 
 use super::checksum::ChecksumAlgorithm;
 use bytes::Bytes;
@@ -6,29 +6,29 @@ use futures::stream::BoxStream;
 use hayloft_common::crypt::CustomerKey;
 use std::sync::{Arc, OnceLock};
 
-/// What a client sends, piece by piece. It ends after the last byte; an error ends it too.
+/// A request body as a stream of chunks. It ends after the last byte or the first error.
 pub type Body = BoxStream<'static, Result<Bytes, BodyError>>;
 
 /// What went wrong with a client's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodyFault {
-    /// The client went away or sent less than it announced.
+    /// The client disconnected or sent less than it declared.
     Incomplete,
     /// The client stopped sending for too long.
     TooSlow,
-    /// A signature of a chunk, or the announced SHA-256 of the payload, does not hold.
+    /// A chunk signature or the declared SHA-256 of the payload is invalid.
     BadSignature,
-    /// The SHA-256 of the payload (`x-amz-content-sha256`) is another.
+    /// The payload does not match `x-amz-content-sha256`.
     BadPayloadHash,
     /// The chunk encoding is malformed.
     Malformed,
-    /// Its trailers are, or are others than were announced.
+    /// The trailers are malformed, or are not the declared ones.
     BadTrailer,
     /// The sender's permission was revoked during the upload.
     Revoked,
-    /// More than was announced or allowed.
+    /// Longer than declared or allowed.
     TooLarge,
-    /// More or less than a form's policy allows.
+    /// Outside the size range of a POST form's policy.
     AboveLimit,
     BelowLimit,
 }
@@ -44,7 +44,7 @@ pub struct BodyError {
 /// What the extra checksum of a body is compared with.
 #[derive(Clone, Debug)]
 pub enum Expected {
-    /// Nothing: computed, stored and answered.
+    /// Nothing: it is only computed, stored and returned.
     Unknown,
     /// The raw digest, known from the headers.
     Value(Vec<u8>),
@@ -52,21 +52,20 @@ pub enum Expected {
     Trailer(Arc<OnceLock<Vec<u8>>>),
 }
 
-/// An extra checksum that a client wants.
+/// An additional checksum that a client requests.
 #[derive(Clone, Debug)]
 pub struct ChecksumRequest {
     pub algorithm: ChecksumAlgorithm,
     pub expected: Expected,
 }
 
-/// What is checked of a body before anything becomes visible.
+/// The checks that a body must pass before anything becomes visible.
 #[derive(Clone, Debug, Default)]
 pub struct BodyChecks {
-    /// Announced number of bytes (of the payload, without chunk encoding). Known: memory is claimed tightly.
+    /// The declared payload length, without chunk encoding. If known, only that much memory is claimed.
     pub length: Option<u64>,
     /// `Content-MD5`.
     pub md5: Option<[u8; 16]>,
-    /// At most one extra checksum.
     pub checksum: Option<ChecksumRequest>,
     /// The key to encrypt the body with (SSE-C). It must be the one of the object's or the upload's metadata.
     pub customer_key: Option<CustomerKey>,

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-/// Bytes of one permit.
+/// Bytes per semaphore permit.
 const PAGE: usize = 4096;
 
-/// What a gateway holds of block data.
+/// The memory budgets of a gateway.
 pub(crate) struct Memory {
     pub(crate) uploads: Budget,
     /// For bodies that are known to fit in a row.
@@ -43,14 +43,14 @@ impl Memory {
     }
 }
 
-/// A number of bytes that may be in use.
+/// A limit on the bytes in use.
 pub(crate) struct Budget {
     pages: Arc<Semaphore>,
     total: usize,
-    /// How many wait for some.
+    /// The number of waiters.
     waiting: AtomicUsize,
     more_wait: Notify,
-    /// Counts the waits that have ended with memory.
+    /// Counts the waits that succeeded.
     served: AtomicUsize,
     what: &'static str,
 }
@@ -80,7 +80,7 @@ impl Budget {
         }
     }
 
-    /// More than there is in all counts as all there is.
+    /// A request above the total is clamped to it.
     fn pages(&self, bytes: usize) -> u32 {
         bytes.div_ceil(PAGE).clamp(1, self.total) as u32
     }
@@ -107,18 +107,18 @@ impl Budget {
         }
     }
 
-    /// `bytes`, if they are free and nobody waits.
+    /// Claims `bytes` if they are free and no request is waiting.
     pub(crate) fn try_claim(&self, bytes: usize) -> Option<Claim> {
         self.pages.clone().try_acquire_many_owned(self.pages(bytes)).ok().map(Claim)
     }
 
-    /// Whether a transfer may take `bytes` that it could do without. A third of the budget is kept for what transfers need, so that a
-    /// new request does not wait behind large or stalled ones.
+    /// Whether a transfer may claim `bytes` optionally, as for read-ahead. A third of the budget is reserved for required claims, so that a new
+    /// request does not wait behind large or stalled ones.
     pub(crate) fn can_spare(&self, bytes: usize) -> bool {
         self.free() >= bytes + self.total / 3 * PAGE
     }
 
-    /// Waits until somebody waits for memory.
+    /// Returns once a request is waiting for memory.
     pub(crate) async fn wanted(&self) {
         loop {
             let more = self.more_wait.notified();
@@ -129,7 +129,7 @@ impl Budget {
         }
     }
 
-    /// Whether somebody waits for memory.
+    /// Whether a request is waiting for memory.
     pub(crate) fn is_wanted(&self) -> bool {
         self.waiting.load(Ordering::SeqCst) > 0
     }
@@ -147,7 +147,7 @@ impl Claim {
     }
 }
 
-/// Bytes that were claimed for.
+/// Bytes together with their memory claim.
 struct Claimed<T> {
     data: T,
     _claim: Claim,
@@ -159,7 +159,7 @@ impl<T: AsRef<[u8]>> AsRef<[u8]> for Claimed<T> {
     }
 }
 
-/// `data` as bytes that give `claim` back when the last clone is dropped. Copies nothing.
+/// Wraps `data` without copying. `claim` is released when the last clone is dropped.
 pub(crate) fn hold(data: impl AsRef<[u8]> + Send + 'static, claim: Claim) -> Bytes {
     Bytes::from_owner(Claimed { data, _claim: claim })
 }

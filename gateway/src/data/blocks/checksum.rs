@@ -20,7 +20,6 @@ pub enum ChecksumAlgorithm {
 }
 
 impl ChecksumAlgorithm {
-    /// Every algorithm.
     pub const ALL: [Self; 10] = [
         Self::Crc32,
         Self::Crc32c,

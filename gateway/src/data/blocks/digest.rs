@@ -104,14 +104,14 @@ pub(crate) fn combines(algorithm: ChecksumAlgorithm) -> bool {
     crc_of(algorithm).is_some()
 }
 
-/// The checksum of parts put together, from theirs and their lengths. `None` for algorithms that don't combine.
+/// The checksum of concatenated parts, from their checksums and lengths. `None` if the algorithm cannot combine them.
 pub(crate) fn combine(algorithm: ChecksumAlgorithm, parts: &[(Vec<u8>, u64)]) -> Option<Vec<u8>> {
     let crc = crc_of(algorithm)?;
     let number = |raw: &[u8]| raw.iter().fold(0u64, |sum, byte| sum << 8 | u64::from(*byte));
     let mut parts = parts.iter();
     let first = parts.next().map_or_else(|| crc_fast::Digest::new(crc).finalize(), |(raw, _)| number(raw));
     let value = parts.fold(first, |sum, (raw, len)| {
-        // Nothing behind changes nothing (and the package's combination of length 0 need not be relied upon).
+        // Skips empty parts rather than rely on how the crate handles length 0.
         if *len == 0 { sum } else { crc_fast::checksum_combine(crc, sum, number(raw), *len) }
     });
     Some(crc_bytes(crc, value))
@@ -132,7 +132,7 @@ pub(crate) fn multipart_etag<'a>(md5s: impl ExactSizeIterator<Item = &'a [u8; 16
     format!("{}-{count}", hex::encode(md5.finish()))
 }
 
-/// What is known of a body once it was seen whole.
+/// The digests of a complete body.
 #[derive(Clone, Debug)]
 pub(crate) struct Digests {
     pub(crate) md5: [u8; 16],
@@ -157,7 +157,7 @@ impl Digesting {
         }
     }
 
-    /// As [`Digesting::update`] for much, in other threads.
+    /// As [`Digesting::update`], in the blocking pool, for large inputs.
     async fn update_in_pool(
         self,
         env: &Env,
@@ -194,7 +194,7 @@ impl Digesting {
 /// A task that digests blocks in the order given. Dropping it ends the task.
 pub(crate) struct DigestTask {
     blocks: mpsc::Sender<Bytes>,
-    /// So many blocks, from the first on, hold up the body unless they are digested now.
+    /// How many blocks, from the first, must be digested now to avoid stalling the body.
     due: watch::Sender<usize>,
     pushed: usize,
     result: oneshot::Receiver<Digesting>,
@@ -220,13 +220,13 @@ impl DigestTask {
                     Err(_) => return,
                 }
             }
-            // Nobody may wait any more: then the body failed.
+            // The receiver is gone if the body has failed.
             let _ = done.send(state);
         });
         Self { blocks: sender, due, pushed: 0, result }
     }
 
-    /// Hands over the next block; waits while too many are queued.
+    /// Queues the next block. Waits while the queue is full.
     pub(crate) async fn push(&mut self, block: Bytes, is_last: bool) -> Result<(), DomainError> {
         self.pushed += 1;
         self.due.send_replace(if is_last { self.pushed } else { self.pushed.saturating_sub(DIGEST_QUEUE) });

@@ -1,4 +1,4 @@
-//! Decides which blocks are encrypted, draws their secrets, and applies customer keys (`common/docs/encryption.md`).
+//! Decides which blocks are encrypted, generates their secrets, and applies customer keys (`common/docs/encryption.md`).
 //!
 //! A block is encrypted if the cluster is, or if the request has a customer key. That key masks the block's own key in the block list,
 //! so a copy to another mode changes only the list.
@@ -41,7 +41,7 @@ pub(crate) fn unmasked(entry: BlockEntry, customer_key: Option<&CustomerKey>) ->
     BlockEntry { key: entry.key.map(|key| customer_key.unmask(&entry.hash, key)), ..entry }
 }
 
-/// The error for ciphertext that is the stored one, but does not fit its key.
+/// The error for ciphertext that matches its hash but fails decryption.
 pub(super) fn undecryptable(entry: &BlockEntry, error: Undecryptable) -> DomainError {
     DomainError::Damaged { detail: format!("block {}: {error}", entry.hash) }
 }
@@ -76,7 +76,7 @@ impl Blocks {
             && (self.encrypts(customer_key) || blocks.iter().any(|block| block.key.is_some()))
     }
 
-    /// Draws the secret for the block at `position` of a body.
+    /// Generates the secret for the block at `position` of a body.
     pub(super) fn new_secret(&self, position: usize, customer_key: Option<&CustomerKey>) -> BlockSecret {
         let secret = if self.config.planted.has(PlantedBug::BlockKeyReused) {
             Hash::of(&(position as u64).to_be_bytes()).0
@@ -86,7 +86,7 @@ impl Blocks {
         BlockSecret { secret, customer_key: customer_key.cloned() }
     }
 
-    /// The row's form of a small object. The cluster's keys seal the whole row, so only a customer key needs a block.
+    /// Encodes a small object for its row. The cluster's keys seal the whole row, so only a customer key needs a block.
     pub(crate) fn inline(&self, bytes: Vec<u8>, customer_key: Option<&CustomerKey>) -> ObjectData {
         if customer_key.is_none() {
             return ObjectData::Inline(bytes);

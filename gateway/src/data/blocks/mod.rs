@@ -1,4 +1,4 @@
-//! Bytes to blocks and back: what clients send is cut, compressed, encrypted and stored; what they ask for is fetched ahead.
+//! Block I/O: uploads are split, compressed, encrypted and stored; downloads are prefetched and decoded.
 
 pub(crate) mod body;
 pub(crate) mod budget;
@@ -18,12 +18,12 @@ use hayloft_proto::transport::flow_control::window::Transfer;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
 use std::sync::Arc;
 
-/// The blocks of all versions, with their references. One for a gateway.
+/// The blocks of all versions, with their references. A gateway has one instance.
 pub(crate) struct Blocks {
     pub(crate) rows: Arc<Rows>,
     pub(crate) memory: Arc<Memory>,
     flow: Arc<Flow>,
-    /// Digests bodies together.
+    /// Batches the MD5 work of concurrent uploads.
     md5: Arc<Together>,
     pub(crate) config: DomainConfig,
 }
@@ -33,7 +33,7 @@ impl Blocks {
         Self { flow: rows.store.flow(), rows, memory, md5: Arc::default(), config }
     }
 
-    /// A new upload's or download's use of the link.
+    /// Registers an upload or download with the link's flow control.
     fn use_link(&self, direction: Direction, min_blocks: usize) -> Transfer {
         Transfer::new(self.flow.window(direction), min_blocks)
     }

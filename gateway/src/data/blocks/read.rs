@@ -33,10 +33,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Tries of a block while too few nodes answer.
+/// The limit on attempts to fetch a block while too few nodes respond.
 const FETCH_TRIES: u32 = 4;
 
-/// A piece of a block on its way. Dropping it stops the fetch.
+/// A fetch in flight. Dropping it cancels the fetch.
 pub(crate) struct Fetch {
     pub(crate) piece: Piece,
     result: oneshot::Receiver<Result<(Bytes, Claim), DomainError>>,
@@ -50,13 +50,13 @@ impl Drop for Fetch {
 }
 
 impl Fetch {
-    /// `claim`: for [`Piece::memory`].
+    /// `claim` must cover [`Piece::memory`].
     pub(crate) fn start(blocks: &Arc<Blocks>, piece: Piece, claim: Claim) -> Self {
         let (done, result) = oneshot::channel();
         let (fetcher, wanted) = (blocks.clone(), piece.clone());
         let task = blocks.rows.env.spawn("block fetch", async move {
             let fetched = fetcher.fetch(wanted, claim).await;
-            // The client may have gone: then nobody waits.
+            // The receiver is gone if the client has disconnected.
             let _ = done.send(fetched);
         });
         Self { piece, result, task }
@@ -84,7 +84,7 @@ impl Blocks {
         if stored.is_small() {
             match self.rows.store.get_slice(stored.entry, stored.from..stored.to).await {
                 Ok(slice) => return Ok((wanted.decrypt(slice)?, claim)),
-                // Older nodes don't know of slices.
+                // Older nodes do not support slices.
                 Err(error) => {
                     tracing::debug!(block = %piece.entry.hash, %error, "fetching a whole block instead of a slice");
                 }
@@ -95,7 +95,7 @@ impl Blocks {
         Ok((block.slice(wanted.from..wanted.to), claim))
     }
 
-    /// A block's plain bytes. Tries again when nodes are out of reach for a moment.
+    /// Fetches a block's plain bytes. Retries while nodes are briefly unreachable.
     async fn fetch_block(&self, entry: BlockEntry) -> Result<Bytes, DomainError> {
         let (len, mut tries) = (entry.len as usize, 0);
         loop {
@@ -120,7 +120,7 @@ impl Blocks {
     }
 }
 
-/// Which piece of which block comes next.
+/// Iterates over the pieces of a range.
 struct Plan {
     version: VersionId,
     /// Blocks known and not yet planned; the first begins at `at`.
@@ -133,7 +133,7 @@ struct Plan {
     range: Range<u64>,
 }
 
-/// A part of a block.
+/// A byte range of a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Piece {
     pub(crate) entry: BlockEntry,
@@ -178,13 +178,13 @@ impl Piece {
         self.from == 0 && self.to == self.entry.len as usize
     }
 
-    /// Whether a [`Piece::stored`] is worth a slice instead of the whole block.
+    /// Whether a [`Piece::stored`] is small enough to fetch as a slice.
     fn is_small(&self) -> bool {
         let (len, range) = (self.entry.len as usize, self.from..self.to);
         2 * range.len() <= len && slice::exists(len, &range)
     }
 
-    /// Bytes that fetching it takes.
+    /// The memory needed to fetch it.
     pub(crate) fn memory(&self) -> usize {
         let stored = self.stored();
         if stored.is_small() { slice::max_size(&(stored.from..stored.to)) } else { self.block_memory() }
@@ -215,7 +215,7 @@ impl Plan {
             ObjectData::Manifest { chunk_offsets, first, .. } => {
                 let chunks = chunk_offsets.len() as u32;
                 let covered: u64 = first.iter().map(|b| u64::from(b.len)).sum();
-                // The copy of the first blocks serves while the range begins in it; else the right row is read.
+                // The object's row repeats the first blocks. A range that starts after them needs a manifest row.
                 if range.start < covered {
                     plan(first, 0, 0, chunks)
                 } else {
@@ -257,7 +257,7 @@ impl Plan {
             let mut blocks =
                 VecDeque::from(blocks.read_object_manifest(self.version, self.chunk, &self.digests).await?);
             if self.chunk == 0 {
-                // `first` repeats the beginning of row 0: go on behind what of it was used.
+                // `first` repeats the start of row 0, so skip the blocks already used.
                 let mut skip = self.at;
                 while let Some(block) = blocks.front().filter(|b| u64::from(b.len) <= skip) {
                     skip -= u64::from(block.len);
@@ -285,7 +285,7 @@ pub(crate) async fn pieces(
     Ok(out)
 }
 
-/// The first piece of a range, if the row itself says which.
+/// The first piece of a range, if it is known without a manifest row.
 pub(crate) fn first_piece(data: &ObjectData, range: Range<u64>) -> Option<Piece> {
     Plan::new(VersionId::default(), data, range).pop()
 }
@@ -293,20 +293,20 @@ pub(crate) fn first_piece(data: &ObjectData, range: Range<u64>) -> Option<Piece>
 struct Download {
     blocks: Arc<Blocks>,
     plan: Plan,
-    /// Pieces on their way, in order.
+    /// Fetches in flight, in order.
     ahead: VecDeque<Fetch>,
     transfer: Transfer,
     read_ahead: ReadAhead,
     /// When the client was last given a piece, and its length.
     given: Option<(Duration, usize)>,
-    /// A piece for which there was no room in the window or in memory.
+    /// A piece that did not fit the window or the memory budget.
     held: Option<Piece>,
     prefetched: Option<Fetch>,
     customer_key: Option<CustomerKey>,
 }
 
 impl Download {
-    /// What to fetch next. `None`: nothing, or a manifest row must be read and the blocks that are ahead are given out first. A large
+    /// The next piece to fetch. `None` at the end, or if a manifest row is needed and the prefetched blocks should be delivered first. A large
     /// window is not drained for that, because the link would be idle for two round trips.
     async fn next_piece(&mut self) -> Result<Option<Piece>, DomainError> {
         if let Some(piece) = self.held.take().or_else(|| self.plan.pop()) {
@@ -327,7 +327,7 @@ impl Download {
             && self.transfer.admits(held, bytes)
     }
 
-    /// Starts fetches until enough are under way.
+    /// Starts fetches until the window is full.
     async fn fill(&mut self) -> Result<(), DomainError> {
         while let Some(planned) = self.next_piece().await? {
             let customer_key = self.customer_key.as_ref();
@@ -410,9 +410,9 @@ pub(crate) fn read(
     .boxed()
 }
 
-/// The row's form of a block list, for a version whose manifest rows (if needed) are written.
+/// Encodes a block list for an object's row. Any manifest rows must be written already.
 pub(crate) fn data_of(blocks: Vec<BlockEntry>) -> ObjectData {
-    /// Blocks repeated in the row: enough to start download while the first manifest row comes.
+    /// Blocks repeated in the row: enough to start a download while the first manifest row is read.
     const FIRST: usize = 16;
     if blocks.len() <= hayloft_common::limits::MAX_ROW_BLOCKS {
         return ObjectData::Blocks(blocks);

@@ -58,7 +58,7 @@ pub(crate) struct EncodedBlock {
     pub(crate) envelope: Bytes,
 }
 
-/// A body that came in whole and passed its checks.
+/// A complete body that has passed its checks.
 pub(crate) struct Received {
     pub(crate) size: u64,
     pub(crate) digests: Digests,
@@ -93,11 +93,11 @@ struct Filling<'a> {
 }
 
 impl Filling<'_> {
-    /// Moves from `piece` what fits.
+    /// Moves as much of `piece` as fits.
     fn take(&mut self, piece: &mut Bytes) {
         let n = (self.capacity - self.envelope.len()).min(piece.len());
         if self.envelope.len() + n > self.envelope.capacity() {
-            // To the full size at once: growing by doubling would end up beyond it.
+            // Reserve the full size, because doubling would overshoot it.
             self.envelope.reserve_exact(self.capacity - self.envelope.len());
         }
         self.envelope.extend_from_slice(&piece[..n]);
@@ -109,7 +109,7 @@ impl Filling<'_> {
     }
 }
 
-/// How long the client has been waited for since it last sent [`MIN_PROGRESS_BYTES`].
+/// The time spent waiting for the client since it last sent [`MIN_PROGRESS_BYTES`].
 #[derive(Default)]
 struct StallGuard {
     waited: Duration,
@@ -127,7 +127,7 @@ impl StallGuard {
                 }
             };
             let began = Instant::now();
-            // Biased: what is there counts, however long it took.
+            // Biased, so that data that has arrived is accepted however late.
             let piece = tokio::select! { biased;
                 piece = body.next() => Some(piece),
                 () = wanted => {
@@ -153,16 +153,16 @@ impl StallGuard {
     }
 }
 
-/// Blocks on their way, and those that are there.
+/// The blocks in flight and those already stored.
 #[derive(Default)]
 struct Sends<'a> {
     calls: FuturesUnordered<BoxFuture<'a, Result<Option<Hash>, DomainError>>>,
-    /// Every block sent: since when it is on its way, `None` when it is stored.
+    /// Each block's send time, or `None` once it is stored.
     sent: HashMap<Hash, Option<Moment>>,
 }
 
 impl Sends<'_> {
-    /// Awaits the end of a send. `None`: none is under way.
+    /// Waits for a send to end. `None` if none is in flight.
     async fn next(&mut self) -> Option<Result<(), DomainError>> {
         let sent = self.calls.next().await?;
         Some(sent.map(|block| {
@@ -172,17 +172,17 @@ impl Sends<'_> {
         }))
     }
 
-    /// The earliest time at which the reference of a block that is still on its way may have been written.
+    /// The earliest time at which the reference of a block in flight may have been written.
     fn oldest(&self) -> Option<Moment> {
         self.sent.values().flatten().copied().reduce(Moment::min)
     }
 }
 
-/// Awaits `work` while sends go on; a failed send ends it.
+/// Awaits `work` while driving the sends. A failed send aborts it.
 async fn while_sending<T>(sends: &mut Sends<'_>, work: impl Future<Output = T>) -> Result<T, DomainError> {
     let mut work = pin!(work);
     loop {
-        // Biased: sends are few and each ends once, so they can't keep `work` from its turn.
+        // Biased: sends are few and each ends once, so they cannot starve `work`.
         tokio::select! { biased;
             Some(sent) = sends.next() => sent?,
             out = &mut work => return Ok(out),
@@ -200,12 +200,12 @@ struct Receiver<'a> {
     entries: Vec<BlockEntry>,
     /// No reference of a block that is stored was written or renewed before this.
     since: Moment,
-    /// When to renew them next (of `Env::now`).
+    /// The next renewal, by `Env::now`.
     renew_at: Duration,
     stall_guard: StallGuard,
 }
 
-/// Takes in a body. `checks.checksum` is compared with the digest of [`Target::algorithm`].
+/// Receives a body. `checks.checksum` is compared with the digest of [`Target::algorithm`].
 pub(crate) async fn receive(
     blocks: &Arc<Blocks>,
     target: &Target,
@@ -289,8 +289,7 @@ fn check_digests(checks: &BodyChecks, digests: &Digests) -> Result<(), DomainErr
 }
 
 impl<'a> Receiver<'a> {
-    /// The next piece of the body, while sends go on and references are renewed. `holds`: of which memory the client
-    /// has some.
+    /// Reads the next chunk while driving sends and renewals. `holds` is the budget in which the upload has a claim.
     async fn next_piece(
         &mut self,
         body: &mut Body,
@@ -298,7 +297,7 @@ impl<'a> Receiver<'a> {
     ) -> Result<Option<Bytes>, DomainError> {
         loop {
             let left = self.renew_at.saturating_sub(self.blocks.rows.env.now());
-            // At its end the time-out still polls the body first: a body that never waits must not put off a renewal.
+            // An expired timeout still polls the body first, so an always-ready body would postpone the renewal.
             if !left.is_zero() {
                 let next = tokio::time::timeout(left, self.stall_guard.next(body, holds));
                 if let Ok(piece) = while_sending(&mut self.sends, next).await? {
@@ -309,13 +308,13 @@ impl<'a> Receiver<'a> {
         }
     }
 
-    /// Tells the storage nodes that this upload lives.
+    /// Renews the references, so that storage nodes do not consider the upload abandoned.
     async fn renew(&mut self) -> Result<(), DomainError> {
         let stored: Vec<BlockEntry> = {
             let sent = &self.sends.sent;
             self.entries.iter().filter(|entry| sent.get(&entry.hash) == Some(&None)).copied().collect()
         };
-        // What is on its way may have been written since it was sent, but is not renewed.
+        // References in flight are not renewed, and may be as old as their send.
         let oldest = self.sends.oldest();
         let blocks = self.blocks.clone();
         let renewal = blocks.renew(self.target.referrer(), &stored, self.since);
@@ -341,14 +340,14 @@ impl<'a> Receiver<'a> {
             memory.claim(plain + if encrypts { encrypted_len(plain) + block::OVERHEAD } else { plain });
         let claim = while_sending(&mut self.sends, claim).await??;
         let capacity = plain + block::OVERHEAD;
-        // Without a known length most bodies are small: let it grow.
+        // Most bodies of unknown length are small, so start small.
         let mut envelope =
             Vec::with_capacity(if left.is_some() { capacity } else { capacity.min(IN_LINE_BYTES) });
         envelope.push(block::RAW);
         Ok(Filling { envelope, capacity, memory, claim })
     }
 
-    /// Hashes, seals and sends a block.
+    /// Encodes and sends a block.
     async fn send(&mut self, filling: Option<Filling<'_>>, is_last: bool) -> Result<(), DomainError> {
         let Some(filling) = filling else { return Ok(()) };
         let EncodedBlock { entry, envelope } = self.encode(filling, is_last).await?;
@@ -399,7 +398,7 @@ impl<'a> Receiver<'a> {
         Ok(EncodedBlock { entry, envelope })
     }
 
-    /// Whether the window has room for a block of `bytes`, whose memory is claimed already. It has while nothing is in flight.
+    /// Whether the window admits a block of `bytes`, whose memory is claimed already. True if nothing is in flight.
     fn has_room(&self, bytes: usize) -> bool {
         let held = self.sends.calls.len();
         (held < MIN_PUT_WINDOW || self.blocks.memory.uploads.can_spare(0)) && self.window.admits(held, bytes)

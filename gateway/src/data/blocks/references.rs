@@ -41,13 +41,13 @@ pub(crate) struct Referred {
 }
 
 impl Referred {
-    /// Whether the version may be committed as it is: no node can have begun to give up its references.
+    /// Whether the version may be committed unchanged: no node can have begun to delete its references.
     pub(crate) fn is_fresh(&self, env: &Env) -> bool {
         self.blocks.is_empty() || self.since.age(env) <= COMMIT_MAX_AGE
     }
 }
 
-/// References of an upload could not be kept fresh.
+/// The error for references that were not renewed in time.
 pub(crate) fn not_fresh() -> DomainError {
     let detail = "the upload's block references could not be renewed in time; restart the upload";
     DomainError::unavailable(detail)
@@ -59,7 +59,7 @@ fn renewal_failed(error: &DomainError) -> DomainError {
 }
 
 impl Blocks {
-    /// A live reference to a block, made now.
+    /// Builds a live reference to a block, dated now.
     pub(crate) fn reference(
         &self,
         Referrer { version, owner, class }: Referrer<'_>,
@@ -69,8 +69,8 @@ impl Blocks {
         row_bytes(&BlockRefRow { block, version, created_ms, owner: owner.clone(), deleted: false, class })
     }
 
-    /// Adds references to stored blocks, and returns the blocks that must go through [`Blocks::put_again`] before the version is
-    /// committed. 1 R for any number of blocks.
+    /// Adds references to stored blocks, and returns the blocks that must go through [`Blocks::put_again`] before the version is committed. One
+    /// round trip for any number of blocks.
     pub(crate) async fn add_references(
         &self,
         referrer: Referrer<'_>,
@@ -147,8 +147,8 @@ impl Blocks {
         Ok(self.rows.store.put_block(entry.hash, reference, hold(envelope, claim)).await?)
     }
 
-    /// Renews the references of an uncommitted version, which are fresh since `since`. Returns the time since which they are fresh
-    /// now, or `None` if the renewal should be retried soon. Fails if they are too old to go on with.
+    /// Renews the references of an uncommitted version, which are fresh since `since`. Returns the time since which they are fresh now, or
+    /// `None` if the renewal should be retried soon. Fails if they are too old to continue.
     pub(super) async fn renew(
         &self,
         referrer: Referrer<'_>,
@@ -163,7 +163,7 @@ impl Blocks {
         };
         let age = since.age(&self.rows.env);
         match renewed {
-            // A renewal that comes so late may meet nodes that have begun to delete the references.
+            // A renewal this late may meet nodes that have begun to delete the references.
             Ok(()) if age > COMMIT_MAX_AGE => Err(not_fresh()),
             Ok(()) => Ok(Some(began)),
             Err(error) if age > RENEWAL_MAX_AGE || !error.is_retryable() => Err(renewal_failed(&error)),
@@ -199,7 +199,7 @@ impl Blocks {
         }
     }
 
-    /// Writes the manifest rows of a block list too long for its row. 1 R.
+    /// Writes the manifest rows of a block list too long for its row. One round trip.
     pub(crate) async fn write_manifest(
         &self,
         version: VersionId,
@@ -216,7 +216,7 @@ impl Blocks {
             })
             .map(|row| row_bytes(&row))
             .collect();
-        // A frame holds some ten chunks with ease: each has 36 KiB, or 80 KiB with keys.
+        // Eight chunks fit easily in a frame: each has 36 KiB, or 80 KiB with keys.
         let batches: Vec<Vec<RowBytes>> = rows.chunks(8).map(<[_]>::to_vec).collect();
         let place = place_of(&version.0);
         let write = |batch| self.rows.store.write_rows(place, WriteMode::Put, batch);
@@ -224,7 +224,7 @@ impl Blocks {
         Ok(())
     }
 
-    /// One manifest row's blocks. 1 R.
+    /// One manifest row's blocks. One round trip.
     async fn read_manifest(&self, version: VersionId, chunk: u32) -> Result<Vec<BlockEntry>, DomainError> {
         let row: Option<ManifestRow> =
             self.rows.read(version.0.to_vec(), chunk.to_be_bytes().to_vec()).await?;
@@ -236,7 +236,7 @@ impl Blocks {
         }
     }
 
-    /// One manifest row of an object, verified against the `digests` in the object's row. 1 R.
+    /// One manifest row of an object, verified against the `digests` in the object's row. One round trip.
     pub(crate) async fn read_object_manifest(
         &self,
         version: VersionId,
@@ -261,7 +261,7 @@ impl Blocks {
         Ok(lists.concat())
     }
 
-    /// Gives a version stored blocks: references, and manifest rows if there are many. 1 R, unless blocks must be put again.
+    /// Writes a version's references to stored blocks, and any manifest rows. One round trip, unless blocks must be put again.
     pub(crate) async fn adopt(
         &self,
         referrer: Referrer<'_>,

@@ -149,7 +149,7 @@ impl Blocks {
                 && self.can_rewrite(&window, calls.len(), piece)
             {
                 let position = blocks.len() + calls.len();
-                // The new block has no hash yet. The old one's nodes stand for its nodes.
+                // The new block has no hash yet, so estimate from the old one's nodes.
                 window.note_round_trip(self.rows.store.round_trip(&piece.entry.hash, Upload));
                 calls.push_back(async move {
                     let claim = self.memory.downloads.claim(piece.memory()).await?;
@@ -165,7 +165,7 @@ impl Blocks {
         Ok(Referred { blocks, since })
     }
 
-    /// Whether `piece` may start beside `held` others. These may not have claimed their memory yet, so it must be spare too.
+    /// Whether `piece` may start with `held` others in flight. Their memory must be spare too, as they may not have claimed it yet.
     fn can_rewrite(&self, window: &Transfer, held: usize, piece: &Piece) -> bool {
         let bytes = piece.memory();
         let all = (held + 1) * bytes;

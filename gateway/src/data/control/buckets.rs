@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest wait for the count of a bucket's items, which all nodes have a part in, when the bucket is shown.
+/// How long bucket info waits for the K2V item count, which involves all nodes.
 const ITEMS_WAIT: Duration = Duration::from_secs(3);
 
 pub(crate) fn no_such_bucket(name: impl ToString) -> DomainError {
@@ -110,7 +110,7 @@ impl Control {
         }
     }
 
-    /// Buckets that `key` has any right on, with the names it sees, in order of names.
+    /// The buckets on which `key` has any permission, under the names it sees, sorted by name.
     pub async fn list_buckets_of(&self, key: &KeyRow) -> Result<Vec<BucketEntry>, DomainError> {
         let mut local: BTreeMap<BucketId, Vec<String>> = BTreeMap::new();
         for (name, alias) in &key.local_aliases {
@@ -142,14 +142,14 @@ impl Control {
         Ok(out)
     }
 
-    /// S3's CreateBucket: the key must be allowed to, and gets all rights.
+    /// S3's CreateBucket. The key needs the create permission, and gets all permissions on the bucket.
     pub async fn create_bucket_as(&self, key: &KeyId, name: &str) -> Result<Arc<Bucket>, DomainError> {
         let mut row = self.key(key).await?;
         if !row.create_bucket.value {
             row = self.key_fresh(key).await?;
         }
         if let Some(id) = self.alias_target(name, true).await? {
-            // The right on it may be newer than what is cached of the key.
+            // The cached key may predate its permissions on that bucket.
             return Err(taken(&*self.key_fresh(key).await?, id, name));
         }
         if !row.create_bucket.value {
@@ -162,7 +162,7 @@ impl Control {
         };
         match self.create_bucket(new).await {
             Ok(row) => Ok(Arc::new(Bucket { name: name.to_owned(), row })),
-            // Somebody was faster: maybe with the same key, which has its rights before the name is given.
+            // A concurrent request won, possibly with the same key. Permissions are granted before the name is assigned.
             Err(error @ DomainError::BucketAlreadyExists { .. }) => {
                 match self.alias_target(name, true).await? {
                     Some(id) => Err(taken(&*self.key_fresh(key).await?, id, name)),
@@ -173,8 +173,8 @@ impl Control {
         }
     }
 
-    /// Makes a bucket with the names and rights given. The global name comes last: a failure before leaves a bucket that
-    /// nothing leads to but its id. One that does not get its name is deleted again.
+    /// Creates a bucket with its names and permissions. The global name comes last, so an earlier failure leaves a bucket that is reachable
+    /// only by id. If the name is taken, the bucket is deleted.
     pub async fn create_bucket(&self, new: NewBucket) -> Result<BucketRow, DomainError> {
         if let Some(shards) = new.index_shards {
             check_count(shards)?;
@@ -225,7 +225,7 @@ impl Control {
         }
     }
 
-    /// Takes back a bucket that did not get its name. What can't be taken back leads nowhere.
+    /// Rolls back a bucket that did not get its name. Any leftovers are unreachable.
     async fn discard_bucket(&self, row: &BucketRow, new: &NewBucket) {
         let discard = async {
             if let Some((key, name)) = &new.local_alias {
@@ -242,7 +242,7 @@ impl Control {
         self.buckets.remove(&row.id);
     }
 
-    /// Turns monotonic reads of a bucket on or off; other gateways follow as their cached record ages. 2 R.
+    /// Turns monotonic reads of a bucket on or off; other gateways follow when they refresh their cache. Two round trips.
     pub async fn set_monotonic_reads(&self, id: BucketId, on: bool) -> Result<BucketRow, DomainError> {
         self.change_bucket(id, |row| {
             row.monotonic_reads = Lww::new(self.rows.clock.above(row.monotonic_reads.stamp), on);
@@ -250,7 +250,7 @@ impl Control {
         .await
     }
 
-    /// Sets what the bucket may hold; other gateways follow as their cached record ages. 2 R.
+    /// Sets the bucket's quotas; other gateways follow when they refresh their cache. Two round trips.
     pub async fn set_quotas(&self, id: BucketId, quotas: Quotas) -> Result<BucketRow, DomainError> {
         self.change_bucket(id, |row| {
             row.quotas = Lww::new(self.rows.clock.above(row.quotas.stamp), quotas);
@@ -270,12 +270,13 @@ impl Control {
         Ok(row)
     }
 
-    /// Frees the names of a bucket and marks it as deleted. Nothing may be in it.
+    /// Frees the names of a bucket and marks it as deleted. It must be empty.
     pub(crate) async fn remove_bucket(&self, row: &BucketRow) -> Result<(), DomainError> {
         for name in row.names() {
             self.release_name(row.id, &name).await?;
         }
-        // The only plain write of a bucket's row. Nodes tell it from a copy, and need it as evidence before they delete late objects.
+        // The only plain write of a bucket's row. Nodes distinguish it from a replicated copy, and need it as evidence before they delete late
+        // objects.
         let tombstone = row_bytes(&BucketRow { deleted: true, ..row.clone() });
         let place = place_of(&control_partition_key(TableId::Bucket));
         self.rows.write_put(place, Stamp::ZERO, |_| vec![tombstone.clone()]).await?;
@@ -301,7 +302,7 @@ impl Control {
         Ok(BucketInfo { row, keys, counters, items })
     }
 
-    /// The key that has had its owner right on a bucket for longest, if any has one. Reads all keys.
+    /// The key that has held the owner permission on a bucket for longest. Reads all keys.
     pub async fn first_owner(&self, bucket: BucketId) -> Result<Option<KeyRow>, DomainError> {
         let since = |key: &KeyRow| {
             key.buckets.get(&bucket).filter(|rights| rights.value.owner).map(|rights| rights.stamp)
@@ -310,12 +311,11 @@ impl Control {
         Ok(owners.min_by_key(|(since, _)| *since).map(|(_, key)| key))
     }
 
-    /// A bucket's counters.
     pub async fn counters(&self, row: &BucketRow) -> Result<BucketCounters, DomainError> {
         count_objects(&*self.rows.store, row).await
     }
 
-    /// Gives a key rights on a bucket; only flags that are true act. 3 R.
+    /// Grants a key the permissions that are set in `give`. Three round trips.
     pub async fn allow(&self, bucket: BucketId, key: &KeyId, give: Permissions) -> Result<(), DomainError> {
         self.change_rights(bucket, key, |have| Permissions {
             read: have.read || give.read,
@@ -325,7 +325,7 @@ impl Control {
         .await
     }
 
-    /// Takes rights from a key; only flags that are true act.
+    /// Revokes the permissions that are set in `take`.
     pub async fn deny(&self, bucket: BucketId, key: &KeyId, take: Permissions) -> Result<(), DomainError> {
         self.change_rights(bucket, key, |have| Permissions {
             read: have.read && !take.read,

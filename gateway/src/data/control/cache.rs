@@ -13,17 +13,17 @@ struct Entry<V> {
     used: Duration,
 }
 
-/// The most recently used values, each for a limited time. Times are of `Env::now`.
+/// An LRU cache whose entries expire. Times are from `Env::now`.
 pub(crate) struct Aged<K, V> {
     entries: Mutex<LruCache<K, Entry<V>>>,
     max_age: Duration,
 }
 
 impl<K: Hash + Eq + Clone, V: Clone> Aged<K, V> {
-    /// At most so many entries, none used when older than so much.
+    /// Takes the capacity and the maximum age.
     pub(crate) fn new((entries, max_age): (usize, Duration)) -> Self {
         let entries = NonZeroUsize::new(entries).unwrap_or(NonZeroUsize::MIN);
-        // Not the whole capacity at once: most gateways use little of it.
+        // Allocates lazily, because most gateways use little of the capacity.
         let mut cache = LruCache::unbounded();
         cache.resize(entries);
         Self { entries: Mutex::new(cache), max_age }
@@ -56,7 +56,7 @@ impl<K: Hash + Eq + Clone, V: Clone> Aged<K, V> {
         entry.map(|entry| entry.value.clone())
     }
 
-    /// Puts in what was read by a read that began at `asked`; not over what is newer.
+    /// Inserts the result of a read that began at `asked`, unless the entry is newer.
     pub(crate) fn put(&self, asked: Duration, key: K, value: V) {
         let mut entries = self.entries.lock();
         let used = match entries.peek(&key) {

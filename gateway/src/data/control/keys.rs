@@ -1,11 +1,10 @@
-//! Access keys: the cache in front of them, and the admin operations on them.
+//! Access keys: their cache and admin operations.
 //!
-//! A cached row serves for `control_max_age` at most; rows in use are read again each second in the background
-//! ([`super::refresh`]), so that a right that is taken away stops working about a second later. What is not in
-//! the cache, or would lead to a refusal, is read by quorum: 1 R.
+//! A cached row is used for at most `control_max_age`. Rows in use are refreshed every second in the background ([`super::refresh`]), so a
+//! revocation takes effect in about a second. A cache miss or a refusal costs a quorum read: one round trip.
 //!
-//! A change reads the row by quorum, modifies it above the stamps it found and writes it to a quorum: 2 R. Concurrent
-//! changes of different fields (or of rights on different buckets) all hold; of the same, the later.
+//! A change is a quorum read and a quorum write with higher stamps: two round trips. Concurrent changes of different fields, or of permissions
+//! on different buckets, all survive. For the same field, the last writer wins.
 
 use super::Control;
 use super::types::{KeyChange, NewKey};
@@ -20,7 +19,7 @@ impl Control {
         DomainError::NoSuchKeyId { id: id.to_string() }
     }
 
-    /// A live, unexpired key, from the cache if possible; a missing one is always read anew.
+    /// A live, unexpired key, from the cache if possible; misses are never cached.
     pub async fn key(&self, id: &KeyId) -> Result<Arc<KeyRow>, DomainError> {
         let known = || self.keys.get(self.rows.env.now(), id).filter(|row| self.in_force(row));
         if let Some(row) = known() {
@@ -37,7 +36,7 @@ impl Control {
         }
     }
 
-    /// The same, read by quorum.
+    /// As `key`, but always a quorum read.
     pub async fn key_fresh(&self, id: &KeyId) -> Result<Arc<KeyRow>, DomainError> {
         let row = Arc::new(self.key_info(id).await?);
         if self.in_force(&row) { Ok(row) } else { Err(Self::no_such_key(id)) }
@@ -82,7 +81,7 @@ impl Control {
         self.write_new_key(id, secret, new).await
     }
 
-    /// Imports a key made elsewhere; `KeyExists` if its id is or was used.
+    /// Imports an existing key. Fails with `KeyExists` if its id was ever used.
     pub async fn import_key(&self, id: KeyId, secret: String, new: NewKey) -> Result<KeyRow, DomainError> {
         if self.stored_key(&id).await?.is_some() {
             return Err(DomainError::KeyExists { id: id.to_string() });
@@ -109,7 +108,7 @@ impl Control {
         Ok(row)
     }
 
-    /// Reads a key, changes it and writes it. 2 R.
+    /// Reads a key, changes it and writes it. Two round trips.
     pub(crate) async fn change_key(
         &self,
         id: &KeyId,
@@ -138,7 +137,7 @@ impl Control {
         .await
     }
 
-    /// Deletes a key for good: its id can't be used again.
+    /// Deletes a key permanently. Its id cannot be reused.
     pub async fn delete_key(&self, id: &KeyId) -> Result<(), DomainError> {
         self.change_key(id, |row| row.deleted = true).await?;
         self.keys.remove(id);

@@ -8,15 +8,15 @@ use hayloft_common::schema::setting::number::NO_NULL;
 use hayloft_common::schema::setting::{ObjectLock, Origin, Setting, Snapshots, Versioning, VersioningStatus};
 use std::sync::{Arc, OnceLock};
 
-/// The row, and what was found in it.
+/// A settings row, and the values parsed from it.
 #[derive(Debug)]
 pub struct Settings {
     pub row: SettingsRow,
     /// The access rules, parsed on first use.
     rules: OnceLock<Result<Arc<Rules>, String>>,
-    /// Every write asks for it.
+    /// Cached, because every write needs it.
     versioning: OnceLock<VersioningMode>,
-    /// Most requests ask for it during a migration.
+    /// Cached, because most requests need it during a migration.
     origin: OnceLock<Result<Option<Origin>, DomainError>>,
 }
 
@@ -47,11 +47,11 @@ impl Settings {
 
     fn read_versioning_mode(&self) -> Result<VersioningMode, DomainError> {
         if self.row.document(ObjectLock::NUMBER).is_some() {
-            // Whatever another gateway has set at the same moment.
+            // Object Lock wins over a concurrent versioning change through another gateway.
             return Ok(VersioningMode::Enabled);
         }
         Ok(match self.get::<Versioning>()?.map(|versioning| versioning.status) {
-            // What is deleted here must not come back from there: delete markers stay, tombstones don't.
+            // Deleted objects must not return from the origin. Delete markers persist, unlike tombstones.
             None if self.row.document(Origin::NUMBER).is_some() => VersioningMode::Suspended,
             None => VersioningMode::Unversioned,
             Some(VersioningStatus::Enabled) => VersioningMode::Enabled,
@@ -59,19 +59,19 @@ impl Settings {
         })
     }
 
-    /// Tells this time that versioning is enabled from all others; `None` if it is not.
+    /// Identifies the current period of enabled versioning. `None` if it is not enabled.
     pub(crate) fn versioning_period(&self) -> Option<Vec<u8>> {
         let since = self.row.documents.get(&Versioning::NUMBER)?.stamp;
         let period = || format!("[{},{}]", since.micros, since.writer).into_bytes();
         matches!(self.versioning_mode(), Ok(VersioningMode::Enabled)).then(period)
     }
 
-    /// Whether versions are kept, and every object has a row of its own already: none is a version `null` that would need one.
+    /// Whether versioning is enabled and every object has its own version row, so no `null` version needs preserving.
     pub(crate) fn has_no_null(&self) -> bool {
         self.row.document(NO_NULL).is_some_and(|noted| self.versioning_period().as_deref() == Some(noted))
     }
 
-    /// Refuses to become `next`, where an object lock or snapshots would lose what they rest on.
+    /// Rejects a change to `next` that would undermine Object Lock or snapshots.
     pub(super) fn check_next(&self, next: &Self) -> Result<(), DomainError> {
         let refuse = |reason| Err(DomainError::BucketState { reason });
         let is_locked = |settings: &Self| settings.row.document(ObjectLock::NUMBER).is_some();
@@ -98,7 +98,7 @@ impl Settings {
         Ok(())
     }
 
-    /// One of them, if it is set.
+    /// Parses one setting, if it is set.
     pub fn get<S: Setting>(&self) -> Result<Option<S>, DomainError> {
         let Some(json) = self.row.document(S::NUMBER) else { return Ok(None) };
         let damaged = |e| DomainError::Damaged { detail: format!("the bucket's setting `{}`: {e}", S::NAME) };

@@ -41,20 +41,20 @@ pub(crate) enum Source {
     ReachableReplicas,
 }
 
-/// Keys, names, buckets and their settings. One for a gateway.
+/// Keys, names, buckets and their settings. A gateway has one instance.
 pub struct Control {
     rows: Arc<Rows>,
     source: Source,
     keys: Aged<KeyId, Arc<KeyRow>>,
-    /// Of the admin interface. Not kept fresh: each is read again after a while.
+    /// Admin tokens. They expire instead of being refreshed.
     tokens: Aged<String, Arc<AdminTokenRow>>,
     names: Aged<String, BucketId>,
     buckets: Aged<BucketId, Arc<BucketRow>>,
     settings: Aged<BucketId, Arc<known::Settings>>,
     usages: Usages,
-    /// For keys that are not in the cache.
+    /// Limits concurrent lookups of uncached keys.
     lookups: Semaphore,
-    /// Of new buckets.
+    /// The default for new buckets.
     index_shards: u16,
     shards_follow_layout: bool,
     disks_are_encrypted: bool,

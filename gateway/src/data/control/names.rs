@@ -1,4 +1,4 @@
-//! Names of buckets: global ones (a row each, the truth about what a name means) and those that one key sees.
+//! Bucket names: global aliases, each with an authoritative row, and local aliases that only one key sees.
 
 use super::Control;
 use super::buckets::no_such_bucket;
@@ -46,7 +46,7 @@ fn meaning(row: Option<&CasRow>) -> Option<BucketId> {
 }
 
 impl Control {
-    /// What a global name means.
+    /// The bucket that a global name resolves to.
     pub(crate) async fn alias_target(
         &self,
         name: &str,
@@ -71,7 +71,7 @@ impl Control {
         Ok(row)
     }
 
-    /// Refuses names that are no bucket names or are taken.
+    /// Rejects a name that is invalid or taken.
     pub(crate) async fn check_free(&self, name: &str) -> Result<(), DomainError> {
         check_name(name)?;
         match self.alias_target(name, true).await? {
@@ -80,7 +80,7 @@ impl Control {
         }
     }
 
-    /// Makes a name mean `target` if it means `from` now. Answers what it means, if that is something else than both.
+    /// Points a name at `target` if it now points at `from`. Returns its bucket if that is neither.
     async fn set_alias(
         &self,
         name: &str,
@@ -105,7 +105,7 @@ impl Control {
         }
     }
 
-    /// Notes in the bucket's row that it has a name, or no longer.
+    /// Adds or removes a name in the bucket's row.
     async fn note_name(&self, bucket: BucketId, name: &str, on: bool) -> Result<(), DomainError> {
         let mut row: BucketRow = self.bucket_row(bucket).await?;
         let above = row.aliases.get(name).map_or(Stamp::ZERO, |a| a.stamp);
@@ -125,7 +125,7 @@ impl Control {
         self.note_name(bucket, name, true).await
     }
 
-    /// Takes a global name from a bucket; not its last one.
+    /// Removes a global name, unless it is the bucket's last name.
     pub async fn remove_global_alias(&self, bucket: BucketId, name: &str) -> Result<(), DomainError> {
         let row = self.bucket_row(bucket).await?;
         if self.alias_target(name, true).await? != Some(bucket) {
@@ -164,7 +164,7 @@ impl Control {
         self.set_local_alias(key, name, Some(bucket)).await
     }
 
-    /// Takes a name that only `key` sees from a bucket.
+    /// Removes a name that only `key` sees.
     pub async fn remove_local_alias(
         &self,
         bucket: BucketId,

@@ -7,7 +7,7 @@ use hayloft_common::id::BucketId;
 use hayloft_common::schema::BucketRow;
 use hayloft_common::schema::setting::number::OFFLINE_READS;
 
-/// Whether the bucket of some name has offline reads.
+/// Whether a named bucket has offline reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OfflineReads {
     On,
@@ -23,7 +23,7 @@ impl Settings {
 }
 
 impl Control {
-    /// Turns offline reads of a bucket on or off. 3 R.
+    /// Turns offline reads of a bucket on or off. Three round trips.
     pub async fn set_offline_reads(&self, bucket: BucketId, on: bool) -> Result<(), DomainError> {
         self.bucket_row(bucket).await?;
         self.set_setting(bucket, OFFLINE_READS, on.then(|| b"{}".to_vec())).await

@@ -4,10 +4,9 @@
 //! remain for a few seconds after their upload completes, but do not block a write that fits, because their object is counted
 //! by then.
 //!
-//! Far from the limit, a write needs no extra round trip: the gateway remembers the nodes' last count and adds what it has
-//! admitted since. One count covers an eighth (`usage::SHARE`) of the remaining quota, and is refreshed in the background well
-//! before that is used up, or when it gets old. Beyond that share a write waits for a new count, so counts become more frequent
-//! near the limit.
+//! Far from the limit, a write needs no extra round trip: the gateway remembers the nodes' last count and adds what it has admitted since. One
+//! count covers an eighth (`usage::SHARE`) of the remaining quota, and is refreshed in the background well before that is used up, or when it
+//! gets old. Beyond that a write waits for a new count, so counts become more frequent near the limit.
 //!
 //! A write is refused only on a count, quotas and current object that were all read after the request arrived. A write that
 //! does not grow the bucket is never refused. Writes in progress reserve their size; a write that only they block waits briefly
@@ -24,7 +23,7 @@ use hayloft_common::schema::{BucketRow, Quotas};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pause between two counts while others are writing; it doubles.
+/// The first pause between counts during concurrent writes; it doubles.
 const PAUSE: Duration = Duration::from_millis(20);
 
 const NAMES: [&str; 3] = ["objects", "bytes", "bytes of unfinished uploads"];

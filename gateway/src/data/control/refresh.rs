@@ -1,4 +1,4 @@
-//! Control records in use are read again each second, so that a change made elsewhere is known here about a second later.
+//! Refreshes cached control records every second, so that changes through other gateways apply about a second later.
 
 use super::Control;
 use crate::limits::{CONTROL_REFRESH, CONTROL_REFRESH_BATCH};
@@ -6,11 +6,11 @@ use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Control records not used for so long are not kept fresh: each costs a call to another site every second.
+/// Records unused for this long are not refreshed, because each costs a cross-site call per second.
 const ACTIVE: Duration = Duration::from_secs(30);
 
 impl Control {
-    /// Starts the task that reads control records in use again. It ends with the gateway.
+    /// Starts the refresh task. It ends with the gateway.
     pub(crate) fn keep_fresh(self: &Arc<Self>) {
         let weak = Arc::downgrade(self);
         self.rows.env.spawn("control refresh", async move {
@@ -25,7 +25,7 @@ impl Control {
     async fn refresh(&self) {
         let now = self.rows.env.now();
         let due = (CONTROL_REFRESH / 2, ACTIVE, CONTROL_REFRESH_BATCH);
-        // What can't be read stays until its age ends it; what is gone is taken out by the reads.
+        // An entry that cannot be read stays until it expires. The reads evict deleted ones.
         let keys = self.keys.to_refresh(now, due.0, due.1, due.2);
         join_all(keys.iter().map(|id| self.key_info(id))).await;
         let names = self.names.to_refresh(now, due.0, due.1, due.2);

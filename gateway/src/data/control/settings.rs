@@ -35,18 +35,18 @@ impl Control {
         }
     }
 
-    /// What the bucket keeps of what is replaced, from the cache if possible.
+    /// The bucket's versioning mode, from the cache if possible.
     pub async fn versioning_mode(&self, bucket: BucketId) -> Result<VersioningMode, DomainError> {
         self.settings(bucket).await?.versioning_mode()
     }
 
-    /// The same settings, read by quorum. 1 R.
+    /// Reads the settings from a quorum. One round trip.
     pub async fn read_settings(&self, bucket: BucketId) -> Result<Arc<Settings>, DomainError> {
         let asked = self.rows.env.now();
         let row = self.rows.read(control_partition_key(TableId::Settings), bucket.0.to_vec()).await?;
         let row = row.unwrap_or_else(|| SettingsRow { bucket, ..SettingsRow::default() });
         let settings = match self.settings.peek(&bucket) {
-            // With what was found in them.
+            // Keeps the values already parsed.
             Some(known) if known.row == row => known,
             _ => Arc::new(Settings::from(row)),
         };
@@ -54,7 +54,7 @@ impl Control {
         Ok(settings)
     }
 
-    /// One setting, if it is set. 1 R.
+    /// One setting, if it is set. One round trip.
     pub async fn setting<S: Setting>(&self, bucket: &Bucket) -> Result<Option<S>, DomainError> {
         self.read_settings(bucket.id()).await?.get()
     }
@@ -69,7 +69,7 @@ impl Control {
         Ok(self.rows.store.require(capability)?)
     }
 
-    /// Fails if [`Control::set_setting`] would refuse this value because of old members. 1 R.
+    /// Fails if [`Control::set_setting`] would refuse this value because of old members. One round trip.
     pub async fn require_for<S: Setting>(&self, bucket: BucketId, value: &S) -> Result<(), DomainError> {
         self.require(Capability::BucketSettings)?;
         let stored = self.read_settings(bucket).await?;
@@ -99,7 +99,7 @@ impl Control {
         Err(UpgradeRequired { requirement, ..refusal }.into())
     }
 
-    /// Writes a setting in its stored form, or deletes it; other gateways follow as what they have cached ages. 2 R.
+    /// Writes a setting in its stored form, or deletes it; other gateways follow when they refresh their cache. Two round trips.
     pub async fn set_setting(
         &self,
         bucket: BucketId,
@@ -141,7 +141,7 @@ impl Control {
         Ok(())
     }
 
-    /// Writes a value as JSON, without the validation that a user's setting gets. 2 R.
+    /// Writes a value as JSON, without the validation that a user's setting gets. Two round trips.
     pub(crate) async fn set_record(
         &self,
         bucket: BucketId,
@@ -157,7 +157,7 @@ impl Control {
         let _ = tokio::time::timeout(most, self.work_came.notified()).await;
     }
 
-    /// Deletes the settings of a bucket that is deleted. What is left of them leads nowhere.
+    /// Deletes the settings of a deleted bucket. Any leftovers are unreachable.
     pub(super) async fn discard_settings(&self, bucket: BucketId) {
         let discard = async {
             let mut settings = self.read_settings(bucket).await?.row.clone();

@@ -1,4 +1,4 @@
-//! Snapshots of buckets: names for moments (`common::schema::setting::snapshots`).
+//! Bucket snapshots: named points in time (`common::schema::setting::snapshots`).
 
 use super::Control;
 use crate::data::error::DomainError;
@@ -7,15 +7,15 @@ use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Schedule, Setting as _, Snapshot, Snapshots, encode};
 use std::time::Duration;
 
-/// The moment of a snapshot lies so far ahead of the request for it: what any gateway has acknowledged before then belongs to it, though
-/// their clocks differ a little. The answer comes when it is over.
+/// A snapshot is dated this far ahead, so that it includes every write acknowledged before the request despite clock skew between gateways. The
+/// response waits until that time has passed.
 const AHEAD_MS: u64 = 200;
-/// Rest after a change, before it is looked whether another gateway has written over it.
+/// The pause before checking whether another gateway has overwritten a change.
 const SETTLE: Duration = Duration::from_millis(50);
 const MAX_TRIES: usize = 10;
 
 impl Control {
-    /// Takes a snapshot, of a moment that is past if `at_ms` says so. 4 R and a fifth of a second, for a bucket of any size.
+    /// Takes a snapshot of the present, or of the past time `at_ms`. Four round trips plus 200 ms, for a bucket of any size.
     pub async fn take_snapshot(
         &self,
         bucket: BucketId,
@@ -40,13 +40,13 @@ impl Control {
             }
         };
         self.change_snapshots(bucket, take).await?;
-        // Until the moment's millisecond is over: what is written in it belongs to the snapshot.
+        // Wait out the snapshot's millisecond, because writes in it belong to the snapshot.
         let left = at_ms.saturating_add(1).saturating_sub(self.rows.env.wall_millis()).min(AHEAD_MS + 1);
         tokio::time::sleep(Duration::from_millis(left)).await;
         Ok(snapshot)
     }
 
-    /// A name that tells the moment: to the second, if there is no other of that.
+    /// A name from the time: in seconds, or with milliseconds if that is taken.
     async fn free_name(&self, bucket: BucketId, at_ms: u64) -> Result<String, DomainError> {
         let name = Snapshot::of("", at_ms).name;
         let kept = self.read_settings(bucket).await?.get::<Snapshots>()?;
@@ -77,7 +77,7 @@ impl Control {
         self.change_snapshots(bucket, set).await
     }
 
-    /// Takes and drops what schedules say of all buckets.
+    /// Creates and deletes the scheduled snapshots of all buckets.
     pub async fn keep_schedules(&self) -> Result<(), DomainError> {
         for settings in self.all_settings().await? {
             if settings.document(Snapshots::NUMBER).is_some() {
@@ -90,8 +90,7 @@ impl Control {
         Ok(())
     }
 
-    /// Changes the snapshots of a bucket until `change` finds nothing left to do: of two gateways that write at once the later one would
-    /// undo what the other did.
+    /// Applies `change` until it has no effect, because a concurrent write through another gateway can overwrite it.
     async fn change_snapshots(
         &self,
         bucket: BucketId,

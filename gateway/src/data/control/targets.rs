@@ -20,7 +20,7 @@ fn decode(row: &SettingsRow) -> Result<Targets, DomainError> {
 }
 
 impl Control {
-    /// All targets, read by quorum. 1 R.
+    /// All targets, read by quorum. One round trip.
     pub async fn targets(&self) -> Result<Targets, DomainError> {
         let targets = decode(&self.read_settings(Targets::BUCKET).await?.row)?;
         self.last_targets.lock().clone_from(&targets);

@@ -1,7 +1,7 @@
-//! Tokens of the admin interface: kept as access keys are, but with a hash of their secret.
+//! Admin tokens: stored like access keys, but with only a hash of their secret.
 //!
-//! The same table records console sign-outs, as rows that are deleted from the start. Release 0.2 stores and replicates such rows,
-//! and never takes one for a token.
+//! The same table records console sign-outs, as rows that are deleted from the start. Release 0.2 stores and replicates such rows, and never
+//! mistakes one for a token.
 
 use super::Control;
 use crate::data::error::DomainError;
@@ -51,18 +51,18 @@ impl Control {
         Ok(row)
     }
 
-    /// The token that this text is, if it is one and may be used now.
+    /// Looks up a token by its text. `None` if it is invalid or expired.
     pub async fn find_admin_token(&self, text: &str) -> Result<Option<Arc<AdminTokenRow>>, DomainError> {
         let Some((id, secret)) = text.split_once('.').filter(|(id, _)| id.len() == 24) else {
             return Ok(None);
         };
         let row = self.admin_token(id).await?;
         let now_ms = self.rows.env.wall_millis();
-        // Hashes of what is long and random may be compared in any way.
+        // Hashes of long random secrets need no constant-time comparison.
         Ok(row.filter(|row| row.secret == Hash::of(secret.as_bytes()) && !row.is_expired(now_ms)))
     }
 
-    /// Makes a token; answers it with its text, which nobody can find out later.
+    /// Creates a token. Returns it with its text, which cannot be recovered later.
     pub async fn create_admin_token(&self, new: TokenChange) -> Result<(AdminTokenRow, String), DomainError> {
         self.require(Capability::AdminTokens)?;
         let (id, secret) =
@@ -130,7 +130,7 @@ impl Control {
         self.write_admin_token(&row).await
     }
 
-    /// Whether [`Control::sign_out`] has ended that session. 1 R, not cached, so that a sign-out takes effect at once.
+    /// Whether [`Control::sign_out`] has ended that session. One round trip, not cached, so that a sign-out takes effect at once.
     pub async fn is_signed_out(&self, user: &str, nonce: u64, until_secs: u64) -> Result<bool, DomainError> {
         if self.require(Capability::AdminTokens).is_err() {
             return Ok(false);

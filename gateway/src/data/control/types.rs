@@ -6,7 +6,7 @@ use hayloft_common::schema::{BucketRow, KeyId, Permissions, index_shard};
 use hayloft_proto::quorum::k2v::K2vCounts;
 use std::sync::Arc;
 
-/// What a request needs on a bucket.
+/// The permission that a request needs on a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right {
     Read,
@@ -15,7 +15,7 @@ pub enum Right {
 }
 
 impl Right {
-    /// Whether `given` is enough: an owner may do everything.
+    /// Whether `given` includes this permission.
     pub fn is_in(self, given: Permissions) -> bool {
         match self {
             Self::Read => given.read,
@@ -25,7 +25,7 @@ impl Right {
     }
 }
 
-/// A bucket as a request found it.
+/// A resolved bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bucket {
     /// The name it was found by.
@@ -68,7 +68,7 @@ pub struct CallerAccess {
     pub rules: Arc<Rules>,
 }
 
-/// A bucket in a list for a key's owner.
+/// A bucket as listed for a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketEntry {
     pub id: BucketId,
@@ -78,17 +78,17 @@ pub struct BucketEntry {
     pub permissions: Permissions,
 }
 
-/// What is known of a bucket, for the admin interface.
+/// A bucket's details, for the admin API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketInfo {
     pub row: BucketRow,
     pub keys: Vec<BucketKey>,
     pub counters: BucketCounters,
-    /// Its K2V items; `None` if too few nodes answer soon (they lie on all of them).
+    /// K2V item counts, which involve all nodes. `None` if too few respond in time.
     pub items: Option<K2vCounts>,
 }
 
-/// A key's part in a bucket.
+/// A key's permissions and aliases for a bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketKey {
     pub id: KeyId,
@@ -97,7 +97,7 @@ pub struct BucketKey {
     pub local_aliases: Vec<String>,
 }
 
-/// Sums over a bucket's index shards; each the highest that a read quorum's nodes count. Not exact under load.
+/// Sums over a bucket's index shards, taking each shard's highest count in a read quorum. Inexact under load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct BucketCounters {
     pub objects: u64,
@@ -112,7 +112,7 @@ pub struct BucketCounters {
 pub struct NewBucket {
     pub global_alias: Option<String>,
     pub local_alias: Option<(KeyId, String)>,
-    /// Rights to give at once.
+    /// Initial permissions.
     pub allow: Option<(KeyId, Permissions)>,
     /// `None` takes the default for the cluster.
     pub index_shards: Option<u16>,

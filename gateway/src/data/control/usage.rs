@@ -22,7 +22,7 @@ const SHARE: i64 = 8;
 /// Objects and items, their bytes, and bytes of parts of unfinished uploads.
 pub(crate) type Amount = [i64; 3];
 
-/// The most of each.
+/// The limit on each, if any.
 pub(super) type Limits = [Option<i64>; 3];
 
 pub(crate) fn plus(a: Amount, b: Amount) -> Amount {
@@ -41,15 +41,15 @@ fn beyond(most: &Limits, have: Amount, more: Amount) -> Option<usize> {
 
 #[derive(Default)]
 struct Numbers {
-    /// What the nodes counted, and when that began.
+    /// The start time and result of the last count.
     counted: Option<(Duration, Amount)>,
-    /// Admitted since then, or under way then.
+    /// Admitted since then, or in progress then.
     since: Amount,
-    /// Admitted and not ended.
+    /// Admitted and still in progress.
     under_way: Amount,
 }
 
-/// What this gateway knows of how full a bucket is.
+/// This gateway's estimate of one bucket's usage.
 #[derive(Default)]
 pub(super) struct Usage {
     numbers: Mutex<Numbers>,
@@ -84,7 +84,7 @@ impl Usage {
         Admitted { usage: self.clone(), more }
     }
 
-    /// Admits what the last count is good for. Also whether it is time for another one.
+    /// Admits a write that the last count covers. Also returns whether a new count is due.
     pub(super) fn admit_by_share(
         self: &Arc<Self>,
         now: Duration,
@@ -102,7 +102,7 @@ impl Usage {
         is_within(SHARE).then(|| (self.admit(&mut numbers, more), is_due))
     }
 
-    /// Judges by a count made just now.
+    /// Checks a write against a count that was just made.
     pub(super) fn judge(self: &Arc<Self>, most: &Limits, more: Amount) -> QuotaCheck {
         let mut numbers = self.numbers.lock();
         let counted = numbers.counted.map(|(_, counted)| counted).unwrap_or_default();
@@ -116,7 +116,7 @@ impl Usage {
         }
     }
 
-    /// Has the nodes count, unless somebody else has since `came`.
+    /// Fetches a count from the nodes, unless one began after `came`.
     pub(super) async fn count(
         &self,
         _turn: OwnedMutexGuard<()>,
@@ -140,13 +140,13 @@ impl Usage {
     }
 }
 
-/// What nodes count in the bucket's index shards.
+/// Sums the counters of the bucket's index shards.
 pub(super) async fn count_objects(store: &dyn Store, row: &BucketRow) -> Result<BucketCounters, DomainError> {
     let read = |shard| store.read_counters(index_partition_key(&row.id, shard));
     let shards = all_shards((0..row.index_shards).map(read).collect()).await?;
     let mut sum = BucketCounters::default();
     for replies in shards {
-        // A node that lags counts less; one that is ahead counts what will be.
+        // A lagging node undercounts, and the others will catch up with the highest.
         let most = |f: fn(&IndexCounters) -> u64| replies.iter().map(f).max().unwrap_or(0);
         sum.objects += most(|c| c.objects);
         sum.bytes += most(|c| c.bytes);
@@ -157,7 +157,7 @@ pub(super) async fn count_objects(store: &dyn Store, row: &BucketRow) -> Result<
     Ok(sum)
 }
 
-/// 1 R to the farthest node.
+/// One round trip to the farthest node.
 async fn count(store: &dyn Store, row: &BucketRow) -> Result<Amount, DomainError> {
     let items = async { Ok(store.k2v().totals(row.id).await?) };
     let (objects, items) = tokio::try_join!(count_objects(store, row), items)?;
@@ -165,7 +165,7 @@ async fn count(store: &dyn Store, row: &BucketRow) -> Result<Amount, DomainError
     Ok([sum(objects.objects, items.entries), sum(objects.bytes, items.bytes), sum(objects.part_bytes, 0)])
 }
 
-/// What is known of buckets with quotas that were written to; forgetting one costs a count.
+/// An LRU cache of the usage of written buckets with quotas. A miss costs a count.
 pub(super) struct Usages(Mutex<LruCache<BucketId, Arc<Usage>>>);
 
 impl Usages {

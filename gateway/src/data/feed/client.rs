@@ -1,4 +1,4 @@
-//! A gateway's access to the feeds: their marks, cursors and leases, and the state that its writers share.
+//! A gateway's access to the feeds: their marks, cursors and leases, and the state that its writers have in common.
 
 use super::dates::Dates;
 use crate::data::error::DomainError;

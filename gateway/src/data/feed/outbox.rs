@@ -14,7 +14,7 @@ use hayloft_proto::message::table::RowBytes;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often events are sent alone, each time dated further ahead, before the write is reported as having an unknown outcome.
+/// How many times events are sent alone, each time dated further ahead, before the write is reported as having an unknown outcome.
 const MAX_ANNOUNCEMENTS: u32 = 8;
 /// The least that a gateway dates ahead after a late event. It exceeds the steps in which readers raise the fence.
 const MIN_LEAD: Duration = Duration::from_millis(500);
@@ -233,7 +233,7 @@ impl Outbox {
         self.attempts.iter().flat_map(|attempt| attempt.withdrawals(self.shard)).collect()
     }
 
-    /// Withdraws the events of attempts whose write is not refused. If that fails, the write still stands, and readers may deliver them.
+    /// Withdraws the events of attempts whose write is not refused. If that fails, the write remains valid, and readers may deliver them.
     pub(crate) async fn withdraw_others(&mut self) {
         if let Err(error) = self.abort().await {
             tracing::debug!(%error, "cannot withdraw the events of an attempt");

@@ -1,10 +1,10 @@
-//! What is read and answered, with the memory claimed for it.
+//! K2V results with their memory claims.
 
 use crate::data::blocks::budget::{Claim, hold};
 use bytes::Bytes;
 use hayloft_common::k2v::Item;
 
-/// Something whose memory is claimed.
+/// A value with its memory claim.
 pub struct Claimed<T> {
     value: T,
     claim: Claim,
@@ -19,18 +19,18 @@ impl<T> Claimed<T> {
         &self.value
     }
 
-    /// Makes bytes of it, which hold the claim until the last of them is dropped.
+    /// Converts the value to bytes, which hold the claim until the last clone is dropped.
     pub fn into_bytes<B: AsRef<[u8]> + Send + 'static>(self, make: impl FnOnce(T) -> B) -> Bytes {
         hold(make(self.value), self.claim)
     }
 
-    /// The same with another value made of it.
+    /// Maps the value and keeps the claim.
     pub fn map<U>(self, make: impl FnOnce(T) -> U) -> Claimed<U> {
         Claimed { value: make(self.value), claim: self.claim }
     }
 }
 
-/// Bytes that an item takes while it is answered: as it is and in base64.
+/// The memory for an item in a response: raw plus base64.
 pub(super) fn cost(sort_key: &str, item: &Item) -> usize {
     sort_key.len() + item.value_bytes() / 3 * 7 + 256
 }

@@ -1,6 +1,6 @@
-//! Many items at once: batches of writes, of searches and of deletions, and the index of partition keys.
+//! K2V batch writes, searches and deletions, and the index of partition keys.
 //!
-//! No batch is atomic. Searches for single items of one partition key travel together.
+//! No batch is atomic. Single-item searches in one partition key are sent together.
 
 use super::Items;
 use super::answer::{Claimed, cost, cost_of};
@@ -21,7 +21,7 @@ fn invalid(reason: &str) -> ItemError {
 }
 
 impl K2vSearch {
-    /// Refuses what makes no sense, before anything is read.
+    /// Validates the search before anything is read.
     fn check(&self) -> ItemResult<()> {
         check_key("partition", &self.partition_key)?;
         check_bounds([&self.prefix, &self.start, &self.end])?;
@@ -40,7 +40,7 @@ impl K2vSearch {
         Ok(())
     }
 
-    /// Where to go on when nothing of a range was read.
+    /// The continuation key if none of the range was read.
     fn beginning(&self) -> String {
         self.start.as_ref().or(self.prefix.as_ref()).cloned().unwrap_or_default()
     }
@@ -60,7 +60,7 @@ impl Items {
         if count <= max { Ok(()) } else { Err(ItemError::BatchTooLong { count, max }) }
     }
 
-    /// Writes items; 1 R. Not atomic: when it fails, any part may have been written.
+    /// Writes items; one round trip. Not atomic: when it fails, any part may have been written.
     #[tracing::instrument(level = "debug", skip_all, fields(items = items.len()))]
     pub async fn insert_batch(&self, bucket: &Bucket, items: Vec<Insert>) -> ItemResult<()> {
         self.check_count(items.len())?;
@@ -73,7 +73,7 @@ impl Items {
         self.store().insert(bucket.id(), items).await.map_err(of_total(total))
     }
 
-    /// Does all searches; the results in their order. 1 R, if they are few enough to be made at once.
+    /// Runs all searches, and returns the results in order. One round trip if all can run concurrently.
     #[tracing::instrument(level = "debug", skip_all, fields(searches = searches.len()))]
     pub async fn read_batch(
         &self,
@@ -97,7 +97,7 @@ impl Items {
         self.answering(pages, cost).await
     }
 
-    /// Searches for single items: one read for [`K2V_SINGLES`] of a partition key.
+    /// Runs single-item searches, with one read per [`K2V_SINGLES`] items of a partition key.
     async fn read_singles(
         &self,
         bucket: &Bucket,
@@ -146,7 +146,7 @@ impl Items {
         Ok(())
     }
 
-    /// One search of a range, which has this index in the batch.
+    /// Runs the range search at `index` in the batch.
     async fn search(
         &self,
         bucket: &Bucket,
@@ -155,7 +155,7 @@ impl Items {
         used: &AtomicUsize,
     ) -> ItemResult<(usize, RangePage)> {
         let (prefix, start, end) = (search.prefix.as_deref(), search.start.as_deref(), search.end.as_deref());
-        // `end` on the wrong side of `start`: no values are in such a range.
+        // The range is empty if `end` is on the wrong side of `start`.
         let Ok(range) = KeyRange::new(prefix, start, end, search.reverse) else {
             return Ok((index, RangePage::default()));
         };
@@ -163,7 +163,7 @@ impl Items {
         if full && !search.reverse {
             return Ok((index, RangePage { items: Vec::new(), next: Some(search.beginning()) }));
         }
-        // In reverse there may be no key to begin at: one item is read, to know the next.
+        // A reverse search may have no start key, so one item is read to find the continuation key.
         let limit = if full { Some(1) } else { search.limit };
         let query = RangeQuery {
             partition_key: search.partition_key.clone(),
@@ -178,7 +178,7 @@ impl Items {
         Ok((index, page))
     }
 
-    /// Deletes what is there; how many items each range had. 2 R, and more for ranges of several pages.
+    /// Deletes the ranges, and returns the item count of each. Two round trips, and more for ranges of several pages.
     #[tracing::instrument(level = "debug", skip_all, fields(ranges = deletes.len()))]
     pub async fn delete_batch(&self, bucket: &Bucket, deletes: &[K2vDelete]) -> ItemResult<Vec<u64>> {
         self.check_count(deletes.len())?;
@@ -223,7 +223,7 @@ impl Items {
         }
     }
 
-    /// Partition keys with what is counted of them. 1 R to the farthest node.
+    /// Lists partition keys with their counters. One round trip to the farthest node.
     #[tracing::instrument(level = "debug", skip_all)]
     pub async fn index(
         &self,

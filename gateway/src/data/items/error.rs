@@ -1,4 +1,4 @@
-//! What an operation on items can end with when it does not succeed.
+//! The errors of K2V operations.
 
 use crate::data::error::DomainError;
 use hayloft_common::k2v::MarkerError;
@@ -20,7 +20,7 @@ pub enum ItemError {
     BatchTooLong { count: usize, max: usize },
     #[error("the body is longer than the limit of {max} bytes: split it into several batches")]
     BodyTooLarge { max: usize },
-    /// By their index in the request; all other items were written.
+    /// The refused items, by index in the request. All others were written.
     #[error("{}", refusal_text(.items, *.total))]
     Refused { items: Vec<(usize, K2vRefusal)>, total: usize },
     #[error(transparent)]

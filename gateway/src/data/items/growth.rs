@@ -1,4 +1,4 @@
-//! What writes of items add to a bucket, given what is there.
+//! Quota checks: how much K2V writes add to a bucket's usage.
 
 use super::Items;
 use crate::data::control::types::Bucket;
@@ -11,16 +11,16 @@ use hayloft_common::k2v::{Item, WriterId};
 use hayloft_proto::quorum::k2v::Insert;
 use std::collections::BTreeMap;
 
-/// Stands for the node that will take the writes.
+/// A placeholder for the node that will accept the writes.
 const WRITER: WriterId = WriterId(0);
 
-/// What an item counts for.
+/// An item's usage.
 fn amount(item: &Item) -> Amount {
     let (values, bytes) = item.size();
     [i64::from(values > 0), bytes as i64, 0]
 }
 
-/// What `inserts` change of that.
+/// The change in an item's usage after `inserts`.
 fn grown(mut item: Item, inserts: &[&Insert]) -> Amount {
     let before = amount(&item);
     for insert in inserts {
@@ -45,7 +45,7 @@ impl Items {
         self.control.admit(bucket, more, || self.growth(bucket, inserts).boxed()).await
     }
 
-    /// Reads the items that are written to, [`K2V_SINGLES`] of a partition key at once.
+    /// Reads the affected items, [`K2V_SINGLES`] of a partition key at a time.
     async fn growth(&self, bucket: &Bucket, inserts: &[Insert]) -> Result<Amount, DomainError> {
         let mut written: BTreeMap<(&str, &str), Vec<&Insert>> = BTreeMap::new();
         for insert in inserts {
@@ -62,7 +62,7 @@ impl Items {
         Ok(sum)
     }
 
-    /// The same for some items of one partition key.
+    /// The growth of some items of one partition key.
     async fn group_growth(&self, bucket: &Bucket, group: &[Written<'_>]) -> Result<Amount, DomainError> {
         let partition_key = group.first().map_or("", |((partition_key, _), _)| partition_key);
         let keys: Vec<String> = group.iter().map(|((_, sort_key), _)| (*sort_key).to_owned()).collect();

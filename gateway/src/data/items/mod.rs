@@ -1,11 +1,10 @@
 //! K2V: items of (partition key, sort key) with all their concurrent values.
 //!
-//! Pipelines over [`K2vStore`]: claim memory, check sizes, call, cut answers to size. Nothing here knows HTTP or JSON, and
-//! nothing decides about causality: that is `common::k2v`'s.
+//! Each operation claims memory, checks sizes, calls [`K2vStore`] and truncates the response. Nothing here knows HTTP or JSON, and causality is
+//! left to `common::k2v`.
 //!
-//! Memory: what comes in is claimed before it is read ([`Items::receive`]), what goes out when its size is known, and
-//! both are held until the last byte is used ([`Claimed`]). What one answer may hold together is bounded
-//! ([`MAX_K2V_ANSWER`]): beyond it searches are answered short, with the key to go on from.
+//! Memory is claimed before a request is read ([`Items::receive`]) and once a response's size is known, and is held until the last byte is used
+//! ([`Claimed`]). Beyond [`MAX_K2V_ANSWER`], searches are truncated and return a continuation key.
 
 pub(crate) mod answer;
 mod batch;
@@ -30,14 +29,14 @@ use hayloft_common::config::K2vApiConfig;
 use shared::Polls;
 use std::sync::Arc;
 
-/// The items of all buckets. One for a gateway.
+/// The items of all buckets. A gateway has one instance.
 pub struct Items {
     rows: Arc<Rows>,
     control: Arc<Control>,
     memory: Arc<Memory>,
     polls: Polls,
     limits: K2vApiConfig,
-    /// Bodies up to this many bytes are small.
+    /// Bodies up to this size use the budget for small uploads.
     inline_max: usize,
 }
 
@@ -60,8 +59,7 @@ impl Items {
         self.rows.store.k2v()
     }
 
-    /// Reads a body whole: at most `max` bytes, of which `announced` are known to come. Its memory is claimed before
-    /// anything is read, `times` over for what is made of it.
+    /// Reads a whole body of at most `max` bytes. First claims `times` its `announced` length, to cover what is parsed from it.
     pub async fn receive(
         &self,
         mut body: Body,
@@ -87,7 +85,7 @@ impl Items {
         Ok(Claimed::new(data, claim))
     }
 
-    /// Claims memory for an answer of `cost` bytes that was read.
+    /// Claims `cost` bytes for a response that has been read.
     async fn answering<T>(&self, value: T, cost: usize) -> ItemResult<Claimed<T>> {
         let claim = self.memory.downloads.claim(cost).await?;
         Ok(Claimed::new(value, claim))

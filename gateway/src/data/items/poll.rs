@@ -1,8 +1,8 @@
-//! Waiting for changes: of one item, or of a range of a partition key.
+//! Long polling for changes of an item, or of a range of a partition key.
 //!
-//! A poll waits outside the requests that are limited to so many at once; it claims a share of a memory of its own
-//! instead, so that there are never more than `max_polls`, whatever their markers weigh. What it answers is claimed like
-//! any other answer: of many pollers that wake up for one change the last wait for the first to be sent.
+//! A waiting poll does not count towards the request limit. It claims from a separate memory budget instead, so there are never more than
+//! `max_polls`, whatever the size of their markers. Its response is claimed like any other, so if one change wakes many polls, the last wait
+//! until the first are sent.
 
 use super::Items;
 use super::answer::{Claimed, cost, cost_of};
@@ -41,7 +41,7 @@ impl Items {
         })
     }
 
-    /// Polls that have looked, found nothing new, and wait.
+    /// The number of polls that are waiting for a change.
     pub fn waiting_polls(&self) -> usize {
         self.polls.waiting()
     }
@@ -50,7 +50,7 @@ impl Items {
         Ok(self.polls.memory.try_claim(bytes).ok_or(DomainError::Overloaded { what: TOO_MANY_POLLS })?)
     }
 
-    /// The item, once it holds a value that `seen` has not; `None` when `timeout` has passed.
+    /// Returns the item once it has a value that `seen` does not cover. `None` on timeout.
     #[tracing::instrument(level = "debug", skip_all)]
     pub async fn poll_item(
         &self,
@@ -64,12 +64,12 @@ impl Items {
         let waiting = self.begin_poll(partition_key.len() + sort_key.len() + 32 * seen.len())?;
         let monotonic = bucket.row.monotonic_reads.value;
         let keys = [sort_key.to_owned()];
-        // Each poll looks for itself when it begins: it must see what was acknowledged before.
+        // Each poll starts with its own read, so that it sees all writes acknowledged earlier.
         let found = self.store().read(bucket.id(), partition_key, &keys, monotonic).await;
         let newer = found.map(|found| found.into_iter().flatten().find(|item| item.is_newer_than(&seen)));
         let polled = match newer {
             Ok(Some(item)) => Some(item),
-            // Nodes may be back in time; then it looks for itself.
+            // Nodes may return before the timeout, so poll separately, which repeats the read.
             Err(K2vError::Unavailable(_)) => {
                 let _counted = self.polls.count();
                 self.store().poll_item(bucket.id(), partition_key, sort_key, seen, timeout, monotonic).await?
@@ -93,8 +93,7 @@ impl Items {
         Ok(Some(self.answering(item, cost).await?))
     }
 
-    /// What changed in a range since its marker, once something has; without a marker all of it, at once. `None` when
-    /// `timeout` has passed.
+    /// Waits for changes in a range since its marker. Without a marker, returns the whole range at once. `None` on timeout.
     #[tracing::instrument(level = "debug", skip_all)]
     pub async fn poll_range(
         &self,
@@ -108,7 +107,7 @@ impl Items {
         let range = KeyRange::new(prefix, start, end, false)
             .map_err(|error| DomainError::InvalidArgument { reason: error.to_string() })?;
         let marker = poll.marker.as_deref().map(Marker::from_text).transpose()?;
-        // A short text may name much.
+        // A short marker can be large once decoded.
         let text = poll.marker.as_ref().map_or(0, String::len);
         let waiting = self.begin_poll(text + marker.as_ref().map_or(0, Marker::weight))?;
         let polled = self.range_news(bucket, poll, range, marker, timeout).await?;
@@ -144,7 +143,7 @@ impl Items {
         let (Some(marker), Some(text)) = (marker, &poll.marker) else {
             return Ok(look(None, timeout).await?);
         };
-        // As for an item.
+        // Starts with its own read, like `poll_item`.
         match look(Some(marker.clone()), Duration::ZERO).await {
             Ok(Some(news)) => Ok(Some(news)),
             Err(K2vError::Unavailable(_)) => {

@@ -1,8 +1,7 @@
-//! Coalesces K2V polls. Polls for the same range with the same marker share one watch at the storage nodes, and one read per
-//! change.
+//! Coalesces K2V polls. Polls for the same range with the same marker use one watch at the storage nodes, and one read per change.
 //!
-//! A poll does its own read before it joins, so that it sees every write acknowledged before it began. The shared result was
-//! either read after that, or contains only what the poll's own read did not find.
+//! A poll does its own read before it joins, so that it sees every write acknowledged before it began. The common result was either read after
+//! that, or contains only what the poll's own read did not find.
 
 use super::error::{ItemError, ItemResult};
 use crate::data::blocks::budget::Budget;
@@ -20,28 +19,28 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long one wait goes on before it is begun anew, if anybody still waits.
+/// How long one wait lasts. It is restarted if polls remain.
 pub(crate) const WAIT: Duration = Duration::from_mins(10);
 
-/// An item that is waited for.
+/// The key that coalesces item polls.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct WatchedItem {
     pub(crate) bucket: BucketId,
     pub(crate) partition_key: String,
     pub(crate) sort_key: String,
-    /// As a token: equal contexts have equal ones.
+    /// The causality token. Equal contexts have equal tokens.
     pub(crate) seen: String,
     pub(crate) monotonic: bool,
 }
 
-/// A range that is waited for.
+/// The key that coalesces range polls.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct WatchedRange {
     pub(crate) bucket: BucketId,
     pub(crate) partition_key: String,
     pub(crate) from: Vec<u8>,
     pub(crate) to: Option<Vec<u8>>,
-    /// As text.
+    /// In text form.
     pub(crate) marker: String,
     pub(crate) monotonic: bool,
 }
@@ -68,11 +67,11 @@ impl WatchedRange {
 type ItemPolls = SharedPolls<WatchedItem, Item>;
 type RangePolls = SharedPolls<WatchedRange, RangeNews>;
 
-/// The polls that wait at a gateway.
+/// A gateway's waiting polls.
 pub(super) struct Polls {
-    /// For what they wait with.
+    /// The budget for their keys, tokens and markers.
     pub(super) memory: Budget,
-    /// The share of `memory` that anonymous S3 callers can hold.
+    /// The part of `memory` that anonymous S3 callers can hold.
     pub(super) anonymous_memory: Budget,
     pub(super) items: ItemPolls,
     pub(super) ranges: RangePolls,
@@ -91,7 +90,7 @@ impl Polls {
         }
     }
 
-    /// Counts a poll as waiting, together with others or by itself, until the result is dropped.
+    /// Counts a poll as waiting, coalesced or not, until the result is dropped.
     pub(super) fn count(&self) -> Counted {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         Counted(self.waiting.clone())
@@ -110,10 +109,10 @@ impl Drop for Counted {
     }
 }
 
-/// A wait of [`WAIT`] for news: `None` if there was none.
+/// Waits up to [`WAIT`] for a change. `None` on timeout.
 pub(crate) type Wait<T> = BoxFuture<'static, Result<Option<T>, ItemError>>;
 
-/// The waits under way.
+/// The waits in progress.
 pub(crate) struct SharedPolls<K, T>(Mutex<HashMap<K, WeakShared<Wait<T>>>>);
 
 impl<K, T> Default for SharedPolls<K, T> {
@@ -122,7 +121,7 @@ impl<K, T> Default for SharedPolls<K, T> {
     }
 }
 
-/// One of those that wait; takes the entry away when it was the last.
+/// One poll of a coalesced wait. The last one removes the entry when dropped.
 struct Waiter<'a, K: Hash + Eq, T: Clone> {
     polls: &'a SharedPolls<K, T>,
     watched: &'a K,
@@ -146,7 +145,7 @@ impl<K: Hash + Eq + Clone, T: Clone> SharedPolls<K, T> {
         begin: impl Fn() -> Wait<T>,
     ) -> (Waiter<'a, K, T>, Shared<Wait<T>>) {
         let mut waits = self.0.lock();
-        // One that is over has news of before this poll began, perhaps.
+        // A finished wait may hold a result from before this poll began.
         let running = waits.get(watched).and_then(WeakShared::upgrade).filter(|wait| wait.peek().is_none());
         let wait = running.unwrap_or_else(|| begin().shared());
         if let Some(weak) = wait.downgrade() {
@@ -155,7 +154,7 @@ impl<K: Hash + Eq + Clone, T: Clone> SharedPolls<K, T> {
         (Waiter { polls: self, watched, wait: Some(wait.clone()) }, wait)
     }
 
-    /// News of `watched`; `None` when `timeout` has passed. `begin` makes the wait, if none is under way.
+    /// Waits for a change of `watched`. `None` on timeout. `begin` starts a wait if none is in progress.
     pub(crate) async fn wait(
         &self,
         watched: &K,
@@ -175,7 +174,6 @@ impl<K: Hash + Eq + Clone, T: Clone> SharedPolls<K, T> {
         }
     }
 
-    /// Waits under way.
     #[cfg(test)]
     fn len(&self) -> usize {
         self.0.lock().len()

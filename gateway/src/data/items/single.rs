@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hayloft_common::k2v::{Context, Item};
 use hayloft_proto::quorum::k2v::{Insert, insert_of};
 
-/// Says of how many items some were refused.
+/// Sets the batch size in a `Refused` error.
 pub(crate) fn of_total(total: usize) -> impl Fn(hayloft_proto::quorum::k2v::K2vError) -> ItemError {
     move |error| match ItemError::from(error) {
         ItemError::Refused { items, .. } => ItemError::Refused { items, total },
@@ -17,7 +17,7 @@ pub(crate) fn of_total(total: usize) -> impl Fn(hayloft_proto::quorum::k2v::K2vE
 }
 
 impl Items {
-    /// An item with all its values; deleted ones are found too, as tombstones. 1 R.
+    /// An item with all its values; deleted ones are returned as tombstones. One round trip.
     #[tracing::instrument(level = "debug", skip_all)]
     pub async fn read(
         &self,
@@ -35,7 +35,7 @@ impl Items {
         self.answering(item, cost).await
     }
 
-    /// Writes a value that supersedes what `seen` covers. `value`: `None` deletes. 1 R.
+    /// Writes a value that supersedes what `seen` covers. `value`: `None` deletes. One round trip.
     #[tracing::instrument(level = "debug", skip_all)]
     pub async fn insert(
         &self,

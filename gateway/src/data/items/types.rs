@@ -34,11 +34,11 @@ pub struct RangePoll {
     pub prefix: Option<String>,
     pub start: Option<String>,
     pub end: Option<String>,
-    /// What has been seen, as the last poll gave it.
+    /// The marker that the previous poll returned.
     pub marker: Option<String>,
 }
 
-/// What a poll of a range brought.
+/// The result of a range poll.
 pub struct RangeSeen {
     /// For the next poll.
     pub marker: String,

@@ -48,7 +48,7 @@ use hayloft_common::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The length of the prefix that an object's version id shares with its upload id.
+/// The length of the prefix common to an object's version id and its upload id.
 const SHARED: usize = 12;
 
 /// A version id for one attempt at completing `upload`.

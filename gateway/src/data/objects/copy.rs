@@ -73,7 +73,8 @@ impl Objects {
         self.copy_as(source, copy, (metadata, class), customer_key, condition.map(Into::into)).await
     }
 
-    /// Copies a source that is not unlocked, and keeps its encryption mode and its class. With a customer key, that one opens the copy too.
+    /// Copies a source that is not unlocked, and keeps its encryption mode and its class. With a customer key, the same key unlocks the copy
+    /// too.
     pub(super) async fn copy_as_stored(
         &self,
         source: &ObjectHead,

@@ -64,7 +64,7 @@ impl Objects {
         key: &str,
         mut entries: Vec<Entry<'_>>,
     ) -> Vec<(usize, Result<Deleted, DomainError>)> {
-        // An entry without a version acts on whatever is current, so then the order of the request matters.
+        // An entry without a version acts on whatever is current, so the order of the request matters.
         let may_reorder = entries.len() > 1 && entries.iter().all(|(_, entry)| entry.version.is_some());
         if may_reorder {
             // Oldest first: no version becomes current only to be deleted next.

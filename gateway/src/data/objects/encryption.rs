@@ -50,8 +50,8 @@ impl VerifiedKey {
     }
 }
 
-/// Replaces the digest in an ETag, and keeps the `-N` of a multipart object. An imported ETag of any other form is hashed, and gets
-/// such a suffix so that nobody takes the result for an MD5.
+/// Replaces the digest in an ETag, and keeps the `-N` of a multipart object. An imported ETag of any other form is hashed, and gets such a
+/// suffix so that no client mistakes the result for an MD5.
 fn map_digest(etag: &str, map: impl FnOnce(&[u8; 16]) -> [u8; 16]) -> String {
     let (text, mut suffix) = etag.split_at(etag.find('-').unwrap_or(etag.len()));
     let mut digest = [0; 16];

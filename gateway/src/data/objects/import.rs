@@ -21,7 +21,7 @@ use hayloft_common::schema::{
 use hayloft_common::stamp::Stamp;
 use std::sync::Arc;
 
-/// Rows read to find another import of the same version. Abandoned attempts may lie beside it.
+/// Rows read to find another import of the same version. Abandoned attempts may be adjacent to it.
 const NEIGHBOURS: usize = 16;
 
 /// Decides whether a key may still receive an imported version.

@@ -1,9 +1,8 @@
 //! Listing objects and uploads by merging the pages of a read quorum, across all index shards.
 //!
-//! Each node returns a page that is complete up to the position where it stopped. Below the lowest of these positions,
-//! the union of the pages is everything that the quorum knows. Rows are merged, so a newer tombstone on one node hides
-//! a live row on another. Index shards are read concurrently, each for its share of the page
-//! (`shard_reads`), and merged by key.
+//! Each node returns a page that is complete up to the position where it stopped. Below the lowest of these positions, the union of the pages
+//! is everything that the quorum knows. Rows are merged, so a newer tombstone on one node hides a live row on another. Index shards are read
+//! concurrently, each for its part of the page (`shard_reads`), and merged by key.
 //!
 //! With each common prefix, a node returns a *witness*: its first live row under that prefix. If all nodes name the
 //! same witness, that row is also live in the merge, and the prefix is listed. Otherwise the keys under the prefix are

@@ -171,7 +171,7 @@ impl Objects {
         }
     }
 
-    /// Reads until every shard has buffered the rows of its first key. Shards that are running low are read along.
+    /// Reads until every shard has buffered the rows of its first key. Shards that are running low are read too.
     async fn fill_versions(
         &self,
         bucket: &Bucket,
@@ -199,7 +199,7 @@ impl Objects {
                     return Ok::<_, DomainError>(());
                 }
                 if is_full {
-                    // One key has filled the read, so an equal share is no guide.
+                    // One key has filled the read, so an equal split is too small.
                     round.limit = PAGE;
                 }
             }

@@ -1,9 +1,8 @@
 //! How much a listing reads from each index shard.
 //!
-//! Keys are spread over the shards by hash, so each shard holds about an equal share of any page. The first round asks for that share
-//! plus a margin, which almost always completes the page. Tombstones, common prefixes and skewed keys can exhaust a shard early. Each
-//! further round then asks for four times as much, and includes the shards that are running low, which would otherwise cost a round
-//! trip each.
+//! Keys are spread over the shards by hash, so each shard holds about an equal part of any page. The first round asks for that part plus a
+//! margin, which almost always completes the page. Tombstones, common prefixes and skewed keys can exhaust a shard early. Each further round
+//! then asks for four times as much, and includes the shards that are running low, which would otherwise cost a round trip each.
 //!
 //! After its first read, a shard is asked to omit tombstones ([`crate::data::rows::omitted`]), four times as many with each read. Where they
 //! arrive nevertheless, because replicas disagree or run an earlier release, the reads themselves grow, up to [`ROUND_BYTES`].
@@ -68,7 +67,7 @@ impl ShardReads {
     }
 }
 
-/// Sizes the reads of one shard by the tombstones that it has shown.
+/// Sizes the reads of one shard by the tombstones that it has returned.
 pub(super) struct TombstoneReads {
     has_read: bool,
     omit: u32,
@@ -95,7 +94,7 @@ impl TombstoneReads {
         ReadSize { limit, omit }
     }
 
-    /// Takes in the page that was read at `from`. It had `rolled_up` more tombstones under common prefixes.
+    /// Records the page that was read at `from`. It had `rolled_up` more tombstones under common prefixes.
     pub(super) fn record<R: Row>(
         &mut self,
         from: &[u8],

@@ -1,4 +1,4 @@
-//! What an imported version is stored with besides its content: metadata, tags, ACL and lock, and a mark of where it came from.
+//! What an imported version is stored with besides its content: metadata, tags, ACL and lock, and an import mark.
 
 use super::remote::{RemoteHead, unexpected};
 use super::{Origin, Overlay};

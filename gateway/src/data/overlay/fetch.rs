@@ -68,7 +68,7 @@ impl Overlay {
         Err(DomainError::Contention)
     }
 
-    /// Fetches an object unless its key is shadowed, after any fetch of it that is under way in this gateway.
+    /// Fetches an object unless its key is shadowed, after any fetch of it that is in progress in this gateway.
     pub async fn fetch(
         &self,
         bucket: &Arc<Bucket>,
@@ -164,7 +164,7 @@ impl Overlay {
     }
 }
 
-/// Exactly this range of exactly this object.
+/// Opens a range, and fails unless the origin returns exactly that range and ETag.
 pub(super) async fn open_range(
     origin: &Origin,
     key: &str,

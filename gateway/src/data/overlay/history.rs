@@ -82,7 +82,7 @@ pub(crate) fn sole_version(key: &str, version: ObjectVersion) -> History {
     vec![RemoteVersion { key: key.to_owned(), id: None, is_latest: true, version }]
 }
 
-/// For each version there, the local one that is its copy. Dates may be cut or rounded to the second.
+/// The local copy of each remote version, if any. Dates may be truncated or rounded to the second.
 fn copies<'a>(history: &[RemoteVersion], local: &'a [VersionEntry]) -> Vec<Option<&'a VersionEntry>> {
     let mut unmatched: Vec<&VersionEntry> = local.iter().rev().collect();
     let copy_of = |theirs: &RemoteVersion| {
@@ -101,7 +101,7 @@ pub(crate) fn fits_as_noncurrent(version: &ObjectVersion) -> bool {
     version.size <= MAX_PUT_SIZE
 }
 
-/// Whether every version there has a copy among `local`.
+/// Whether every remote version has a copy among `local`.
 pub(crate) fn is_complete(history: &[RemoteVersion], local: &[VersionEntry]) -> bool {
     copies(history, local).iter().all(Option::is_some)
 }

@@ -1,4 +1,4 @@
-//! The fetches from origins that are under way in this gateway, so that concurrent requests for one key share a download.
+//! The fetches from origins that are in progress in this gateway, so that concurrent requests for one key share a download.
 
 use hayloft_common::id::BucketId;
 use parking_lot::Mutex;
@@ -31,7 +31,7 @@ pub(super) struct FetchClaim {
 }
 
 impl FetchClaim {
-    /// Says that the fetch runs only as fast as a client reads, and so may stall.
+    /// Records that the fetch runs only as fast as a client reads, and so may stall.
     pub(super) fn pace_by_client(&self) {
         self.fetch.is_paced_by_client.store(true, Ordering::Relaxed);
     }

@@ -24,7 +24,7 @@ fn start_of(start: ListStart) -> ListStart {
     name.and_then(|name| String::from_utf8(name).ok()).map_or(start, ListStart::After)
 }
 
-/// Both sides in order, up to `end`, each entry with whether it is local. A local entry hides the origin's of the same name.
+/// Merges both listings up to `end`, flagging local entries. A local entry hides the origin's of the same name.
 fn merge(
     here: Vec<Listed<ObjectEntry>>,
     there: Vec<Listed<ObjectEntry>>,
@@ -78,7 +78,7 @@ impl Overlay {
         let mut after = match &list.start {
             ListStart::After(name) => name.clone(),
             ListStart::Beginning => String::new(),
-            // The listing began before the origin was set, and ends as it began.
+            // The listing began before the origin was set, so it stays local.
             ListStart::Token(_) => return self.objects.list(bucket, list).await,
         };
         loop {

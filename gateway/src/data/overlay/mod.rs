@@ -56,7 +56,7 @@ pub enum Fetched {
 pub struct Origin {
     pub remote: Arc<dyn RemoteBucket>,
     pub is_filled: bool,
-    /// Tells versions imported from this origin from those of an earlier one.
+    /// Distinguishes versions imported from this origin from those of an earlier one.
     id: String,
     /// When the setting was written, in microseconds. It is the same on all gateways.
     since: u64,
@@ -74,7 +74,7 @@ impl Origin {
     }
 }
 
-/// One for a gateway; clones are the same.
+/// A gateway has one instance. Clones refer to the same state.
 #[derive(Clone)]
 pub struct Overlay {
     pub(crate) env: Env,

@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// Pieces of a download that are buffered for the client, and for the store.
+/// Chunks of a download that are buffered for the client, and for the store.
 const BUFFERED_PIECES: usize = 4;
 const EVERYTHING: Range<u64> = 0..u64::MAX;
 
@@ -62,7 +62,7 @@ impl Overlay {
     ) -> Result<Option<ObjectHead>, DomainError> {
         let Some(origin) = self.origin(bucket).await? else { return Ok(None) };
         if self.is_shadowed(bucket, key).await? {
-            // It has arrived since the first look, or was deleted here.
+            // It has arrived since the first read, or was deleted here.
             return self.objects.head(bucket, key, part).await.map(Some);
         }
         Ok(origin.remote.head(key, None).await?.map(|about| about.head))
@@ -100,7 +100,7 @@ impl Overlay {
         Ok(Some(OpenObject::external(head, Box::new(|range| read.content(range)))))
     }
 
-    /// Starts a fetch, unless one of this key or too many others are under way. The fill gets to the object in any case.
+    /// Starts a fetch, unless one of this key or too many others are in progress. The background fill copies the object in any case.
     fn fetch_in_background(
         &self,
         bucket: &Arc<Bucket>,
@@ -149,7 +149,7 @@ impl ReadThrough {
         stream::once(async move { open_range(&origin, &key, &etag, range).await }).try_flatten().boxed()
     }
 
-    /// Sends each piece to both the client and the store. Either goes on if the other fails.
+    /// Sends each chunk to both the client and the store. Either continues if the other fails.
     fn store_on_the_way(self, claim: FetchClaim) -> Content {
         let Self { overlay, bucket, origin, key, download: Download { about, mut body, .. }, .. } = self;
         let (to_client, mut for_client) = mpsc::channel(BUFFERED_PIECES);

@@ -1,4 +1,4 @@
-//! A bucket in another S3 store: the seam behind which [`crate::remote::s3_client`] speaks HTTP.
+//! A bucket in another S3 store: the trait that [`crate::remote::s3_client`] implements over HTTP.
 
 use crate::data::error::DomainError;
 use crate::data::objects::types::{ListStart, Listed, Listing, ObjectEntry, ObjectHead};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// The bytes of an object.
 pub type Content = BoxStream<'static, Result<Bytes, DomainError>>;
 
-/// What the response headers say of an object.
+/// An object's metadata, from the response headers.
 #[derive(Clone)]
 pub struct RemoteHead {
     pub head: ObjectHead,
@@ -69,7 +69,7 @@ pub struct Upload<'a> {
     pub content: &'a (dyn Fn(Range<u64>) -> Content + Sync),
 }
 
-/// What a key may be denied for single objects.
+/// The per-object permissions that a store may deny an access key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectPermission {
     Content,

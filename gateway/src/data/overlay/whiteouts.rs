@@ -40,7 +40,7 @@ fn versions_partition(bucket: BucketId) -> String {
     format!("{bucket}/versions")
 }
 
-/// What a version is recorded by, since it has another id in the origin: its ETag, or the date of a delete marker.
+/// Identifies a version, since it has another id in the origin: its ETag, or the date of a delete marker.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fingerprint {
     Etag(String),

@@ -173,7 +173,7 @@ impl Overlay {
         self.record_deletions(bucket, origin, key, &names).await
     }
 
-    /// Records that these versions of a key are about to be deleted permanently. Names of no version leave no record.
+    /// Records that these versions of a key are about to be deleted permanently. Nonexistent versions leave no record.
     async fn record_deletions(
         &self,
         bucket: &Bucket,

@@ -124,7 +124,7 @@ pub(crate) enum Committed {
     Earlier,
 }
 
-/// Where a write stands after a round of messages.
+/// A write's state after a round of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Status {
     /// Nothing has taken effect, and the condition holds of [`ConditionalWrite::row`].
@@ -154,7 +154,7 @@ pub(crate) struct ConditionalWrite {
     outbox: Outbox,
 }
 
-/// What plans see and set.
+/// The interface for plans.
 impl ConditionalWrite {
     /// The ballot of this attempt. Its rows must carry it as their stamp.
     pub(crate) fn stamp(&self) -> Stamp {
@@ -319,7 +319,7 @@ impl ConditionalWrite {
         self.failed(ConditionalError { error: StoreError::Contended, maybe_written })
     }
 
-    /// Waits until no other write of the row is acting in this gateway, and prepares if that has not been done.
+    /// Waits until no other write of the row has its turn in this gateway, and prepares if that has not been done.
     async fn take_turn(&mut self) -> Result<Status, DomainError> {
         if self.status == Status::Open && self.acting.is_none() {
             self.acting = self.turn.wait().await;
@@ -329,7 +329,7 @@ impl ConditionalWrite {
             self.status = self.prepare().await?;
         }
         if self.status == Status::Committed {
-            // The caller may go on with another write of the row, which would wait for this one's turn.
+            // The caller may continue with another write of the row, which would wait for this one's turn.
             self.acting = None;
         }
         Ok(self.status)

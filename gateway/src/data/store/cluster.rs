@@ -46,10 +46,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Bytes of blocks that may be on their way to silent nodes, unless told otherwise.
+/// The default limit on block bytes in flight to stragglers.
 const LATE_BYTES: usize = 16 << 20;
 
-/// How long a node that lacks a message is taken for one that does.
+/// How long a node that rejected a message as unsupported is assumed not to support it.
 const OLD_NODE: Duration = Duration::from_mins(1);
 
 /// The storage nodes of a cluster.
@@ -59,7 +59,7 @@ pub struct ClusterStore {
     k2v: Arc<K2v>,
     feeds: ClusterFeeds,
     beside: Beside,
-    /// The only node was of release 0.1, which can't store an object as one: not to be tried before this, in seconds.
+    /// When to try `put_whole` again, in seconds. A node of release 0.1 does not support it.
     whole_from: AtomicU64,
 }
 
@@ -68,8 +68,7 @@ impl ClusterStore {
         Self::with_limits(cluster, relay, LATE_BYTES, K2vApiConfig::default().max_polls)
     }
 
-    /// As [`ClusterStore::new`]; blocks on their way to silent nodes may take so many bytes of memory, and so many polls
-    /// of K2V may wait.
+    /// As [`ClusterStore::new`], with limits on the block bytes in flight to stragglers and on waiting K2V polls.
     pub fn with_limits(
         cluster: Arc<Cluster>,
         relay: BlockRelay,
@@ -82,7 +81,7 @@ impl ClusterStore {
         Self { cluster, relay, k2v, feeds, beside: Beside::default(), whole_from: AtomicU64::new(0) }
     }
 
-    /// What `open` makes of the envelope (at most `max` plain bytes) of a good copy of a block, or of one rebuilt from fragments.
+    /// Fetches a valid copy of a block of at most `max` plain bytes, or rebuilds it from fragments, and decodes it with `open`.
     async fn good_copy<E: std::fmt::Display>(
         &self,
         block: Hash,
@@ -109,7 +108,7 @@ impl ClusterStore {
     }
 }
 
-/// A read about to be made: what its replies will be worth is told by the layout before and after.
+/// The layout before a read. Comparing it with the layout afterwards shows whether the replies are lasting.
 struct Asked {
     cluster: Arc<Cluster>,
     place: Hash,
@@ -126,7 +125,7 @@ impl Asked {
         Replies { all, lasting }
     }
 
-    /// See [`Replies::lasting`]. The same layout before and after was that of the read.
+    /// See [`Replies::lasting`]. If the epoch is unchanged, the read used this layout.
     fn is_lasting(&self, replies: usize) -> bool {
         let layout = self.cluster.layout();
         let sets = layout.write_sets(layout.partition_of(&self.place)).unwrap_or_default();
@@ -145,13 +144,13 @@ fn newest(reply: &WriteRowsReply) -> Option<Stamp> {
     reply.outcomes.iter().filter_map(stamp).max()
 }
 
-/// A node that can't read the name of a table has no row of it.
+/// A node too old to know a table has no rows in it.
 fn holds_none(error: &RpcError) -> Option<ReadRowReply> {
     let is_unreadable = matches!(error, RpcError::Remote { code: RemoteCode::BadRequest, .. });
     is_unreadable.then_some(ReadRowReply { row: None })
 }
 
-/// A quorum's replies to `message`, whose partition key has this place.
+/// Sends `message` to a read quorum of `place`.
 async fn read<M: Message>(
     cluster: &Arc<Cluster>,
     place: Hash,

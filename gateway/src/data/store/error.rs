@@ -21,17 +21,17 @@ pub enum StoreError {
     /// The witness has no space for a block that a zone cannot take.
     #[error("{0}")]
     SpoolFull(String),
-    /// Every copy asked for is missing or damaged.
+    /// Every copy requested is missing or damaged.
     #[error("{0}")]
     Damaged(String),
-    /// A node holds a deleted reference of the version written: the version was given up as abandoned and its id must
-    /// not be used any more, whatever other nodes accepted.
+    /// A node holds a deleted reference of this version, which was collected as abandoned. Its id must not be used again, whatever other nodes
+    /// accepted.
     #[error("{0}")]
     Conflict(String),
-    /// Nodes refuse to end a version that is locked.
+    /// Nodes refused to delete a locked version.
     #[error("{0}")]
     Locked(String),
-    /// Other writers of the row kept coming first.
+    /// The write lost to concurrent writes on every attempt.
     #[error("write conflict: too many concurrent writes to the same row")]
     Contended,
 }
@@ -39,7 +39,7 @@ pub enum StoreError {
 impl From<StoreError> for DomainError {
     fn from(error: StoreError) -> Self {
         match error {
-            // After a conflict a try with a version id of its own may succeed.
+            // After a conflict, a retry with a new version id may succeed.
             StoreError::Unavailable(detail) | StoreError::Conflict(detail) => Self::unavailable(detail),
             StoreError::NoReachableCopy(detail) => Self::NoReachableCopy { detail },
             StoreError::NoSpace(detail) => Self::NoSpace { detail },

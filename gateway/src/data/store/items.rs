@@ -1,6 +1,6 @@
-//! The storage nodes as the pipelines for items see them: each method is one quorum operation.
+//! The K2V interface to the storage nodes. Each method is one quorum operation.
 //!
-//! The real version is `proto::quorum::k2v`'s driver.
+//! The driver in `proto::quorum::k2v` implements it.
 
 use crate::data::error::DomainError;
 use async_trait::async_trait;
@@ -11,7 +11,7 @@ use hayloft_proto::quorum::k2v::{
 };
 use std::time::Duration;
 
-/// What a client is told when no more polls may wait.
+/// The error text at the limit on waiting polls.
 pub(crate) const TOO_MANY_POLLS: &str = "too many polls are waiting at this gateway";
 
 impl From<K2vError> for DomainError {
@@ -25,13 +25,13 @@ impl From<K2vError> for DomainError {
     }
 }
 
-/// See `proto::quorum::k2v` for what each promises. `monotonic`: what one read has shown every later one shows.
+/// See `proto::quorum::k2v` for the guarantees. With `monotonic`, a read never returns older data than an earlier one.
 #[async_trait]
 pub trait K2vStore: Send + Sync + 'static {
     async fn insert(&self, bucket: BucketId, items: Vec<Insert>) -> Result<(), K2vError>;
 
-    /// In the order of `sort_keys`; `None` was never written, or is forgotten. May end early, when they have many bytes, but
-    /// not before the first.
+    /// Returns items in the order of `sort_keys`, with `None` for one never written or garbage collected. A large result is truncated, but has
+    /// at least one entry.
     async fn read(
         &self,
         bucket: BucketId,
@@ -51,7 +51,7 @@ pub trait K2vStore: Send + Sync + 'static {
 
     async fn totals(&self, bucket: BucketId) -> Result<K2vCounts, K2vError>;
 
-    /// `None`: nothing newer in time.
+    /// `None` on timeout.
     async fn poll_item(
         &self,
         bucket: BucketId,
@@ -62,7 +62,7 @@ pub trait K2vStore: Send + Sync + 'static {
         monotonic: bool,
     ) -> Result<Option<Item>, K2vError>;
 
-    /// `None`: nothing new in time. Without a marker the whole range is answered at once.
+    /// `None` on timeout. Without a marker, returns the whole range at once.
     async fn poll_range(
         &self,
         bucket: BucketId,

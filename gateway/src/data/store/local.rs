@@ -23,17 +23,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Smaller blocks are sooner sent than looked up.
+/// Smaller blocks are faster by RPC.
 const WORTH: usize = 128 << 10;
-/// Reads under way; a disk that hangs holds up no more.
+/// The limit on concurrent reads, which bounds how many a hung disk can block.
 const READS: usize = 32;
-/// How long the ordinary way is taken after a file could not be read: perhaps it is in another container.
+/// How long RPC is used after a failed read. The file may be in another container.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// See the module's head.
+/// The local block reader.
 pub(crate) struct Beside {
     reads: Arc<Semaphore>,
-    /// Not to be tried before this, in milliseconds of `Env::now`.
+    /// The end of the pause, in milliseconds of `Env::now`.
     from: AtomicU64,
 }
 
@@ -44,8 +44,7 @@ impl Default for Beside {
 }
 
 impl Beside {
-    /// The plain bytes of a block, if the node to be asked for it lies on this machine. They are at most `max`, or exactly that many
-    /// with a `key`.
+    /// The plain bytes of a block, if its preferred node is on this machine. They are at most `max`, or exactly that many with a `key`.
     pub(crate) async fn get(
         &self,
         cluster: &Arc<Cluster>,

@@ -1,11 +1,11 @@
-//! The storage nodes as the domain sees them: each method is one quorum operation (or one good copy, for blocks).
+//! The data layer's interface to the storage nodes. Each method is one quorum operation, or fetches one valid copy of a block.
 //!
-//! The real version is [`cluster::ClusterStore`]; the tests have one over replicas in memory, with stale and dead
-//! ones. Retries after a layout change and hedging are below this seam; merging of replies is above it.
+//! [`cluster::ClusterStore`] implements it; tests use in-memory replicas that can be stale or down. Retries after a layout change and hedging
+//! happen below this interface, and replies are merged above it.
 //!
-//! Object and alias rows can also be written conditionally ([`Store::conditional`]). Every plain write of such a row
-//! goes through [`Store::put_rows`], which keeps account of who may have taken it: then it is done once, even if
-//! somebody builds on it while it is done again.
+//! Object and alias rows can also be written conditionally ([`Store::conditional`]). Every plain write of such a row goes through
+//! [`Store::put_rows`], which tracks the nodes that may have stored it. It thus applies once, even if another writer builds on it during a
+//! retry.
 
 use crate::data::error::DomainError;
 pub mod cluster;
@@ -42,12 +42,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What became of a write that enough nodes answered.
+/// The outcome of a write that enough nodes answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wrote {
     /// Durable on a write quorum of each set.
     Done,
-    /// Mode `Put`: go above this stamp. Some nodes may have taken the rows.
+    /// In mode `Put`: retry above this stamp. Some nodes may have stored the rows.
     Outdated(Stamp),
 }
 
@@ -56,7 +56,7 @@ pub enum Wrote {
 #[error("{error}")]
 pub struct ConditionalError {
     pub error: StoreError,
-    /// It may have been carried out, or may still be. False: it never will.
+    /// Whether the write may have taken effect, or may still. If false, it never will.
     pub maybe_written: bool,
 }
 
@@ -71,7 +71,7 @@ impl From<ConditionalError> for DomainError {
     }
 }
 
-/// A conditional write of one row under way, with all its tries: see [`hayloft_proto::quorum::cas::Operation`].
+/// A conditional write of one row across its attempts: see [`hayloft_proto::quorum::cas::Operation`].
 #[async_trait]
 pub trait Conditional: Send + Sync {
     /// The row as a quorum holds it, tombstones included.
@@ -112,49 +112,48 @@ pub trait Conditional: Send + Sync {
     async fn fail(&mut self) -> Result<StepOutcome, ConditionalError>;
 }
 
-/// What a read quorum answered.
+/// The replies of a read quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replies<T> {
     pub all: Vec<T>,
-    /// Whether what all these replies agree on will be met by every later read: they are those of a write quorum, and
-    /// the rows have no other set of nodes. False when in doubt.
+    /// Whether every later read will see what these replies agree on: they come from a write quorum, and the rows have only one replica set.
+    /// False when in doubt.
     ///
-    /// With `n` copies, read quorum `r = ceil(n / 2)` and write quorum `w = n + 1 - r`: for odd `n` both are
-    /// `(n + 1) / 2`, so replies that agree are proof. For even `n`, `r = w - 1`: the other `n - r = r` nodes are a read
-    /// quorum that may know nothing of it. (`n = 1`: 1, 1. `n = 2`: r 1, w 2. `n = 3`: 2, 2. `n = 5`: 3, 3.) While the
-    /// layout changes, reads move from one set of nodes to another, which may not have it yet.
+    /// With `n` copies, the read quorum is `r = ceil(n / 2)` and the write quorum `w = n + 1 - r`. For odd `n` they are equal, so agreement is
+    /// proof. For even `n`, `r = w - 1`, and the other `r` nodes form a read quorum that may lack the data. During a layout change, reads move
+    /// to another replica set, which may not have it yet.
     pub lasting: bool,
 }
 
 /// An encoded row of one node; `None` if it never had one.
 pub type StoredRow = Option<Vec<u8>>;
 
-/// A quorum read under way.
+/// A quorum read in progress.
 #[async_trait]
 pub trait EarlyRow: Send {
-    /// The first reply there is; it may be stale.
+    /// The first reply, which may be stale.
     async fn first(&mut self) -> Result<StoredRow, StoreError>;
     /// The replies of a read quorum.
     async fn quorum(self: Box<Self>) -> Result<Replies<StoredRow>, StoreError>;
 }
 
-/// See the module's head. `place` is the hash of the rows' partition key.
+/// The storage nodes. `place` is the hash of the rows' partition key.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
-    /// The partition of a place: references to blocks of one partition may travel together.
+    /// The partition of a place: references to blocks of one partition can be batched.
     fn partition_of(&self, place: &Hash) -> u16;
 
-    /// The cluster's layout. A store that is no cluster has none.
+    /// The cluster's layout. `None` for a test store.
     fn layout(&self) -> Option<Arc<ActiveLayout>> {
         None
     }
 
-    /// Whether a capability may be used now. A store that is no cluster has no older members.
+    /// Whether a capability may be used now. A test store has no older members.
     fn require(&self, _capability: Capability) -> Result<(), UpgradeRequired> {
         Ok(())
     }
 
-    /// Whether the cluster is encrypted. Rows are then sealed below this seam, and blocks must be encrypted above it.
+    /// Whether the cluster is encrypted. Rows are then sealed below this interface, and blocks must be encrypted above it.
     fn is_encrypted(&self) -> bool {
         false
     }
@@ -169,7 +168,7 @@ pub trait Store: Send + Sync + 'static {
         !self.is_encrypted()
     }
 
-    /// Writes rows of one partition in one transaction a node.
+    /// Writes rows of one partition in one transaction per node.
     async fn write_rows(
         &self,
         place: Hash,
@@ -207,11 +206,11 @@ pub trait Store: Send + Sync + 'static {
 
     async fn read_counters(&self, partition_key: Vec<u8>) -> Result<Vec<IndexCounters>, StoreError>;
 
-    /// Stores an envelope with a reference row on a write quorum. The envelope may live on behind the answer, for
-    /// nodes that are late. `Conflict` when any node that answered says so.
+    /// Stores an envelope with a reference row on a write quorum. Stragglers may hold the envelope after this returns. `Conflict` if any reply
+    /// reports one.
     async fn put_block(&self, block: Hash, reference: RowBytes, envelope: Bytes) -> Result<(), StoreError>;
 
-    /// As [`Store::put_block`] followed by [`Store::put_rows`], in as little as 1 R (`common/docs/single-block.md`). If the rows are
+    /// As [`Store::put_block`] followed by [`Store::put_rows`], in as little as one round trip (`common/docs/single-block.md`). If the rows are
     /// outdated, the block is stored, and a retry needs a new version id.
     async fn put_with_block(
         &self,
@@ -226,13 +225,13 @@ pub trait Store: Send + Sync + 'static {
         self.put_rows(rows.place, rows.stamp, rows.write.rows, rows.write.events).await
     }
 
-    /// Whether one node keeps everything: then [`Store::put_whole`] is worth trying.
+    /// Whether one node stores everything, so that [`Store::put_whole`] is worth trying.
     fn is_one_node(&self) -> bool {
         false
     }
 
-    /// Stores an envelope with a reference row, and rows of the partition at `place`, as one. 1 R. `None`: that can't be done here;
-    /// then nothing is written, as when they are outdated.
+    /// Atomically stores an envelope, its reference row and rows of the partition at `place`. One round trip. `None` if that is unsupported.
+    /// Nothing is written then, nor if the rows are outdated.
     async fn put_whole(
         &self,
         _place: Hash,
@@ -244,7 +243,7 @@ pub trait Store: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// The round trip to the nodes that reading or writing `block` waits for. A store that is no cluster has no distance.
+    /// The round trip to the nodes that reading or writing `block` waits for. `None` for a test store.
     fn round_trip(&self, _block: &Hash, _direction: Direction) -> Option<Duration> {
         None
     }
@@ -259,8 +258,8 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
-    /// Adds references to blocks of one partition, on a write quorum. Returns the blocks that must be put again before anything relies on
-    /// the references. `Conflict` when any node that answered says so.
+    /// Adds references to blocks of one partition, on a write quorum. Returns the blocks that must be put again before anything relies on the
+    /// references. `Conflict` if any reply reports one.
     async fn refer_blocks(
         &self,
         place: Hash,
@@ -291,7 +290,6 @@ pub trait Store: Send + Sync + 'static {
         if range.end <= plain.len() { Ok(plain.slice(range)) } else { Err(short()) }
     }
 
-    /// The items of K2V.
     fn k2v(&self) -> &dyn K2vStore;
 
     fn feeds(&self) -> &dyn FeedStore;

@@ -1,4 +1,4 @@
-//! The [`Store`] of offline reads: it reads from the replicas that can be reached, even if they are no quorum, and refuses all else.
+//! The [`Store`] of offline reads: it reads from the replicas that can be reached, even if they are not a quorum, and refuses all else.
 //!
 //! No write passes it, so stale rows cannot cause one: neither a client's, nor a read repair or a write-back.
 

@@ -1,9 +1,9 @@
-//! Why ACME failed, in words for the log and for `hayloft status`.
+//! ACME errors, worded for the log and for `hayloft status`.
 
 use instant_acme::Problem;
 use std::path::PathBuf;
 
-/// Characters that are kept of a text from the CA.
+/// Text from the CA is truncated to this many characters.
 const MAX_TEXT: usize = 600;
 
 /// Why no certificate could be obtained or stored.
@@ -76,7 +76,7 @@ pub(super) fn describe(problem: &Problem) -> String {
     printable(format!("{} ({})", details.join("; "), kind(problem)).trim())
 }
 
-/// Makes a text from the network fit for one line of a log or a terminal.
+/// Sanitizes text from the network for one line of a log or terminal.
 pub(super) fn printable(text: &str) -> String {
     text.chars().take(MAX_TEXT).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

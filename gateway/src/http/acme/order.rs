@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_mins(5);
-/// Failed steps that one attempt repeats.
+/// The limit on step retries in one attempt.
 const MAX_REPEATS: u32 = 20;
 const POLL: BackOff = BackOff { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
 const MAX_POLL_WAIT: Duration = Duration::from_mins(1);
@@ -145,7 +145,7 @@ impl<'a> Attempt<'a> {
     }
 }
 
-/// Publishes a challenge certificate for each name that needs validation, and asks the CA to look.
+/// Publishes a challenge certificate for each name that needs validation, and asks the CA to validate it.
 async fn answer_challenges(
     order: &mut Order,
     resolver: &Resolver,

@@ -1,6 +1,6 @@
-//! Carries the ACME library's requests over the gateway's HTTP client.
+//! Sends the ACME library's requests through the gateway's HTTP client.
 //!
-//! It also keeps from the library two inputs on which that panics: an invalid `newNonce` URL and a huge `Retry-After`.
+//! It also filters two inputs on which the library panics: an invalid `newNonce` URL and a huge `Retry-After`.
 
 use super::error::{AcmeError, printable};
 use crate::http::body::ResponseBody;
