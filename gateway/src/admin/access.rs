@@ -39,7 +39,7 @@ fn rights_of(key: &KeyRow, bucket: BucketId) -> Permissions {
     key.buckets.get(&bucket).map(|rights| rights.value).unwrap_or_default()
 }
 
-/// A bucket as a caller without rights finds it.
+/// The bucket's access rules, for a caller with no key rights.
 fn caller_access(row: &BucketRow, settings: &Settings) -> Result<CallerAccess, DomainError> {
     let bucket = Arc::new(Bucket { name: row.id.to_string(), row: row.clone() });
     Ok(CallerAccess { bucket, given: Permissions::default(), rules: settings.rules()? })
@@ -65,8 +65,8 @@ fn no_access(summary: &str) -> EffectiveAccess {
     EffectiveAccess { grants: Vec::new(), summary: summary.to_owned() }
 }
 
-/// Grants in words. Operations with the same restrictions share a clause, where the restrictions come first: after a list,
-/// they would seem to apply to its last item only.
+/// Describes grants as text. Operations with the same restrictions form one clause, with the restrictions first: after a list, they would seem
+/// to apply to its last item only.
 fn summary(grants: &[AccessGrant]) -> String {
     let mut clauses: Vec<(Vec<&str>, (String, &str))> = Vec::new();
     for grant in grants {

@@ -21,22 +21,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two announcements. It divides [`STEP`], so that each falls into one sample.
+/// The announcement interval. It divides [`STEP`], so that each announcement falls into one sample.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
-/// Between a gateway's announcements to all nodes while it has no traffic, in a cluster in which readers ask every node.
+/// The interval at which an idle gateway announces itself to all nodes, in a cluster where readers ask every node.
 const IDLE_INTERVAL: Duration = Duration::from_mins(2);
 /// The same in a larger cluster, where any node's entry must stay younger than that of a gateway that is down.
 const IDLE_INTERVAL_LARGE: Duration = Duration::from_secs(15);
-/// For one call to a node.
+/// The timeout of one call to a node.
 pub(super) const DEADLINE: Duration = Duration::from_secs(2);
 /// Samples in an announcement: the current one, and the previous one in case an announcement was lost.
 const ANNOUNCED_SAMPLES: u64 = 2;
 /// Nodes whose directories are read. All have the same entries, except after a restart or a network failure.
 const NODES_READ: usize = 3;
 
-/// See the module's head.
 pub struct Announcer {
-    /// With the cluster's time, so that the samples of all gateways align.
+    /// Uses the cluster's time, so that the samples of all gateways align.
     env: Env,
     membership: Arc<Membership>,
     info: GatewayInfo,
@@ -140,7 +139,7 @@ impl Announcer {
         *reached = Reached { nodes: nodes.collect(), rounds_ago: 0 };
     }
 
-    /// Then the cluster secret must not be retired, whichever nodes the retiring gateway reaches.
+    /// If so, the cluster secret must not be retired, whichever nodes the retiring gateway reaches.
     fn is_outside_roster(&self) -> bool {
         let roster = self.membership.cluster().pool().trust().roster();
         roster.is_some_and(|roster| roster.member(self.info.id).is_none())

@@ -13,7 +13,7 @@ use hayloft_proto::message::membership::{BandwidthReport, GatewayRecord, ReadBan
 use hayloft_proto::transport::body::Body;
 use std::collections::BTreeMap;
 
-/// What the members say of their traffic.
+/// The members' bandwidth reports.
 pub(super) struct Reports {
     nodes: BTreeMap<NodeId, BandwidthReport>,
     gateways: Vec<GatewayRecord>,

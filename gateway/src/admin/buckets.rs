@@ -239,7 +239,7 @@ impl Admin {
     async fn set_setting(&self, id: BucketId, name: &str, value: &Value) -> Result<(), AdminError> {
         let kind = match Kind::named(name) {
             Some(kind) => kind,
-            // It is not set, and can't be.
+            // An unknown setting is never set, so there is nothing to delete.
             None if value.is_null() => return Ok(()),
             None => return Err(AdminError::bad(format!("there is no bucket setting `{name}`"))),
         };
@@ -271,7 +271,7 @@ impl Admin {
         Ok(())
     }
 
-    /// Makes a bucket a website that everybody may read, or takes that back.
+    /// Enables or disables website hosting, together with public read access.
     async fn set_website(&self, id: BucketId, access: &WebsiteAccess) -> Result<(), AdminError> {
         let row = self.gateway.control.bucket_row(id).await?;
         let shown = self.shown_bucket(id).await?;

@@ -182,7 +182,7 @@ fn shorten(text: String) -> String {
 }
 
 impl Admin {
-    /// Says what a call is about to change. Call it first: what is deleted has no name afterwards.
+    /// Describes what a call will change. Must run before the change, because a deleted item has no name.
     pub(super) async fn change(&self, endpoint: Endpoint, call: &Call) -> Option<String> {
         if is_read_only(endpoint) {
             return None;

@@ -1,4 +1,4 @@
-//! `GET /check?domain=`: whether a web server in front may get a certificate for a domain. It asks before it does so.
+//! `GET /check?domain=`: a reverse proxy asks this before it obtains a certificate for a domain (on-demand TLS).
 
 use super::{Admin, AdminError, response};
 use crate::data::DomainError;
@@ -10,7 +10,7 @@ use hayloft_common::schema::setting::Website;
 use http::{Response, StatusCode};
 
 impl Admin {
-    /// For a bucket below S3's domain; for a bucket with a website, below the websites' domain or by its bare name.
+    /// Accepts a bucket under the S3 root domain, and a website bucket under the web root domain or by its bare name.
     pub(super) async fn check_domain(&self, query: &str) -> Result<Response<ResponseBody>, AdminError> {
         let query = Query::parse(query).unwrap_or_default();
         let domain =

@@ -11,7 +11,7 @@ use hayloft_proto::transport::body::Body;
 use http::StatusCode;
 use std::time::Duration;
 
-/// For a node's own account of itself.
+/// The timeout of a node's status request.
 const STATUS_DEADLINE: Duration = Duration::from_secs(3);
 
 impl Admin {
@@ -22,7 +22,7 @@ impl Admin {
     }
 
     pub(super) async fn cluster_status(&self) -> Result<ClusterStatus, AdminError> {
-        // Whoever asks wants to know how it is now; if nobody answers, what is known is still worth showing.
+        // Refreshes the membership first. If no node answers, the last known state is shown.
         self.membership.round().await;
         let ((), reports) = futures::future::join(self.monitor.poll_nodes(), self.bandwidth_reports()).await;
         let facts = self.monitor.facts();

@@ -44,7 +44,7 @@ fn roster_prerequisites(roster: Option<&Roster>) -> Vec<NextStep> {
     steps
 }
 
-/// Refuses what was signed for another key state than the cluster's.
+/// Refuses a roster that was signed for a key state other than the cluster's.
 fn check_key_order(before: Option<&Roster>, after: &Roster) -> Result<(), AdminError> {
     let keys: KeyState = before.map(Roster::key_state).unwrap_or_default();
     let refuse = |text: &str| Err(AdminError::new(StatusCode::CONFLICT, "KeysChanged", text));
@@ -71,7 +71,7 @@ impl Admin {
         if call.query.get("recheck") == Some("true") {
             self.monitor.recheck_encryption();
         }
-        // Another gateway may have changed the keys. If no node answers, what is known is still worth showing.
+        // Another gateway may have changed the keys. If no node answers, the last known state is shown.
         self.membership.round().await;
         let facts = self.monitor.facts();
         if facts.is_recovering {
@@ -106,7 +106,7 @@ impl Admin {
         upgrade.into_iter().chain(roster_prerequisites(roster)).collect()
     }
 
-    /// A roster entry cannot be taken back, so every import passes here first.
+    /// A roster entry cannot be undone, so every import is checked here first.
     pub(super) fn check_key_change(&self, before: Option<&Roster>, after: &Roster) -> Result<(), AdminError> {
         check_key_order(before, after)?;
         if !after.key_state().is_encrypted() || before.is_some_and(|roster| roster.key_state().is_encrypted())

@@ -24,7 +24,7 @@ pub(super) struct Watched {
     layout: Option<(u64, Phase)>,
 }
 
-/// A problem's text without its figures and their units, which change while it lasts.
+/// A problem's text without its numbers and their units, which change while it lasts.
 pub(super) fn gist(problem: &str) -> String {
     const UNITS: [&str; 12] = ["B", "kB", "MB", "GB", "TB", "PB", "EB", "s", "min", "h", "days", "years"];
     let is_figure = |word: &&str| {

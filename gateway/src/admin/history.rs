@@ -1,4 +1,4 @@
-//! How a change of the layout goes on: which versions are alive, and what the present phase waits for.
+//! The progress of a layout change: the live versions, and what the current phase waits for.
 
 use super::{Admin, AdminError};
 use hayloft_common::id::NodeId;
@@ -9,8 +9,7 @@ use hayloft_proto::admin::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Nodes silent for so long are not waited for if no quorum needs them: what storage nodes decide by, unless they are
-/// configured otherwise.
+/// A node silent for this long is not waited for, unless a quorum needs it. This matches the storage nodes' default.
 const DOWN_AFTER: Duration = Duration::from_mins(1);
 
 impl Admin {
@@ -44,7 +43,7 @@ impl Admin {
         self.machine_name(node).or_else(hostname)
     }
 
-    /// A node's name for people.
+    /// A node's display name.
     pub(super) fn name_of(&self, node: NodeId) -> String {
         let id = node.short();
         self.hostname_of(node).map_or(id.clone(), |hostname| format!("{hostname} ({id})"))
@@ -57,12 +56,12 @@ struct Heard {
     hostname: Option<String>,
     /// Connected now.
     is_up: bool,
-    /// Silent for so long that it is not waited for where it can be done without.
+    /// Silent for so long that a change waits for it only if a quorum needs it.
     is_down: bool,
     secs_ago: Option<u64>,
 }
 
-/// The answer, from the layout in force, what the nodes tell of themselves, and what was heard of them.
+/// Builds the response from the active layout, the nodes' reported progress and their connection state.
 fn history(layout: &ActiveLayout, acks: &Acks, heard: &BTreeMap<NodeId, Heard>) -> ClusterLayoutHistory {
     let trackers: BTreeMap<NodeId, LayoutTracker> =
         heard.keys().map(|node| (*node, tracker(layout, acks, *node))).collect();
@@ -91,7 +90,7 @@ fn version(layout: &Layout, status: LayoutVersionStatus) -> LayoutVersion {
     }
 }
 
-/// A node that is not at this epoch may act upon the old version still.
+/// A node that has not reached this epoch may still use the old version.
 fn tracker(layout: &ActiveLayout, acks: &Acks, node: NodeId) -> LayoutTracker {
     let progress = acks.get(&node).copied().unwrap_or_default();
     let (old, current) = (layout.current.version.saturating_sub(1), layout.current.version);
@@ -107,7 +106,7 @@ fn nodes(layout: &ActiveLayout, acks: &Acks, heard: &BTreeMap<NodeId, Heard>) ->
     let waits: BTreeSet<NodeId> = waits_for(layout, acks).into_iter().map(|wait| wait.node).collect();
     let down: BTreeSet<NodeId> =
         heard.iter().filter(|(_, heard)| heard.is_down).map(|(node, _)| *node).collect();
-    // Nodes that are down hold a phase up only where a quorum could notice.
+    // Nodes that are down block a phase only if skipping them would put a quorum at risk.
     let down_matter = risk(layout, acks, &down) > 0;
     let mut to_sync: BTreeMap<NodeId, usize> = BTreeMap::new();
     for partition in layout.changed_partitions() {
@@ -118,7 +117,7 @@ fn nodes(layout: &ActiveLayout, acks: &Acks, heard: &BTreeMap<NodeId, Heard>) ->
     let row = |(node, heard): (&NodeId, &Heard)| {
         let progress = acks.get(node);
         let synced = progress.is_some_and(|progress| progress.synced >= layout.current.version);
-        // What it told before it knew of this change is about another one.
+        // Progress from an earlier epoch refers to another change.
         let told = progress.filter(|progress| progress.epoch >= layout.epoch);
         LayoutNodeProgress {
             id: *node,
@@ -155,7 +154,7 @@ mod tests {
         compute(Some(previous), &roles, &PARAMETERS, 4).unwrap().0
     }
 
-    /// From nodes 1, 2, 3 to 2, 3, 4; and 1, 2, 3 waiting.
+    /// A change from nodes 1, 2, 3 to 2, 3, 4, with 1, 2, 3 queued.
     fn moving() -> ActiveLayout {
         let empty = ActiveLayout::empty(PARAMETERS, 4);
         let first = empty.introduce(layout(&empty.current, &[1, 2, 3])).unwrap();

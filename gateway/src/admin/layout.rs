@@ -1,4 +1,4 @@
-//! The layout: look, stage, preview, apply, unblock. What is shown is the newest version, queued or not.
+//! The layout endpoints: show, stage, preview, apply and skip dead nodes. They show the newest version, even if queued.
 
 mod peak;
 
@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// The age up to which reports of nodes are used to estimate the space that a change needs.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(1);
-/// Longest time to count what is stored, for an estimate.
+/// The timeout for counting the stored bytes, for an estimate.
 const COUNT_DEADLINE: Duration = Duration::from_secs(5);
 
 impl Admin {
@@ -217,7 +217,7 @@ impl Admin {
         })
     }
 
-    /// The computation explained, and what it makes move.
+    /// Explains the computed layout and how much data it moves.
     async fn explain(&self, before: &Layout, next: &Layout, explanation: &Explanation) -> Vec<String> {
         let mut lines = explanation.lines.clone();
         if !before.is_empty() {
@@ -243,8 +243,7 @@ impl Admin {
         lines
     }
 
-    /// What all objects and unfinished uploads take, each counted once, as clients count it. None if it can't be told
-    /// soon: it is for an estimate only.
+    /// The logical size of all objects and unfinished uploads. `None` if counting fails or times out, since it is only for an estimate.
     async fn stored_bytes(&self) -> Option<u64> {
         let stored = tokio::time::timeout(COUNT_DEADLINE, self.monitor.count()).await.ok()?.ok()?;
         Some(stored.bytes.saturating_add(stored.upload_bytes))
@@ -282,7 +281,7 @@ fn majority_warning(roles: &BTreeMap<NodeId, Role>) -> Option<String> {
     ))
 }
 
-/// Lines on the copies that a change makes and drops.
+/// Describes the copies that a change makes and drops.
 fn moves(before: &Layout, next: &Layout, moved: usize, stored: Option<u64>) -> Vec<String> {
     let mut lines = Vec::new();
     let (was, is) = (before.parameters.replication_factor, next.parameters.replication_factor);
@@ -312,7 +311,7 @@ fn moves(before: &Layout, next: &Layout, moved: usize, stored: Option<u64>) -> V
     lines
 }
 
-/// A node must be of the layout, staged, or given whole; a role needs a zone and a capacity.
+/// A node to remove must be in the layout or staged. A role needs a zone and a capacity.
 fn check_change(
     newest: &Layout,
     staged: &StagedChanges,
@@ -373,7 +372,7 @@ fn check_parameters(now: Parameters, wanted: LayoutParameters) -> Result<Paramet
     Ok(Parameters { replication_factor, zone_redundancy, coding: wanted.coding.unwrap_or(now.coding) })
 }
 
-/// A layout with staged changes, in the interface's shape.
+/// A layout with staged changes, as the admin API returns it.
 fn shown(layout: &Layout, staged: &StagedChanges) -> ClusterLayout {
     let stored = layout.partition_counts();
     let roles = layout.roles.iter().map(|(id, role)| {

@@ -1,11 +1,9 @@
-//! What operators want of the layout: stage changes, compute what they give, apply them, skip dead nodes
-//! (`common/docs/design.md`, "Layout").
+//! Layout operations for operators: stage changes, compute the result, apply it, and skip dead nodes (`common/docs/design.md`, "Layout").
 //!
-//! The pure parts (the computation, what may follow what) are in `common::layout`, the agreement among the storage
-//! nodes in `proto::membership::layout_consensus`. A layout that is applied is introduced, or queued behind the change under way; the storage
-//! nodes carry it on from there. Guarantee: of several that apply a version, whatever they computed, at most one is
-//! told that it was its own. An epoch lost to a storage node that only carries the change on is no conflict: the
-//! same is tried again on top of it.
+//! The computation and the valid transitions are in `common::layout`; consensus among the storage nodes is in
+//! `proto::membership::layout_consensus`. An applied layout is introduced, or queued behind the change in progress, and the storage nodes
+//! continue from there. If several callers apply the same version, at most one succeeds, whatever they computed. Losing an epoch to a storage
+//! node that only advances the change is not a conflict: the operation is retried on top of it.
 
 use hayloft_common::capability::{Capability, OldMember, Release, UpgradeRequired, list_members};
 use hayloft_common::config::size::human_size;
@@ -29,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For one call of the procedure.
+/// The timeout of one call to a node.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// A layout of up to this many nodes and 256 partitions takes milliseconds, so it is computed on the request's thread.
 const MAX_INLINE_NODES: usize = 32;
@@ -91,13 +89,12 @@ pub struct Plan {
     pub explanation: Explanation,
 }
 
-/// A layout that was applied.
 pub struct Applied {
     pub layout: Layout,
-    /// The one that it follows.
+    /// The preceding layout.
     pub previous: Layout,
     pub explanation: Explanation,
-    /// All of the state right after.
+    /// The whole layout state right after the change.
     pub active: ActiveLayout,
 }
 
@@ -130,7 +127,7 @@ impl LayoutManager {
         self.membership.cluster()
     }
 
-    /// The layout in force and the staged changes, asked of the storage nodes now.
+    /// Fetches the active layout and the staged changes from the storage nodes.
     pub async fn current(&self) -> Result<(Arc<ActiveLayout>, StagedChanges), ApplyError> {
         if !self.membership.round().await {
             let detail = "no storage node is reachable; check `storage_peers` and the network".into();
@@ -155,7 +152,7 @@ impl LayoutManager {
         Ok((layout, self.membership.staged()))
     }
 
-    /// Gives the staged changes to all storage nodes; at least one has to keep them.
+    /// Sends the staged changes to all storage nodes. At least one must accept them.
     async fn send_staged(&self, staged: &StagedChanges) -> Result<(), ApplyError> {
         let message = StageChanges { staged: staged.clone() };
         let nodes = self.membership.peers().into_iter().map(|peer| peer.id).collect();
@@ -210,7 +207,7 @@ impl LayoutManager {
         self.apply_if(version, |_, _| Ok(())).await
     }
 
-    /// As [`Self::apply`], unless `check` refuses the computed layout, which it gets after the state that it would follow.
+    /// As [`Self::apply`], unless `check` refuses. It is given the current state and the computed layout.
     pub async fn apply_if(
         &self,
         version: u64,
@@ -221,7 +218,7 @@ impl LayoutManager {
         if version != next {
             return Err(ApplyError::WrongVersion { asked: version, next });
         }
-        // What is staged from now on was not seen here, and stays staged.
+        // Changes staged after this stamp are not part of this layout, and stay staged.
         let cleared = self.clock.above(staged.floor());
         let Plan { mut layout, explanation } = self.plan(&before, &staged).await?;
         layout.applied_by = self.env.random_u64();
@@ -243,7 +240,7 @@ impl LayoutManager {
         let active = match agreed {
             Ok(active) => active,
             Err(error) => {
-                // It may have been decided and moved on from before this gateway could tell.
+                // The layout may have been decided, and the epoch advanced, before this gateway learned the outcome.
                 let now = self.cluster().layout();
                 let known = now.old.iter().chain([&now.current]).chain(&now.queued);
                 if !known.into_iter().any(|known| *known == layout) {
@@ -260,7 +257,7 @@ impl LayoutManager {
         Ok(Applied { layout, previous, explanation, active })
     }
 
-    /// A node that gets a role must be known, or nobody could reach it.
+    /// A node that gets a role must have a known address, or it would be unreachable.
     fn check_nodes(&self, before: &ActiveLayout, next: &Layout) -> Result<(), ApplyError> {
         let known: BTreeSet<NodeId> = self.membership.peers().into_iter().map(|peer| peer.id).collect();
         let has_role = |node: &NodeId| !before.is_empty() && before.newest().roles.contains_key(node);
@@ -323,8 +320,8 @@ impl LayoutManager {
         }
     }
 
-    /// Stops waiting for the nodes that can't be reached, in the change to `version` that is under way. If that may lose acknowledged
-    /// writes, it is done only when `allow_missing_data`.
+    /// Stops waiting for unreachable nodes in the current change to `version`. If that may lose acknowledged writes, it requires
+    /// `allow_missing_data`.
     pub async fn skip_dead(
         &self,
         version: u64,

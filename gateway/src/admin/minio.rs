@@ -1,6 +1,6 @@
 //! MinIO's own paths on the S3 port: its health URLs are answered, and its admin API is refused by name.
 //!
-//! These paths can also name objects of a bucket called `minio` or `health`. Such a bucket comes first.
+//! These paths can also name objects of a bucket called `minio` or `health`. Such a bucket takes precedence.
 
 use crate::admin::health::Monitor;
 use crate::api::pipeline::host_of;

@@ -1,7 +1,7 @@
-//! The admin interface, version 2: what the `hayloft` command and consoles call.
+//! The admin API, version 2, which the `hayloft` command and consoles call.
 //!
-//! Its shapes are `proto::admin`'s. Every answer of 400 or more has a JSON body that says what is wrong. This is the
-//! one API that looks at nodes, through [`crate::admin::layout_changes`] and the membership; keys and buckets go through the domain.
+//! Its types are in `proto::admin`. Every response with status 400 or above has a JSON error body. It is the only API that deals with nodes,
+//! through [`crate::admin::layout_changes`] and the membership; keys and buckets go through `data`.
 
 mod access;
 mod alerts;
@@ -73,7 +73,7 @@ pub struct Admin {
     pub metrics: Arc<Metrics>,
     pub region: String,
     pub access: ArcSwap<Access>,
-    /// Of the ports that clients use.
+    /// The TLS state of the client ports.
     pub tls: Option<Arc<Tls>>,
     pub domains: Domains,
     pub monitor: Arc<health::Monitor>,
@@ -102,14 +102,14 @@ impl From<&GatewayAdmin> for Access {
     }
 }
 
-/// Why a request fails: status, code for programs, text for people.
+/// A failed request: the status, a machine-readable code and a message.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct AdminError {
     status: StatusCode,
     code: &'static str,
     message: String,
-    /// Where a document of the request is wrong.
+    /// The location of the error in a document of the request.
     location: Option<String>,
 }
 
@@ -147,7 +147,7 @@ impl From<DomainError> for AdminError {
             E::NoSuchKeyId { .. } => (StatusCode::NOT_FOUND, "NoSuchAccessKey"),
             E::NoSuchBucket { .. } => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             E::KeyExists { .. } => (StatusCode::CONFLICT, "KeyAlreadyExists"),
-            // The domain's words are for an access key; an operator owns no bucket.
+            // The messages of `data` address an access key, but an operator owns no bucket.
             E::BucketAlreadyExists { name } | E::BucketAlreadyOwnedByYou { name } => {
                 let text = format!("a bucket named `{name}` already exists: use it, or choose another name");
                 return Self::new(StatusCode::CONFLICT, "BucketAlreadyExists", text);
@@ -208,7 +208,6 @@ impl From<ApplyError> for AdminError {
     }
 }
 
-/// A parsed request.
 struct Call {
     query: Query,
     body: Bytes,
@@ -221,7 +220,7 @@ impl Call {
         strict::read(&self.body).map_err(AdminError::bad)
     }
 
-    /// A query parameter that must be there.
+    /// A required query parameter.
     fn need(&self, name: &str) -> Result<&str, AdminError> {
         self.query
             .get(name)

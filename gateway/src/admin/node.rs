@@ -1,4 +1,4 @@
-//! Nodes one by one, and all of them added up.
+//! Information and statistics of single nodes, and of the whole cluster.
 
 use super::health::{assess, usable_metadata};
 use super::operate::Named;
@@ -52,7 +52,7 @@ impl Admin {
         Ok(out)
     }
 
-    /// What holds for every running member, including this gateway.
+    /// The fields common to every running member, including this gateway.
     fn common_info(&self, node_id: NodeId) -> NodeInfo {
         NodeInfo {
             node_id,
@@ -134,7 +134,7 @@ impl Admin {
         })
     }
 
-    /// Nodes find one another; this says for each whether it is found.
+    /// Dials each address and reports whether the expected node answered. Gossip does the rest of discovery.
     pub(super) async fn connect_nodes(&self, wanted: Vec<String>) -> Vec<ConnectionResult> {
         let pool = self.membership.cluster().pool();
         let dial = |wanted: String| async move {

@@ -1,4 +1,4 @@
-//! Objects: what is stored of one, and what is done with many at once.
+//! Object endpoints: inspection, point-in-time restore, snapshots and cleanup of uploads.
 
 use super::buckets::bucket_id;
 use super::{Admin, AdminError, Call};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl Admin {
-    /// Makes objects what they were at a moment.
+    /// Restores objects to their state at a point in time.
     pub(super) async fn restore_objects(
         &self,
         request: RestoreObjects,
@@ -50,7 +50,7 @@ impl Admin {
         })
     }
 
-    /// A moment in the words of people: a date, or how long ago.
+    /// Parses a point in time: a date, or a duration before now.
     fn moment(&self, text: &str) -> Result<u64, AdminError> {
         let now_ms = self.now_ms();
         let ago = |ago: Duration| now_ms.saturating_sub(ago.as_millis() as u64);
@@ -96,7 +96,7 @@ impl Admin {
         Ok(json!({}))
     }
 
-    /// Aborts uploads that nobody has completed for so long.
+    /// Aborts incomplete uploads older than the given age.
     pub(super) async fn cleanup_uploads(
         &self,
         request: CleanupIncompleteUploads,
@@ -106,7 +106,7 @@ impl Admin {
         Ok(CleanedUploads { uploads_deleted: self.gateway.objects.abort_older(&bucket, before).await? })
     }
 
-    /// What is stored of an object, without any key.
+    /// Describes how an object is stored, without revealing any key.
     pub(super) async fn inspect_object(&self, call: &Call) -> Result<InspectedObject, AdminError> {
         let (id, key) = (bucket_id(call.need("bucketId")?)?, call.need("key")?);
         let bucket = self.stored_bucket(id).await?;

@@ -1,4 +1,4 @@
-//! What concerns single nodes: passed on to them, all at once, and their answers gathered.
+//! Per-node endpoints: forwards a request to the nodes concurrently and collects their responses.
 
 use super::search::ambiguous;
 use super::{Admin, AdminError, Call};
@@ -26,15 +26,15 @@ const DEADLINE: Duration = Duration::from_secs(30);
 /// A snapshot copies the whole metadata.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_mins(30);
 
-/// Whom `?node=` names.
+/// The target of `?node=`.
 pub(super) enum Named {
-    /// The gateway that is asked.
+    /// This gateway.
     Gateway,
     Nodes(Vec<NodeId>),
 }
 
 impl Admin {
-    /// As [`Admin::nodes`], for what a gateway can also say of itself. `self` is the gateway only while no storage node answers:
+    /// As [`Admin::nodes`], for endpoints that a gateway can also answer for itself. `self` is the gateway only while no storage node answers:
     /// clients pass the id on to other endpoints and other gateways, and only a storage node's is valid in all of them.
     pub(super) fn named(&self, call: &Call) -> Result<Named, AdminError> {
         match (call.query.get("node"), self.nodes(call)) {
@@ -48,9 +48,9 @@ impl Admin {
         text.parse::<NodeId>().is_ok_and(|id| id == self.membership.cluster().pool().local_id())
     }
 
-    /// The nodes that `?node=` names: an id or its beginning, a machine or host name, or `*` (also if it is left out) for all of
-    /// the layout and those without a role that are up: one that was replaced and is gone is not asked. `self` is the storage node
-    /// that is nearest to this gateway, which has nothing of its own.
+    /// The nodes that `?node=` selects: an id or its prefix, a machine or host name, or `*` (the default). `*` is all nodes of the layout plus
+    /// connected nodes without a role, so a replaced node that is gone is not asked. `self` is the storage node nearest to this gateway, which
+    /// stores nothing itself.
     pub(super) fn nodes(&self, call: &Call) -> Result<Vec<NodeId>, AdminError> {
         let mut known: BTreeMap<NodeId, String> =
             self.membership.peers().into_iter().map(|peer| (peer.id, peer.hostname)).collect();
@@ -248,7 +248,7 @@ impl Admin {
         self.ask(call, retry, DEADLINE, |count| Retried { count }).await
     }
 
-    /// Gives up blocks that are lost for good: deletes every object version that needs one of them. A version that a lock or
+    /// Purges permanently lost blocks: deletes every object version that needs one of them. A version that a lock or
     /// snapshot protects is kept, and its loss is acknowledged.
     pub(super) async fn purge_blocks(&self, call: &Call) -> Result<PurgedBlocks, AdminError> {
         let blocks: BTreeSet<Hash> = call.json()?;
@@ -287,7 +287,7 @@ impl Admin {
         let length = Length { expected: DEFAULT_BLOCK_SIZE, max: 2 * MAX_BLOCK_SIZE };
         let cluster = self.membership.cluster();
         let layout = cluster.layout();
-        // A former replica may be offering the block, and the present ones not have fetched it yet.
+        // A former replica may still have a block that the current ones have not fetched yet.
         let partition = layout.partition_of_key(hash.as_bytes());
         let others: Vec<NodeId> =
             connected.iter().copied().filter(|id| !layout.holds(*id, partition)).collect();
@@ -333,7 +333,7 @@ impl Admin {
     }
 }
 
-/// `loss` is that of giving up the node, which does not serve `waiting` partitions.
+/// `loss` is what abandoning the node would lose; `waiting` is the number of partitions that it does not serve.
 fn trust_preview(waiting: usize, loss: Loss) -> MetadataTrustPreview {
     let [at_risk, rows, recent_writes, blocks] =
         [loss.affected, loss.rows, loss.recent_writes, loss.blocks].map(|count| count.min(waiting));
@@ -376,7 +376,7 @@ fn details(info: wire::BlockInfo) -> BlockDetails {
     }
 }
 
-/// Workers as the interface shows them; a worker's id is its place in the node's list.
+/// Converts workers to the API's type. A worker's id is its index in the node's list.
 fn shown(workers: Vec<wire::WorkerInfo>) -> Vec<Worker> {
     let show = |(id, worker): (u64, wire::WorkerInfo)| Worker {
         id,

@@ -9,7 +9,7 @@ use http::{HeaderMap, Response};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// Reads a request's body, and names what is not known in it.
+/// Parses a request body, and rejects unknown fields by name.
 pub(super) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     let mut unknown = Vec::new();
     let mut json = serde_json::Deserializer::from_slice(body);
@@ -22,7 +22,7 @@ pub(super) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     }
 }
 
-/// Whether a client may refuse fields of our own: generated ones say what they are; others can say `extended=false`.
+/// Whether to omit extension fields: generated clients are recognized by user agent; others can send `extended=false`.
 pub(super) fn wants_only_known(headers: &HeaderMap, query: &Query) -> bool {
     let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
     match query.get("extended") {

@@ -1,13 +1,13 @@
-//! Polls the storage nodes in the background, so that `/health` and `/metrics` wait for nobody, and logs what changes as events.
+//! Polls the storage nodes in the background, so that `/health` and `/metrics` wait for no node, and logs what changes as events.
 
 use super::Admin;
 use super::events::Watched;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two polls, unless the cluster is idle.
+/// The poll interval, unless the cluster is idle.
 const INTERVAL: Duration = Duration::from_secs(4);
-/// Events among which the last one about a problem is looked for.
+/// How many recent events are searched for unresolved problems.
 const KNOWN_EVENTS: usize = 500;
 
 impl Admin {
@@ -34,7 +34,7 @@ impl Admin {
             Some(watched) => watched,
             None => match self.gateway.events.list(&self.gateway.items, None, KNOWN_EVENTS).await {
                 Ok(events) => {
-                    // The cluster answers for the first time: the first scrape is to have a figure.
+                    // The cluster has answered for the first time. Count now, so that the first scrape has a value.
                     self.monitor.count_for_metrics();
                     watched.insert(Watched::of(&events))
                 }

@@ -64,7 +64,7 @@ impl Background {
         }
     }
 
-    /// Queues blocks for the resync worker to look at, durably, and wakes it.
+    /// Durably queues blocks for the resync worker to check, and wakes it.
     pub async fn check_blocks(&self, blocks: &[Hash]) -> Result<(), RpcError> {
         if !blocks.is_empty() {
             self.queue_blocks(blocks, |block| Work::CheckBlock { block }).await?;
@@ -99,7 +99,7 @@ impl Background {
         }
     }
 
-    /// Asks for a round of a worker now, and wakes it.
+    /// Requests a round of a worker now, and wakes it.
     pub async fn ask_for_round(&self, worker: &'static str) -> Result<(), WorkerError> {
         let now_ms = self.node.env.wall_millis();
         self.block_work.change_round(&self.node, worker, |round| round.ask(now_ms)).await?;

@@ -7,7 +7,7 @@ use crate::tables::TablesError;
 use hayloft_common::fragment::FragmentError;
 use hayloft_proto::error::RpcError;
 
-/// A failed step. It is counted, shown, and tried again after a pause.
+/// A failed step. It is counted, reported, and retried after a pause.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
     #[error(transparent)]
@@ -29,7 +29,7 @@ pub enum WorkerError {
 }
 
 impl WorkerError {
-    /// Whether it only says that the layout moves, or that a peer is not there: it passes by itself.
+    /// Whether the error resolves by itself, as with a layout change or an unreachable peer.
     pub(super) fn is_transient(&self) -> bool {
         match self {
             Self::Commit(CommitError::StaleEpoch | CommitError::Stopped) => true,

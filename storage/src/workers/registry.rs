@@ -10,12 +10,12 @@ use tokio::sync::Notify;
 /// Highest tranquility: while the node is in use, sleep this many times as long as the work took.
 const MAX_TRANQUILITY: u32 = 100;
 
-/// What a worker says of itself while it works.
+/// The status that a worker reports.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
-    /// Done and all of the present round, in the worker's own unit (blocks, partitions, bytes).
+    /// Done and total of the current round, in the worker's own unit (blocks, partitions, bytes).
     pub progress: Option<(u64, u64)>,
-    /// Waiting to be done, if known.
+    /// The queue length, if known.
     pub queue: Option<u64>,
     /// Items and bytes done since the node started.
     pub items: u64,
@@ -31,17 +31,17 @@ pub struct Status {
     pub busy: bool,
 }
 
-/// A worker's way to say how far it is.
+/// The handle through which a worker updates its status.
 #[derive(Clone, Default)]
 pub struct Report(Arc<Mutex<Status>>);
 
 impl Report {
-    /// Changes what is known; the worker's runner keeps its part up to date by this.
+    /// Updates the status in place, for the run loop.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut Status) -> T) -> T {
         change(&mut self.0.lock())
     }
 
-    /// `done` of `all` of the present round.
+    /// Sets the progress of the current round.
     pub fn progress(&self, done: u64, all: u64) {
         self.0.lock().progress = Some((done, all));
     }
@@ -53,14 +53,13 @@ impl Report {
         status.round_began = Some(now);
     }
 
-    /// Items and bytes done just now.
+    /// Adds to the items and bytes done.
     pub fn count(&self, items: u64, bytes: u64) {
         let mut status = self.0.lock();
         status.items += items;
         status.bytes += bytes;
     }
 
-    /// How much is waiting.
     pub fn queue(&self, waiting: u64) {
         self.0.lock().queue = Some(waiting);
     }
@@ -70,14 +69,13 @@ impl Report {
         self.0.lock().notes = notes;
     }
 
-    /// An error that did not end the step.
+    /// Records an error that did not end the step.
     pub fn error(&self, now: Duration, error: &impl ToString) {
         let mut status = self.0.lock();
         status.errors += 1;
         status.last_error = Some((error.to_string(), now));
     }
 
-    /// A copy of what is known.
     pub fn status(&self) -> Status {
         self.0.lock().clone()
     }
@@ -111,18 +109,17 @@ impl Slot {
         self.wake.notify_one();
     }
 
-    /// Waits until somebody wakes the worker.
+    /// Waits until the worker is woken.
     pub(super) async fn woken(&self) {
         self.wake.notified().await;
     }
 
-    /// Gives the worker a turn now.
+    /// Wakes the worker for a step now.
     pub fn wake(&self) {
         self.wake.notify_one();
     }
 }
 
-/// The workers of a node.
 #[derive(Default)]
 pub struct Workers(Mutex<BTreeMap<&'static str, Arc<Slot>>>);
 
@@ -136,14 +133,14 @@ impl Workers {
         self.0.lock().get(name).cloned()
     }
 
-    /// Gives a worker a turn now; nothing if there is none of that name.
+    /// Wakes the worker of that name, if there is one.
     pub fn wake(&self, name: &str) {
         if let Some(slot) = self.get(name) {
             slot.wake();
         }
     }
 
-    /// Makes room for a worker.
+    /// Registers a worker.
     pub(super) fn add(&self, name: &'static str, tranquility: u32) -> Arc<Slot> {
         let slot = Arc::new(Slot {
             name,

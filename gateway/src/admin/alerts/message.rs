@@ -9,7 +9,7 @@ use serde::Serialize;
 
 /// Discord accepts 2,000 characters, and ntfy turns more than 4,096 bytes into an attachment.
 const MAX_TEXT_BYTES: usize = 1800;
-/// The health model calls the gateway that it runs on so, in the problems that no other gateway sees.
+/// How the health model names its own gateway, in problems that no other gateway sees.
 const OWN_NAMES: [(&str, &str); 2] = [("This gateway", "The gateway"), ("this gateway", "the gateway")];
 
 /// The troubles in `health` and in the feeds, which are `None` until they have been surveyed.
@@ -55,7 +55,7 @@ enum Severity {
 pub(super) struct Message {
     #[serde(rename = "EventName")]
     event_name: &'static str,
-    /// Always empty, so that a consumer of bucket notifications passes over the message.
+    /// Always empty, so that a consumer of bucket notifications ignores the message.
     #[serde(rename = "Records")]
     records: [(); 0],
     severity: Severity,

@@ -2,7 +2,7 @@
 //!
 //! Every gateway watches the cluster, and the holder of a lease reports. What each target has received is stored in one record, so a
 //! restart or a new holder repeats nothing. The lease lives in a storage node's memory and needs no quorum. A gateway that cannot
-//! even ask for it reports by itself, because a duplicate is better than silence.
+//! even request it reports by itself, because a duplicate is better than silence.
 
 mod message;
 mod state;
@@ -26,7 +26,7 @@ use tokio::time::{sleep, timeout};
 
 const LEASE: &str = "alerts";
 const LEASE_SHARD: Shard = Shard { bucket: Targets::BUCKET, index: 0 };
-/// Between two observations.
+/// The interval between observations.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Longer than the admin interface's own polls, so that a gateway with an admin port does not poll twice.
 const REPORT_MAX_AGE: Duration = Duration::from_secs(6);
@@ -38,7 +38,6 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(3);
 const MIN_RETRY: Duration = Duration::from_secs(5);
 const MAX_RETRY: Duration = Duration::from_mins(2);
 
-/// The health alerts of one gateway.
 pub struct Alerts {
     env: Env,
     gateway: Arc<Gateway>,
@@ -102,7 +101,7 @@ impl Alerts {
         let mut answered_at = self.env.now();
         loop {
             let answer = if self.is_cut_off() {
-                // The lease runs out, and passes to a gateway that may reach the receivers.
+                // Lets the lease expire, so that it passes to a gateway that may reach the receivers.
                 Some(false)
             } else {
                 let asked = timeout(LEASE_TTL, self.gateway.feed.take_lease(LEASE_SHARD, LEASE, Vec::new()));
@@ -185,7 +184,7 @@ impl Alerts {
             .collect()
     }
 
-    /// Reads the record, and adds what this gateway has delivered. After a failure the tracker goes on with what it knows.
+    /// Reads the record, and adds what this gateway has delivered. After a failure the tracker keeps its current state.
     async fn synchronize(&self, tracker: &mut Tracker) {
         let control = &self.gateway.control;
         let synchronized = async {

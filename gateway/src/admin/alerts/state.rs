@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// How long trouble must last before it is reported, and be gone before its end is. A restart of a node takes less.
 const CONFIRMATION: Duration = Duration::from_secs(30);
-/// The most that one observation counts for, so that a late one confirms nothing by itself.
+/// The most time that one observation counts for, so that a late one confirms nothing by itself.
 const MAX_STEP: Duration = Duration::from_secs(10);
 /// A gateway that has watched for less does not know yet whether reported trouble is still there.
 const WARM_UP: Duration = Duration::from_mins(1);
@@ -16,7 +16,6 @@ pub(super) const MAX_TROUBLES: usize = 50;
 /// Entries kept for a target. Those of a gateway that never returns are pushed out eventually.
 const MAX_REPORTED: usize = 4 * MAX_TROUBLES;
 
-/// Something that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Trouble {
     pub what: String,
@@ -28,7 +27,7 @@ pub(super) struct Trouble {
 }
 
 impl Trouble {
-    /// The same for as long as only figures change.
+    /// Identifies the trouble regardless of the numbers in its text.
     fn key(&self) -> Key {
         (gist(&self.what), self.gateway.clone())
     }
@@ -80,7 +79,7 @@ pub(super) enum Duty {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Observation {
     pub troubles: Vec<Trouble>,
-    /// These count only if they have been reported: they delay an end, and begin nothing.
+    /// These count only if already reported: they delay a resolution, and never start an alert.
     pub lingering: Vec<Trouble>,
     /// Some trouble may be hidden, as during an outage, so absence proves nothing.
     pub is_partial: bool,
@@ -97,7 +96,7 @@ pub(super) struct Tracker {
     levels: BTreeMap<Key, Duration>,
     /// The stored record, with `unsaved` applied.
     record: Record,
-    /// What was delivered from here, until a read shows it in the stored record. `None` is an end.
+    /// Deliveries by this gateway that no read has shown in the stored record yet. `None` is a resolution.
     unsaved: BTreeMap<(String, Key), Option<Trouble>>,
 }
 
@@ -149,7 +148,7 @@ impl Tracker {
             self.present.troubles.iter().cloned().partition(|trouble| has(reported, trouble));
         began.retain(is_mine);
         let has_unconfirmed = !began.is_empty();
-        // What is half confirmed joins a message that is due anyway, so that one failure makes one message.
+        // Half-confirmed troubles join a message that is due anyway, so that one failure causes one message.
         began.retain(|trouble| level(trouble) >= CONFIRMATION / 2);
         let can_end = !self.present.is_partial && self.observed_at.saturating_sub(self.started) >= WARM_UP;
         let is_ending = |trouble: &&Trouble| {

@@ -1,4 +1,4 @@
-//! What the console answers for itself: JSON, also when it refuses.
+//! The console's own responses, including errors, as JSON.
 
 use crate::data::DomainError;
 use crate::http::body::ResponseBody;
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 pub(super) type Answer = Response<ResponseBody>;
 
-/// Why something is not done.
+/// A request's error status and message.
 #[derive(Debug)]
 pub(super) struct Denied {
     pub(super) status: StatusCode,

@@ -7,10 +7,10 @@ use std::time::Duration;
 /// Wrong secrets that an address may send within [`WINDOW`].
 const MOST: u32 = 10;
 const WINDOW: Duration = Duration::from_mins(1);
-/// Addresses that are remembered; beyond it all are forgotten.
+/// The most addresses that are tracked. At this limit, all are cleared.
 const ADDRESSES: usize = 10_000;
 
-/// Failures by address: how many, and since when.
+/// For each address, the number of failures and the start of its window.
 #[derive(Default)]
 pub(super) struct Attempts(Mutex<BTreeMap<String, (u32, Duration)>>);
 

@@ -61,7 +61,7 @@ impl IdentityRules {
 
     fn verified_email<'a>(&self, sources: &'a [Value]) -> Option<&'a str> {
         let is_verified = |email: &&str| {
-            // `email_verified` describes only the address that stands beside it.
+            // `email_verified` describes only the address in the same set of claims.
             let about_it = sources.iter().filter(|claims| claims["email"] == **email);
             let flags = about_it.map(|claims| &claims["email_verified"]).filter(|flag| !flag.is_null());
             // Amazon Cognito sends the flag as a string.

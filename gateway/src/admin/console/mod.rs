@@ -51,10 +51,10 @@ const MAX_BODY: usize = 64 << 10;
 /// Paths of the admin API outside `/v2/`.
 const OF_ADMIN: [&str; 3] = ["/health", "/metrics", "/check"];
 
-/// What a console is made of.
+/// The console's dependencies.
 pub struct Setup<'a> {
     pub gateway: Arc<Gateway>,
-    /// With the cluster's time.
+    /// Uses the cluster's time.
     pub env: Env,
     pub admin: Arc<Admin>,
     pub s3: S3Config,
@@ -65,7 +65,7 @@ pub struct Setup<'a> {
     pub traffic: Arc<Traffic>,
 }
 
-/// Its handler, for a port of its own and for the admin port.
+/// The console's request handler, for its own port and for the admin port.
 pub struct Console {
     gateway: Arc<Gateway>,
     env: Env,
@@ -116,7 +116,7 @@ impl Console {
     }
 }
 
-/// The admin port: its interface, and the console.
+/// The handler of the admin port: serves both the admin API and the console.
 pub struct BesideAdmin {
     pub admin: Arc<Admin>,
     pub console: Arc<Console>,

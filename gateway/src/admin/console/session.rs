@@ -15,11 +15,11 @@ const LASTS_SECS: u64 = 12 * 3600;
 /// Characters of an admin token from which the cookie key is derived.
 const MIN_TOKEN: usize = 32;
 
-/// Whom a cookie names.
+/// The identity in a cookie.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Subject {
-    /// Who knows the admin token of the configuration.
+    /// The holder of the configured admin token.
     Master,
     /// The id of an admin token.
     Token(String),
@@ -64,7 +64,7 @@ impl<'a> Claimed<'a> {
     }
 }
 
-/// The secrets that seal cookies: the first is used, all are taken, so that the cluster's secret can change.
+/// The secrets that sign cookies. The first signs and all verify, so that the cluster secret can be rotated.
 pub(super) struct Sessions(Vec<[u8; 32]>);
 
 impl Sessions {
@@ -105,7 +105,7 @@ impl Sessions {
         let code = self.0.first().map(|secret| Self::code(secret, &text, proof)).unwrap_or_default();
         let secure = if tls { "; Secure" } else { "" };
         let cookie = format!("{NAME}={text}.{code}; Max-Age={LASTS_SECS}; HttpOnly; SameSite=Strict{secure}");
-        // It is made of letters, digits and signs that may stand there.
+        // Cannot fail: all of its characters are valid in a header.
         HeaderValue::from_str(&cookie).unwrap_or_else(|_| forget())
     }
 
@@ -115,12 +115,12 @@ impl Sessions {
     }
 }
 
-/// `Set-Cookie` that takes it away.
+/// A `Set-Cookie` value that deletes the session cookie.
 pub(super) fn forget() -> HeaderValue {
     HeaderValue::from_static("hayloft=; Max-Age=0; HttpOnly; SameSite=Strict")
 }
 
-/// The cookie of a request.
+/// The session cookie of a request.
 pub(super) fn find(headers: &HeaderMap) -> Option<&str> {
     named(headers, NAME)
 }

@@ -31,7 +31,7 @@ struct Share {
 }
 
 impl Console {
-    /// Makes a link by which anybody can read an object for a while.
+    /// Creates a presigned URL with which anyone can read an object until it expires.
     pub(super) async fn share(
         &self,
         user: &User,
@@ -75,7 +75,7 @@ impl Console {
         Ok(answer(StatusCode::OK, &json!({"url": url, "until": until, "key": key.name.value})))
     }
 
-    /// The mode of an object, if the caller can read it now. A link may be made before its object exists.
+    /// An object's encryption mode, if the caller can read it now. A link may be made before its object exists.
     async fn encryption_of(&self, requester: Requester, read: Call<'_>) -> Option<Encryption> {
         let wanted = actions::access_request(requester, read).ok()?;
         let permit = authorize::authorize(&self.gateway, wanted).await.ok()?;

@@ -86,7 +86,7 @@ impl Console {
         self.sessions.cookie(subject, proof, self.env.random_u64(), self.now_secs(), info.tls)
     }
 
-    /// Removes the cookie from the browser, and makes its copies useless.
+    /// Deletes the cookie from the browser and revokes the session, so that copies stop working.
     pub(super) async fn sign_out(&self, headers: &HeaderMap) -> Result<Answer, Denied> {
         let revoke = async {
             if let Some((_, seal)) = self.user(headers).await? {

@@ -53,7 +53,7 @@ impl SignOn {
     pub(super) fn new(config: &ConsoleConfig, env: Env) -> Option<Self> {
         let (issuer, client_id, client_secret) = config.provider()?;
         let issuer = issuer.trim_end_matches('/').to_owned();
-        // The gateway starts all the same: S3 does not depend on single sign-on.
+        // The gateway starts anyway: S3 does not depend on single sign-on.
         if let Err(error) = secure_url(&issuer) {
             tracing::error!(%error, "console.oidc_issuer is unusable; every single sign-on will be refused");
         }
@@ -138,8 +138,8 @@ impl SignOn {
     }
 }
 
-/// Sends the browser on to the console with its new cookie. By a page: browsers keep a strict cookie back in a redirection that
-/// began elsewhere.
+/// Sends the browser to the console with its new cookie. It uses a page, because browsers withhold a `SameSite=Strict` cookie in a redirect that
+/// began on another site.
 pub(super) fn back(cookie: HeaderValue) -> Answer {
     let page = "<!DOCTYPE html><meta http-equiv=\"refresh\" content=\"0; url=./\"><title>Hayloft</title>\
         <a href=\"./\">Continue to Hayloft</a>";

@@ -1,4 +1,4 @@
-//! Who a session belongs to, and what that user may do.
+//! The user of a session, and that user's permissions.
 
 use super::Console;
 use super::answer::Denied;
@@ -16,7 +16,6 @@ use std::time::Duration;
 /// How long a page about the cluster waits for the record of sign-outs.
 const SIGN_OUT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A signed-in user.
 pub(super) enum User {
     Operator(Holder),
     Key(Arc<KeyRow>),

@@ -1,14 +1,13 @@
-//! ZIP files, written as they go: nothing has to be known of a file before it was read, and archives may be of any size.
+//! A streaming ZIP writer: it needs no checksum before a file is read, and supports archives of any size.
 //!
-//! Nothing is compressed: most of what people store is. Bytes stand in stored blocks of the deflate format, whose end every
-//! program finds by itself.
+//! Nothing is compressed, because most stored data already is. Data is written in stored deflate blocks, whose end every reader can find.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-/// From this size on a file has fields of 64 bits. Below it, frames included, 32 are enough.
+/// Files of this size or more use ZIP64 fields. Below it, 32 bits are enough, block headers included.
 const LARGE: u64 = 0xF000_0000;
-/// Names are UTF-8, sums stand behind the file.
+/// Names are UTF-8, and the CRC and sizes follow the data in a data descriptor.
 const FLAGS: u16 = 0x0808;
 const DEFLATE: u16 = 8;
 /// Longest stored block.
@@ -16,7 +15,7 @@ const BLOCK: usize = 0xFFFF;
 
 struct Entry {
     name: Vec<u8>,
-    /// Time and date, as DOS had them.
+    /// Time and date in MS-DOS format.
     moment: (u16, u16),
     begin: u64,
     crc: u32,
@@ -25,7 +24,6 @@ struct Entry {
     large: bool,
 }
 
-/// An archive that is being written.
 #[derive(Default)]
 pub(super) struct Zip {
     entries: Vec<Entry>,
@@ -100,7 +98,7 @@ impl Zip {
         bytes
     }
 
-    /// What stands before a file of about that size.
+    /// The local header of a file of about `size` bytes.
     pub(super) fn begin(&mut self, name: &str, size: u64, modified_ms: u64) -> Vec<u8> {
         let mut name = entry_name(name).into_bytes();
         name.truncate(usize::from(u16::MAX));
@@ -118,7 +116,7 @@ impl Zip {
         self.wrote(head.0)
     }
 
-    /// The frames of some of its bytes, each with where the bytes that follow it end.
+    /// The deflate block headers for the next `len` bytes, each with the offset at which its data ends.
     pub(super) fn frames(&mut self, len: usize) -> Vec<(Vec<u8>, usize)> {
         let ends = (0..len.div_ceil(BLOCK)).map(|i| (i * BLOCK, ((i + 1) * BLOCK).min(len)));
         let frames: Vec<(Vec<u8>, usize)> = ends
@@ -136,9 +134,9 @@ impl Zip {
         frames
     }
 
-    /// What stands behind a file.
+    /// The end of a file: the final block and the data descriptor.
     pub(super) fn end(&mut self, crc: u32) -> Vec<u8> {
-        // An empty block that is the last.
+        // An empty final block.
         let mut tail = vec![1, 0, 0, 0xFF, 0xFF];
         if let Some(entry) = self.entries.last_mut() {
             entry.packed += 5;
@@ -154,7 +152,7 @@ impl Zip {
         self.wrote(tail)
     }
 
-    /// The table of contents, which ends the archive.
+    /// The central directory, which ends the archive.
     pub(super) fn finish(mut self) -> Vec<u8> {
         let (begin, count) = (self.at, self.entries.len() as u64);
         let mut out = Vec::new();

@@ -1,6 +1,6 @@
 //! Usable space under the layout.
 //!
-//! New data spreads evenly over the partitions, and each node stores a fixed share of them. So the node that fills up
+//! New data spreads evenly over the partitions, and each node stores a fixed fraction of them. So the node that fills up
 //! first limits the whole cluster, however much the others have left. A witness keeps no blocks, so it limits only metadata.
 
 use super::facts::{Facts, writable_disks};
@@ -22,8 +22,8 @@ pub(super) fn size_of_disks(report: &NodeReport) -> u64 {
     }
 }
 
-/// The least data that the cluster takes until some node has stored `bytes` of it, and that node. `halves` is what a node stores, in
-/// half bytes, when each partition gets one byte.
+/// How much data the cluster accepts before some node has stored `bytes`, and that node. `halves` is what a node stores, in half bytes, when
+/// each partition gets one byte.
 fn limit(
     facts: &Facts,
     halves: impl Fn(NodeId) -> u64,

@@ -79,12 +79,12 @@ pub(super) fn readmitted(keys: KeyState, all: &BTreeMap<NodeId, Rejections>) -> 
     accepted.map(|(node, rejections)| (*node, rejections.last_at)).collect()
 }
 
-/// Those that are a present problem. A removed node is none.
+/// The rejections that are a current problem. Those of removed nodes are left out.
 pub(super) fn recent_rejections(facts: &Facts) -> Vec<RejectedRows> {
     rejected_rows(facts).into_iter().filter(|rows| rows.is_recent && !facts.is_removed(rows.node)).collect()
 }
 
-/// The node that began first comes first.
+/// Ordered by the time of each node's first rejected row.
 pub(crate) fn rejected_rows(facts: &Facts) -> Vec<RejectedRows> {
     let mut all: Vec<(&NodeId, &Rejections)> = facts.encryption.rejections.iter().collect();
     all.sort_by_key(|(_, rejections)| rejections.first_at);

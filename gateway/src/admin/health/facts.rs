@@ -43,7 +43,7 @@ pub struct Facts {
     pub feeds: Option<Arc<[BucketFeed]>>,
     /// The machines of the roster that have a gateway, each with its zone in the roster.
     pub gateway_machines: BTreeMap<String, String>,
-    /// A copy of the recovery key lies on this gateway's machine.
+    /// A copy of the recovery key is on this gateway's machine.
     pub has_recovery_key: bool,
 }
 
@@ -51,7 +51,7 @@ pub struct Facts {
 #[derive(Clone, Debug, Default)]
 pub struct EncryptionFacts {
     pub keys: KeyState,
-    /// This gateway has no share of the newest generation.
+    /// This gateway lacks the key of the newest generation.
     pub lacks_keys: bool,
     /// Names of machines.
     pub gateways_without_key: Vec<String>,
@@ -90,7 +90,7 @@ pub struct NodeFacts {
     /// Its last report, however old.
     pub report: Option<Arc<NodeReport>>,
     pub clock_ahead_ms: i64,
-    /// Of a witness.
+    /// Set only for a witness.
     pub spool_trend: Option<SpoolTrend>,
 }
 
@@ -117,7 +117,7 @@ impl NodeFacts {
         self.machine.as_deref().or(self.hostname.as_deref())
     }
 
-    /// Its report, if that describes the present.
+    /// Its report, if it is connected and answered the last poll.
     pub fn current(&self) -> Option<&NodeReport> {
         self.report.as_deref().filter(|_| self.connected && self.answered)
     }
@@ -146,7 +146,7 @@ pub(crate) fn is_plain_name(name: &str) -> bool {
 
 /// Whether a node lists partitions as not served only because of undecided staged rows. It answers for all their other keys.
 pub(super) fn withholds_only_keys(report: &NodeReport) -> bool {
-    // A node that has lost rows has no version of the layout in full.
+    // A node that has lost rows has no layout version synced.
     report.has_staged_rows && report.synced > 0
 }
 
@@ -221,7 +221,7 @@ impl Facts {
         self.zone(id).is_some()
     }
 
-    /// Whether trouble with a node degrades the cluster: it has a role, or had one until a layout was forced.
+    /// Whether a problem with this node degrades the cluster: it has a role, or had one until a layout was forced.
     pub(super) fn matters(&self, id: NodeId) -> bool {
         self.is_member(id) || self.nodes.get(&id).is_some_and(|node| node.split.is_some())
     }
@@ -230,7 +230,7 @@ impl Facts {
         self.layout.current.zone_of(id).or_else(|| self.layout.old.as_ref()?.zone_of(id))
     }
 
-    /// What the nodes that answer say about their connections to `id`.
+    /// The other nodes' current reports of their connections to `id`.
     pub(super) fn links_to(&self, id: NodeId) -> impl Iterator<Item = (NodeId, &PeerLink)> {
         self.nodes.iter().filter_map(move |(from, node)| {
             Some((*from, node.current()?.peers.iter().find(|link| link.id == id)?))
@@ -280,7 +280,7 @@ impl Facts {
         })
     }
 
-    /// Whether a node without a role is out of reach, and may have kept data that the members lack.
+    /// Whether a node without a role is unreachable, and may have kept data that the members lack.
     pub(super) fn may_have_last_copies(&self, id: NodeId) -> bool {
         let lacks_blocks = |report: &NodeReport| report.lost_blocks + stuck_blocks(report) > 0;
         self.nodes.get(&id).is_some_and(|node| {
@@ -315,7 +315,7 @@ impl Facts {
         ))
     }
 
-    /// The most blocks that one node can fetch from nowhere. Nodes mostly lack the same ones, so the counts are not added.
+    /// The highest count of lost blocks on any one node. Nodes mostly lack the same ones, so the counts are not added.
     pub(super) fn lost_blocks(&self) -> u64 {
         self.nodes.values().filter_map(NodeFacts::current).map(|report| report.lost_blocks).max().unwrap_or(0)
     }

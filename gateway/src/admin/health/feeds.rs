@@ -27,7 +27,7 @@ pub(crate) fn unrecovered(feeds: &[BucketFeed]) -> Vec<Problem> {
     subscribers.filter_map(check).collect()
 }
 
-/// Names are quoted, so that one that begins with a digit is not taken for a figure.
+/// Names are quoted, so that one that begins with a digit is not taken for a number.
 fn subject(feed: &BucketFeed, subscriber: &FeedSubscriber) -> String {
     let activity = match subscriber.kind {
         SubscriberKind::Notification => "Delivery of notifications",

@@ -1,9 +1,8 @@
-//! From facts to the verdict: quorums, copies, and how many more zones can fail.
+//! Assesses the cluster from the facts: quorums, copies, and how many more zones can fail.
 //!
-//! A node *serves* a partition if it answers requests for it; that decides whether the cluster is available. It is a *copy*
-//! only if it also has all of the partition, takes writes and is reached by everybody; that decides whether another
-//! node may be stopped. A node whose state is unknown serves, so that a slow report does not take a gateway out of its load
-//! balancer, but it is no copy.
+//! A node *serves* a partition if it answers requests for it; that decides whether the cluster is available. It is a *copy* only if it also has
+//! all of the partition, takes writes and is reachable by all members; that decides whether another node may be stopped. A node in an unknown
+//! state counts as serving, so that a slow report does not take a gateway out of its load balancer, but not as a copy.
 
 use super::capacity::capacity;
 use super::encryption::{self, encryption_status};
@@ -40,7 +39,6 @@ struct Tally {
     fewest_spare_zones: Option<usize>,
 }
 
-/// Computes the cluster's health.
 pub fn assess(facts: &Facts) -> ClusterHealth {
     let states: BTreeMap<NodeId, NodeState> = facts.nodes.keys().map(|id| (*id, facts.state(*id))).collect();
     let (shares, witness) = (cluster_shares(facts), witness_status(facts));
@@ -95,7 +93,7 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         failed_links: facts.nodes.keys().flat_map(|id| facts.failed_links_to(*id)).collect(),
         nodes: states.into_iter().map(node).collect(),
         encryption: (!facts.is_recovering).then(|| encryption_status(facts)),
-        // No survey succeeds during an outage, and the last one would pass for current.
+        // No survey succeeds during an outage, and the last one would look current.
         feeds: facts
             .feeds
             .as_deref()

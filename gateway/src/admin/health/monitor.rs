@@ -24,13 +24,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// For a node's report.
+/// The timeout of a node's report.
 const REPORT_DEADLINE: Duration = Duration::from_secs(3);
-/// How long a verdict is reused: `/health` needs no token, and there may be many partitions.
+/// How long an assessment is reused: `/health` needs no token, and there may be many partitions.
 const VERDICT_LIFETIME: Duration = Duration::from_secs(1);
-/// Between polls of the nodes while nothing changes and nobody asks.
+/// The poll interval while nothing changes and no request asks for the health.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
-/// How long after a change or a question the nodes are polled at the full rate. It spans the usual interval of scrapes.
+/// How long the nodes are polled at the full rate after a change or a request. It covers the usual scrape interval.
 const ATTENTION_SPAN: Duration = Duration::from_secs(20);
 /// Buckets counted at once.
 const COUNTED_AT_ONCE: usize = 16;
@@ -43,7 +43,6 @@ const SCRAPED_SURVEY_LIFETIME: Duration = Duration::from_secs(10);
 /// How long a request waits for a new count or survey before it shows the previous one.
 const COUNT_WAIT: Duration = Duration::from_secs(1);
 
-/// See the module's head.
 pub struct Monitor {
     membership: Arc<Membership>,
     gateway: Arc<Gateway>,
@@ -114,7 +113,7 @@ impl Monitor {
         self.state.lock().is_held = is_held;
     }
 
-    /// The health by the latest reports. It waits for no node, and has the reports kept current for the next question.
+    /// The health from the latest reports. It waits for no node, and keeps polling at the full rate for the next request.
     pub fn health(&self) -> ClusterHealth {
         self.state.lock().attentive_until = self.now() + ATTENTION_SPAN;
         self.last_health()
@@ -133,7 +132,7 @@ impl Monitor {
         health
     }
 
-    /// The health by reports that are requested now: an operator stops the next node on its word.
+    /// The health from fresh reports, because an operator relies on it before stopping the next node.
     pub async fn current_health(self: &Arc<Self>) -> ClusterHealth {
         // A count that is late or not due leaves the previous one in place.
         let counted = tokio::time::timeout(COUNT_WAIT, self.start_count());
@@ -173,7 +172,7 @@ impl Monitor {
         }
     }
 
-    /// One turn of the background task: polls the nodes, but seldom while nothing changes and nobody asks.
+    /// One turn of the background task: polls the nodes, but seldom while nothing changes and no request asks.
     pub async fn poll_nodes_if_due(&self) {
         let (cluster, health, now) = (self.membership.cluster(), self.last_health(), self.now());
         let node = |info: PeerInfo| (info.id, info.incarnation, cluster.pool().peer_stats(info.id).connected);
@@ -193,7 +192,7 @@ impl Monitor {
         self.poll_nodes_if_older(if is_attentive { Duration::ZERO } else { IDLE_POLL_INTERVAL }).await;
     }
 
-    /// [`Facts::loss_without`], by reports that are requested now.
+    /// [`Facts::loss_without`], from fresh reports.
     pub async fn losses(&self) -> impl FnOnce(&BTreeSet<NodeId>) -> Loss + use<> {
         self.poll_nodes().await;
         let facts = self.facts();
@@ -205,7 +204,6 @@ impl Monitor {
         self.membership.cluster().env().wall_millis().saturating_add_signed(self.membership.clock_offset_ms())
     }
 
-    /// What is known now.
     pub fn facts(&self) -> Facts {
         let (cluster, clocks) = (self.membership.cluster(), self.membership.clocks());
         let (ids, peers) = (self.node_ids(), self.membership.peers());
@@ -323,7 +321,7 @@ impl Monitor {
 
     /// Counts the buckets in the background, if that is due. The receiver resolves when there is nothing to wait for.
     ///
-    /// Only requests for the figure call this, so that the disks of a cluster that nobody watches can sleep.
+    /// Only requests for the count call this, so that the disks of an unmonitored cluster can sleep.
     fn start_count(self: &Arc<Self>) -> oneshot::Receiver<()> {
         let (done, counted) = oneshot::channel();
         let (cluster, began) = (self.membership.cluster(), self.now());
@@ -391,8 +389,8 @@ impl Monitor {
         }
     }
 
-    /// A node before 0.3 tells only by gossip how complete it is, and not which partitions it refuses. One that has lost its
-    /// metadata is taken to refuse all of them until it has pulled the last one's rows.
+    /// A node before 0.3 reports its sync progress only by gossip, and not which partitions it refuses. One that has lost its metadata is
+    /// assumed to refuse all of them until it has pulled the last one's rows.
     fn report_of_old_node(&self, id: NodeId, status: NodeStatus) -> NodeReport {
         let progress = self.membership.progress().get(&id).copied().unwrap_or_default();
         let not_serving: Vec<Partition> = if progress.synced == 0 && progress.partitions_left > 0 {

@@ -14,7 +14,7 @@ const WAIT: &str = "hayloft layout wait";
 /// The fewest copies with which a zone can fail without interrupting service.
 const RECOMMENDED_COPIES: usize = 3;
 
-/// The highest replication factor up to `wanted` that so many nodes can hold.
+/// The highest replication factor up to `wanted` that `nodes` nodes can hold.
 pub(super) fn copies_for(wanted: usize, nodes: usize) -> Option<usize> {
     REPLICATION_FACTORS.iter().copied().filter(|copies| *copies <= wanted.min(nodes)).max()
 }
@@ -161,7 +161,7 @@ fn zones(roles: &BTreeMap<NodeId, Role>) -> usize {
     roles.values().map(|role| &role.zone).collect::<BTreeSet<_>>().len()
 }
 
-/// The commands that apply the staged changes with so many copies.
+/// The commands that apply the staged changes with this replication factor.
 fn apply_commands(facts: &Facts, roles: &BTreeMap<NodeId, Role>, copies: usize) -> Vec<String> {
     let parameters = facts.staged.parameters_for(facts.layout.newest());
     let redundancy = parameters.zone_redundancy;

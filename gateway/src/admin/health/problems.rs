@@ -1,6 +1,6 @@
 //! What is wrong, the worst first, and what to do about it.
 //!
-//! The event log identifies a problem by its text without the figures, across gateways. So whatever varies between
+//! The event log identifies a problem by its text without the numbers, across gateways. So whatever varies between
 //! gateways or over time, such as a dial error, belongs in the advice.
 
 use super::facts::{Facts, Split, is_writable, stuck_blocks, withholds_only_keys};
@@ -136,7 +136,7 @@ fn advice_while_down(facts: &Facts, id: NodeId, is_machine: bool) -> &'static st
     }
 }
 
-/// Why a node is not in touch with everybody.
+/// The node's connectivity problem, if it has one.
 pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<Problem> {
     let (name, links) = (facts.name(id), facts.failed_links_to(id));
     let node = facts.nodes.get(&id)?;
@@ -357,7 +357,7 @@ fn unwritable_disk(subject: &str, health: &str) -> Problem {
     problem(DISK_FAILED, format!("{subject} {what}."), format!("{advice} The node reports: {cause}{stop}"))
 }
 
-/// Says so if a disk is full or nearly full. A total of 0 is an unknown size.
+/// Describes a disk that is full or nearly full. A total of 0 is an unknown size.
 fn low_space(available: u64, total: u64) -> Option<String> {
     match available {
         _ if available >= (total / NEARLY_FULL.0).min(NEARLY_FULL.1) => None,

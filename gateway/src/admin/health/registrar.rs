@@ -79,7 +79,7 @@ pub(crate) fn choose_registrar(
     let ranked = members().filter_map(|(id, node, name)| {
         let address = node.address.as_ref()?;
         let (direct, failed) = witnesses(facts, id, node);
-        // Without a witness, a bridge is the most likely to be open, since that is its purpose.
+        // If no member has dialled it, a bridge is the most likely to have an open port, since that is its purpose.
         let is_doubtful = direct == 0 && !node.bridge_only;
         let rank = (
             AddressScope::of(address)?,

@@ -1,6 +1,6 @@
-//! What cutting a storage node off for good would break.
+//! The risks of permanently removing a storage node.
 //!
-//! A removal cannot be undone, so a node that is down is judged like one that is up: it may hold the copy that is needed.
+//! A removal cannot be undone, so a node that is down is treated like one that is up: it may hold a needed copy.
 
 use super::facts::{Facts, NodeFacts};
 use super::next_steps::{change_commands, has_majority};

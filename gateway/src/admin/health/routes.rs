@@ -1,4 +1,4 @@
-//! Who reaches whom through a bridge, and which bridges have no alternative.
+//! Routes through bridges, and the bridges that are a single point of failure.
 
 use super::facts::Facts;
 use super::registrar::AddressScope;
@@ -50,7 +50,7 @@ fn alternatives(facts: &Facts) -> Vec<(BridgedRoute, Vec<NodeId>)> {
     for BridgedRoute { from, to, via } in routes {
         let (Some(ours), Some(theirs)) = (dialled.get(&from), dialled.get(&Some(to))) else { continue };
         let needs_no_bridge = from.is_some_and(|from| from == via || theirs.contains(&from));
-        // This gateway fails together with a bridge on its own machine, and nobody needs to reach a mere bridge.
+        // This gateway fails together with a bridge on its own machine, and no member needs to reach a bridge-only node.
         let is_irrelevant = is_bridge_only(to)
             || from.map_or_else(|| facts.nodes.get(&via).is_some_and(|node| node.beside), is_bridge_only);
         if !needs_no_bridge && !is_irrelevant {

@@ -1,4 +1,4 @@
-//! Health of blocks that are erasure coded, or stored on two nodes beside a witness.
+//! Health of blocks that are erasure coded, or stored on two nodes in a layout with a witness.
 //!
 //! A quorum says nothing about them: two of three nodes may serve every row and still hold no spare byte of a block.
 
@@ -13,7 +13,7 @@ fn uses_shares(facts: &Facts) -> bool {
     facts.layout.live().any(|layout| !layout.shares.is_empty())
 }
 
-/// For each partition with shares, the least that those of its nodes hold that are `counted`.
+/// For each partition with shares, the minimum shares of those of its nodes that are `counted`.
 pub(super) fn shares_of<'a>(
     layout: &'a Layout,
     counted: impl Fn(NodeId) -> bool + 'a,
@@ -33,7 +33,7 @@ fn is_complete(facts: &Facts, id: NodeId) -> Option<bool> {
     node.current().map(|report| !facts.is_behind(id, report) && report.not_serving.is_empty())
 }
 
-/// Whether a node is down, and shares a partition whose blocks the other nodes cannot all rebuild. A witness counts, for its spool.
+/// Whether a node is down, and replicates a partition whose blocks the other nodes cannot all rebuild. A witness counts, for its spool.
 pub(super) fn is_needed(facts: &Facts, id: NodeId) -> bool {
     let is_down = facts.nodes.get(&id).is_some_and(|node| !node.connected && !node.removed);
     let loses_blocks = |loss: Loss| loss.rows + loss.blocks > 0;

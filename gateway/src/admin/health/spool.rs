@@ -1,4 +1,4 @@
-//! The witness: whether the cluster should have one, how full its spool is, and for whom.
+//! The witness: whether the cluster should have one, how full its spool is, and for which nodes.
 
 use super::facts::Facts;
 use super::problems::{Problem, problem};

@@ -82,7 +82,7 @@ fn subscriber(
         SubscriberKind::Replication => (api::SubscriberKind::Replication, replication.cloned()),
     };
     let oldest_secs = state.oldest_ms.map(age);
-    // Without its target a subscriber has no worker that could say since when it fails.
+    // Without its target, a subscriber has no worker to report when the failure began.
     let failing_secs =
         if state.is_allowed { state.failing_since_ms.map(age) } else { oldest_secs.or(Some(0)) };
     FeedSubscriber {

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A smaller capacity is probably a number without its unit.
 const MIN_LIKELY_CAPACITY: u64 = 10_000_000;
 
-/// Each warning, after the section of the manual that covers it.
+/// Each warning, with the section of the manual that covers it.
 pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<(&'static str, String)> {
     let under = |manual: &'static str| move |text: String| (manual, text);
     let of_problem = |problem: Problem| (problem.manual, format!("{} {}", problem.what, problem.advice));
@@ -107,7 +107,7 @@ fn conversion_warning(facts: &Facts) -> String {
     )
 }
 
-/// Says so if there are zones enough for each copy to have its own, but the layout puts two into one.
+/// Warns if the layout puts two copies into one zone although there are enough zones for one each.
 fn shared_zone(layout: &Layout) -> Option<String> {
     let copies = layout.parameters.replication_factor;
     let zones_of =
@@ -136,7 +136,7 @@ fn upgrade_warning(facts: &Facts) -> Option<String> {
     })
 }
 
-/// What looks like a mistake in a layout with these roles, applied or not.
+/// Likely mistakes in a layout with these roles, applied or not.
 pub(crate) fn layout_warnings(
     facts: &Facts,
     roles: &BTreeMap<NodeId, Role>,

@@ -1,7 +1,7 @@
 //! Estimates the space that nodes need during a change of a layout with shares.
 //!
 //! Nothing is freed until the change ends, so a node holds what covers both its old and its new share. Blocks spread evenly
-//! over the partitions, so two figures describe the data: the standard and the coded bytes in one partition.
+//! over the partitions, so two numbers describe the data: the standard and the coded bytes in one partition.
 
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Layout, Share};
@@ -90,7 +90,7 @@ pub(super) struct Overflow {
     pub(super) capacity: u64,
 }
 
-/// The first node that has to fetch data and has no room for it. Changes between layouts without shares are not checked.
+/// The first node that has to fetch data and lacks the space for it. Changes between layouts without shares are not checked.
 pub(super) fn overflow(before: &Layout, next: &Layout, sizes: PartitionBytes) -> Option<Overflow> {
     if before.shares.is_empty() && next.shares.is_empty() {
         return None;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// The shortest key prefix that is unlikely to be a word or a typing error.
 const MIN_KEY_DIGITS: usize = 8;
 
-/// What a name means.
+/// What an operator's name refers to.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Target {
     Machine(Machine),

@@ -197,7 +197,7 @@ impl Admin {
         if roster.members().next().is_none() {
             return Err(AdminError::bad("the first roster must have a member"));
         }
-        // The capability ignores nodes without a role, but they too could not read a greeting with a credential.
+        // The capability ignores nodes without a role, but they too could not read a handshake with a credential.
         let old_nodes = self.membership.peers().into_iter().filter(|peer| {
             Release::of(&peer.program).is_some_and(|release| release < Capability::Roster.since())
         });

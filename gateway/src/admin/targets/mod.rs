@@ -76,7 +76,7 @@ impl Usage {
         }
     }
 
-    /// Refuses to take the target from buckets that use it, unless the call says `force`. `new` is `None` for a deletion.
+    /// Refuses to withdraw the target from buckets that use it, unless the call says `force`. `new` is `None` for a deletion.
     fn check_users(&self, call: &Call, old: &Target, new: Option<&Target>) -> Result<(), AdminError> {
         let name = call.need("name")?;
         let is_cut_off =

@@ -64,7 +64,7 @@ async fn deliver(subscription: &Subscription) -> Result<Infallible, Stop> {
                 worker.report();
             }
         }
-        // Reading runs beside sending, so that neither waits for the other.
+        // Reading and sending run concurrently, so that neither waits for the other.
         let (batches, cursors) = (mpsc::channel(1), mpsc::channel(1));
         tokio::select! { biased;
             error = read_batches(subscription, shard, start, batches.0) => return Err(error.into()),

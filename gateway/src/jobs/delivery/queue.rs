@@ -14,7 +14,7 @@ pub(super) const CONCURRENCY: usize = 16;
 /// Reading stops this many events after the oldest undelivered one. It bounds memory, and the duplicates after a restart.
 const WINDOW: u64 = 10_000;
 const RETRY: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_mins(5) };
-/// All sending pauses after each [`CONCURRENCY`] failures in a row, so that a whole backlog is not thrown at a target that is down.
+/// All sending pauses after each [`CONCURRENCY`] failures in a row, so that a whole backlog is not sent to a target that is down.
 const PAUSE: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_secs(8) };
 
 /// Numbers the entries in the order of the feed.

@@ -57,7 +57,7 @@ pub(super) struct Progress {
     unsaved: BTreeMap<Shard, Cursor>,
 }
 
-/// One lease's worth of work.
+/// The work that one lease covers.
 pub(super) struct Subscription {
     pub(super) gateway: Arc<Gateway>,
     pub(super) env: Env,

@@ -1,7 +1,7 @@
 //! Trims the feeds of all buckets periodically, so that they stay within their retention.
 //!
 //! The record `FEED`, by which a bucket is found, is never removed. Its removal could overwrite a concurrent `open_feed` and leave
-//! a feed that nobody trims, whereas a closed feed costs one read in each round.
+//! a feed that is never trimmed, whereas a fenced feed costs one read in each round.
 
 use super::options::Options;
 use crate::data::control::subscribers::Subscriber;
@@ -64,7 +64,7 @@ async fn trim_under_lease(gateway: &Gateway, options: &Options, bucket: BucketId
 async fn trim(gateway: &Gateway, options: &Options, bucket: BucketId) -> Result<(), DomainError> {
     let row = match gateway.control.bucket_row(bucket).await {
         Ok(row) => row,
-        // Deleting a bucket closes its feed.
+        // Deleting a bucket fences its feed.
         Err(DomainError::NoSuchBucket { .. }) => return Ok(()),
         Err(error) => return Err(error),
     };

@@ -4,25 +4,25 @@ use crate::data::VersionEntry;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Position {
-    /// It is the object.
+    /// The current version.
     Latest,
-    /// It was replaced then, as were so many newer ones.
+    /// A noncurrent version: when it was replaced, and how many noncurrent versions are newer.
     Old { since_ms: u64, newer: u32 },
-    /// A delete marker behind which nothing is kept.
+    /// A delete marker with no older versions.
     LoneMarker,
 }
 
 #[derive(Default)]
 pub(super) struct Ages {
-    /// The key that goes by, and when its last version was written.
+    /// The current key, and the write time of its last listed version.
     last: Option<(String, u64)>,
     old: u32,
-    /// A delete marker of which it is not known yet whether anything comes behind.
+    /// A delete marker that may still turn out to have older versions.
     marker: Option<VersionEntry>,
 }
 
 impl Ages {
-    /// Takes the next entry of a listing. Gives those of which the place is known by that, if a rule may ask for it.
+    /// Takes the next entry of a listing. Returns the entries whose position is now known, if a rule can apply to them.
     pub(super) fn see(&mut self, entry: VersionEntry) -> Vec<(VersionEntry, Position)> {
         let written = entry.version.modified_ms;
         let replaced = self.last.replace((entry.key.clone(), written)).filter(|(key, _)| *key == entry.key);
@@ -33,7 +33,7 @@ impl Ages {
                 self.marker = Some(entry);
                 return lone.into_iter().collect();
             }
-            // What was replaced between two pages has no newer one here, and waits for the next round.
+            // A version replaced between two pages has no newer one in this listing, so it waits for the next round.
             let latest = entry.is_latest.then_some((entry, Position::Latest));
             return lone.into_iter().chain(latest).collect();
         };
@@ -42,7 +42,7 @@ impl Ages {
         vec![(entry, Position::Old { since_ms, newer: self.old - 1 })]
     }
 
-    /// The last one, when nothing more comes.
+    /// Returns the pending delete marker, once its key has no more entries.
     pub(super) fn end(&mut self) -> Option<(VersionEntry, Position)> {
         self.marker.take().filter(|marker| marker.is_latest).map(|marker| (marker, Position::LoneMarker))
     }

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// How often a gateway looks for a conversion that failed, or whose worker has stopped.
 const POLL_INTERVAL: Duration = Duration::from_mins(1);
-/// Transitions between two rests.
+/// Transitions between two throttle pauses.
 const BATCH_SIZE: usize = 50;
 /// A scan that skipped versions is repeated, up to this many scans in all.
 const MAX_SCANS: u32 = 3;

@@ -1,7 +1,7 @@
 //! Applies lifecycle rules: expires objects, noncurrent versions, delete markers and incomplete uploads, and moves versions to the coded
 //! class. Also takes scheduled snapshots, and converts buckets to the coded class on request (`conversion`).
 //!
-//! Once a day, and when the rules change, one gateway scans each bucket that has rules, under a lease (`control::lease`).
+//! Once a day, and when the rules change, one gateway scans each bucket that has rules, under a lease (`data::control::lease`).
 //! Concurrent scans only waste effort: every removal is conditional on the version being unchanged, and object locks apply as
 //! for any client. The scan is throttled while clients are active.
 
@@ -34,7 +34,7 @@ use transition::{can_transition, transition_all};
 /// How often a gateway checks for buckets that are due, unless a settings change wakes it.
 const POLL_INTERVAL: Duration = Duration::from_mins(10);
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// Removals and transitions between two rests.
+/// Removals and transitions between two throttle pauses.
 const BATCH_SIZE: usize = 50;
 
 /// The lease record of a bucket's latest round. Gateways of release 0.2 read and write it too.
@@ -77,7 +77,7 @@ pub async fn watch(gateway: Weak<Gateway>, env: Env, answered: Answered) {
 }
 
 async fn watch_rules(gateway: &Weak<Gateway>, env: &Env, answered: &Answered) {
-    // Not all gateways in the same moment.
+    // A random start, so that gateways do not all run at once.
     let mut pause = Duration::from_millis(env.random_u64() % POLL_INTERVAL.as_millis() as u64);
     while let Some(gateway) = Gateway::next_work(gateway, pause).await {
         if let Err(error) = gateway.control.keep_schedules().await {
@@ -140,7 +140,7 @@ struct Due {
     transition: bool,
 }
 
-/// A round through one bucket.
+/// One round over a bucket.
 struct Round<'a> {
     gateway: &'a Arc<Gateway>,
     env: &'a Env,

@@ -1,6 +1,6 @@
 //! Lets one gateway work on a stage while the others follow its progress, and take over when it stops.
 //!
-//! The lease is advisory (`control::lease`): two gateways that work at once only duplicate effort. Its record also remembers that the
+//! The lease is advisory (`data::control::lease`): two gateways that work at once only duplicate effort. Its record also remembers that the
 //! blocks of a conversion are done. Each stage has its own record, so a rotation does not erase that.
 
 use super::job::Job;
@@ -157,7 +157,7 @@ impl Holder<'_> {
         }
     }
 
-    /// Returns whether an operator's request ended the pause. Only those of [`Stage::Blocks`] wait for an operator.
+    /// Returns whether an operator's request ended the pause. Only the pauses of [`Stage::Blocks`] wait for an operator.
     async fn sleep(&self, pause: Duration) -> bool {
         let fixed = if self.job.stage() == Stage::Blocks { pause.min(MIN_PAUSE) } else { pause };
         tokio::time::sleep(fixed).await;

@@ -56,7 +56,7 @@ pub enum Wait {
     /// Open multipart uploads have parts that are not encrypted. They must be completed or aborted.
     Uploads {
         parts: Amount,
-        /// The first few uploads. They contain object keys, which are users' text.
+        /// The first few uploads. They contain object keys, which are user-supplied.
         examples: Vec<String>,
     },
     /// Object versions could not be encrypted. [`Progress::skipped`] names them.
@@ -70,7 +70,7 @@ pub enum Wait {
 pub struct Skipped {
     /// A row counts once for each node that holds it.
     pub count: u64,
-    /// The first few, each with its reason. They contain object keys, which are users' text.
+    /// The first few, each with its reason. They contain object keys, which are user-supplied.
     pub examples: Vec<String>,
 }
 

@@ -94,7 +94,7 @@ pub(super) async fn run(job: &Job<'_>, layout: &ActiveLayout, nodes: &[NodeId]) 
 }
 
 impl Round<'_> {
-    /// Goes through all pages of a node. With `count_only`, returns their total.
+    /// Scans all pages of a node. With `count_only`, returns their total.
     async fn scan(&mut self, node: NodeId, count_only: bool) -> Result<Amount, RpcError> {
         let job = self.job;
         let selection =
@@ -200,7 +200,7 @@ impl Round<'_> {
         self.count_parts(&parts).await
     }
 
-    /// The parts of a closed upload hold nothing up, because garbage collection releases them.
+    /// The parts of a closed upload block nothing, because garbage collection releases them.
     async fn count_parts(&mut self, parts: &[RowBytes]) -> Result<(), DomainError> {
         let objects = &self.job.gateway.objects;
         // The parts of an upload are adjacent.

@@ -1,5 +1,5 @@
-//! The space that encrypting blocks may use. Each version is stored again, and apart from its copies, so the conversion pauses while
-//! clients still have room.
+//! The space that encrypting blocks may use. Each version is stored again, separately from its copies, so the conversion pauses while clients
+//! still have free space.
 
 use futures::future::join_all;
 use hayloft_common::config::size::human_size;

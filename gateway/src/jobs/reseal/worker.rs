@@ -34,7 +34,7 @@ pub(super) struct Worker<'a> {
     job: &'a Job<'a>,
     /// When each node confirmed that it has saved the newest generation.
     learned: BTreeMap<NodeId, Duration>,
-    /// Steps so far, and those that only an operator could help.
+    /// The number of steps so far, and of rechecks that waited for an operator.
     steps: u32,
     rechecks: u32,
     /// Whether the last round found nothing to do.
@@ -48,7 +48,6 @@ impl<'a> Worker<'a> {
         Self { job, learned: BTreeMap::new(), steps: 0, rechecks: 0, was_empty: false, has_skipped: false }
     }
 
-    /// Runs one round.
     pub(super) async fn step(&mut self) -> Next {
         let (job, layout) = (self.job, self.job.cluster.layout());
         self.steps = self.steps.saturating_add(1);

@@ -2,7 +2,7 @@
 //!
 //! The steps are ordered so that a crash at any point loses nothing:
 //!
-//! 1. Seal the segment.
+//! 1. Close the segment to appends.
 //! 2. Wait for all puts in flight. From then on, no new index entry points into the segment.
 //! 3. Copy each live block durably, and update its index entry by compare-and-set under the block's lock.
 //! 4. Check again that no index entry points into the segment, and delete the file.
@@ -26,45 +26,44 @@ use std::time::Duration;
 
 pub const NAME: &str = "compaction";
 const IDLE: Duration = Duration::from_secs(30);
-/// A segment that could not be compacted is left alone for so long.
+/// A segment that could not be compacted is skipped for this long.
 const SKIP_TIME: Duration = Duration::from_mins(10);
-/// Blocks copied at once: they share syncs.
+/// Blocks copied concurrently, so that one sync covers many.
 const PARALLEL: usize = 32;
-/// Bytes read and copied in one go: while nobody uses the node, and while somebody may have to wait for that.
+/// Bytes copied per batch: on an idle node, and on one in use.
 const BATCH_BYTES: u64 = 32 << 20;
 const BATCH_BYTES_IN_USE: u64 = 2 << 20;
-/// On a disk that is short of room, segments are compacted from this share of dead bytes on, in percent.
+/// On a disk that is low on space, segments are compacted from this percentage of dead bytes.
 const TIGHT_PERCENT: u64 = 10;
-/// A segment that is still written to is worth a new one from this many dead bytes on, or if all of it is dead.
+/// The open segment is compacted only if it has this many dead bytes, or is entirely dead.
 const MIN_DEAD_BYTES: u64 = 1 << 20;
 /// Dead bytes that every segment has: its header.
 const HEADER_BYTES: u64 = 64;
-/// How long a disk may take to say which segment it writes to.
+/// The timeout for a disk to report its open segment.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The worker.
 #[derive(Default)]
 pub struct Compaction {
-    /// Segments that could not be compacted, and until when they are left alone.
+    /// Segments that could not be compacted, and until when they are skipped.
     skipped: Mutex<BTreeMap<(DiskId, u32), Duration>>,
-    /// A step copies one batch of it. A node that stops in between begins anew.
+    /// The segment in progress. Each step copies one batch; a restart starts it over.
     begun: Mutex<Option<Chosen>>,
 }
 
-/// Asks for a round over every segment with dead bytes, however few.
+/// Requests a round over every segment with dead bytes, however few.
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     background.ask_for_round(NAME).await
 }
 
-/// A segment to be compacted, and how far that has come.
+/// A segment being compacted, and the progress.
 struct Chosen {
     disk: DiskId,
     segment: u32,
     /// Where the next batch begins.
     offset: u64,
-    /// What was live before it.
+    /// The live blocks before `offset`.
     blocks: Vec<Hash>,
-    /// Whether anything before it could not be read.
+    /// Whether anything before `offset` was unreadable.
     damaged: bool,
 }
 
@@ -124,14 +123,14 @@ impl Compaction {
     ) -> Result<Next, WorkerError> {
         let segment = (chosen.disk, chosen.segment);
         let rest = compact_batch(background, chosen, report).await.inspect_err(|_| {
-            // The others are not held up by it.
+            // Skip this segment, so that it does not block the others.
             self.skipped.lock().insert(segment, background.node.env.now() + SKIP_TIME);
         })?;
         *self.begun.lock() = rest;
         Ok(Next::Again)
     }
 
-    /// The segment with the largest share of dead bytes, if there is one to be compacted.
+    /// The eligible segment with the highest percentage of dead bytes.
     async fn choose(&self, background: &Arc<Background>, asked: bool) -> Option<Chosen> {
         let node = &background.node;
         let now = node.env.now();
@@ -144,7 +143,7 @@ impl Compaction {
         }
         self.best(background, &disks, asked)?;
         // A record looks dead until its index entry is committed. So the file sizes from before this wait are compared with the live
-        // counts from after it. If the wait fails, sealing the segment reports that.
+        // counts from after it. If the wait fails, closing the segment reports that.
         let _ = wait_for_puts(node).await;
         for Candidates { disk, segments, .. } in &mut disks {
             let after = node.blocks.store.segments(disk.disk);
@@ -185,7 +184,7 @@ impl Compaction {
     }
 }
 
-/// Copies the next batch of a segment, and removes the segment after the last. What is left to do.
+/// Copies the next batch of a segment, and removes the segment after the last. Returns the remaining work.
 async fn compact_batch(
     background: &Arc<Background>,
     chosen: Chosen,
@@ -206,13 +205,13 @@ async fn compact_batch(
         return Ok(Some(Chosen { disk, segment, offset, blocks, damaged }));
     }
     if offset > 0 {
-        // A disk that was away between two steps has gone on with its last segment.
+        // A disk that was reopened between two steps has resumed appending to its last segment.
         seal(node, disk, segment).await?;
     }
     let is_counted_live =
         node.blocks.store.segments(disk).get(&segment).is_some_and(|left| left.live_blocks > 0);
     if damaged || is_counted_live {
-        // Headers may be unreadable of blocks that the index has here, or zeros that look like a hole.
+        // The scan misses indexed blocks whose headers are unreadable, or zeroed so that they look like a hole.
         let rest = entries_in_segment(node, disk, segment).await?;
         blocks.extend(rest.iter().map(|(block, _)| *block));
         report.count(0, copy(background, rest).await?);
@@ -222,7 +221,7 @@ async fn compact_batch(
             "segment {segment} of disk {disk} still contains live blocks"
         )));
     }
-    // The entries that lead away from the file must outlive it, and so must the rows in its redo records.
+    // The new index entries must be durable before the file is deleted, and so must the rows in its redo records.
     let engine = node.rows.engine.clone();
     reading(node, move |_| Ok(engine.sync()?)).await?;
     node.blocks.store.remove_segment(disk, segment).await?;
@@ -231,7 +230,7 @@ async fn compact_batch(
     Ok(None)
 }
 
-/// Afterwards no new index entry names the segment.
+/// Closes the segment and waits for puts in flight. Afterwards no new index entry points into it.
 async fn seal(node: &Arc<Node>, disk: DiskId, segment: u32) -> Result<(), WorkerError> {
     node.blocks.store.seal(disk, segment).await?;
     wait_for_puts(node).await
@@ -251,7 +250,7 @@ async fn copy(background: &Arc<Background>, live: Vec<(Hash, Location)>) -> Resu
     Ok(copied)
 }
 
-/// Whether the index still names a place in the segment for one of the blocks.
+/// Whether the index entry of any of the blocks still points into the segment.
 async fn still_named(
     node: &Arc<Node>,
     disk: DiskId,

@@ -7,10 +7,9 @@ use crate::workers::disks::missing_disk;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time between checks of the disks.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Does so as long as the node runs.
+/// Starts the task, which runs as long as the node does.
 pub fn watch(background: &Arc<Background>) {
     let background = background.clone();
     let env = background.node.env.clone();
@@ -30,7 +29,7 @@ pub fn watch(background: &Arc<Background>) {
     });
 }
 
-/// Takes disks back into use that were gone.
+/// Reopens missing disks that are back.
 async fn revive(background: &Background) {
     let (node, engine) = (&background.node, &background.node.rows.engine);
     let blocks = node.blocks.store.clone();

@@ -17,19 +17,16 @@ use std::time::Duration;
 
 pub const NAME: &str = "metadata compaction";
 
-/// Removals that make a compaction worth while, and which share of all entries.
+/// A compaction needs this many removals, and at least 1/`OF_ENTRIES` of all entries.
 const REMOVALS: u64 = 10_000;
 const OF_ENTRIES: u64 = 4;
 /// The same for the bytes of data that may have been overwritten.
 const DEAD_BYTES: u64 = 64 << 20;
 const OF_BYTES: u64 = 10;
-/// The time between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
-/// The worker.
 pub struct MetadataCompaction;
 
-/// Asks for a compaction now.
 pub fn start(background: &Arc<Background>) {
     background.compaction_asked.store(true, Ordering::Relaxed);
     background.workers.wake(NAME);
@@ -59,11 +56,11 @@ impl Worker for MetadataCompaction {
         }
         let spaces = node.rows.engine.stats().spaces;
         for stats in spaces.into_iter().filter(|stats| is_asked || is_worth_it(stats, is_removing)) {
-            // All of it is written anew before the old files go.
+            // The whole keyspace is rewritten before the old files are deleted.
             if !node.rows.metadata_space.has_free_space(stats.bytes) {
                 let known = SpaceStats { unexamined_bytes: stats.dead_bytes, ..stats };
                 if !is_asked && !is_worth_it(&known, is_removing) {
-                    // It may just have grown: nothing to tell the operator.
+                    // The keyspace may only have grown, so this is not an error.
                     continue;
                 }
                 let error = format!(

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// How long to wait for a missing disk.
 const DISK_TIMEOUT: Duration = Duration::from_mins(5);
-/// The time between checks of whether others could fill this node again.
+/// The time between checks of whether other nodes could refill this one.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Marks all of this node's partitions as lost, and starts a new incarnation.

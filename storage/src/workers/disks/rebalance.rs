@@ -18,17 +18,15 @@ use std::time::Duration;
 
 pub const NAME: &str = "rebalance";
 const IDLE: Duration = Duration::from_secs(10);
-/// Index entries looked at in one step, and blocks moved.
+/// The most index entries examined, and blocks moved, in one step.
 const PAGE: u64 = 8192;
 const MOVES: usize = 256;
 const PARALLEL: usize = 16;
-/// After a round in which some blocks could not be moved.
+/// The delay after a round in which some blocks could not be moved.
 const RETRY_INTERVAL: Duration = Duration::from_hours(1);
 
-/// The worker.
 pub struct Rebalance;
 
-/// Asks for a round.
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     background.ask_for_round(NAME).await
 }
@@ -49,7 +47,7 @@ impl Worker for Rebalance {
         }
         let (now, shares) = (node.env.wall_millis(), shares(node));
         let mut round = background.block_work.round(node, NAME).await?;
-        // A round under way goes by the disks as they are; if they changed since it began, another follows.
+        // A running round uses the current disks. If they changed since it began, another round follows.
         if round.began_ms.is_none() {
             if round.disks == shares && !round.is_due(now) {
                 return Ok(Next::After(IDLE));
@@ -107,8 +105,7 @@ fn entries(node: &Node) -> u64 {
     spaces.iter().filter(|space| space.space == Space::BlockIndex).map(|space| space.entries).sum()
 }
 
-/// What placement goes by: each disk's share of the blocks in percent; 0 if it takes none. Rounded, since the size of
-/// some file systems wavers.
+/// Each disk's placement weight in percent; 0 if it takes no blocks. Rounded, because the size of some file systems fluctuates.
 fn shares(node: &Node) -> BTreeMap<DiskId, u64> {
     let disks = node.blocks.store.disks();
     let weight = |disk: &crate::blocks::DiskUse| if disk.writable { disk.weight } else { 0 };
@@ -123,7 +120,7 @@ struct Page {
     looked: u64,
 }
 
-/// Index entries from `from` on, and which of them lie on another disk than they should.
+/// Reads index entries from `from`, and selects the blocks that are not on their preferred disk.
 async fn read_page(node: &Arc<Node>, from: Vec<u8>) -> Result<Page, WorkerError> {
     reading(node, move |node| {
         let mut page = Page { moves: Vec::new(), next: None, looked: 0 };

@@ -26,7 +26,7 @@ impl Timed {
         if let Some(taken) = *self.taken.lock() {
             return uptime.saturating_sub(taken) >= self.interval;
         }
-        // A date ahead of the clock says nothing: one of the two was wrong.
+        // A timestamp in the future is meaningless: either it or the clock was wrong.
         last_ms.is_none_or(|last| last > now_ms || now_ms - last >= self.interval.as_millis() as u64)
     }
 }

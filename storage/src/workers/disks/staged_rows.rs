@@ -37,7 +37,7 @@ const PARALLEL: usize = 4;
 const RETRY: BackOff = BackOff { first: Duration::from_millis(100), longest: Duration::from_secs(1) };
 /// Added to the pause for each undecided row, because every attempt reads and sends its block.
 const RETRY_PER_ROW: Duration = Duration::from_millis(5);
-/// For questions to other replicas about a row. Short, because its key is withheld meanwhile, and safety does not need the answer.
+/// The timeout for asking other replicas about a row. Short, because its key is withheld meanwhile, and safety does not need the answer.
 const PEER_DEADLINE: Duration = Duration::from_secs(2);
 /// Keys that one warning names.
 const WARN_KEYS: usize = 20;

@@ -2,7 +2,7 @@
 //!
 //! Invariant P2: a copy is trimmed only after every other node of the partition has confirmed its own minimum share, with the same live
 //! references and at the same epoch. The commit fails if the epoch, the references or the copy have changed since. Each node decides for
-//! itself, and all may trim at once, because nobody goes below the share that it confirmed.
+//! itself, and all may trim at once, because no node goes below the share that it confirmed.
 
 use super::trim_queue::{Candidate, read_page};
 use crate::commit::Job;
@@ -35,10 +35,9 @@ const PAUSE_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::fr
 const PAUSE_PER_ENTRY: Duration = Duration::from_micros(200);
 /// The bytes that the other nodes read for one confirmation.
 const BATCH_BYTES: u64 = 32 << 20;
-/// Copies that are trimmed at once, to share their syncs.
+/// Copies trimmed concurrently, so that one sync covers many.
 const PARALLEL: usize = 8;
 
-/// The worker.
 pub struct Trim(Mutex<State>);
 
 #[derive(Default)]
@@ -222,7 +221,7 @@ impl Pass {
         Ok(())
     }
 
-    /// The candidates to which every other node of their partition says yes. `ask` returns one node's answers, in order.
+    /// The candidates that every other node of their partition confirms. `ask` returns one node's answers, in order.
     async fn agreed<F: Future<Output = Result<Vec<bool>, WorkerError>>>(
         &mut self,
         node: &Node,

@@ -26,10 +26,9 @@ pub(super) struct Candidate {
     pub(super) references: Hash,
 }
 
-/// A part of the queue.
 #[derive(Default)]
 pub(super) struct Page {
-    /// In the order of the disks.
+    /// Sorted by location on disk.
     pub(super) due: Vec<Candidate>,
     /// Entries with nothing to trim.
     pub(super) finished: Vec<(Bytes, Entry)>,
@@ -42,7 +41,7 @@ pub(super) struct Page {
     pub(super) next: Option<Vec<u8>>,
 }
 
-/// Reads on from `from`. An entry is due after `grace`, by when a block's other references have usually arrived. Blocks its thread.
+/// Reads a page from `from`. An entry is due after `grace`, by when a block's other references have usually arrived. Blocks its thread.
 pub(super) fn read_page(
     node: &Node,
     layout: &ActiveLayout,

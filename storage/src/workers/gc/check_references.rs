@@ -35,12 +35,11 @@ use tokio::sync::Mutex;
 
 pub const NAME: &str = "check references";
 
-/// References looked at in one step.
+/// The most references checked in one step.
 const STEP: Most = Most { entries: 4096, bytes: 1 << 20 };
-/// Questions under way at once.
+/// Requests in flight at once.
 const PARALLEL: usize = 16;
 
-/// See the module's head.
 pub struct CheckRefs(Mutex<QueueReader>);
 
 impl Default for CheckRefs {
@@ -65,7 +64,7 @@ impl Worker for CheckRefs {
         if node.control.cluster.layout().is_empty() {
             return Ok(Next::After(turn.look()));
         }
-        // Also while no date is old enough to be trusted: dates in the future are set right at once, not an age later.
+        // Runs even while no timestamp can be trusted yet, so that future timestamps are corrected now, not `age` later.
         let mut reader = self.0.lock().await;
         let ripe = reader.next(node, report, turn, STEP, |_| true).await?;
         if background.clock_watch.even_for(&node.env) >= age {
@@ -75,7 +74,7 @@ impl Worker for CheckRefs {
     }
 }
 
-/// A reference that is there, and its place in the queue.
+/// A live reference and its queue entry.
 struct Reference {
     key: Bytes,
     entry: Entry,
@@ -104,7 +103,7 @@ async fn check(
         match commits.get(&reference.subject) {
             Some(Commit::Committed) => finished.push((reference.key, reference.entry)),
             Some(Commit::Abandoned) => abandoned.push(reference),
-            // To be asked again: soon all answer, or their rows are equal.
+            // Stays queued for a retry, by when all replicas may answer or have converged.
             Some(Commit::Unsettled | Commit::Unknown) | None => {}
         }
     }
@@ -170,8 +169,8 @@ async fn stored(
     .await
 }
 
-/// Takes out of `abandoned` the references of versions of which one was renewed of late on another node, with the
-/// milliseconds since; those of which too few nodes say anything are dropped from the list, to be looked at again.
+/// Removes from `abandoned` the references of versions that another node saw renewed recently, and returns them with the age of the renewal in
+/// milliseconds. Those without a read quorum are also removed, and checked again later.
 async fn renewed(
     background: &Arc<Background>,
     report: &Report,
@@ -229,7 +228,7 @@ async fn renewed(
     Ok(renewed)
 }
 
-/// Drops the references of versions that nobody will commit, and their manifest rows. Returns what is finished.
+/// Drops the references and manifest rows of abandoned versions. Returns the finished queue entries.
 async fn drop_abandoned(
     node: &Arc<Node>,
     report: &Report,

@@ -31,23 +31,22 @@ use tokio::sync::Mutex;
 
 pub const NAME: &str = "drop versions";
 
-/// Versions seen to in one step, and bytes of their block lists.
+/// The most versions processed in one step, and bytes of their block lists.
 const STEP: Most = Most { entries: 4096, bytes: 1 << 20 };
-/// Uploads seen to in one step.
+/// The most uploads processed in one step.
 const STEP_UPLOADS: Most = Most { entries: 16, bytes: 1 << 20 };
-/// Longest wait after a pass in which something could not be done.
+/// The longest wait after a pass with failures.
 const RETRY: Duration = Duration::from_mins(1);
 /// Part rows read and deleted at once.
 const PART_PAGE: u32 = 200;
 
-/// See the module's head.
 pub struct DropVersions(Mutex<State>);
 
 struct State {
     versions: QueueReader,
     uploads: QueueReader,
     uploads_seen: bool,
-    /// Something could not be done in the present pass.
+    /// Whether anything failed in the current pass.
     failed: bool,
 }
 
@@ -77,7 +76,7 @@ impl Worker for DropVersions {
         // A running download reads the manifest as it goes, so it needs the same grace as the blocks.
         state.versions.manifest_delay = background.settings.block_grace;
         let errors = report.status().errors;
-        // Uploads first: their parts are versions to drop.
+        // Uploads first, because deleting their parts queues versions to drop.
         if !state.uploads_seen {
             let ripe = state.uploads.next(node, &Report::default(), turn, STEP_UPLOADS, |_| true).await?;
             state.uploads_seen = ripe.is_last;
@@ -88,7 +87,7 @@ impl Worker for DropVersions {
         state.failed |= report.status().errors > errors;
         if ripe.is_last && state.uploads_seen {
             state.uploads_seen = false;
-            // Without a quorum the same would fail again at once.
+            // Back off, because without a quorum an immediate retry would fail too.
             let failed = std::mem::take(&mut state.failed);
             let wait = if failed { turn.delay.clamp(turn.look(), RETRY) } else { turn.look() };
             return Ok(Next::After(wait));
@@ -97,7 +96,7 @@ impl Worker for DropVersions {
     }
 }
 
-/// A version to drop, as it stands in the queue.
+/// A queued version to drop.
 struct Queued {
     key: Bytes,
     entry: Entry,
@@ -128,7 +127,7 @@ async fn drop_versions(
     for (queued, fate) in queued.into_iter().zip(fates) {
         match fate {
             Fate::Gone => gone.push(queued),
-            // When it is replaced for good, that will queue it again.
+            // It is queued again when it is finally replaced.
             Fate::Wanted => wanted.push((queued.key, queued.entry)),
             Fate::Unknown => {}
         }
@@ -155,7 +154,7 @@ async fn drop_versions(
     finish(node, finished).await
 }
 
-/// An error that did not keep other work from being done. What failed stays in the queue.
+/// Records an error that did not stop other work. The failed work stays queued.
 pub(crate) fn note(node: &Node, report: &Report, error: Option<WorkerError>) {
     if let Some(error) = error {
         tracing::debug!(%error, "background work is postponed");
@@ -174,7 +173,7 @@ async fn drop_uploads(
         let upload = Upload { bucket: *bucket, shard: *shard, key: object.clone(), upload: *upload };
         match upload.drop_parts(node).await {
             Ok(true) => finished.push((key, entry)),
-            // When it is closed, that will queue it again.
+            // It is queued again when it is closed.
             Ok(false) => open.push((key, entry)),
             Err(error) => note(node, report, Some(error)),
         }
@@ -198,11 +197,11 @@ impl Upload {
         index_partition_key(&self.bucket, self.shard)
     }
 
-    /// Deletes the parts of a closed upload. False: it is open.
+    /// Deletes the parts of a closed upload. Returns false if it is still open.
     async fn drop_parts(&self, node: &Arc<Node>) -> Result<bool, WorkerError> {
         let partition_key = self.partition_key();
         let sort_key = UploadRow::sort_key_of(&self.key, &self.upload);
-        // That it is closed must be certain before anything that an open one needs is deleted.
+        // The closed state must be on a quorum before any part is deleted.
         let row = read_and_write_back(node, TableId::Upload, &partition_key, &sort_key).await?;
         let row: Option<UploadRow> = row.as_deref().map(decode).transpose()?;
         if row.as_ref().is_some_and(Row::is_live) {
@@ -234,8 +233,8 @@ impl Upload {
         }
     }
 
-    /// Sees to it that the object which the upload was completed to, or what replaced it, stands on a write quorum: a
-    /// complete that got no answer may have left it on one node, and without the parts nobody could repeat it.
+    /// Ensures that the completed object, or its replacement, is on a write quorum. An unacknowledged completion may have reached only one node,
+    /// and could not be retried without the parts.
     async fn keep_object(&self, node: &Arc<Node>, completed: Stamp) -> Result<(), WorkerError> {
         let partition_key = self.partition_key();
         let sort_key = ObjectRow::current_key(&self.key);
@@ -244,7 +243,7 @@ impl Upload {
         if row.is_some_and(|row| row.stamp >= completed) {
             return Ok(());
         }
-        // Not seen: it is elsewhere, or was deleted since and the tombstone is gone. All nodes together know.
+        // The quorum lacks it: it is on another node, or was deleted and its tombstone collected. Ask all replicas.
         let layout = node.control.cluster.layout();
         let nodes = members(&layout, layout.partition_of_key(&partition_key));
         let ask =
@@ -266,7 +265,7 @@ fn decode<R: Row>(bytes: &[u8]) -> Result<R, WorkerError> {
     codec::decode(bytes).map_err(|error| WorkerError::Other(error.to_string()))
 }
 
-/// The row that deletes a part: right above it, and the same whoever makes it.
+/// The tombstone of a part. Its stamp is just above the part's, so every node produces the same row.
 fn tombstone(part: &PartRow) -> RowBytes {
     let Stamp { micros, writer } = part.stamp;
     let stamp = if micros < MAX_MICROS {

@@ -17,7 +17,7 @@ use hayloft_proto::message::table::{ReadRow, RowBytes};
 use hayloft_proto::quorum::cas::{Operation, StepOutcome};
 use std::sync::Arc;
 
-/// Questions under way at once.
+/// Requests in flight at once.
 const PARALLEL: usize = 16;
 
 fn other(error: impl std::fmt::Display) -> WorkerError {
@@ -45,7 +45,7 @@ pub(super) async fn fates(
     Ok((subjects.iter().map(&mut next).collect(), failed))
 }
 
-/// The key of the object of which it is a kept version.
+/// The object key, if the subject is a retained version.
 pub(super) fn kept_key(subject: &Subject) -> Option<&str> {
     let is_kept = subject.owner.version(subject.version).slot().is_some();
     match &subject.owner {
@@ -77,13 +77,13 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
         let is_wanted = brought.as_ref().or(kept.as_ref()).and_then(id) == Some(subject.version);
         let fate = if is_wanted { Fate::Wanted } else { Fate::Gone };
         let Some(kept) = kept else {
-            // Every node had its tombstone.
+            // The row's tombstone was collected, so every replica had it.
             operation.fail().await.map_err(other)?;
             return Ok(fate);
         };
         let is_settled = match (&brought, &current) {
             (Some(row), _) => row.stamp == kept.stamp,
-            // What ended it is the newest write of the object.
+            // The write that deleted the version is the object's newest.
             (None, Some(row)) => is_wanted || row.stamp == kept.stamp,
             (None, None) => is_wanted,
         };

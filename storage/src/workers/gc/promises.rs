@@ -29,14 +29,14 @@ use std::time::Duration;
 
 pub const NAME: &str = "promises";
 
-/// Partitions asked for at the same time.
+/// Partitions pulled concurrently.
 const PARALLEL: usize = 4;
-/// Entries looked at in one step.
+/// Entries examined in one step.
 const PAGE: usize = 500;
 /// Entries remembered from one pass to the next, 8 bytes each; further ones are kept for longer.
 const MAX_SEEN: usize = 1 << 20;
 
-/// Takes over what a peer has promised for some partitions. Those of which it has no complete copy are returned.
+/// Copies a peer's promises for some partitions. Returns the partitions of which the peer has no complete copy.
 pub async fn pull_some(
     node: &Arc<Node>,
     source: Source,
@@ -44,7 +44,7 @@ pub async fn pull_some(
 ) -> Result<BTreeSet<Partition>, WorkerError> {
     let one = |partition: Partition| async move { (partition, pull(node, source, partition).await) };
     let pulls: Vec<_> = partitions.iter().copied().map(one).collect();
-    // Collected first: the order in which they end does not matter then.
+    // Sorted, so that the result does not depend on the order of completion.
     let mut done: Vec<_> = futures::stream::iter(pulls).buffer_unordered(PARALLEL).collect().await;
     done.sort_unstable_by_key(|(partition, _)| *partition);
     let mut refused = BTreeSet::new();
@@ -60,16 +60,16 @@ pub async fn pull_some(
     Ok(refused)
 }
 
-/// Takes over what a peer has promised for a partition, at the epoch at which its rows are pulled; how many entries. Whoever
-/// completes a copy does it *before* the rows: what the peer forgets in between, its rows say. From then on this node
-/// keeps those promises too, so that a quorum which counts on it does.
+/// Copies a peer's promises for a partition, at the epoch at which its rows are pulled, and returns their number. Call it *before* pulling the
+/// rows: a promise that the peer removes in between is covered by its rows. This node then honours those promises too, as any quorum that
+/// includes it must.
 pub async fn pull(node: &Arc<Node>, source: Source, partition: Partition) -> Result<u64, WorkerError> {
     let prefix = partition.0.to_be_bytes();
     let (mut from, mut count) = (Vec::new(), 0);
     loop {
         let request = ReadPromises { partition, from };
         let reply = match pull::ask(node, source, &request).await {
-            // An older release: it has promised nothing.
+            // An older release has no promises.
             Err(WorkerError::Rpc(RpcError::Remote { code: RemoteCode::Unsupported, .. })) => {
                 return Ok(count);
             }
@@ -94,7 +94,6 @@ pub async fn pull(node: &Arc<Node>, source: Source, partition: Partition) -> Res
     }
 }
 
-/// The worker that forgets.
 pub struct Promises {
     clock: HybridClock,
     pass: Mutex<Pass>,
@@ -114,7 +113,7 @@ impl Promises {
         Self { clock: HybridClock::new(env.clone()), pass: Mutex::default() }
     }
 
-    /// Entries that were there in the pass before already, and whether this pass is over.
+    /// Returns the entries unchanged since the previous pass, and whether this pass is over.
     fn sort(&self, page: Vec<(Bytes, Bytes)>, next: Option<Bytes>) -> (Vec<(Bytes, Bytes)>, bool) {
         let mut pass = self.pass.lock();
         let mut old = Vec::new();
@@ -169,7 +168,7 @@ impl Worker for Promises {
         });
         let (entries, next) = page.await?;
         let (mut old, is_over) = self.sort(entries, next);
-        // Forgetting can raise a floor, which would refuse an acknowledged row that is still staged or on a missing disk.
+        // Removing a promise can raise a floor, which would refuse an acknowledged row that is still staged or on a missing disk.
         old.retain(|(key, _)| {
             key.first_chunk()
                 .is_some_and(|bytes| node.control.is_member(Partition(u16::from_be_bytes(*bytes))))
@@ -185,7 +184,7 @@ impl Worker for Promises {
 }
 
 impl Promises {
-    /// Has rows written anew above promises that nobody came back to.
+    /// Settles abandoned promises by rewriting their rows above them.
     async fn settle(
         &self,
         node: &Arc<Node>,
@@ -207,7 +206,7 @@ impl Promises {
                 continue;
             }
             if let Err(error) = cas::rewrite(&node.control.cluster, &self.clock, row).await {
-                // It stays as it is, and is tried again in the next pass.
+                // The promise stays, and the next pass retries.
                 tracing::debug!(%error, "cannot settle a promise yet");
                 report.error(node.env.now(), &error);
             }

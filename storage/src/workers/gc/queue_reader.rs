@@ -24,49 +24,49 @@ use hayloft_common::layout::{ActiveLayout, Partition};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Entries looked at in one step: some 20 ms.
+/// Entries examined in one step, which takes about 20 ms.
 const VISITS: usize = 20_000;
-/// Entries dated so far ahead get a new date; less is the clock being set right.
+/// Entries further in the future get a new timestamp. Less is a normal clock correction.
 const MAX_TIME_AHEAD: Duration = Duration::from_mins(1);
 /// Bounds of the wait between two passes.
 const POLL_INTERVAL_BOUNDS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_mins(1));
 
-/// When a kind of work is ripe.
+/// When a kind of work is due.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Turn {
-    /// For the first node.
+    /// The delay on the first replica.
     pub(super) delay: Duration,
-    /// For each further node so much more.
+    /// The additional delay for each further replica.
     pub(super) each: Duration,
 }
 
 impl Turn {
-    /// When work of `partition` is ripe here; `None`: it is not this node's.
+    /// The delay on this node for work of `partition`; `None` if it is not a replica.
     fn of(self, layout: &ActiveLayout, me: NodeId, partition: Partition) -> Option<Duration> {
         Some(self.delay + self.each * rank(layout, me, partition)?)
     }
 
-    /// How long to wait before looking again.
+    /// The poll interval of the queue.
     pub(super) fn look(self) -> Duration {
         (self.delay / 8).clamp(POLL_INTERVAL_BOUNDS.0, POLL_INTERVAL_BOUNDS.1)
     }
 }
 
-/// What a look at part of the queue found.
+/// The result of scanning part of the queue.
 #[derive(Debug, Default)]
 struct QueuePage {
     ripe: Vec<(Bytes, Entry)>,
-    /// Entries that are not ripe yet.
+    /// Entries that are not due yet.
     waiting: u64,
-    /// Entries from the future.
+    /// Entries with a timestamp in the future.
     ahead: Vec<(Bytes, Entry)>,
-    /// Keys of entries that can't be read.
+    /// Keys of entries that cannot be decoded.
     damaged: Vec<Bytes>,
-    /// Where to go on; `None`: the end was reached.
+    /// Where the next page begins; `None` at the end.
     next: Option<Vec<u8>>,
 }
 
-/// How much to take at once.
+/// The limits of one batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Most {
     pub(super) entries: usize,
@@ -111,7 +111,7 @@ fn look(
         };
         let entry = match codec::decode::<Entry>(value) {
             Ok(entry) => entry,
-            // A later release takes it up again.
+            // Written by a newer release, so it stays queued for that release.
             Err(CodecError::UnknownFormat { .. }) => {
                 seen.waiting += 1;
                 return Step::Next;
@@ -136,18 +136,18 @@ fn look(
     Ok(seen)
 }
 
-/// Ripe entries, and whether the pass is over.
+/// Due entries, and whether the pass is over.
 #[derive(Debug, Default)]
 pub(super) struct Ripe {
     pub(super) entries: Vec<(Bytes, Entry)>,
     pub(super) is_last: bool,
 }
 
-/// Goes round and round through the entries of one kind.
+/// Reads the entries of one kind in repeated passes.
 pub(super) struct QueueReader {
     kind: Kind,
     next: Option<Vec<u8>>,
-    /// Counted in the present pass.
+    /// Entries counted in the current pass.
     seen: u64,
     /// Added to the delay of dropping a version whose block list is in manifest rows.
     pub(super) manifest_delay: Duration,
@@ -158,8 +158,8 @@ impl QueueReader {
         Self { kind, next: None, seen: 0, manifest_delay: Duration::ZERO }
     }
 
-    /// The next ripe entries of partitions that are this node's and that `choose` accepts. They stay in the queue; the
-    /// next call goes on behind them, and from the beginning after [`Ripe::is_last`].
+    /// The next due entries of this node's partitions that `choose` accepts. They stay queued. The next call continues after them, or starts
+    /// over after [`Ripe::is_last`].
     pub(super) async fn next(
         &mut self,
         node: &Arc<Node>,
@@ -190,7 +190,7 @@ impl QueueReader {
     }
 }
 
-/// Gives the present date to entries from the future, and does away with those that can't be read.
+/// Resets future timestamps to now, and deletes entries that cannot be decoded.
 async fn set_right(
     node: &Arc<Node>,
     ahead: Vec<(Bytes, Entry)>,
@@ -209,7 +209,7 @@ async fn set_right(
     Ok(())
 }
 
-/// The work of entries with its partition, to be queued again.
+/// The partition and work of each entry, for queueing it again.
 pub(super) fn dated(entries: Vec<(Bytes, Entry)>) -> impl Iterator<Item = (u16, Work)> {
     entries.into_iter().filter_map(|(key, entry)| Some((queue::partition_of(&key)?, entry.work)))
 }
@@ -248,7 +248,7 @@ mod tests {
         broken.put(Space::Queue, check(9).key(3), vec![Entry::VERSION, 0]);
         broken.put(Space::Queue, check(10).key(3), vec![Entry::VERSION + 1, 0]);
         engine.commit(broken, true).unwrap();
-        // Partition 2 is not ours; partition 3 is ripe later.
+        // Partition 2 is not ours; partition 3 is due later.
         let after = |partition: Partition| match partition.0 {
             1 => Some(Duration::from_millis(200)),
             3 => Some(Duration::from_millis(600)),

@@ -15,10 +15,10 @@ use hayloft_common::id::VersionId;
 use hayloft_common::schema::TableId;
 use std::sync::Arc;
 
-/// References looked at in one go.
+/// References examined per page.
 const PAGE: usize = 1024;
 
-/// Queues all of them; how many were not queued before.
+/// Queues all live references. Returns how many were not queued before.
 pub async fn run(node: &Arc<Node>) -> Result<u64, WorkerError> {
     let (mut from, mut queued) = (Some(Vec::new()), 0);
     while let Some(start) = from {
@@ -70,7 +70,7 @@ pub async fn run(node: &Arc<Node>) -> Result<u64, WorkerError> {
     Ok(queued)
 }
 
-/// The same, in the background.
+/// Runs the scan in the background.
 pub fn start(node: &Arc<Node>) {
     let this = node.clone();
     node.env.spawn("reference scan", async move {

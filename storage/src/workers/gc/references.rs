@@ -26,17 +26,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// References in one write, and bytes.
+/// The most references and bytes in one write.
 const BATCH_ROWS: usize = 1000;
 const BATCH_BYTES: usize = 512 << 10;
-/// Writes under way at once.
+/// Writes in flight at once.
 const PARALLEL: usize = 16;
-/// Manifest rows read at once: some 36 KiB each.
+/// Manifest rows read at once, about 36 KiB each.
 const MANIFEST_PAGE: u32 = 8;
-/// Telling others that work is done is worth this much waiting.
+/// The timeout for notifying a replica of finished work.
 const TELL_DEADLINE: Duration = Duration::from_secs(5);
 
-/// A write of references of one partition, and whose they are (indexes of the caller's).
+/// One write of references in one partition. `of` has the indexes of their versions in the caller's list.
 struct References {
     place: Hash,
     rows: Vec<RowBytes>,
@@ -81,7 +81,7 @@ fn batches(partition_of: impl Fn(&Hash) -> u16, dropped: &[(Subject, Vec<Hash>)]
     out
 }
 
-/// Deletes the references of versions to blocks. For each version, in order: whether all are deleted; and the last error.
+/// Deletes the block references of versions. Returns for each version whether all were deleted, and the last error.
 pub(super) async fn drop_references(
     node: &Arc<Node>,
     dropped: &[(Subject, Vec<Hash>)],
@@ -105,8 +105,7 @@ pub(super) async fn drop_references(
     Ok((done, failed))
 }
 
-/// Deletes the references to all blocks that stand in manifest rows of a version, and those rows. Returns how many
-/// references there were.
+/// Deletes a version's manifest rows and the references to the blocks that they list. Returns the number of references.
 pub(super) async fn drop_manifests(node: &Arc<Node>, subject: &Subject) -> Result<u64, WorkerError> {
     let partition_key = subject.version.as_bytes().to_vec();
     let place = Hash::of(&partition_key);
@@ -142,7 +141,7 @@ pub(super) async fn drop_manifests(node: &Arc<Node>, subject: &Subject) -> Resul
     }
 }
 
-/// A page of rows as a read quorum knows them, in order, and where to go on.
+/// A page of rows merged from a read quorum, in order, and the start of the next page.
 pub(super) async fn read_page<R: Row>(
     node: &Arc<Node>,
     place: Hash,
@@ -154,7 +153,7 @@ pub(super) async fn read_page<R: Row>(
     for bytes in replies.iter().flat_map(|(_, reply)| &reply.rows) {
         let row: R = codec::decode(bytes).map_err(|error| WorkerError::Other(error.to_string()))?;
         let key = row.sort_key();
-        // Beyond the shortest page not every node has spoken.
+        // Rows beyond the shortest page were not read from the whole quorum.
         if next.as_ref().is_some_and(|next| key >= *next) {
             continue;
         }
@@ -168,7 +167,7 @@ pub(super) async fn read_page<R: Row>(
     Ok((rows.into_values().collect(), next))
 }
 
-/// Takes finished work off the queue here, and tells the other replicas, which would do it later.
+/// Dequeues finished work, and notifies the other replicas so that they do not repeat it.
 pub(super) async fn finish(node: &Arc<Node>, finished: Vec<(Bytes, Entry)>) -> Result<(), WorkerError> {
     if finished.is_empty() {
         return Ok(());
@@ -189,7 +188,7 @@ pub(super) async fn finish(node: &Arc<Node>, finished: Vec<(Bytes, Entry)>) -> R
                 let done = WorkDone { keys: keys.to_vec() };
                 let told = this.control.cluster.call(member, &done, Body::empty(), TELL_DEADLINE).await;
                 if let Err(error) = told {
-                    // It will find out by itself.
+                    // The replica then only repeats the work.
                     tracing::debug!(node = %member.short(), %error, "cannot notify a replica of finished work");
                     return;
                 }
@@ -199,7 +198,6 @@ pub(super) async fn finish(node: &Arc<Node>, finished: Vec<(Bytes, Entry)>) -> R
     Ok(())
 }
 
-/// A version as its owner's work names it.
 pub(super) fn subject(version: VersionId, owner: &hayloft_common::schema::BlockOwner) -> Subject {
     Subject { version, owner: owner.clone() }
 }

@@ -10,7 +10,7 @@ use hayloft_proto::message::Message;
 use hayloft_proto::transport::body::Body;
 use std::sync::Arc;
 
-/// A node's place among those that see to a partition: its current set, then those that are leaving it.
+/// A node's rank among a partition's replicas: the current set first, then the nodes that are leaving it.
 pub(super) fn rank(layout: &ActiveLayout, node: NodeId, partition: Partition) -> Option<u32> {
     let current = layout.current.nodes_of(partition).unwrap_or_default();
     let old = layout.old.as_ref().and_then(|old| old.nodes_of(partition).ok()).unwrap_or_default();
@@ -40,7 +40,7 @@ pub(super) async fn ask_each<M: Message>(
     join_all(calls).await
 }
 
-/// As [`ask_each`]; the first error if one of them did not answer well. A newer layout that one of them knows is learnt.
+/// As [`ask_each`], but fails with the first error. Adopts a newer layout if a node returns one.
 pub(super) async fn ask_all<M: Message>(
     node: &Arc<Node>,
     epoch: u64,

@@ -1,6 +1,6 @@
 //! Detects a node whose disks were rolled back to before a collection of tombstones (`common/docs/data-safety.md`, "Rolled-back nodes").
 //!
-//! Such a node has rows whose deletion nobody remembers. Before tombstones are removed, each replica therefore advances a counter, its
+//! Such a node has rows whose tombstones no longer exist. Before tombstones are removed, each replica therefore advances a counter, its
 //! *collection round*, and the others record it. A node that is behind their record refills its metadata.
 
 use crate::node::Node;
@@ -15,7 +15,7 @@ use hayloft_proto::transport::body::Body;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Before a replica that did not answer is asked again.
+/// The delay before retrying a replica that did not answer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Records what a peer knows. If that shows a rollback of this node, it stops serving, and the result is an error.

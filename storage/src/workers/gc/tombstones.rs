@@ -33,15 +33,15 @@ use std::time::Duration;
 
 pub const NAME: &str = "tombstones";
 
-/// Tombstones looked at in one step.
+/// The most tombstones examined in one step.
 const STEP: Most = Most { entries: 2048, bytes: 1 << 20 };
-/// Bytes of rows in one question.
+/// Bytes of rows in one request.
 const BATCH_BYTES: usize = 1 << 20;
-/// Questions, or removals, under way at once.
+/// Confirmations or removals in flight at once.
 const PARALLEL: usize = 8;
-/// Tombstones that may wait between the two questions: some 20 MiB.
+/// Tombstones that may wait between the two confirmations: about 20 MiB.
 const MAX_WAITING: usize = 50_000;
-/// A partition that could not be seen to is tried again so much later, twice as long each time.
+/// The first and the longest backoff for a partition that failed. It doubles each time.
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_mins(10));
 
 /// Whether the tombstones of a table are never collected. Gateways authenticate these deletions, and without them any one node could
@@ -51,7 +51,6 @@ pub fn is_permanent(table: TableId, keys: KeyState) -> bool {
         && matches!(table, TableId::Key | TableId::AdminToken | TableId::Bucket | TableId::Settings)
 }
 
-/// See the module's head.
 pub struct Tombstones {
     reader: tokio::sync::Mutex<QueueReader>,
     state: Mutex<State>,
@@ -65,13 +64,13 @@ impl Default for Tombstones {
 
 #[derive(Default)]
 struct State {
-    /// Held by all once; in order of time.
+    /// Batches that all replicas have confirmed once, oldest first.
     waiting: VecDeque<Batch>,
     /// The queue keys of what is in `waiting`.
     known: BTreeSet<Bytes>,
-    /// Partitions that are left in peace until then, and how often they failed in a row.
+    /// Partitions in backoff: until when, and their consecutive failures.
     put_off: BTreeMap<Partition, (Duration, u32)>,
-    /// Who could not be reached, and for how many partitions.
+    /// Unreachable nodes, and the number of partitions that each blocked.
     missed: BTreeMap<NodeId, u64>,
 }
 
@@ -92,7 +91,7 @@ impl State {
     }
 }
 
-/// A tombstone as it is stored here.
+/// A locally stored tombstone.
 #[derive(Clone)]
 struct Tombstone {
     queued: (Bytes, Entry),
@@ -100,13 +99,13 @@ struct Tombstone {
     hash: u128,
 }
 
-/// Tombstones of one table and partition that go together.
+/// Tombstones of one table and partition that are confirmed together.
 struct Batch {
     table: TableId,
     partition: Partition,
-    /// The layout under which all of its nodes were asked.
+    /// The epoch at which all replicas were asked.
     epoch: u64,
-    /// When they may be asked again.
+    /// When the second confirmation is due.
     due: Duration,
     tombstones: Vec<Tombstone>,
 }
@@ -123,7 +122,7 @@ impl Worker for Tombstones {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         let (delay, settle) = (background.settings.tombstone_delay, background.settings.tombstone_settle);
-        // Who comes later leaves the others time for both questions.
+        // Each later replica leaves the earlier ones time for both confirmations.
         let turn = Turn { delay, each: background.settings.takeover_delay + 2 * settle };
         let look = turn.look().min(Turn { delay: settle, each: settle }.look());
         if node.control.cluster.layout().is_empty() {
@@ -152,7 +151,7 @@ impl Worker for Tombstones {
 }
 
 impl Tombstones {
-    /// The partitions to be left in peace now.
+    /// The partitions that are in backoff now.
     fn put_off(&self, now: Duration) -> BTreeSet<Partition> {
         let state = self.state.lock();
         state.put_off.iter().filter(|(_, (until, _))| *until > now).map(|(partition, _)| *partition).collect()
@@ -170,7 +169,7 @@ impl Tombstones {
         }
     }
 
-    /// The first question, for tombstones that are old enough.
+    /// The first confirmation, for tombstones that are old enough.
     async fn ask_first(
         &self,
         background: &Arc<Background>,
@@ -206,7 +205,7 @@ impl Tombstones {
         Ok(())
     }
 
-    /// The second question, and the removal, for batches whose time has come.
+    /// The second confirmation and the removal, for batches that are due.
     async fn ask_again(&self, node: &Arc<Node>, report: &Report) -> Result<(), WorkerError> {
         let due: Vec<Batch> = {
             let mut state = self.state.lock();
@@ -219,7 +218,7 @@ impl Tombstones {
             }
             due
         };
-        // If the layout has moved on, the nodes that were asked are not those of now.
+        // After an epoch change, the nodes that confirmed may no longer be the replicas.
         let layout = node.control.cluster.layout();
         let current = due.into_iter().filter(|batch| batch.epoch == layout.epoch);
         let asked: Vec<_> = current.map(|batch| self.held_by_all(node, report, batch)).collect();
@@ -239,7 +238,7 @@ impl Tombstones {
         Ok(())
     }
 
-    /// Asks all nodes, at the batch's epoch, to hold what is stored here. What all of them hold; `None` if nothing is.
+    /// Asks all replicas, at the batch's epoch, to store and confirm these tombstones. Returns those that all hold, if any.
     async fn held_by_all(&self, node: &Arc<Node>, report: &Report, batch: Batch) -> Option<Batch> {
         let now = node.env.now();
         let layout = node.control.cluster.layout();
@@ -287,13 +286,13 @@ impl Tombstones {
         if tombstones.len() == all {
             state.put_off.remove(&partition);
         } else {
-            // Somebody holds something newer, which comes here by and by.
+            // A replica has a newer row, which anti-entropy will bring here.
             state.put_off(partition, now);
         }
         (!tombstones.is_empty()).then_some(Batch { tombstones, ..batch })
     }
 
-    /// Has all nodes remove a batch; this one last, so that it begins anew if one of them did not.
+    /// Removes a batch on all replicas. This node goes last, so that it starts over if another fails.
     async fn remove(&self, node: &Arc<Node>, report: &Report, mut batch: Batch) -> u64 {
         if batch.table == TableId::Bucket {
             batch.tombstones = sweep_buckets(node, report, batch.epoch, batch.tombstones).await;
@@ -342,7 +341,7 @@ async fn sweep_buckets(
     empty
 }
 
-/// The tombstones that are stored here, by table and partition; and the entries of those that are not (any more).
+/// The locally stored tombstones by table and partition, and the queue entries that have none to collect.
 async fn look_up(
     background: &Arc<Background>,
     entries: Vec<(Bytes, Entry)>,
@@ -367,17 +366,17 @@ async fn look_up(
                 idle.push(queued);
                 continue;
             }
-            // Who can't be asked about it may hold something newer.
+            // A node that does not know this table cannot confirm, and may hold a newer row.
             if !node.control.cluster.all_know(table) {
                 continue;
             }
-            // Pollers that were away must find it.
+            // K2V pollers that were offline must still see the deletion.
             let age_ms = u128::from((now_us / 1000).saturating_sub(queued.1.queued_ms));
             if table == TableId::K2vItem && age_ms < k2v_delay {
                 continue;
             }
             let stamp = with_row!(table, R => stored.decode_short::<R>(&key)?.stamp());
-            // Removed, it would make every plain write of another row go above it.
+            // Removing a future-dated tombstone would force plain writes of other rows above its stamp.
             if stamp.is_some_and(|stamp| stamp.micros > now_us) {
                 continue;
             }
@@ -389,7 +388,7 @@ async fn look_up(
     .await
 }
 
-/// Cuts what was found into questions.
+/// Splits the tombstones into batches of one request each.
 fn batches(
     found: BTreeMap<(TableId, Partition), Vec<Tombstone>>,
 ) -> Vec<(TableId, Partition, Vec<Tombstone>)> {
@@ -400,7 +399,7 @@ fn batches(
     found.into_iter().flat_map(cut).collect()
 }
 
-/// The rows of a batch as they are stored, as far as they are still the same and fit in one question.
+/// The stored rows of a batch that are unchanged and fit in one request.
 async fn rows_of(node: &Arc<Node>, batch: Batch) -> Result<(Batch, Vec<ByteBuf>), WorkerError> {
     pull::reading(node, move |node| {
         let view = node.rows.engine.snapshot();

@@ -32,41 +32,40 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Questions under way at once.
+/// Requests in flight at once.
 const PARALLEL: usize = 16;
 
-/// A version, by the id that its references carry, and who decides on it.
+/// A version, by the id in its references, and the owner whose row decides whether it is live.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Subject {
     pub(super) version: VersionId,
     pub(super) owner: BlockOwner,
 }
 
-/// What became of a version that was replaced somewhere.
+/// The state of a version that some node saw replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// It is the present one.
+    /// It is the current version.
     Wanted,
-    /// It is not, and won't be again.
+    /// It can never become current again.
     Gone,
     /// Too few nodes answered.
     Unknown,
 }
 
-/// What became of a version that references were made for.
+/// The commit state of a version that has references.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Commit {
-    /// It is the present one.
+    /// It is the current version.
     Committed,
     /// No node has it.
     Abandoned,
-    /// Some have it and some do not: their rows are being made equal.
+    /// Only some replicas have it, so their rows have yet to converge.
     Unsettled,
     /// Not all nodes answered.
     Unknown,
 }
 
-/// Where a row lies.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct RowAddress {
     table: TableId,
@@ -110,14 +109,14 @@ impl Versioned for PartRow {
     }
 }
 
-/// What several nodes say of one row.
+/// The merged view of several replicas' copies of one row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Judged {
     /// The version of the merged row.
     version: Option<VersionId>,
     /// The versions that any of them has.
     held: BTreeSet<VersionId>,
-    /// Whether one of them lacks something.
+    /// Whether the copies differ.
     differ: bool,
 }
 
@@ -146,10 +145,10 @@ fn judge_rows<R: Versioned>(rows: &[Option<Vec<u8>>]) -> Result<Judged, RowError
     })
 }
 
-/// Rows that several nodes hold at one place, without details.
+/// Each replica's copy of each row, without details.
 type Heads = BTreeMap<RowAddress, Vec<Option<Vec<u8>>>>;
 
-/// Groups places as [`ReadHeads`] asks for them.
+/// Groups row addresses into [`ReadHeads`] requests.
 fn questions(places: impl IntoIterator<Item = RowAddress>) -> Vec<ReadHeads> {
     let mut groups: BTreeMap<(TableId, Vec<u8>), Vec<ByteBuf>> = BTreeMap::new();
     for place in places {
@@ -166,7 +165,7 @@ fn questions(places: impl IntoIterator<Item = RowAddress>) -> Vec<ReadHeads> {
     groups.into_iter().flat_map(cut).collect()
 }
 
-/// Sorts the answers of several nodes to one question by place.
+/// Groups the replies to one request by row.
 fn by_place(asked: &ReadHeads, replies: Vec<Vec<Option<ByteBuf>>>) -> Heads {
     let mut heads = Heads::new();
     for (index, sort_key) in asked.sort_keys.iter().enumerate() {
@@ -181,7 +180,7 @@ fn by_place(asked: &ReadHeads, replies: Vec<Vec<Option<ByteBuf>>>) -> Heads {
     heads
 }
 
-/// What a read quorum holds; places for which there was none are left out, with the last error.
+/// Reads the rows from a read quorum. Rows without a quorum are left out; the last error is returned too.
 async fn quorum_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads, Option<WorkerError>) {
     let asked = questions(places).into_iter().map(|question| async move {
         let place = Hash::of(&question.partition_key);
@@ -202,7 +201,7 @@ async fn quorum_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads,
     (heads, failed)
 }
 
-/// What every node holds that takes writes of the places; those for which one did not answer are left out.
+/// Reads the rows from every node that takes their writes. A row is left out if any of them did not answer.
 async fn all_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads, Option<WorkerError>) {
     let layout = node.control.cluster.layout();
     let asked = questions(places).into_iter().map(|question| {
@@ -280,8 +279,7 @@ pub(super) async fn superseded(
     Ok((fates, failed))
 }
 
-/// The version that a row holds by a read quorum and this node, made durable on a write quorum. `differ`: they did not agree
-/// on it.
+/// The row's version according to a read quorum and this node, made durable on a write quorum. `differ`: their copies differed.
 async fn settle(
     node: &Arc<Node>,
     place: &RowAddress,
@@ -304,7 +302,7 @@ async fn settle(
     }
 }
 
-/// A row as a read quorum and this node know it; if they differ, the merge is written to a write quorum first.
+/// Reads a row from a read quorum and this node. If the copies differ, the merge is first written to a write quorum.
 pub(super) async fn read_and_write_back(
     node: &Arc<Node>,
     table: TableId,
@@ -353,7 +351,7 @@ fn merge_rows(table: TableId, rows: &[Option<Vec<u8>>]) -> Result<(Option<Vec<u8
     Ok((merged.map_err(|error| WorkerError::Other(error.to_string()))?, differ))
 }
 
-/// For versions of which references were made: what became of each, in order, and the last error.
+/// For versions that have references: the commit state of each, in order, and the last error.
 pub(super) async fn committed(
     node: &Arc<Node>,
     subjects: &[Subject],
@@ -406,12 +404,11 @@ pub(crate) async fn write_merge(
     Ok(())
 }
 
-/// An operation that found no quorum, as an error of a worker.
 pub(super) fn no_quorum<R>(error: quorum::QuorumError<R>) -> WorkerError {
     WorkerError::Other(error.to_string())
 }
 
-/// When something began, by both clocks: a machine that was suspended may show it on one only.
+/// A start time on both the monotonic and the wall clock, because a suspend may advance only one.
 #[derive(Clone, Copy)]
 pub(super) struct Began {
     now: Duration,

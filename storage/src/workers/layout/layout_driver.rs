@@ -25,24 +25,23 @@ use std::time::Duration;
 
 pub const NAME: &str = "layout";
 
-/// What each node waits longer than the one before it in order of id.
+/// How much longer each node waits than the previous one in ID order.
 const RANK_DELAY: Duration = Duration::from_secs(2);
-/// The time between checks while a change is under way: nodes may go down or come back without any news.
+/// The poll interval during a change, because nodes can go down or return without a notification.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// With sparse gossip: the nodes that follow a change closely, and the time between checks on the others.
 const DRIVERS: usize = 3;
 const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
-/// The time between checks else; it is woken by every change.
+/// The poll interval otherwise. Every change wakes the worker.
 const IDLE: Duration = Duration::from_hours(1);
 /// The waits of [`LayoutDriver::yield_to_clone`].
 const CLONE_WAITS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(40), Duration::from_mins(10)];
 /// Nodes named in the report.
 const NAMED: usize = 10;
 
-/// See the module's head.
 #[derive(Default)]
 pub struct LayoutDriver {
-    /// The epoch which the next may follow, and since when this node knows that it may.
+    /// The epoch whose phase is complete, and when this node found that out.
     ready: Mutex<Option<(u64, Duration)>>,
     displaced: Mutex<Displaced>,
 }
@@ -54,7 +53,7 @@ struct Displaced {
     until: Option<Duration>,
 }
 
-/// Starts the driver, and what wakes it.
+/// Starts the driver and the task that wakes it.
 pub fn start(background: &Arc<Background>) {
     start_worker(background, LayoutDriver::default());
     let background = background.clone();
@@ -65,11 +64,11 @@ pub fn start(background: &Arc<Background>) {
         let mut news = control.membership.news();
         let mut newer_incarnations = control.membership.newer_incarnations();
         loop {
-            // Biased: all three lead to the same. None of the senders goes away before this node does.
+            // Biased, because all three branches do the same. The senders live as long as the node.
             tokio::select! { biased;
                 _ = newer_incarnations.changed() => {}
                 _ = epochs.changed() => {}
-                // What others say matters only during a change. In a large cluster there is too much of it, so the driver polls.
+                // Gossip matters only during a change. A large cluster has too much of it, so there the driver polls.
                 _ = news.changed(), if control.cluster.layout().is_changing() && !control.membership.is_sparse() => {}
             }
             background.workers.wake(NAME);
@@ -108,7 +107,7 @@ impl Worker for LayoutDriver {
 }
 
 impl LayoutDriver {
-    /// How long this process stays out of service before it takes an incarnation above `newer`. A rollback is heard of once. If a newer
+    /// How long this process stays out of service before it takes an incarnation above `newer`. A rollback is detected only once. If a newer
     /// incarnation appears again, another copy of this node is running, and the two must not keep displacing each other.
     fn yield_to_clone(&self, node: &Node, newer: u64) -> Option<Duration> {
         let own = node.control.membership.progress().get(&node.id).map_or(0, |progress| progress.incarnation);
@@ -130,7 +129,7 @@ impl LayoutDriver {
         None
     }
 
-    /// How long this node still leaves it to others to end the phase; `None` while it may not end.
+    /// How long this node still waits for another to end the phase; `None` while the phase may not end.
     fn wait(&self, background: &Arc<Background>, layout: &ActiveLayout) -> Option<Duration> {
         let node = &background.node;
         let down = node.control.membership.down(background.settings.down_after);
@@ -170,10 +169,10 @@ impl LayoutDriver {
                 );
                 Ok(())
             }
-            // Somebody else's came first: from there on.
+            // Another node's proposal won, so continue from its epoch.
             Err(AgreeError::Conflict { .. }) => Ok(()),
             Err(error) => {
-                // The others had their turns as well when this is tried again.
+                // Restart the rank delay, so that the other nodes get their turn before the retry.
                 *self.ready.lock() = None;
                 Err(WorkerError::Other(error.to_string()))
             }
@@ -188,7 +187,7 @@ fn watch_nodes(node: &Node, layout: &ActiveLayout) -> Duration {
         return POLL_INTERVAL;
     }
     let mut reachable = 0;
-    // The nearest first: they are neighbours, and connected anyway.
+    // Nearest in ID order first: they are gossip neighbours, and already connected.
     for before in layout.storage_nodes().into_iter().rev().filter(|id| *id < node.id) {
         pool.hold(before);
         reachable += usize::from(pool.peer_stats(before).connected);
@@ -202,7 +201,7 @@ fn watch_nodes(node: &Node, layout: &ActiveLayout) -> Duration {
     POLL_INTERVAL
 }
 
-/// Gives what is kept of the synced version to gossip. What is left to be done says the worker that does it.
+/// Publishes the stored synced version by gossip. The layout sync worker publishes the remaining work.
 fn say_what_is_synced(node: &Node) {
     let synced = node.control.synced();
     let said = node.control.membership.progress().get(&node.id).copied().unwrap_or_default();

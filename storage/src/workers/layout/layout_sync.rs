@@ -29,11 +29,11 @@ use tokio::sync::Mutex;
 
 pub const NAME: &str = crate::workers::background::LAYOUT_SYNC;
 
-/// The time between checks when there is nothing to do, or nobody to pull from.
+/// The poll interval when there is no work, or no source to pull from.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Before a node that failed, or refused a partition, is asked again.
+/// The delay before retrying a node that failed or refused a partition.
 const RETRY: Duration = Duration::from_secs(2);
-/// Partitions whose blocks are looked for in one step.
+/// Partitions checked for missing blocks in one step.
 const BLOCK_PARTITIONS: usize = 4;
 /// The delay before missing blocks are checked again: the lower bound applies to few blocks, the upper to many.
 const RECHECK_DELAY_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
@@ -44,16 +44,16 @@ const LOST_AFTER: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Task {
     partition: Partition,
-    /// Whom to pull from.
+    /// The nodes to pull from.
     sources: Vec<NodeId>,
-    /// So many of them.
+    /// How many of them are needed.
     needed: usize,
 }
 
-/// What `me` has to complete for the current version.
+/// The partitions that `me` must complete for the current version.
 ///
-/// It counts itself towards the quorum if it is in the set: what it acknowledged, it holds. But one that comes late, and
-/// was never complete, needs another node in any case.
+/// A node in the source set counts towards the quorum, because it holds what it acknowledged. A node that missed the change and was never
+/// complete always needs another source.
 fn plan(layout: &ActiveLayout, holdings: &Holdings, me: NodeId) -> Vec<Task> {
     let late = layout.old.as_ref().is_none_or(|old| holdings.synced() < old.version);
     let task = |partition: Partition| {
@@ -66,32 +66,31 @@ fn plan(layout: &ActiveLayout, holdings: &Holdings, me: NodeId) -> Vec<Task> {
     holdings.to_sync(me, layout).into_iter().map(task).collect()
 }
 
-/// See the module's head.
 #[derive(Default)]
 pub struct LayoutSync(Mutex<State>);
 
-/// How far this version is.
+/// The sync progress of this version.
 #[derive(Default)]
 struct State {
     version: u64,
-    /// Whom each partition was pulled from.
+    /// The nodes that each partition was pulled from.
     pulled: BTreeMap<Partition, BTreeSet<NodeId>>,
     /// Blocks of partitions whose rows are complete.
     blocks: BTreeMap<Partition, Blocks>,
-    /// When to ask again: a node, or a node for one partition.
+    /// When to retry a node, or a node for one partition.
     pauses: BTreeMap<(NodeId, Option<Partition>), Duration>,
 }
 
-/// How far the blocks of a partition are.
+/// The progress of a partition's blocks.
 #[derive(Clone, Debug, Default)]
 struct Blocks {
-    /// Since when they are looked for.
+    /// When the first check began.
     since: Option<Duration>,
-    /// Where to look next, and what this pass found missing so far.
+    /// Where this pass continues, and how many blocks it has found missing.
     from: Option<Vec<u8>>,
     missing: u64,
     lost: u64,
-    /// What the pass before found missing.
+    /// The blocks that the previous pass found missing.
     left: u64,
     again_at: Duration,
     done: bool,
@@ -160,7 +159,7 @@ impl Worker for LayoutSync {
                     "layout sync finished: this node's copies are complete"
                 ),
                 Err(SyncedError::Meta(error)) => return Err(error.into()),
-                // The layout moved on just now.
+                // The layout has just changed.
                 Err(SyncedError::NotSynced(reason)) => {
                     tracing::debug!(version, %reason, "layout sync is not complete yet");
                 }
@@ -221,7 +220,7 @@ async fn pull_some(
     chosen > 0
 }
 
-/// Looks for the blocks of some partitions whose rows are complete. True if there was something to do.
+/// Checks for missing blocks in some partitions whose rows are complete. True if there was something to do.
 async fn find_blocks(
     background: &Arc<Background>,
     layout: &ActiveLayout,
@@ -245,7 +244,7 @@ async fn find_blocks(
     Ok(!ready.is_empty())
 }
 
-/// Looks at some references of a partition.
+/// Checks one page of a partition's references.
 async fn look(
     background: &Arc<Background>,
     layout: &ActiveLayout,
@@ -287,7 +286,7 @@ async fn look(
     Ok(())
 }
 
-/// Queues blocks to be fetched, those that are not queued already: queueing them again would put them off.
+/// Queues blocks for fetching, except those already queued: queueing them again would delay them.
 async fn queue_unless_queued(
     background: &Arc<Background>,
     partition: Partition,
@@ -337,7 +336,7 @@ mod tests {
         on(&ActiveLayout::empty(parameters, 0), holders)
     }
 
-    /// What this node has to do after it learnt these layouts one after the other.
+    /// This node's tasks after it has learned these layouts in order.
     fn tasks(learnt: &[&ActiveLayout]) -> Vec<Task> {
         let mut holdings = Holdings::default();
         let mut before = ActiveLayout::empty(learnt[0].current.parameters, 0);
@@ -379,7 +378,7 @@ mod tests {
         let introduced = on(&old, &[2, 3, 9]);
         let stable = introduced.next_phase().unwrap().next_phase().unwrap();
         assert_eq!(tasks(&[&introduced, &stable]), task(&[2, 3], 1));
-        // With two copies a quorum of reads is one: its own does not count for that.
+        // With two copies the read quorum is one, but a late node's own copy does not count.
         let two = first(&[1, 2]);
         let stable = on(&two, &[2, 9]).next_phase().unwrap().next_phase().unwrap();
         assert_eq!(tasks(&[&stable]), task(&[2], 1));

@@ -31,23 +31,22 @@ use std::time::Duration;
 
 pub const NAME: &str = crate::workers::background::PARTITION_DROP;
 
-/// The time between checks of what has become droppable.
+/// The time between checks for droppable partitions.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the replicas' answers about missing blocks are used.
 const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(5);
-/// Entries removed in one job, so that the writes of clients get their turn in between.
+/// Entries removed per job, so that client writes are committed in between.
 const ENTRIES: usize = 500;
 /// Partitions dropped in one step.
 const PARTITIONS: usize = 4;
 
-/// See the module's head.
 #[derive(Default)]
 pub struct PartitionDrop {
-    /// Partitions whose rows were dropped by this process, and which are being filled again.
+    /// Partitions that this process has emptied, and that are being refilled.
     emptied: Mutex<BTreeSet<Partition>>,
     /// The last lost partition tried in the current pass, so that those without a quorum don't hold up the rest.
     last_tried: Mutex<Option<Partition>>,
-    /// The leftovers whose replicas have lately said that they lack no block.
+    /// The leftovers whose replicas recently confirmed that they lack no block.
     confirmed: Mutex<Option<Confirmed>>,
 }
 
@@ -79,7 +78,7 @@ impl Worker for PartitionDrop {
         for partition in
             self.not_needed(background, &layout, leftovers, report).await.into_iter().take(PARTITIONS)
         {
-            // It may have been lost before, and emptied and filled again in part: that must go too.
+            // It may have been lost, emptied and partly refilled before. Those rows must be dropped too.
             self.emptied.lock().remove(&partition);
             self.empty(background, partition, report).await?;
             node.control.layout_store.dropped(partition).await?;
@@ -150,7 +149,7 @@ impl PartitionDrop {
         }
         let _alone = background.sync.lock(partition).await;
         let commit = &node.rows.plane()?.commit;
-        // What was let in while the partition was this node's is written, or refused, by then.
+        // After the barrier, every write admitted while this node held the partition is committed or refused.
         commit.barrier().await?;
         loop {
             let done = commit.submit(Job::forget(partition.0, ENTRIES)).await?;

@@ -25,30 +25,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const NAME: &str = BLOCK_SCAN;
-/// References or index entries looked at in one step.
+/// References or index entries examined in one step.
 const PAGE: usize = 4096;
 const IDLE: Duration = Duration::from_secs(5);
-/// Directories of blocks looked at in one step, if they hold little.
+/// The most block directories examined in one step.
 const DIRECTORIES: u8 = 16;
 /// How long a disk may take to list one directory.
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The worker.
 #[derive(Default)]
 pub struct BlockScan(Mutex<DiskHistory>);
 
 #[derive(Default)]
 struct DiskHistory {
-    /// How often a disk had been opened again when that was last seen to.
+    /// The store's count of reopened disks when the last round began.
     reopened: u64,
 }
 
-/// Asks for a scan.
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     background.ask_for_round(NAME).await
 }
 
-/// Where a round is: the first byte is the pass.
+/// The first byte of a round's cursor is the pass.
 const REFERENCES: u8 = 0;
 const INDEX: u8 = 1;
 const FILES: u8 = 2;
@@ -70,10 +68,10 @@ impl Worker for BlockScan {
         let mut round = background.block_work.round(node, NAME).await?;
         let disks_moved = self.disks_moved(node, &round);
         if round.began_ms.is_none() || disks_moved {
-            // A disk that is lost while a round is under way: the round begins anew.
+            // A disk that is lost during a round restarts the round.
             let (now, disks) = (node.env.wall_millis(), present(node));
             let first = round.number == 0 && round.wanted.is_none();
-            // Put off only for as long as this node does not know which blocks are needed.
+            // A scan is deferred only while this node does not know which blocks are needed.
             let due = round.is_due(now) || (round.wanted.is_some() && knows_references(node));
             if !disks_moved && !first && !due {
                 if disks.keys().any(|disk| !round.disks.contains_key(disk)) {
@@ -99,7 +97,7 @@ impl Worker for BlockScan {
     }
 }
 
-/// Whether this node has had everything from the others that the present layout gives it.
+/// Whether this node has synced the current layout version.
 fn knows_references(node: &Node) -> bool {
     node.control.synced() >= node.control.cluster.layout().current.version
 }
@@ -116,7 +114,7 @@ fn estimate(node: &Node) -> u64 {
 }
 
 impl BlockScan {
-    /// Whether blocks may be missing that the last round, or the present one, found.
+    /// Whether a disk was lost or reopened, so that blocks found by the last or current round may be missing.
     fn disks_moved(&self, node: &Node, round: &Round) -> bool {
         let now = present(node);
         let lost = round.disks.keys().any(|disk| !now.contains_key(disk));
@@ -148,7 +146,7 @@ impl BlockScan {
                     round.cursor = cursor;
                 } else {
                     round.finish(now);
-                    // Disks that came while it ran are known from now on; one that went is noticed next.
+                    // Record the disks added during the round. The next step detects one that was lost.
                     round.disks.extend(disks);
                 }
             })
@@ -163,7 +161,7 @@ impl BlockScan {
         Ok(Next::Again)
     }
 
-    /// References whose blocks have no good entry.
+    /// Queues referenced blocks that have no usable index entry.
     async fn references(
         &self,
         background: &Arc<Background>,
@@ -176,7 +174,7 @@ impl BlockScan {
         Ok((Some(page.next(REFERENCES, INDEX)), page.looked, found))
     }
 
-    /// Entries without reference, and those that can't be read.
+    /// Queues index entries that have no live reference or cannot be decoded.
     async fn index(
         &self,
         background: &Arc<Background>,
@@ -213,7 +211,7 @@ impl BlockScan {
         Ok((Some(page.next(INDEX, FILES)), page.looked, found))
     }
 
-    /// Files that no entry names, some directories of each disk at a time. They are removed.
+    /// Removes block files without an index entry, a few directories of each disk at a time.
     async fn files(
         &self,
         node: &Arc<Node>,
@@ -245,10 +243,10 @@ impl BlockScan {
     }
 }
 
-/// How far a page went.
+/// The progress of one page.
 #[derive(Default)]
 struct Page {
-    /// Where to go on within the pass.
+    /// Where the pass continues.
     more: Option<Vec<u8>>,
     looked: u64,
 }
@@ -262,7 +260,7 @@ impl Page {
     }
 }
 
-/// A page of references. Of the blocks of the live ones: those of which this node lacks its share, and those of which it has more.
+/// Reads a page of references. Also returns the live blocks of which this node has less, and more, than its share.
 fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>, Vec<Hash>), TablesError> {
     let view = node.rows.engine.snapshot();
     let layout = node.control.cluster.layout();
@@ -291,7 +289,7 @@ fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>, Vec<H
             continue;
         }
         let holding = node.holding(&layout, &*view, &block)?;
-        // A disk that can't be asked now is another's business.
+        // If the disk cannot be checked now, assume that the block is there. Disk failures are handled elsewhere.
         let is_gone = |location| !node.blocks.store.is_present(&block, &location).unwrap_or(true);
         if holding.is_lacking() || holding.location.is_some_and(is_gone) {
             missing.push(block);
@@ -302,7 +300,7 @@ fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>, Vec<H
     Ok((page, missing, excess))
 }
 
-/// Queues blocks that are not queued yet; says how many.
+/// Queues the blocks that are not queued yet, and returns their number.
 async fn queue(background: &Arc<Background>, blocks: Vec<Hash>) -> Result<u64, WorkerError> {
     let node = &background.node;
     let wanted = not_queued(node, blocks).await?;
@@ -310,7 +308,7 @@ async fn queue(background: &Arc<Background>, blocks: Vec<Hash>) -> Result<u64, W
     Ok(wanted.len() as u64)
 }
 
-/// How many files there are in a directory of a disk, and the blocks of those that no index entry names.
+/// The number of files in one directory of a disk, and the blocks among them without an index entry.
 async fn unnamed(node: &Arc<Node>, disk: DiskId, first: u8) -> Result<(usize, Vec<Hash>), WorkerError> {
     reading(node, move |node| {
         let Ok(files) = node.blocks.store.scan_files(disk, first, ScanDepth::Names) else {

@@ -64,7 +64,7 @@ pub(super) async fn keep_offered(node: &Node, tasks: &mut Vec<Task>) {
     tasks.retain(|task| former_partition(task).is_none_or(|partition| complete.contains(&partition)));
 }
 
-/// For each of the lost `blocks` that a node outside its replica set has something of, those nodes.
+/// For each of the lost `blocks`, the nodes outside its replica set that hold a copy or a fragment.
 pub(super) async fn offers(node: &Node, blocks: &[Hash]) -> BTreeMap<Hash, Vec<NodeId>> {
     let cluster = &node.control.cluster;
     let ask = async |peer: NodeId| {

@@ -14,9 +14,9 @@ use hayloft_proto::message::sync::HaveBlocks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// References looked at in one go.
+/// References examined per page.
 const VISITS: usize = 20_000;
-/// Blocks that one question may name.
+/// The most blocks in one request.
 const MAX_ASKED: usize = 4096;
 
 /// Missing blocks among some references.
@@ -24,11 +24,11 @@ const MAX_ASKED: usize = 4096;
 pub struct Missing {
     /// Each once, in order.
     pub missing: Vec<Hash>,
-    /// The stored key to go on from; `None`: those were all of the partition.
+    /// The stored key to continue from; `None` at the end of the partition.
     pub next: Option<Vec<u8>>,
 }
 
-/// The blocks with a live reference in `partition`, from a stored key on, of which this node lacks its share. Blocks.
+/// The blocks with a live reference in `partition`, starting at `from`, of which this node lacks its share. Blocks its thread.
 pub fn missing(node: &Node, partition: Partition, from: Option<&[u8]>) -> Result<Missing, TablesError> {
     let view = node.rows.engine.snapshot();
     let mut range = KeyRange::prefix(&partition.0.to_be_bytes());
@@ -69,7 +69,7 @@ pub fn missing(node: &Node, partition: Partition, from: Option<&[u8]>) -> Result
     Ok(Missing { missing, next })
 }
 
-/// Those of `blocks` that do not wait in the queue for the resync worker. Blocks.
+/// Those of `blocks` that are not in the resync queue. Blocks its thread.
 pub fn not_queued(
     node: &Node,
     partition: Partition,
@@ -90,8 +90,8 @@ pub fn not_queued(
     failed.map_or(Ok(blocks), |e| Err(e.into()))
 }
 
-/// Those of `blocks` that cannot be rebuilt from what this node and the other holders of the partition have. None as long as one of them
-/// does not answer, unless the operator has skipped it, or has taken its role and purged the block.
+/// Those of `blocks` that cannot be rebuilt from the shares of this node and the other replicas. Empty while a replica does not answer, unless
+/// the operator has skipped it, or has removed its role and purged the block.
 pub async fn lost(
     node: &Arc<Node>,
     layout: &ActiveLayout,

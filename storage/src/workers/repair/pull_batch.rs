@@ -1,6 +1,6 @@
 //! Copies the promises and rows of several partitions from peers, for the workers that complete a replica.
 //!
-//! Between distant sites the time goes into round trips, not bytes. A batch shares one comparison per peer, and its
+//! Between distant sites the time goes into round trips, not bytes. A batch needs one comparison per peer, and its
 //! partitions are pulled concurrently.
 
 use crate::node::Node;
@@ -13,12 +13,10 @@ use hayloft_common::layout::Partition;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Partitions in one batch.
 pub(crate) const BATCH_PARTITIONS: usize = 16;
 /// Partitions whose rows are pulled at the same time. Their pages share a link and must each arrive within the deadline.
 const PARALLEL: usize = 4;
 
-/// The result of a batch.
 #[derive(Default)]
 pub(crate) struct Outcome {
     /// This node now holds everything that the peer held of the partition.

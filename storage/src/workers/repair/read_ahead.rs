@@ -73,12 +73,12 @@ fn next_batch(node: &Node, from: DiskPosition, bytes: u64) -> Result<ReadAheadRe
     Ok(ReadAheadReply::default())
 }
 
-/// Another node whose disks are being gone through.
+/// A node that reads its disks ahead for this one.
 pub(super) struct Source {
     node: NodeId,
-    /// `None`: it is over.
+    /// `None` when finished.
     next: Option<DiskPosition>,
-    /// Bytes that may still be read of the present disk without anything that is lacking.
+    /// Bytes that may still be read from the current disk without finding a missing block.
     credit: u64,
 }
 
@@ -87,7 +87,7 @@ fn asked_for(node: &Node, block: &Hash) -> Option<NodeId> {
 }
 
 impl Source {
-    /// The nodes that would be asked for what these tasks fetch, if that is much.
+    /// The nodes that these tasks would fetch from, if enough blocks are missing for read-ahead.
     pub(super) fn of(node: &Node, tasks: &[Task]) -> Vec<Self> {
         let fetches = || tasks.iter().filter(|task| matches!(task.action, Action::Fetch(_)));
         if fetches().count() < MANY {
@@ -123,7 +123,7 @@ impl Source {
         Ok(tasks)
     }
 
-    /// Where to go on after a batch of so many bytes, of whose blocks so many were lacking.
+    /// Updates the credit after a batch of `bytes` with `lacking` missing blocks, and returns where to continue.
     fn account(
         &mut self,
         from: DiskPosition,

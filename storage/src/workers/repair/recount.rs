@@ -15,19 +15,18 @@ use std::time::Duration;
 
 pub const NAME: &str = RECOUNT;
 
-/// It is woken when there is something to do.
+/// The poll interval while idle. New work wakes the worker.
 const IDLE: Duration = Duration::from_hours(1);
 
-/// Begins a recount of everything, from the start if one is under way.
+/// Starts a full recount, restarting one that is running.
 pub fn start(background: &Arc<Background>) {
     background.sync.ask_to_recount();
     background.workers.wake(NAME);
 }
 
-/// See the module's head.
 #[derive(Default)]
 pub struct Recount {
-    /// The next partition of the round under way, and what was wrong so far.
+    /// The next partition of the current round, and the number of corrections so far.
     next: Mutex<Option<(u16, usize)>>,
     /// The rebuild of a leaf index that is under way.
     rebuild: Mutex<Option<Rebuild>>,
@@ -110,10 +109,10 @@ impl Worker for Recount {
     }
 }
 
-/// Puts a partition's sums right; says how many were wrong.
+/// Corrects a partition's fingerprints and counters, and returns how many were wrong.
 async fn correct(background: &Arc<Background>, partition: Partition) -> Result<usize, WorkerError> {
     let node = &background.node;
-    // Not while the partition is being forgotten.
+    // The lock excludes a concurrent drop of the partition.
     let _alone = background.sync.lock(partition).await;
     if !node.control.is_member(partition) {
         return Ok(0);

@@ -49,46 +49,45 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
-/// Woken by this name when a block is queued.
+/// The name by which the worker is woken when a block is queued.
 pub const NAME: &str = BLOCK_RESYNC;
-/// Between two passes over the queue; woken, it starts no earlier than the shorter one after the last.
+/// The longest and the shortest pause between passes over the queue. The shortest applies even after a wake-up.
 const IDLE: Duration = Duration::from_secs(5);
 const MIN_PAUSE: Duration = Duration::from_millis(200);
-/// Blocks released at once: mostly they wait for one another's sync.
+/// Blocks released concurrently, so that one sync covers many.
 const RELEASES: usize = 256;
-/// Entries known to wait for their time of grace.
+/// The most entries remembered as waiting for their grace period.
 const MAX_WAITING: usize = 300_000;
-/// Fetches are weighed in units of this many bytes, blocks of unknown size as if they had the usual one.
+/// Fetches are weighted in units of this many bytes. A block of unknown size counts as an average one.
 const FETCH_UNIT_BYTES: u64 = UNIT_BYTES as u64;
 const ASK_DEADLINE: Duration = Duration::from_secs(10);
-/// How long blocks are fetched in the order of the others' disks before the queue has its turn again.
+/// How long blocks are fetched in disk order before the worker returns to the queue.
 const IN_ORDER: Duration = Duration::from_secs(10);
-/// Memory for blocks that are in flight or wait for the disk, to share its syncs, in multiples of the minimum window.
+/// Memory for blocks in flight or waiting for a common sync, in multiples of the minimum window.
 const STORING: usize = 8;
-/// A put that was given up has come to its end after this long.
+/// An abandoned put has ended after this long.
 const STRAY_AGE: Duration = Duration::from_mins(1);
 
-/// The worker.
 #[derive(Default)]
 pub struct Resync(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Where the pass goes on; none: at the start.
+    /// Where the pass continues; `None` at the start.
     from: Option<Vec<u8>>,
-    /// When the earliest of the entries passed over in this pass is due, as a pause from when it was read.
+    /// The delay until the earliest entry skipped in this pass is due, from when it was read.
     soonest: Option<Duration>,
     seen: u64,
-    /// Blocks without live reference, and when they were queued: they need no second look before their time.
+    /// Unreferenced blocks and when they were queued. They are not checked again until their grace period ends.
     waiting: BTreeMap<Hash, u64>,
     bandwidth: BandwidthLimiter,
-    /// Usual length of a block, for those whose length is unknown.
+    /// The moving average of block lengths, for blocks of unknown length.
     usual: Option<u64>,
     /// The nodes that read ahead for this one.
     sources: Vec<Source>,
     /// Whether the others were asked to read ahead in this pass over the queue.
     has_read_ahead: bool,
-    /// The former replicas that have lost blocks of the present page.
+    /// For each lost block of the current page, the former replicas that have it.
     offers: BTreeMap<Hash, Vec<NodeId>>,
     /// When the lost blocks are next checked for a purge.
     next_review: Duration,
@@ -157,7 +156,7 @@ impl Resync {
         Ok(page)
     }
 
-    /// Sees to entries that can't be used as they are.
+    /// Handles queue entries that are corrupt or dated in the future.
     async fn tidy_queue(&self, background: &Arc<Background>, page: &Page) -> Result<(), WorkerError> {
         let node = &background.node;
         if !page.damaged.is_empty() {
@@ -169,7 +168,7 @@ impl Resync {
         Ok(background.check_blocks(&page.misdated).await?)
     }
 
-    /// Takes in how far the pass is; says when it goes on, and whether it is at its end.
+    /// Records the progress of the pass. Returns when to continue, and whether the pass has ended.
     fn take_in(&self, page: &Page, report: &Report) -> (Next, bool) {
         let mut state = self.0.lock();
         state.seen += page.seen;
@@ -184,7 +183,7 @@ impl Resync {
         (if page.tasks.is_empty() { Next::After(soonest) } else { Next::Again }, true)
     }
 
-    /// Whether the others read ahead for this node. That begins if the page has much to fetch; what it leaves is fetched as it comes.
+    /// Whether read-ahead is active. It starts if the page has many blocks to fetch; blocks that it misses are fetched in queue order.
     fn reads_ahead(&self, node: &Node, page: &Page) -> bool {
         let mut state = self.0.lock();
         if !state.has_read_ahead {
@@ -194,12 +193,12 @@ impl Resync {
         !state.sources.is_empty()
     }
 
-    /// Fetches for a while what the others have read ahead, while they read on.
+    /// For a limited time, fetches the blocks that the sources have read ahead, while they read the next batch.
     async fn fetch_in_order(&self, background: &Arc<Background>, report: &Report) -> Result<(), WorkerError> {
         let node = &background.node;
         let until = node.env.now() + IN_ORDER;
         let mut sources = std::mem::take(&mut self.0.lock().sources);
-        // One stream over all batches: the disk here would stand idle between two.
+        // One stream over all batches, so that the local disk is not idle between them.
         let (read, mut batches) = mpsc::channel::<Vec<Task>>(1);
         let read_on = async move {
             while !sources.is_empty()
@@ -218,7 +217,7 @@ impl Resync {
         finish(node, &finished).await?;
         let mut state = self.0.lock();
         if sources.is_empty() {
-            // A whole pass follows, for what is left.
+            // A full pass follows, for the remaining blocks.
             (state.from, state.seen) = (None, 0);
         } else {
             state.sources = sources;
@@ -239,7 +238,7 @@ impl Resync {
         for task in tasks {
             if matches!(task.action, Action::Fetch(_)) { &mut fetches } else { &mut others }.push(task);
         }
-        // Releasing waits for syncs, fetching for the network: side by side.
+        // Releases wait for syncs and fetches for the network, so they run concurrently.
         let (fetched, other) = tokio::join!(
             async {
                 let (mut offered, fetches) = self.split_offered(background, fetches).await;
@@ -289,8 +288,8 @@ impl Resync {
         done.buffer_unordered(RELEASES).filter_map(std::future::ready).collect().await
     }
 
-    /// Whether the copy here is good. One that is bad is given up and queued to be fetched; one that the disk fails to
-    /// read, though it reads others, is replaced, and stays as long as there is no other.
+    /// Whether the local copy is intact. A corrupt one is discarded and queued for fetching. One with an I/O error on a working disk is
+    /// replaced, and kept until another copy is fetched.
     async fn check(
         &self,
         background: &Arc<Background>,
@@ -318,13 +317,13 @@ impl Resync {
         tasks: BoxStream<'_, Task>,
         report: &Report,
     ) -> Vec<(Bytes, Entry)> {
-        // The minimum window has the bytes of `resync_parallel` full blocks: of small blocks more, so that neither the way to
-        // the other node nor the syncs here bound the rate.
+        // The minimum window is `resync_parallel` full blocks, in bytes. More small blocks fit, so that neither network latency nor local syncs
+        // limit the rate.
         let room = (background.settings.resync_parallel.max(1) as u64 * (1 << 20)) / FETCH_UNIT_BYTES;
         let most = room as usize;
         let window = FetchWindow::new(most);
         let (window, memory) = (&window, &Semaphore::new(STORING * most));
-        // No task is taken before there is memory for it: so nobody reads further ahead than is fetched.
+        // Backpressure: a task is taken only once it has memory, so read-ahead cannot outrun the fetches.
         let admitted = tasks.filter_map(|task| async move {
             let Action::Fetch(had) = task.action else { return None };
             let expected =
@@ -347,7 +346,7 @@ impl Resync {
         done.buffer_unordered(most).filter_map(std::future::ready).boxed().collect().await
     }
 
-    /// `permits`: for the window, held until the block has come, and for memory, until it is on a disk.
+    /// `permits`: the window slot, held until the block arrives, and the memory permit, held until it is on disk.
     async fn fetch(
         &self,
         background: &Arc<Background>,
@@ -411,13 +410,13 @@ impl Resync {
         }
     }
 
-    /// Frees what puts that came to nothing have left.
+    /// Frees the bytes that failed or abandoned puts left behind.
     async fn tidy_strays(&self, background: &Arc<Background>, report: &Report) {
         let node = &background.node;
         let Some(until) = node.env.now().checked_sub(STRAY_AGE) else { return };
         for stray in background.block_work.take_strays(until) {
             if let Err(error) = tidy(node, &stray).await {
-                // A scan of the disks finds it.
+                // A later disk scan finds the bytes.
                 report.error(node.env.now(), &error);
             }
         }
@@ -473,7 +472,7 @@ async fn finish(node: &Node, finished: &[(Bytes, Entry)]) -> Result<(), WorkerEr
     Ok(())
 }
 
-/// Notes what became of a task: an entry that is done, or trouble.
+/// Records a task's outcome. Returns its queue entry if it is done; an error starts a backoff.
 fn note(
     background: &Arc<Background>,
     report: &Report,
@@ -522,7 +521,7 @@ fn tell_of_bad_copies(node: &Arc<Node>, block: Hash, bad: Vec<NodeId>) {
     });
 }
 
-/// Blocks that failed when they were tried last.
+/// The blocks whose last attempt failed.
 pub async fn errors(background: &Arc<Background>) -> Result<Vec<BlockErrorInfo>, WorkerError> {
     let node = &background.node;
     let (troubles, now) = (background.block_work.troubles(), node.env.now());
@@ -551,7 +550,7 @@ pub async fn errors(background: &Arc<Background>) -> Result<Vec<BlockErrorInfo>,
     .await
 }
 
-/// Sees to these blocks now, whether they failed before or not.
+/// Queues these blocks and ends their backoff, whether or not they failed before.
 pub async fn retry(background: &Arc<Background>, blocks: &[Hash]) -> Result<(), WorkerError> {
     let node = &background.node;
     background.block_work.retry(&blocks.iter().copied().collect());

@@ -15,22 +15,21 @@ use hayloft_common::schema::{TableId, place_of_block};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Blocks seen to in one step; as many as one question to another node may name.
+/// Blocks processed in one step; as many as one `HaveBlocks` may name.
 const BATCH: usize = 4096;
 /// Entries read in one step, due or not.
 const SCAN: usize = 32_768;
 
-/// What is to be done about a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     /// With the index entry of a copy that cannot be read, or is less than this node should hold.
     Fetch(Option<Location>),
-    /// Read the copy that should be here.
+    /// Read the local copy to verify it.
     Check(Location),
     Release {
         regardless: bool,
     },
-    /// Nothing.
+    /// Nothing to do.
     Finished,
 }
 
@@ -43,7 +42,7 @@ pub(super) struct Task {
     pub(super) is_loss_acknowledged: bool,
 }
 
-/// A part of the queue, judged.
+/// A page of the queue, with an action for each due entry.
 #[derive(Default)]
 pub(super) struct Page {
     pub(super) tasks: Vec<Task>,
@@ -55,7 +54,7 @@ pub(super) struct Page {
     pub(super) waiting: Vec<(Hash, u64)>,
     /// Dated in the future: the clock was wrong.
     pub(super) misdated: Vec<Hash>,
-    /// Entries that can't be read.
+    /// Entries that cannot be decoded.
     pub(super) damaged: Vec<Bytes>,
 }
 
@@ -65,7 +64,7 @@ impl Page {
     }
 }
 
-/// Reads on from `from` and judges what is due. Blocks its thread.
+/// Reads a page from `from`, and chooses an action for each due entry. Blocks its thread.
 pub(super) fn read_page(
     background: &Background,
     tables: Tables,
@@ -88,7 +87,7 @@ pub(super) fn read_page(
         page.seen += 1;
         let entry = match codec::decode::<Entry>(value) {
             Ok(entry) => entry,
-            // A later release takes it up again.
+            // Written by a newer release, so it stays queued for that release.
             Err(CodecError::UnknownFormat { .. }) => return Step::Next,
             Err(_) => {
                 page.damaged.push(key.clone());
@@ -140,7 +139,7 @@ pub(super) fn forget_purged(background: &Background, tables: Tables) -> Result<(
     Ok(())
 }
 
-/// What to do about a block; `None`: not yet.
+/// The action for a block; `None` if it must wait.
 pub(super) fn judge(
     node: &Node,
     tables: Tables,

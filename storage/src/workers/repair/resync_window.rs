@@ -5,7 +5,7 @@
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Fetches are weighed in units of this many bytes.
+/// Fetches are weighted in units of this many bytes.
 pub(super) const UNIT_BYTES: usize = 16 << 10;
 
 pub(super) struct FetchWindow {
@@ -15,7 +15,7 @@ pub(super) struct FetchWindow {
     units: Mutex<usize>,
 }
 
-/// One fetch's room in the window.
+/// One fetch's reservation in the window.
 pub(super) struct Slot<'a> {
     window: &'a FetchWindow,
     permit: SemaphorePermit<'a>,
@@ -37,7 +37,7 @@ impl Slot<'_> {
         self.permit.num_permits() * UNIT_BYTES
     }
 
-    /// The block has arrived. Frees its room, and resizes the window towards `allowance` bytes beyond its minimum.
+    /// The block has arrived. Frees its slot, and resizes the window towards `allowance` bytes beyond its minimum.
     pub(super) fn delivered(self, allowance: usize) {
         let Self { window, permit } = self;
         let (mut units, wanted) = (window.units.lock(), window.min_units + allowance / UNIT_BYTES);

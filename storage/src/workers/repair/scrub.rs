@@ -32,19 +32,18 @@ const IDLE: Duration = Duration::from_secs(30);
 const STEP_BYTES: u64 = 32 << 20;
 /// How long a disk may take for one step.
 const STEP_TIMEOUT: Duration = Duration::from_mins(2);
-/// A disk that took longer is passed over for so long.
+/// A disk that timed out is skipped for this long.
 const SKIP_TIME: Duration = Duration::from_mins(10);
 const DAY_MS: u64 = 24 * 3_600_000;
 
-/// The worker.
 #[derive(Default)]
 pub struct Scrub(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Disks that did not answer, and until when they are passed over (monotonic).
+    /// Disks that timed out, and until when they are skipped (monotonic clock).
     skipped: BTreeMap<DiskId, Duration>,
-    /// What is known live so far of the segment being read on each disk, and what was counted at its start.
+    /// For each disk, the live blocks found so far in the segment being read, and its usage at the start.
     counting: BTreeMap<DiskId, Counting>,
 }
 
@@ -55,7 +54,7 @@ struct Counting {
     before: SegmentUsage,
 }
 
-/// Where a round is, by disk.
+/// A round's position on each disk.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Cursor {
     disks: BTreeMap<DiskId, Position>,
@@ -65,8 +64,7 @@ impl Format for Cursor {
     const NAME: &'static str = "position of a scrub";
 }
 
-/// What has been read of a disk: segments below `segment` and that one up to `offset`; of the files directories below
-/// `directory` and that one up to the block `after`.
+/// How far a disk has been read: segments up to `offset` in `segment`, then block files up to `after` in `directory`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Position {
     segment: u32,
@@ -100,7 +98,7 @@ pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     Ok(())
 }
 
-/// Pauses scrubbing, for as long as it is not resumed; also over restarts.
+/// Pauses or resumes scrubbing. A pause survives restarts.
 pub async fn pause(background: &Arc<Background>, paused: bool) -> Result<(), WorkerError> {
     let node = &background.node;
     background.block_work.change_round(node, NAME, |round| round.paused = paused).await?;
@@ -108,7 +106,7 @@ pub async fn pause(background: &Arc<Background>, paused: bool) -> Result<(), Wor
     Ok(())
 }
 
-/// Gives up the present round; the next one begins after the usual time.
+/// Cancels the current round. The next one begins after the usual interval.
 pub async fn cancel(background: &Arc<Background>) -> Result<(), WorkerError> {
     let node = &background.node;
     let now = node.env.wall_millis();
@@ -124,7 +122,7 @@ pub async fn cancel(background: &Arc<Background>) -> Result<(), WorkerError> {
         .await
 }
 
-/// What an operator may want to know, by name. Dates in seconds since 1970.
+/// The scrub's worker variables. Times are Unix seconds.
 pub async fn variables(background: &Arc<Background>) -> Result<BTreeMap<String, String>, WorkerError> {
     let node = &background.node;
     let round = if node.rows.plane().is_ok() {
@@ -184,7 +182,7 @@ impl Worker for Scrub {
             report.begin(node.env.now(), all);
         }
         if round.done > round.all {
-            // Much has come since the round began.
+            // Data was added since the round began.
             round.all = bytes_on_disks(node).await?.max(round.done);
         }
         report.progress(round.done, round.all);
@@ -197,10 +195,10 @@ impl Worker for Scrub {
     }
 }
 
-/// How long to wait because the round is ahead of its time. A round that has read `all` is never delayed beyond its interval.
+/// How long to wait because the round is ahead of schedule. A round that has read `all` is never delayed beyond its interval.
 fn ahead(round: &Round, now_ms: u64, interval_ms: u64) -> Option<Duration> {
     let began = round.began_ms.filter(|began| !round.asked && *began <= now_ms)?;
-    // A tenth is kept for what is slower than thought.
+    // A tenth of the interval is left as slack.
     let due = u128::from(interval_ms) * 9 / 10 * u128::from(round.done) / u128::from(round.all.max(1));
     let spent = u128::from(now_ms - began);
     let pause = due.checked_sub(spent).filter(|pause| *pause > 0)?;
@@ -224,7 +222,7 @@ struct StepResult {
     segment_done: Option<u32>,
     /// Segments in which something could not be read.
     damaged: BTreeSet<u32>,
-    /// Files that are damaged, and those that no entry names.
+    /// Block files that are damaged, and those without an index entry.
     suspects: Vec<Hash>,
     unnamed: Vec<Hash>,
 }
@@ -240,7 +238,7 @@ impl Scrub {
         let mut cursor: Cursor = codec::decode(&round.cursor).unwrap_or_default();
         let now = node.env.now();
         self.0.lock().skipped.retain(|_, until| *until > now);
-        // The disk of which least has been read goes next.
+        // The disk with the fewest bytes read goes next.
         let next = {
             let state = self.0.lock();
             let disks = node.blocks.store.disks();
@@ -257,7 +255,7 @@ impl Scrub {
         };
         let mut found = read?;
         let live = self.count_live(node, disk, position, &found);
-        // A record of which only zeros are left looks like a hole: it shows by its absence.
+        // A zeroed record looks like a hole, so only the count of live blocks reveals it.
         let lacks = live.filter(|live| live.blocks < live.before.live_blocks);
         found.damaged.extend(lacks.map(|live| live.segment));
         let faults = self.see_to(background, disk, &found).await?;
@@ -285,7 +283,7 @@ impl Scrub {
         block_scan::start(background).await
     }
 
-    /// Gives up bad copies, removes files that nobody needs; returns how many copies were bad.
+    /// Discards corrupt copies and removes unindexed files. Returns the number of corrupt copies.
     async fn see_to(
         &self,
         background: &Arc<Background>,
@@ -308,7 +306,7 @@ impl Scrub {
             }
         }
         for block in &found.unnamed {
-            // A disk that takes no deletions keeps them.
+            // This fails on a disk that refuses deletions.
             if let Err(error) = remove_unnamed(node, *block, disk).await {
                 tracing::debug!(%block, %error, "cannot remove an unindexed block file yet");
             }
@@ -316,7 +314,7 @@ impl Scrub {
         Ok(faults)
     }
 
-    /// What is live in a segment that was read from end to end while nothing in it was released.
+    /// The live count of a segment, once it was read completely and its usage did not change meanwhile.
     fn count_live(&self, node: &Node, disk: DiskId, from: Position, found: &StepResult) -> Option<Counting> {
         let mut state = self.0.lock();
         if found.position.files && from.files {

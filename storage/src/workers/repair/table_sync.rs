@@ -25,9 +25,9 @@ pub const NAME: &str = "table sync";
 
 /// Peers compared with at the same time.
 const PARALLEL: usize = 2;
-/// The time between checks of who is reachable.
+/// The time between checks of which peers are reachable.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Before a peer that failed is tried again: twice as long each time, at most the interval.
+/// The first backoff for a peer that failed. It doubles, up to the anti-entropy interval.
 const RETRY: Duration = Duration::from_secs(2);
 /// Partitions pulled in one step, from each peer.
 const PULLS: usize = 8;
@@ -38,7 +38,6 @@ pub fn compare_now(background: &Arc<Background>) {
     background.workers.wake(NAME);
 }
 
-/// See the module's head.
 #[derive(Default)]
 pub struct TableSync(Mutex<Peers>);
 
@@ -52,7 +51,7 @@ struct Peers {
     interruptions: u64,
 }
 
-/// When to compare with a peer, and how far the present comparison is.
+/// When to compare with a peer, and the progress of the current comparison.
 #[derive(Default)]
 struct Peer {
     connected: bool,
@@ -64,7 +63,7 @@ struct Peer {
     round: Option<Round>,
 }
 
-/// A comparison of everything with one peer.
+/// A comparison of all common partitions with one peer.
 struct Round {
     epoch: u64,
     all: usize,
@@ -80,7 +79,7 @@ impl Round {
 }
 
 impl Peers {
-    /// Takes in who is there, and at what epoch; `all`: everything is due. `nodes` are sorted.
+    /// Updates the peers' connection state and the epoch. With `all`, every peer becomes due. `nodes` are sorted.
     fn look(&mut self, now: Duration, epoch: u64, nodes: &[(NodeId, bool)], all: bool) {
         let moved = std::mem::replace(&mut self.epoch, epoch) != epoch;
         self.peers.retain(|id, _| nodes.binary_search_by_key(id, |(node, _)| *node).is_ok());
@@ -99,7 +98,7 @@ impl Peers {
         }
     }
 
-    /// Takes out the rounds to work at: those begun, then those due.
+    /// Takes the rounds to work on: those in progress, then those that are due.
     fn choose(&mut self, now: Duration) -> Vec<(NodeId, Option<Round>)> {
         let mut ready: Vec<(bool, Duration, NodeId)> = self
             .peers
@@ -113,7 +112,7 @@ impl Peers {
         ready.into_iter().map(|(_, _, id)| (id, take(&id))).collect()
     }
 
-    /// Puts back a round that goes on, or notes how one ended.
+    /// Returns an unfinished round, or records how it ended.
     fn put_back(&mut self, id: NodeId, now: Duration, round: Result<Round, ()>, interval: Duration) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         match round {
@@ -135,7 +134,7 @@ impl Peers {
         self.peers.values().any(|peer| peer.connected && !peer.is_compared)
     }
 
-    /// Partitions done and all, in the rounds that run.
+    /// Done and total partitions of the running rounds.
     fn progress(&self) -> (usize, usize) {
         let rounds = self.peers.values().filter_map(|peer| peer.round.as_ref());
         rounds.fold((0, 0), |(done, all), round| {
@@ -214,7 +213,7 @@ fn partners(layout: &ActiveLayout, own: NodeId, is_sparse: bool) -> Vec<NodeId> 
     sharing.into_iter().filter(|id| *id != own).collect()
 }
 
-/// A comparison of all that this node shares with `peer`.
+/// Starts a round over the partitions that both this node and `peer` hold.
 fn begin(node: &Node, layout: &ActiveLayout, peer: NodeId) -> Round {
     let all = (0..layout.current.partitions()).map(|p| Partition(p as u16));
     let partitions: VecDeque<Partition> =
@@ -223,7 +222,7 @@ fn begin(node: &Node, layout: &ActiveLayout, peer: NodeId) -> Round {
     Round { epoch: layout.epoch, all, partitions, differing: VecDeque::new(), failed: false }
 }
 
-/// Some of a round's work. An error ends the round; what concerns one partition alone only marks it.
+/// Does part of a round. A failed comparison or a transient error ends it; other errors only mark it as failed.
 async fn slice(
     background: &Arc<Background>,
     peer: NodeId,
@@ -261,7 +260,7 @@ async fn slice(
     Ok(round)
 }
 
-/// Says what went wrong, where it is worth an operator's attention.
+/// Logs an error, and reports it to the operator unless it is transient.
 fn say(node: &Node, peer: NodeId, error: &WorkerError, report: &Report) {
     if error.is_transient() {
         tracing::debug!(peer = %peer.short(), %error, "table sync was interrupted; retrying");
@@ -271,7 +270,7 @@ fn say(node: &Node, peer: NodeId, error: &WorkerError, report: &Report) {
     }
 }
 
-/// A quarter more or less, so that nodes spread out.
+/// Adds a jitter of ±25 %, so that nodes spread out.
 fn jittered(env: &Env, interval: Duration) -> Duration {
     interval.mul_f64(0.75 + (env.random_u64() % 512) as f64 / 1024.0)
 }

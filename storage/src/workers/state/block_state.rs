@@ -19,14 +19,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Blocks in trouble that are remembered one by one; of more only the worker's last error tells.
+/// The most blocks whose resync errors are tracked. Further ones show only in the worker's last error.
 const MAX_TROUBLES: usize = 100_000;
-/// Puts that came to nothing, remembered until somebody has tidied up; of more the next scan of the disks finds the bytes.
+/// The most failed puts that are remembered for cleanup. The next disk scan finds the bytes of further ones.
 const MAX_STRAYS: usize = 10_000;
-/// Before a block is tried again; up to half of it less, so that they spread out.
+/// The retry backoff of a block. Jitter shortens it by up to half.
 const BACK_OFF: BackOff = BackOff { first: Duration::from_secs(2), longest: Duration::from_mins(10) };
 
-/// See the module's head.
 #[derive(Default)]
 pub struct BlockWork {
     rounds: tokio::sync::Mutex<BTreeMap<&'static str, Round>>,
@@ -38,13 +37,13 @@ pub struct BlockWork {
 }
 
 impl BlockWork {
-    /// The record of a kind of round.
+    /// The round record of the worker `name`.
     pub async fn round(&self, node: &Arc<Node>, name: &'static str) -> Result<Round, WorkerError> {
         let mut rounds = self.rounds.lock().await;
         Self::load(&mut rounds, node, name).await.cloned()
     }
 
-    /// Changes it, durably.
+    /// Changes a round record durably.
     pub async fn change_round<T>(
         &self,
         node: &Arc<Node>,
@@ -115,7 +114,7 @@ pub struct Trouble {
 }
 
 impl BlockWork {
-    /// Notes a failure. `random` spreads the next tries.
+    /// Records a failure. `random` adds jitter to the backoff.
     pub fn fail(&self, block: Hash, error: &impl ToString, lost: bool, now: Duration, random: u64) {
         let mut troubles = self.troubles.lock();
         if troubles.len() >= MAX_TROUBLES && !troubles.contains_key(&block) {
@@ -137,17 +136,17 @@ impl BlockWork {
         self.troubles.lock().get(block).map(|trouble| trouble.next_try)
     }
 
-    /// Blocks that failed when they were tried last, in order.
+    /// The blocks whose last attempt failed, in order.
     pub fn troubles(&self) -> BTreeMap<Hash, Trouble> {
         self.troubles.lock().iter().map(|(block, trouble)| (*block, trouble.clone())).collect()
     }
 
-    /// Blocks of which no other node had a good copy when they were tried last.
+    /// The blocks of which no other node had an intact copy at the last attempt.
     pub fn lost(&self) -> BTreeSet<Hash> {
         self.troubles.lock().iter().filter(|(_, trouble)| trouble.lost).map(|(block, _)| *block).collect()
     }
 
-    /// Lets blocks be tried at once.
+    /// Ends the backoff of these blocks.
     pub fn retry(&self, blocks: &BTreeSet<Hash>) {
         for (block, trouble) in self.troubles.lock().iter_mut() {
             if blocks.contains(block) {
@@ -157,11 +156,11 @@ impl BlockWork {
     }
 }
 
-/// Bytes on a disk that perhaps no index entry names.
+/// Bytes on a disk that may have no index entry.
 #[derive(Clone, Copy, Debug)]
 pub struct StrayBytes {
     pub block: Hash,
-    /// `None`: the put was given up before it was answered; it may be anywhere, or come yet.
+    /// `None` if the put was abandoned before it returned: the bytes may be on any disk, or be written later.
     pub location: Option<Location>,
     /// By the node's monotonic clock.
     pub since: Duration,
@@ -175,7 +174,7 @@ impl BlockWork {
         }
     }
 
-    /// Takes the stray bytes that have been lying since before `until`.
+    /// Takes the strays recorded up to `until`.
     pub fn take_strays(&self, until: Duration) -> Vec<StrayBytes> {
         let mut strays = self.strays.lock();
         let (old, young) = strays.drain(..).partition(|stray| stray.since <= until);
@@ -184,8 +183,7 @@ impl BlockWork {
     }
 }
 
-/// Watches over a put until its index entry is committed: if it is dropped before (the put or the commit failed, the
-/// caller gave up), the bytes are looked at later.
+/// Guards a put until its index entry is committed. If it is dropped earlier, after a failure or a cancellation, the bytes are cleaned up later.
 pub struct Stray<'a> {
     work: &'a BlockWork,
     env: &'a Env,

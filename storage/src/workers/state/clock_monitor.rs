@@ -8,10 +8,9 @@ use hayloft_common::env::Env;
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// Clocks may differ by this much between two looks, and by a hundredth of the time between them.
+/// The drift allowed between two readings: this much, plus 1 % of the time between them.
 const TOLERANCE: Duration = Duration::from_secs(1);
 
-/// See the module's head.
 #[derive(Default)]
 pub struct ClockWatch(Mutex<Option<Watched>>);
 
@@ -23,7 +22,7 @@ struct Watched {
 }
 
 impl ClockWatch {
-    /// Looks at both clocks: for how long they have run evenly, as far as is known.
+    /// Reads both clocks, and returns for how long no jump has been seen.
     pub fn even_for(&self, env: &Env) -> Duration {
         self.look(env.now(), env.wall_millis())
     }

@@ -6,7 +6,7 @@ use hayloft_proto::message::operate::Findings;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Findings named in full.
+/// The most findings that are listed in full.
 const SAMPLES: usize = 20;
 /// Objects to restore are listed apart from the other findings, in this many bytes: about 25,000 of them.
 const MAX_LOST_BYTES: usize = 4 << 20;
@@ -19,7 +19,7 @@ const ACKNOWLEDGED_UNLISTED: &str = "further acknowledged losses do not fit in t
 const UNLISTED: &str = "block whose object does not fit in the list";
 const UNREACHABLE: &str = "replica unreachable";
 
-/// What the last verification found, and where the present one is.
+/// The findings of the last verification, and the position of the current one.
 #[derive(Default)]
 pub struct Verification(Mutex<State>);
 
@@ -29,7 +29,7 @@ struct State {
     cursor: Option<Cursor>,
     lost: ObjectList,
     acknowledged: ObjectList,
-    /// Those of the last round that was finished.
+    /// The problems of the last finished round.
     problems: u64,
     acknowledged_losses: u64,
     requirement: Requirement,
@@ -71,16 +71,16 @@ impl ObjectList {
     }
 }
 
-/// Where a verification is.
+/// The position of a verification.
 #[derive(Clone)]
 pub(crate) struct Cursor {
     pub(crate) round: u64,
     pub(crate) partitions: Vec<Partition>,
-    /// Index into `partitions`; beyond the last one the disks come.
+    /// Index into `partitions`. After the last one, the disks are checked.
     pub(crate) at: usize,
     /// Index into [`TableId::ALL`].
     pub(crate) table: usize,
-    /// The stored key to go on from, within partition and table.
+    /// The stored key to continue from, within the partition and table.
     pub(crate) from: Option<Vec<u8>>,
     /// The peers that were reported as unreachable in this round.
     pub(crate) silent: BTreeSet<NodeId>,
@@ -127,7 +127,7 @@ impl Verification {
         state.requirement == Requirement::Begun && state.cursor.is_none()
     }
 
-    /// Takes the result of a verification from before this process started.
+    /// Restores the result of a verification from before this process started.
     pub(crate) fn remember(&self, problems: u64, acknowledged_losses: u64) {
         let mut state = self.0.lock();
         (state.problems, state.acknowledged_losses) = (problems, acknowledged_losses);
@@ -151,7 +151,7 @@ impl Verification {
         self.0.lock().cursor.clone()
     }
 
-    /// Adds what a step found and goes on at `next` (none: the round is over), unless another round was begun meanwhile.
+    /// Adds a step's findings and continues at `next` (`None` ends the round), unless another round has begun.
     pub(crate) fn add(&self, round: u64, found: StepFindings, next: Option<Cursor>) {
         let state = &mut *self.0.lock();
         if state.findings.round != round {

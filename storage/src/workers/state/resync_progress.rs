@@ -8,20 +8,20 @@ use hayloft_proto::message::membership::ToFetch;
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// Entries of the queue that are looked at; the others are taken to be like them.
+/// Queue entries that are sampled. The result is extrapolated to the rest.
 const SAMPLE: u64 = 10_000;
-/// More are not counted: who asks for a node's status waits three seconds, and would take it for down.
+/// Counting stops here, because a status request times out after three seconds and the node would appear down.
 const MAX_COUNTED: u64 = 300_000;
-/// The rate is that of the present slot and the one before.
+/// The rate covers the current time slot and the previous one.
 const SLOT_SECONDS: u64 = 30;
 
-/// Blocks that were fetched lately: by slot of time, the present one first.
+/// Counts of recently fetched blocks by time slot, the current one first.
 #[derive(Debug, Default)]
 pub struct Fetched(Mutex<[Slot; 2]>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Slot {
-    /// When its first block came.
+    /// When its first block arrived.
     first: Duration,
     count: u64,
 }
@@ -31,7 +31,7 @@ fn slot_of(time: Duration) -> u64 {
 }
 
 impl Fetched {
-    /// One came at `now` (monotonic).
+    /// Records a block fetched at `now` (monotonic clock).
     pub fn note(&self, now: Duration) {
         let mut slots = self.0.lock();
         if slots[0].count == 0 || slot_of(slots[0].first) != slot_of(now) {
@@ -40,7 +40,7 @@ impl Fetched {
         slots[0].count += 1;
     }
 
-    /// How long `blocks` take at the present rate; `None` if too few came lately. The rate counts from the first of them, because the
+    /// How long `blocks` take at the current rate; `None` if too few were fetched recently. The rate counts from the first of those, because the
     /// time before a refill began says nothing about it.
     fn time_for(&self, blocks: u64, now: Duration) -> Option<Duration> {
         let slots = *self.0.lock();
@@ -100,7 +100,7 @@ mod tests {
         engine.commit(batch, true).unwrap();
         assert_eq!(left(), Some(ToFetch { blocks: 15, secs: None, stuck: None }));
         assert_eq!(fetched.left(&engine, now, |_| Ok(false)).unwrap(), None, "queued, but not needed");
-        // One in five seconds; what came long ago does not count, nor does the pause since.
+        // One block every five seconds. Old fetches and the pause after them do not count.
         for second in [2, 3, 4, 75, 80, 85, 90, 95] {
             fetched.note(Duration::from_secs(second));
         }

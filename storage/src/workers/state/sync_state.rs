@@ -6,13 +6,12 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::MutexGuard;
 
-/// See the module's head.
 #[derive(Default)]
 pub struct SyncState {
     partitions: PartitionLocks,
-    /// Somebody wants all rows compared now, however short ago that was done.
+    /// A full comparison was requested, however recent the last one is.
     compare_now: AtomicBool,
-    /// Somebody wants fingerprints and counters counted anew.
+    /// A recount of fingerprints and counters was requested.
     recount: AtomicBool,
     /// The first comparison with a peer since it connected has not ended.
     is_catching_up: AtomicBool,
@@ -21,12 +20,12 @@ pub struct SyncState {
 }
 
 impl SyncState {
-    /// Asks for a comparison of everything with everybody.
+    /// Requests a comparison of all rows with all peers.
     pub(crate) fn ask_to_compare(&self) {
         self.compare_now.store(true, Ordering::Relaxed);
     }
 
-    /// Whether that was asked for since the last time.
+    /// Returns and clears the request.
     pub(crate) fn was_asked_to_compare(&self) -> bool {
         self.compare_now.swap(false, Ordering::Relaxed)
     }
@@ -40,12 +39,12 @@ impl SyncState {
         self.is_catching_up.store(is_catching_up, Ordering::Relaxed);
     }
 
-    /// Asks for a recount of everything.
+    /// Requests a full recount.
     pub(crate) fn ask_to_recount(&self) {
         self.recount.store(true, Ordering::Relaxed);
     }
 
-    /// Whether that was asked for since the last time.
+    /// Returns and clears the request.
     pub(crate) fn was_asked_to_recount(&self) -> bool {
         self.recount.swap(false, Ordering::Relaxed)
     }
@@ -64,13 +63,13 @@ impl SyncState {
         self.stale_indexes.lock().remove(&(partition, table));
     }
 
-    /// Keeps everybody else from pulling, forgetting or recounting a partition.
+    /// Locks a partition against concurrent pulls, drops and recounts.
     pub(crate) async fn lock(&self, partition: Partition) -> MutexGuard<'_, ()> {
         self.partitions.of(partition).lock().await
     }
 }
 
-/// A lock for each of many groups of partitions.
+/// Striped locks over the partitions.
 struct PartitionLocks(Vec<tokio::sync::Mutex<()>>);
 
 impl Default for PartitionLocks {

@@ -22,9 +22,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{RwLockWriteGuard, SemaphorePermit};
 
-/// How long to wait for puts of the same group of blocks; while somebody waits, no new one begins.
+/// How long to wait for puts that hold the same lock. New puts are blocked during the wait.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a disk may take to store a block before it is left alone. The bytes may come later: see [`Stray`].
+/// The timeout for a disk to store a block. The write may still complete later: see [`Stray`].
 const PUT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Corrupt whole copies that are remembered. Of further ones, the node's share is restored.
@@ -32,7 +32,7 @@ const MAX_LOST_WHOLE: usize = 100_000;
 /// Index entries read at once.
 const INDEX_PAGE: usize = 65_536;
 
-/// Keeps all puts of a block out.
+/// Locks a block exclusively, which excludes all puts.
 pub(crate) async fn lock<'a>(
     node: &'a Arc<Node>,
     block: &Hash,
@@ -49,7 +49,7 @@ pub(crate) async fn wait_for_puts(node: &Arc<Node>) -> Result<(), WorkerError> {
         let waited = tokio::time::timeout(LOCK_TIMEOUT, lock.write()).await;
         drop(waited.map_err(|_| WorkerError::Other("timed out waiting for puts in flight".into()))?);
     }
-    // A put whose caller went away has left its lock, but perhaps a job in the queue.
+    // A cancelled put has released its lock, but may still have a job in the commit queue.
     Ok(node.rows.plane()?.commit.barrier().await?)
 }
 
@@ -60,8 +60,8 @@ async fn in_time<T>(put: impl Future<Output = Result<T, BlockError>>) -> Result<
     }
 }
 
-/// Stores what this node wants of a block that was fetched and checked, unless by now it has a readable copy of that other than
-/// `unreadable`. Returns the bytes written. `memory` is held as long as the envelope is.
+/// Stores this node's share of a fetched and verified block, unless it now has a readable copy of that share other than `unreadable`. Returns
+/// the bytes written. `memory` is held as long as the envelope is.
 pub(crate) async fn store(
     background: &Arc<Background>,
     block: Hash,
@@ -112,10 +112,10 @@ async fn wanted(node: &Arc<Node>, block: Hash) -> Result<(Option<Location>, Shar
     Ok((holding.location, holding.wanted))
 }
 
-/// What became of a copy that was to be trimmed.
+/// The result of trimming a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trimmed {
-    /// So many bytes were freed: none if a fragment would be no smaller.
+    /// The bytes freed: none if a fragment would be no smaller.
     Freed(u64),
     /// The copy or its references changed after the other nodes confirmed.
     Outdated,
@@ -169,21 +169,21 @@ pub(crate) async fn trim(
     Ok(Trimmed::Freed(u64::from(from.len.saturating_sub(new.map_or(0, |new| new.len)))))
 }
 
-/// Frees bytes that no index entry names any more. A disk that can't do it now keeps them until it is scrubbed.
+/// Frees bytes that no index entry points to any more. If that fails, they stay until the disk is scrubbed.
 pub(crate) async fn free(node: &Arc<Node>, block: &Hash, location: &Location) {
     if let Err(error) = node.blocks.store.delete(block, location).await {
         tracing::debug!(%block, %error, "cannot delete a block's data yet");
     }
 }
 
-/// What became of a block that was to be moved.
+/// The result of moving a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moved {
-    /// So many bytes lie elsewhere now.
+    /// The bytes moved.
     Bytes(u64),
-    /// The index names another place by now: nothing to do.
+    /// The index entry has changed meanwhile, so there is nothing to do.
     NotThere,
-    /// Its bytes are bad: the entry is gone, and the block is queued to be fetched.
+    /// The copy is corrupt: its entry was removed, and the block is queued for fetching.
     Lost,
 }
 
@@ -232,8 +232,8 @@ pub(crate) async fn relocate(
     Ok(Moved::Bytes(len))
 }
 
-/// Gives up a copy whose bytes are bad or gone: queues the block to be fetched, removes its index entry, frees what is
-/// left. Nothing happens if the index names another place by now.
+/// Discards a corrupt or missing copy: queues the block for fetching, removes its index entry and frees its bytes. Does nothing if the index
+/// entry has changed meanwhile.
 pub(crate) async fn give_up(
     background: &Arc<Background>,
     block: Hash,
@@ -245,12 +245,12 @@ pub(crate) async fn give_up(
     if node.blocks.locate(block).await?.as_ref() != Some(location) {
         return Ok(false);
     }
-    // Once more: what a bad cable garbled is good the next time.
+    // Read again, because the corruption may be transient, as with a bad cable.
     match node.blocks.store.get(&block, location).await {
         Err(error) if error.is_lost_copy() => {}
         _ => return Ok(false),
     }
-    // Nor is a block lost whose disk was unmounted a second ago.
+    // A block whose disk was just unmounted is not lost either.
     node.blocks.store.refresh().await?;
     if !node.blocks.store.is_readable(location) {
         return Ok(false);
@@ -259,7 +259,7 @@ pub(crate) async fn give_up(
     Ok(true)
 }
 
-/// Reads a copy; gives it up if it is bad, and queues the block if it can't be read. Says whether all was not well.
+/// Reads a copy. Discards it if it is corrupt, and queues the block after an I/O error. Returns true in both cases.
 pub(crate) async fn verify(
     background: &Arc<Background>,
     block: Hash,
@@ -276,7 +276,7 @@ pub(crate) async fn verify(
     }
 }
 
-/// The blocks whose index entries name a place in one segment. Reads the whole index, a page at a time.
+/// The blocks whose index entries point into one segment. Reads the whole index, a page at a time.
 pub(crate) async fn entries_in_segment(
     node: &Arc<Node>,
     disk: DiskId,
@@ -310,7 +310,6 @@ pub(crate) async fn entries_in_segment(
     Ok(found)
 }
 
-/// Whether a location is in a segment.
 pub(crate) fn lies_in(location: &Location, disk: DiskId, segment: u32) -> bool {
     location.disk == disk
         && matches!(location.place, DiskAddress::Packed { segment: at, .. } if at == segment)
@@ -340,8 +339,7 @@ async fn give_up_locked(
     Ok(())
 }
 
-/// Removes the index entry of a block that no live reference names, and its bytes. Says whether the block is gone;
-/// if not, it is referred to again.
+/// Removes the index entry and the bytes of an unreferenced block. Returns false if it is referenced again.
 pub(crate) async fn release(node: &Arc<Node>, block: Hash, regardless: bool) -> Result<bool, WorkerError> {
     let _alone = lock(node, &block).await?;
     let had = node.blocks.has_entry(block).await?;
@@ -354,7 +352,7 @@ pub(crate) async fn release(node: &Arc<Node>, block: Hash, regardless: bool) -> 
     Ok(true)
 }
 
-/// Frees the bytes of a put that came to nothing, if no index entry names them.
+/// Frees the bytes of a failed put, if no index entry points to them.
 pub(crate) async fn tidy(node: &Arc<Node>, stray: &StrayBytes) -> Result<(), WorkerError> {
     let block = stray.block;
     let _alone = lock(node, &block).await?;
@@ -375,7 +373,7 @@ pub(crate) async fn tidy(node: &Arc<Node>, stray: &StrayBytes) -> Result<(), Wor
     Ok(())
 }
 
-/// Removes the file of a block on a disk if no index entry names it; for files found on a disk. Says whether.
+/// Removes a block file found on a disk, unless an index entry points to it. Returns whether it was removed.
 pub(crate) async fn remove_unnamed(node: &Arc<Node>, block: Hash, disk: DiskId) -> Result<bool, WorkerError> {
     let _alone = lock(node, &block).await?;
     node.rows.plane()?.commit.barrier().await?;
@@ -386,7 +384,7 @@ pub(crate) async fn remove_unnamed(node: &Arc<Node>, block: Hash, disk: DiskId) 
     Ok(node.blocks.store.remove_orphan(disk, block).await?)
 }
 
-/// Those of the blocks that are not queued to be looked at: queuing the others again would put off their release.
+/// Those of the blocks that are not in the resync queue. Queueing the others again would delay their release.
 pub(crate) async fn not_queued(node: &Arc<Node>, blocks: Vec<Hash>) -> Result<Vec<Hash>, WorkerError> {
     let tables = node.rows.plane()?.tables;
     reading(node, move |node| {

@@ -25,18 +25,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Rows and bytes merged in one job, so that the writes of clients get their turn in between.
+/// Rows and bytes merged per job, so that client writes are committed in between.
 const JOB_ROWS: usize = 256;
 const JOB_BYTES: usize = 256 << 10;
 
-/// Whom to pull from, and the epoch at which that was decided.
+/// The peer to pull from, and the epoch at which it was chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Source {
     pub peer: NodeId,
     pub epoch: u64,
 }
 
-/// What came.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pulled {
     pub rows: u64,
@@ -53,13 +52,13 @@ impl std::ops::AddAssign for Pulled {
 /// How a peer's partitions compare with this node's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Compared {
-    /// Where the peer holds other rows than this node; it may hold fewer.
+    /// The tables in which the peer's rows differ from this node's. The peer may be the one that lacks rows.
     pub differing: BTreeMap<Partition, Vec<TableId>>,
     /// Partitions that the peer has no complete copy of.
     pub refused: BTreeSet<Partition>,
 }
 
-/// Compares partitions with a peer's, some dozens in one call.
+/// Compares partitions with a peer's, a few dozen per call.
 pub async fn compare(
     node: &Arc<Node>,
     source: Source,
@@ -90,7 +89,7 @@ pub async fn compare(
     Ok(compared)
 }
 
-/// The others who have what was acknowledged of a partition, and how many of them have all of it between them.
+/// The other nodes that hold a partition's acknowledged writes, and how many of them together hold all.
 pub(crate) fn others(node: &Node, layout: &ActiveLayout, partition: Partition) -> (Vec<NodeId>, usize) {
     let (mut others, quorum) = layout.sources(partition).unwrap_or_default();
     others.retain(|peer| *peer != node.id);
@@ -237,7 +236,7 @@ async fn merge(
     Ok(pulled)
 }
 
-/// Asks a peer, at the epoch of the decision to ask it.
+/// Calls a peer at the source's epoch.
 pub(crate) async fn ask<M: Message>(
     node: &Arc<Node>,
     source: Source,
@@ -255,7 +254,7 @@ pub(crate) async fn ask<M: Message>(
     }
 }
 
-/// Reads the engine where it may block.
+/// Runs a read of the engine on a blocking thread.
 pub(crate) async fn reading<T: Send + 'static>(
     node: &Arc<Node>,
     work: impl FnOnce(&Node) -> Result<T, TablesError> + Send + 'static,

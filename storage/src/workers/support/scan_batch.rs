@@ -13,7 +13,7 @@ const MAX_BLOCKS: usize = 1024;
 /// The records in one contiguous part of a segment.
 #[derive(Default)]
 pub(crate) struct ScanBatch {
-    /// The records that the index names.
+    /// The live records: those that the index points to.
     pub(crate) live: Vec<(Hash, Location)>,
     /// All records, dead ones too.
     pub(crate) records: u64,

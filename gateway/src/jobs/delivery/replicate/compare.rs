@@ -1,4 +1,4 @@
-//! The full comparison: lists both sides, and queues the keys that may differ. It runs beside the feed, from a saved position.
+//! The full comparison: lists both sides, and queues the keys that may differ. It runs concurrently with the feed, from a saved position.
 //!
 //! The feed is being read before a comparison begins, so a write that the listing misses has an event.
 
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often the worker looks whether a comparison is due. It reads only memory.
+/// How often the worker checks whether a comparison is due. It reads only memory.
 const DUE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the position is saved.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);

@@ -30,7 +30,7 @@ use state::{Reason, State, rules_id};
 use std::time::Duration;
 use worker::Worker;
 
-/// Before a worker starts again because the rules or the record have changed under it.
+/// The delay before a worker restarts because the rules or the record have changed.
 const RESTART_DELAY: Duration = Duration::from_secs(2);
 const ITSELF: &str = "the destination is this bucket itself: name another bucket";
 

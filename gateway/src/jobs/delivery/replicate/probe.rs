@@ -1,4 +1,4 @@
-//! Probes the destination, and words its errors for the subscriber's status.
+//! Probes the destination, and formats its errors for the subscriber's status.
 
 use super::state::State;
 use crate::data::{DomainError, ListStart, RemoteBucket};

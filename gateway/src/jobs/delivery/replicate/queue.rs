@@ -13,7 +13,7 @@ use std::time::Duration;
 const CONCURRENCY: usize = 16;
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LAST_RETRY: Duration = Duration::from_mins(1);
-/// A key is given up after it has failed this often while other keys were written: the store works, but not for this key.
+/// A key is abandoned after it has failed this often while other keys were written: the store works, but not for this key.
 const MAX_STRIKES: u32 = 3;
 
 /// The work for one key.
@@ -21,7 +21,7 @@ const MAX_STRIKES: u32 = 3;
 pub(super) struct Job {
     /// The versions that events have named, in the order of their writes.
     pub(super) versions: BTreeMap<Stamp, VersionName>,
-    /// The replica is known to lack the current object, so there is no need to look.
+    /// The replica is known to lack the current object, so there is no need to check.
     pub(super) is_new: bool,
     /// The shard, and the position in its feed before the oldest event.
     pub(super) event: Option<(u16, Cursor)>,
@@ -49,7 +49,7 @@ struct Entry {
     error: Option<String>,
 }
 
-/// What becomes of a job that failed.
+/// The outcome for a failed job.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Retry {
     Later,

@@ -153,7 +153,7 @@ impl Replica {
             let send = async {
                 let head =
                     self.copier.objects.head_version(&self.copier.bucket, key, Some(name), None).await?;
-                // Checked after the read, which a network split can hold up for longer than the lease lasts.
+                // Checked after the read, which a network partition can delay for longer than the lease lasts.
                 if worker.has_ended() {
                     return Ok(None);
                 }

@@ -83,7 +83,6 @@ enum Standing {
     Outdated,
 }
 
-/// The end of a job.
 struct Finished {
     rest: Job,
     progress: Progress,

@@ -26,7 +26,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Questions under way at once.
+/// Requests in flight at once.
 const AT_ONCE: usize = 64;
 const MISSING_BLOCK: &str = "missing block";
 /// How often a replica is asked before it counts as different or unreachable, and the pause between attempts.
@@ -41,7 +41,8 @@ enum Verdict {
     Pending,
 }
 
-/// Judges a page's claims; with `first`, also those that concern other nodes. With `has_checked_shares`, the `lost` blocks have been reported already.
+/// Checks a page's claims; with `first`, also those that involve other nodes. With `has_checked_shares`, the `lost` blocks were already
+/// reported.
 pub(super) async fn claims(
     node: &Arc<Node>,
     page: Page,
@@ -79,13 +80,13 @@ pub(super) fn is_still_down(node: &Node, peer: NodeId, found: &StepFindings) -> 
     found.silent.contains(&peer) && !node.control.cluster.pool().peer_stats(peer).connected
 }
 
-/// Whether this node asks the questions that concern several nodes.
+/// Whether this node runs the checks that involve several nodes.
 pub(super) fn is_first(node: &Node, partition: Partition) -> bool {
     let layout = node.control.cluster.layout();
     layout.current.nodes_of(partition).is_ok_and(|set| set.iter().min() == Some(&node.id))
 }
 
-/// Whether this node adds up the shares of a partition. Somebody must do that while the first node is down.
+/// Whether this node adds up the shares of a partition. Another node must do that while the first node is down.
 pub(super) fn is_first_connected(node: &Node, partition: Partition) -> bool {
     let cluster = &node.control.cluster;
     let is_down = |id: &NodeId| cluster.pool().dial_error(*id).is_some();
@@ -121,7 +122,7 @@ async fn judge(
     Ok(wrong)
 }
 
-/// A row as a read quorum knows it.
+/// A row merged from a read quorum.
 async fn read<R: Row>(
     node: &Arc<Node>,
     partition_key: Vec<u8>,
@@ -148,7 +149,7 @@ async fn has_reference(node: &Arc<Node>, block: Hash, version: VersionId) -> Res
     Ok(row.is_some_and(|row| row.is_live()))
 }
 
-/// Whether the row that decides over a version still has it.
+/// Whether the owner's row still has this version.
 pub(super) async fn is_wanted(
     node: &Arc<Node>,
     owner: &BlockOwner,
@@ -173,7 +174,7 @@ pub(super) async fn is_wanted(
     }
 }
 
-/// Whether some node of a partition key's set has one of these pieces of work queued.
+/// Whether any replica of the partition key has any of this work queued.
 async fn is_queued(node: &Arc<Node>, partition_key: &[u8], work: &[Work]) -> Result<bool, WorkerError> {
     let layout = node.control.cluster.layout();
     let partition = layout.partition_of_key(partition_key);
@@ -189,7 +190,7 @@ async fn is_queued(node: &Arc<Node>, partition_key: &[u8], work: &[Work]) -> Res
                 .await
                 .map(|(reply, _)| reply.queued)
         };
-        // A node that is down can't say; another one has the same work.
+        // A node that is down is ignored, because the other replicas queue the same work.
         if answer.is_ok_and(|queued| queued.contains(&true)) {
             return Ok(true);
         }
@@ -223,7 +224,7 @@ async fn version_has_references(
     if !is_wanted(node, owner, version).await? {
         return Ok(None);
     }
-    // Repair, `block purge` and the acknowledgement of a loss all go by references. A deleted one stays deleted.
+    // Repair, `block purge` and the acknowledgement of a loss all depend on references. A deleted one stays deleted.
     for block in unreferenced {
         let reference = BlockRefRow {
             block,
@@ -326,7 +327,7 @@ async fn reference_has_version(node: &Arc<Node>, reference: &BlockRefRow) -> Res
     if is_queued(node, &owner.partition_key(), &work).await? {
         return Ok(Some(("reference of a superseded version", what, Verdict::Pending)));
     }
-    // The work may have been done between the two questions.
+    // The work may have been done between the two requests.
     if !has_reference(node, *block, *version).await? || is_wanted(node, owner, *version).await? {
         return Ok(None);
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Index entries read at once.
 const PAGE: usize = 4096;
 
-/// Every block in the index must be referred to.
+/// Every block in the index must have a live reference.
 pub(super) async fn index(node: &Arc<Node>, found: &mut StepFindings) -> Result<(), WorkerError> {
     let mut from = Vec::new();
     loop {
@@ -94,19 +94,19 @@ pub(super) async fn files(node: &Arc<Node>, found: &mut StepFindings) -> Result<
         found.pending.insert("dead bytes in packed files", dead);
     }
     for file in stray {
-        // A put that was given up or cut off by a crash leaves one: the block scan and the scrub free it.
+        // Left by an abandoned put or a crash. The block scan and the scrub remove it.
         found.pending("file without index entry");
         tracing::info!(file, "verification found a block file without an index entry");
     }
     for place in damaged {
-        // What a crash tore was never acknowledged; what rotted is found by its index entry.
+        // A torn write was never acknowledged, and bit rot is found through the block's index entry.
         found.pending("damaged bytes on disk");
         tracing::info!(place, "verification found a corrupt region on a disk");
     }
     Ok(())
 }
 
-/// How much work is queued.
+/// Counts the queued work.
 pub(super) async fn queue(node: &Arc<Node>, found: &mut StepFindings) -> Result<(), WorkerError> {
     for (kind, name) in [
         (Kind::DropVersion, "queued: versions to drop"),

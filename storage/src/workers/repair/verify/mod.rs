@@ -45,7 +45,6 @@ pub fn start(background: &Arc<Background>) {
     background.workers.wake(NAME);
 }
 
-/// The worker.
 pub struct Verify;
 
 impl Worker for Verify {

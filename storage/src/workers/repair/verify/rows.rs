@@ -25,15 +25,15 @@ use std::sync::Arc;
 /// Rows of one page.
 const PAGE: usize = 256;
 
-/// What a row claims.
+/// What a row implies about other rows and blocks.
 pub(super) enum Claim {
-    /// A live version with these blocks (or manifest rows): each must have a live reference of it.
+    /// A live version with these blocks (or manifest rows): each must have a live reference from it.
     Version { owner: BlockOwner, version: VersionId, blocks: Vec<Hash>, manifests: u32 },
     /// A live part: its upload must be open.
     Part(Box<PartRow>),
     /// A live manifest row: its first block must have a live reference of its version.
     Manifest { version: VersionId, chunk: u32, block: Option<Hash> },
-    /// A live reference: its version must be there, and this node's share of the block.
+    /// A live reference: its version must exist, and this node must hold its share of the block.
     Reference(BlockRefRow),
 }
 
@@ -43,7 +43,6 @@ impl Claim {
     }
 }
 
-/// See the module's head.
 pub(super) struct Page {
     pub(super) partition: Partition,
     pub(super) claims: Vec<Claim>,
@@ -103,7 +102,6 @@ fn read_page<R: React>(
     Ok(page)
 }
 
-/// What a live row claims of others.
 fn claim_of<R: Row>(row: &R) -> Option<Claim> {
     let row: &dyn Any = row;
     if let Some(object) = row.downcast_ref::<ObjectRow>() {

@@ -66,7 +66,7 @@ pub(super) async fn check(
         references = lacking.map(|(reference, _)| reference).collect();
     }
     let first_look: Vec<_> = survey(node, partition, &references, found).await?.findings().collect();
-    // An upload in progress has a reference before it has its copies. A version that is committed has both, so a second look after
+    // An upload in progress has a reference before it has its copies. A version that is committed has both, so a second survey after
     // that check is conclusive.
     let mut suspects = Vec::new();
     for (reference, finding) in references.iter().zip(first_look) {
