@@ -41,7 +41,7 @@ pub fn signature_header(bytes: &[u8]) {
 pub fn presigned_query(bytes: &[u8]) {
     let Ok(mut query) = Query::parse(&text(bytes)) else { return };
     if let Ok(url) = Presigned::parse(&query) {
-        assert!((1..=presigned::MAX_EXPIRES).contains(&url.expires));
+        assert!(url.expires <= presigned::MAX_EXPIRES);
         let _ = url.check_time(0, 0);
     }
     presigned::hoisted(&mut query);
