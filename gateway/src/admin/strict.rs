@@ -60,6 +60,7 @@ fn ours(endpoint: Endpoint) -> &'static [&'static str] {
             "manual",
             "summary",
             "warnings",
+            "warningManual",
             "redundancy",
             "capacity",
             "stored",
@@ -80,6 +81,7 @@ fn ours(endpoint: Endpoint) -> &'static [&'static str] {
             "stagedRole",
             "routes",
             "nextSteps",
+            "bandwidth",
             "witness",
         ],
         E::ListWorkers | E::GetWorkerInfo => &["items", "bytes", "etaSecs"],
@@ -157,6 +159,25 @@ mod tests {
         let error = error.unwrap_err();
         assert!(error.contains("`colour`, `websiteAccess.?.x`"), "{error}");
         assert!(read::<KeySettings>(b"{} x").is_err());
+    }
+
+    #[test]
+    fn every_documented_extension_of_health_and_status_is_left_out() {
+        let api: Value =
+            serde_json::from_str(include_str!("../../../deploy/docs/reference/openapi.json")).unwrap();
+        for (endpoint, schema) in
+            [(Endpoint::GetClusterHealth, "ClusterHealth"), (Endpoint::GetClusterStatus, "ClusterStatus")]
+        {
+            let fields = api["components"]["schemas"][schema]["properties"].as_object().unwrap();
+            let is_extension =
+                |field: &Value| field["description"].as_str().is_some_and(|text| text.contains("Extension*"));
+            let extensions: Vec<_> =
+                fields.iter().filter(|(_, field)| is_extension(field)).map(|(name, _)| name).collect();
+            assert!(extensions.len() > 1);
+            for name in extensions {
+                assert!(ours(endpoint).contains(&name.as_str()), "{schema}.{name}");
+            }
+        }
     }
 
     #[test]

@@ -21,7 +21,10 @@ pub enum Payload {
     Hashed([u8; 32]),
     Unsigned,
     /// In the aws-chunked encoding; `signer` checks each chunk. With trailers if `trailers`.
-    Chunked { signer: Option<ChunkSigner>, trailers: bool },
+    Chunked {
+        signer: Option<ChunkSigner>,
+        trailers: bool,
+    },
 }
 
 impl Payload {
