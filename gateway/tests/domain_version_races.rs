@@ -10,7 +10,7 @@ use crate::replicas::Replicas;
 use futures::future::LocalBoxFuture;
 use hayloft_common::env::Clock as _;
 use hayloft_common::schema::setting::VersioningStatus;
-use hayloft_common::schema::{ObjectMetadata, ObjectRow};
+use hayloft_common::schema::{Lock, ObjectMetadata, ObjectRow};
 use hayloft_common::stamp::Stamp;
 use hayloft_gateway::data::{Bucket, DomainError, Gateway, Precondition, VersionName};
 use std::sync::Arc;
@@ -233,6 +233,22 @@ async fn an_update_of_a_deleted_version_repeats_its_abort_after_a_conflict() {
     let result = race.finish(update, &[0, 2]).await;
     assert!(matches!(result, Err(DomainError::NoSuchVersion { .. })), "{result:?}");
     race.assert_listed(&[current]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_release_of_a_hold_is_not_refused_if_its_attempt_has_let_a_deletion_through() {
+    let (race, [current, old]) = Race::new().await;
+    let hold =
+        |metadata: &mut ObjectMetadata| metadata.set_lock(Lock { legal_hold: Some(true), retention: None });
+    race.finish(race.update(old, hold), &ALL).await.unwrap();
+    let mut release = race.update(old, |metadata| metadata.set_lock(Lock::default()));
+    race.partial_attempt(&mut release, [0, 2]).await;
+    // This put skips the attempt, but replica 0 keeps the attempt's row of the version.
+    let other = race.finish(race.put(None), &[1, 2]).await.unwrap();
+    race.finish(race.delete(old), &[0, 1]).await.unwrap();
+    let result = race.finish(release, &[0, 2]).await;
+    assert!(matches!(result, Err(DomainError::Overtaken)), "{result:?}");
+    race.assert_listed(&[other, current]).await;
 }
 
 #[tokio::test(start_paused = true)]

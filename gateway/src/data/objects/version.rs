@@ -16,9 +16,10 @@ use crate::data::rows::read::Reading;
 use crate::limits::MAX_WRITE_ATTEMPTS;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{
-    ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, index_partition_key, sort_key,
+    Lock, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, index_partition_key, sort_key,
 };
 use hayloft_common::stamp::Stamp;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The number of version rows per read in a search for the newest live one.
 const PAGE: usize = 20;
@@ -280,6 +281,14 @@ impl Objects {
     ) -> Result<VersionId, DomainError> {
         check_key(key)?;
         let versioning = self.control.versioning_mode(bucket.id()).await?;
+        let has_changed_lock = AtomicBool::new(false);
+        let change = |metadata: &mut ObjectMetadata| {
+            let before = metadata.lock();
+            change(metadata)?;
+            has_changed_lock
+                .fetch_or(before != Lock::default() && metadata.lock() != before, Ordering::Relaxed);
+            Ok(())
+        };
         let mut plan = UpdateMetadata { objects: self, bucket, key, name, change, versioning, id: None };
         let mut write = self.rows.begin_write(shard_of(bucket, key), key).await?;
         for round in 0..MAX_WRITE_ATTEMPTS {
@@ -291,6 +300,13 @@ impl Objects {
                 // with it. The change is therefore applied again to the state that they left.
                 Outcome::Committed(Committed::Earlier) => {
                     write = self.rows.begin_write(shard_of(bucket, key), key).await?;
+                }
+                // A deletion may have read the version's row from an attempt that did not commit, and found it unlocked. A refusal would
+                // promise that this request had no effect.
+                Outcome::Aborted(DomainError::NoSuchVersion { .. })
+                    if round == 0 && has_changed_lock.load(Ordering::Relaxed) =>
+                {
+                    return Err(DomainError::Overtaken);
                 }
                 Outcome::Aborted(error) => return plan.id.filter(|_| round > 0).ok_or(error),
             }
