@@ -12,6 +12,14 @@ import threading
 import time
 
 
+def target(fd: pathlib.Path) -> str | None:
+    """None if it was closed meanwhile. That must not hide the daemon's other sockets, which would then pass a cut."""
+    try:
+        return os.readlink(fd)
+    except OSError:
+        return None
+
+
 def owner(port):
     """The name of the daemon that has the connection from this local port."""
     wanted = f"{port:04X}"
@@ -24,7 +32,7 @@ def owner(port):
         try:
             command = (process / "cmdline").read_bytes().split(b"\0")
             configs = [pathlib.Path(os.fsdecode(word)) for word in command if word.endswith(b"config.toml")]
-            if configs and any(os.readlink(fd) in inodes for fd in (process / "fd").iterdir()):
+            if configs and any(target(fd) in inodes for fd in (process / "fd").iterdir()):
                 return configs[0].parent.name
         except OSError:
             pass  # It ended, or is not ours.
