@@ -5,7 +5,7 @@
 //! steps of a request may meet that once, and blocks go three at a time. Nothing may wait for the time-out of a call.
 //!
 //! A write that must learn the outcome of its earlier attempt waits for every replica (`common/docs/conditional-writes.md`). Tiny limits
-//! can queue the calls to a distant node for seconds without any fault, so the bound includes the latency of the slowest healthy node.
+//! can queue the calls to a distant node for seconds without any fault, so the bound includes the longest such wait.
 //!
 //! Behind NAT, a quorum counts as healthy only if none of its connections can lead through a bridge that faults strike.
 
@@ -27,11 +27,12 @@ pub(super) fn is_due(world: &World, gateway: usize) -> bool {
     knobs.victims.is_some() && !knobs.may_fail(knobs.storage.len() + gateway) && !bridge_may_fail
 }
 
-pub(super) fn bound(world: &World, gateway: usize, bytes: u64) -> Duration {
+/// For a request that began at `start` and has just ended.
+pub(super) fn bound(world: &World, gateway: usize, bytes: u64, start: Duration) -> Duration {
     let blocks = bytes / world.knobs.domain.block_size as u64 + 1;
-    let front = world.front(gateway);
-    let latency = |host| front.as_ref()?.membership.cluster().pool().peer_stats(world.id(host)).p95;
-    let slowest = world.storage_hosts().filter(|host| !world.knobs.may_fail(*host)).filter_map(latency).max();
+    let caller = world.id(world.knobs.storage.len() + gateway);
+    let transit = |host| world.time_bounds.longest_transit(caller, world.id(host), start);
+    let slowest = world.storage_hosts().filter(|host| !world.knobs.may_fail(*host)).map(transit).max();
     BASE + PER_BLOCK * u32::try_from(blocks).unwrap_or(u32::MAX)
         + world.knobs.queueing_time()
         + slowest.unwrap_or_default()
@@ -49,7 +50,7 @@ pub(super) fn judge(
     if !is_due(world, gateway) {
         return;
     }
-    let bound = bound(world, gateway, bytes);
+    let bound = bound(world, gateway, bytes, world.log.now().saturating_sub(took));
     let failed = error.filter(|error| {
         // Contention is up to the other clients, and too much at once up to this one's small limits.
         let own = matches!(

@@ -35,6 +35,8 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+const LONG_TRANSIT: Duration = Duration::from_secs(1);
+
 const fn named<M: Message>() -> (u16, &'static str) {
     (M::METHOD, M::NAME)
 }
@@ -63,6 +65,8 @@ struct State {
     relayed: BTreeMap<(NodeId, Hash), Duration>,
     /// The start and end of each pause of a node. The last may not have ended.
     pauses: BTreeMap<NodeId, Vec<(Duration, Option<Duration>)>>,
+    /// When row writes arrived more than [`LONG_TRANSIT`] after they were issued, and how much later, by caller and receiver.
+    transits: BTreeMap<(NodeId, NodeId), Vec<(Duration, Duration)>>,
     violations: Vec<String>,
 }
 
@@ -80,6 +84,13 @@ impl TimeBounds {
 
     pub(super) fn violations(&self) -> Vec<String> {
         self.state.lock().violations.clone()
+    }
+
+    /// The longest that a row write which arrived after `since` took from `caller` to `node`. Zero unless that was over a second.
+    pub(super) fn longest_transit(&self, caller: NodeId, node: NodeId, since: Duration) -> Duration {
+        let state = self.state.lock();
+        let latest_first = state.transits.get(&(caller, node)).into_iter().flatten().rev();
+        latest_first.take_while(|(at, _)| *at >= since).map(|(_, took)| *took).max().unwrap_or_default()
     }
 
     pub(super) fn note_pause(&self, node: NodeId, is_paused: bool) {
@@ -252,6 +263,11 @@ impl Handler for Watched {
         };
         if let Some(put) = put_of(&call) {
             return self.put(call, put, issued).await;
+        }
+        let transit = self.node.age(issued);
+        if transit > LONG_TRANSIT {
+            let TimeBounds { log, state } = &self.node.bounds;
+            state.lock().transits.entry((call.peer, self.node.id)).or_default().push((log.now(), transit));
         }
         let _check = RowWrite { node: &self.node, name, issued };
         self.inner.handle(call).await

@@ -135,15 +135,16 @@ fn only_a_slow_node_without_faults_extends_the_liveness_bound() {
         |site| async move {
             let world = &site.world;
             let bound_with_slow = async |host| {
+                let start = world.log.now();
                 world.network.heal_all();
                 world.network.set_extra(GATEWAY, host, 3 * SECOND);
                 for _ in 0..20 {
                     assert!(site.put("t", 0, "key", 100, 0).await);
                     sleep(SECOND).await;
                 }
-                liveness::bound(world, 0, 0)
+                liveness::bound(world, 0, 0, start)
             };
-            assert!(bound_with_slow(VICTIM).await < 18 * SECOND);
+            assert!(bound_with_slow(VICTIM).await < 17 * SECOND);
             assert!(bound_with_slow(1).await > 18 * SECOND);
         },
     );
