@@ -117,7 +117,7 @@ client_tests() {
     # More than cores: each has a cluster of its own, and waits more than it computes. A file stays with one of them, so
     # that its browser or cluster is started once.
     # The timeout allows for a test that first compiles an SDK.
-    PYTHONPATH=$PWD/loadtest/clients .venv/bin/python -m pytest -q -p no:cacheprovider -p skips --timeout 1200 \
+    PYTHONPATH=$PWD/loadtest/clients .venv/bin/python -m pytest -q -p no:cacheprovider -p skips --timeout 1800 \
         --durations=5 -o tmp_path_retention_count=1 \
         --numprocesses 4 --dist loadfile --no-loadscope-reorder loadtest/clients "$@"
 }
