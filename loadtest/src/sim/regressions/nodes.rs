@@ -1,12 +1,17 @@
-//! Refills and layout changes.
+//! Refills, verification and layout changes.
 
 use super::{MINUTE, SECOND, add_nodes, is_serving, scenario, wait_for_second_layout, wait_until};
 use crate::history::State;
+use crate::sim::admin::AdminClient;
+use crate::sim::inspect::rows_of;
 use crate::sim::knobs::Knobs;
 use crate::sim::net::HostId;
 use crate::sim::options::Members;
 use crate::sim::quiet::BLOCK;
 use hayloft_common::layout::may_advance;
+use hayloft_common::schema::TableId;
+use hayloft_proto::admin::{Endpoint, PerNode, Verification};
+use serde_json::json;
 use std::collections::BTreeSet;
 use tokio::time::sleep;
 
@@ -71,4 +76,32 @@ fn a_bridge_proposes_no_layout_when_the_storage_nodes_are_slow() {
         wait_for_second_layout(world).await;
         assert_eq!(world.forbidden(), 0);
     });
+}
+
+/// The nodes stay connected to each other, so none has a reason to compare its rows early.
+#[test]
+fn verify_passes_after_a_replica_has_missed_a_write() {
+    const GATEWAY: HostId = 3;
+    let change = |knobs: &mut Knobs| (knobs.rpc.max_bridged, knobs.versions) = (0, false);
+    for behind in 0..GATEWAY {
+        scenario(change, |site| async move {
+            let (world, links) = (&site.world, [(GATEWAY, behind), (behind, GATEWAY)]);
+            world.network.cut(&links);
+            sleep(MINUTE).await;
+            assert!(site.put("t", 0, "key", 100, 0).await);
+            world.network.heal(&links);
+            sleep(MINUTE).await;
+            assert!(rows_of(&*world.metadata_view(behind).unwrap(), TableId::Object).unwrap().is_empty());
+
+            let admin = AdminClient { world, gateway: 0 };
+            admin.post(Endpoint::LaunchRepairOperation, json!({ "repairType": "verify" })).await.unwrap();
+            sleep(5 * MINUTE).await;
+            let found: PerNode<Verification> = admin.get(Endpoint::GetVerification).await.unwrap();
+            let passed = found
+                .success
+                .values()
+                .filter(|node| node.round > 0 && !node.running && node.wrong.is_empty());
+            assert_eq!(passed.count(), 3, "{found:?}");
+        });
+    }
 }

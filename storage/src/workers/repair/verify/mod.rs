@@ -14,6 +14,7 @@ mod disks;
 mod rows;
 mod shares;
 
+use super::table_sync;
 use crate::rounds::{Round, VERIFY as NAME};
 use crate::workers::state::findings::{Cursor, StepFindings};
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
@@ -41,6 +42,8 @@ pub fn start(background: &Arc<Background>) {
     let layout = node.control.cluster.layout();
     let all = 0..(1u32 << layout.current.bits);
     let partitions = all.map(|p| Partition(p as u16)).filter(|p| layout.holds(node.id, *p)).collect();
+    // A write needs only a quorum, so a healthy replica can lack rows until its next anti-entropy round.
+    table_sync::compare_now(background);
     background.verification.begin(partitions, node.control.synced() > 0);
     background.workers.wake(NAME);
 }
