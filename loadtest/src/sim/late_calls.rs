@@ -10,13 +10,13 @@ use crate::history::State;
 use hayloft_common::codec;
 use hayloft_common::config::BlockRelay;
 use hayloft_common::limits::DEFAULT_BLOCK_SIZE;
-use hayloft_common::schema::{BlockRefRow, TableId};
+use hayloft_common::schema::{BlockRefRow, ObjectRow, Row};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_proto::message::block::{GetBlock, PutBlock};
-use hayloft_proto::message::table::RowBytes;
+use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 use hayloft_proto::transport::body::Body;
 use hayloft_storage::meta::{Direction, KeyRange, Space, Step};
-use hayloft_storage::tables::stored::Stored;
+use hayloft_storage::tables::{Tables, key};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -49,21 +49,21 @@ fn a_block_that_outlasts_the_call_deadline_is_stored_without_staging_its_row() {
     });
 }
 
-/// The only reference that node 0 has.
-fn reference(world: &World) -> BlockRefRow {
-    let (view, mut rows) = (world.metadata_view(0).unwrap(), Vec::new());
-    let scan = view.scan(
-        Space::Table(TableId::BlockRef),
-        &KeyRange::all(),
-        Direction::Forward,
-        &mut |key, value| {
-            rows.push(Stored::parse(TableId::BlockRef, key, value).unwrap().decode_short(key).unwrap());
-            Step::Next
-        },
-    );
+fn encoded<R: Row>(row: &R) -> RowBytes {
+    RowBytes { table: R::TABLE, bytes: codec::encode(row) }
+}
+
+/// The only row of its table that node 0 has.
+fn only_row<R: Row>(world: &World) -> R {
+    let (view, mut keys) = (world.metadata_view(0).unwrap(), Vec::new());
+    let scan = view.scan(Space::Table(R::TABLE), &KeyRange::all(), Direction::Forward, &mut |key, _| {
+        keys.push(key.clone());
+        Step::Next
+    });
     scan.unwrap();
-    let [row] = rows.try_into().unwrap();
-    row
+    let [key] = keys.try_into().unwrap();
+    let (partition_key, sort_key) = key::split(&key).unwrap();
+    Tables::new(world.knobs.partition_bits).row(&*view, partition_key, sort_key).unwrap().unwrap()
 }
 
 /// The references and blocks of all nodes.
@@ -82,7 +82,7 @@ fn a_reference_that_arrives_after_its_tombstone_was_collected_is_collected_again
         let (world, ledger) = (&site.world, Ledger::new(1));
         assert!(site.put("t", 0, "photo", 10_000, 0).await);
         let cluster = world.membership(world.gateway_hosts().start).unwrap().cluster().clone();
-        let row = reference(world);
+        let row = only_row::<BlockRefRow>(world);
         let get = GetBlock { block: row.block };
         let ((), body) = cluster.call(world.id(0), &get, Body::empty(), CALL_DEADLINE).await.unwrap();
         let envelope = body.collect(DEFAULT_BLOCK_SIZE).await.unwrap();
@@ -90,13 +90,43 @@ fn a_reference_that_arrives_after_its_tombstone_was_collected_is_collected_again
         settle::converge(world, &ledger, world.log.now()).await;
         assert_eq!(stored(world).await, (0, 0));
 
-        let late =
-            PutBlock::new(row.block, RowBytes { table: TableId::BlockRef, bytes: codec::encode(&row) });
+        let late = PutBlock::new(row.block, encoded(&row));
         cluster.call(world.id(1), &late, envelope.into(), CALL_DEADLINE).await.unwrap();
         sleep(Duration::from_mins(3)).await;
         assert_eq!(stored(world).await, (3, 3));
         assert_eq!(site.get("t", 0, "photo", None).await.unwrap(), State::Absent);
         settle::converge(world, &ledger, world.log.now()).await;
         assert_eq!(stored(world).await, (0, 0));
+    });
+}
+
+#[test]
+fn a_row_that_is_staged_after_its_tombstone_was_collected_stays_deleted() {
+    let change = |knobs: &mut Knobs| (knobs.victims, knobs.versions, knobs.partition_bits) = (None, false, 1);
+    on_a_changed_cluster((None, &[NOW], true), change, |site| async move {
+        let world = &site.world;
+        assert!(site.put("t", 0, "photo", 10_000, 0).await);
+        sleep(Duration::from_secs(1)).await;
+        let cluster = world.membership(world.gateway_hosts().start).unwrap().cluster().clone();
+        let (reference, object) = (only_row::<BlockRefRow>(world), only_row::<ObjectRow>(world));
+        let get = GetBlock { block: reference.block };
+        let ((), body) = cluster.call(world.id(0), &get, Body::empty(), CALL_DEADLINE).await.unwrap();
+        let envelope = body.collect(DEFAULT_BLOCK_SIZE).await.unwrap();
+        assert!(site.delete("t", 0, "photo", false).await);
+        settle::converge(world, &Ledger::new(1), world.log.now()).await;
+        assert_eq!(stored(world).await, (0, 0));
+
+        // A node stages rows only once it has a checkpoint.
+        assert!(site.put("t", 0, "other", 9_000, 0).await);
+        let write = WriteRows::new(WriteMode::Put, vec![encoded(&object)]);
+        let late = PutBlock { write: Some(write), ..PutBlock::new(reference.block, encoded(&reference)) };
+        cluster.call(world.id(1), &late, envelope.into(), CALL_DEADLINE).await.unwrap();
+        assert!(is_staged(&[world.disk(1, 0)], &encoded(&object).bytes));
+        // With a replica down, recovery cannot rule out that the row was acknowledged, and tries to apply it.
+        world.crash(2, true, 0);
+        world.crash(1, true, 0);
+        world.start(1);
+        sleep(Duration::from_mins(1)).await;
+        assert_eq!(site.get("t", 0, "photo", None).await.unwrap(), State::Absent);
     });
 }

@@ -3,7 +3,7 @@
 //! - T1: a node has finished with a call that writes rows within `MESSAGE_LIFETIME` of when the caller issued it.
 //! - T2: a block and its reference are stored within `TRANSFER_LIFETIME`. A relayed copy counts from the gateway's call.
 //! - T3: rows that come with a block are neither staged nor written if the body arrived more than `CALL_DEADLINE` after the head, or
-//!   too late for T1.
+//!   too late for T1. Plain writes are exempt from the latter: they may wait with their block, because floors refuse them.
 //!
 //! A call's age counts from before it waits in any queue of the caller, until its handler returns or is dropped. A job that the
 //! handler has submitted may be committed later, but the commit queue is first in, first out. For the same reason, time in which the
@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
+use hayloft_common::schema::TableId;
 use hayloft_common::times::{CALL_DEADLINE, MESSAGE_LIFETIME, TRANSFER_LIFETIME};
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::RpcError;
@@ -22,7 +23,7 @@ use hayloft_proto::message::block::{PassBlock, PutBlock, PutWhole, ReferBlocks, 
 use hayloft_proto::message::cas::AcceptRow;
 use hayloft_proto::message::k2v::InsertK2v;
 use hayloft_proto::message::sync::{CollectTombstones, HoldTombstones};
-use hayloft_proto::message::table::WriteRows;
+use hayloft_proto::message::table::{WriteMode, WriteRows};
 use hayloft_proto::message::{Message, decode_request};
 use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::bridge::Bridge;
@@ -192,6 +193,10 @@ fn put_of(call: &Incoming) -> Option<PutBlock> {
     })
 }
 
+fn is_checked_against_floor(write: &WriteRows) -> bool {
+    write.mode == WriteMode::Put && matches!(&write.rows[..], [row] if row.table == TableId::Object)
+}
+
 struct Watched {
     node: Arc<Receiver>,
     inner: Arc<dyn Handler>,
@@ -213,6 +218,7 @@ impl Watched {
             }
             relayed.get(&(call.peer, reference)).copied().unwrap_or(issued)
         };
+        let has_floor = put.write.as_ref().is_some_and(is_checked_against_floor);
         let row = put.write.and_then(|write| write.rows.into_iter().next()).map(|row| row.bytes);
         // The row, if its body came too late and no earlier attempt has staged it.
         let late_row = Arc::new(Mutex::new(None));
@@ -222,7 +228,8 @@ impl Watched {
             let timed = futures::stream::poll_fn(move |cx| {
                 let chunk = body.poll_next_unpin(cx);
                 if matches!(chunk, Poll::Ready(None))
-                    && (node.age(head_arrived) > CALL_DEADLINE || node.age(issued) > MESSAGE_LIFETIME)
+                    && (node.age(head_arrived) > CALL_DEADLINE
+                        || !has_floor && node.age(issued) > MESSAGE_LIFETIME)
                     && (method == PutWhole::METHOD || !is_staged(&node.disks, &row))
                 {
                     *late_row.lock() = Some(row.clone());
@@ -293,9 +300,8 @@ impl Handler for Watched {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hayloft_common::schema::TableId;
     use hayloft_proto::message::encode_request;
-    use hayloft_proto::message::table::{RowBytes, WriteMode};
+    use hayloft_proto::message::table::RowBytes;
     use hayloft_proto::transport::handshake::hello::Role;
     use tokio::time::{Instant, sleep};
 
@@ -359,6 +365,8 @@ mod tests {
         assert_eq!(broken(&put, 300 * SECOND, 301 * SECOND, false).await, ["T2"]);
         assert_eq!(broken(&whole, 30 * SECOND, 19 * SECOND, false).await, [""; 0]);
         assert_eq!(broken(&whole, SECOND, 21 * SECOND, false).await, ["T3"]);
-        assert_eq!(broken(&whole, 60 * SECOND, SECOND, false).await, ["T3"]);
+        assert_eq!(broken(&whole, 60 * SECOND, SECOND, false).await, [""; 0]);
+        let merged = PutWhole { put, write: WriteRows::new(WriteMode::Merge, write.rows) };
+        assert_eq!(broken(&merged, 60 * SECOND, SECOND, false).await, ["T3"]);
     }
 }
