@@ -11,9 +11,9 @@ use hayloft_common::id::NodeId;
 use hayloft_common::layout::Share;
 use hayloft_common::schema::BlockOwner;
 use hayloft_proto::admin::{
-    BlockDetails, BlockError, BucketListItem, Endpoint, GetBlockInfo, GetWorkerVariable,
-    LaunchRepairOperation, ListWorkersRequest, MetadataTrustPreview, PerNode, PurgedBlocks, RepairType,
-    Retried, RetryBlockResync, ScrubCommand, SetWorkerVariable, Snapshot, Worker, WorkerState,
+    BlockDetails, BlockError, BucketListItem, ClusterHealth, Endpoint, GetBlockInfo, GetWorkerVariable,
+    LaunchRepairOperation, ListWorkersRequest, MetadataTrustPreview, NodeState, PerNode, PurgedBlocks,
+    RepairType, Retried, RetryBlockResync, ScrubCommand, SetWorkerVariable, Snapshot, Worker, WorkerState,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -447,7 +447,7 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
 /// What a purge would delete, as the end of "this would".
 async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<String> {
     let buckets = bucket_names(client).await;
-    let (mut keys, mut silent) = (BTreeSet::new(), BTreeSet::new());
+    let (mut keys, mut silent) = (BTreeSet::new(), absent_nodes(client).await);
     for hash in hashes {
         let json = client.post(Endpoint::GetBlockInfo, &[], &GetBlockInfo { block_hash: *hash }).await?;
         let answers: PerNode<BlockDetails> = read(Endpoint::GetBlockInfo, &json)?;
@@ -475,6 +475,18 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
         hashes.len(),
         list(keys)
     ))
+}
+
+/// The nodes that cannot be asked for a block. They include former replicas, which `GetBlockInfo` leaves out. A token that may not read the
+/// health gets none.
+async fn absent_nodes(client: &Client) -> BTreeSet<String> {
+    let health = client.get(Endpoint::GetClusterHealth, &[]).await;
+    let health = health.and_then(|json| read::<ClusterHealth>(Endpoint::GetClusterHealth, &json));
+    let nodes = health.into_iter().flat_map(|health| health.nodes);
+    nodes
+        .filter(|node| matches!(node.state, NodeState::Down | NodeState::Unreachable))
+        .map(|node| node.id.short())
+        .collect()
 }
 
 /// Names by bucket ID. A token that may not list buckets gets none, and the report shows the IDs.

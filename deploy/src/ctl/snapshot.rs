@@ -88,6 +88,13 @@ pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::R
         (Some(SnapshotCommand::Drop { bucket, name, yes }), _) => {
             let (_, info) = find_exact_bucket(client, bucket).await?;
             let bucket = bucket_label(&info);
+            let kept: Option<Snapshots> =
+                serde_json::from_value(info.settings.get("snapshots").cloned().unwrap_or_default())?;
+            // A confirmed drop is left to the gateway, whose answer scripts rely on.
+            if !yes && !kept.is_some_and(|kept| kept.snapshots.iter().any(|snapshot| snapshot.name == *name))
+            {
+                anyhow::bail!("bucket {bucket} has no snapshot {name:?}: see `hayloft bucket snapshot list`");
+            }
             let loss = "after which lifecycle rules and clients can permanently delete the versions that only it retains";
             confirm(*yes, &format!("drop the snapshot {name} of {bucket}, {loss}"))?;
             let body = DeleteBucketSnapshot { bucket_id: info.id, name: name.clone() };
