@@ -281,6 +281,7 @@ pub async fn run(
     let monitor =
         Monitor::new(core.membership.clone(), core.gateway.clone(), tls.clone(), Some(core.resealer.clone()));
     monitor.watch_recovery_key(config.recovery_key_file.clone());
+    monitor.watch_gateways(ports.announcer.clone());
     monitor.set_held(true);
     let root_domain = config.s3_api.root_domain.clone();
     let s3 = WithMinioPaths { s3, gateway: core.gateway.clone(), monitor: monitor.clone(), root_domain };

@@ -23,6 +23,8 @@ use std::time::Duration;
 
 /// The announcement interval. It divides [`STEP`], so that each announcement falls into one sample.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
+/// A gateway that has missed four announcements is down.
+pub(super) const DOWN_AFTER_SECS: u64 = 4 * INTERVAL.as_secs();
 /// The interval at which an idle gateway announces itself to all nodes, in a cluster where readers ask every node.
 const IDLE_INTERVAL: Duration = Duration::from_mins(2);
 /// The same in a larger cluster, where any node's entry must stay younger than that of a gateway that is down.
@@ -50,6 +52,15 @@ pub(super) struct Gateways {
     pub(super) records: Vec<GatewayRecord>,
     /// False if no storage node answered, so that only this gateway is listed.
     pub(super) is_cluster_wide: bool,
+}
+
+impl Gateways {
+    pub(super) fn running(self) -> impl Iterator<Item = GatewayInfo> {
+        self.records
+            .into_iter()
+            .filter(|record| record.silent_secs < DOWN_AFTER_SECS)
+            .map(|record| record.info)
+    }
 }
 
 /// The latest announcement to all nodes.

@@ -3,9 +3,8 @@
 //! Nodes are asked only for a status request, so that an idle cluster sends nothing for it.
 
 use super::Admin;
-use super::announce::DEADLINE;
+use super::announce::{DEADLINE, DOWN_AFTER_SECS};
 use super::health::{Facts, NodeFacts};
-use super::overview::DOWN_AFTER_SECS;
 use futures::future::{join, join_all};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{CatchUp, MachineBandwidth, TransferRate, ZoneBandwidth};

@@ -1,7 +1,7 @@
 //! GetClusterTopology and GetClusterTraffic: the gateways, the links between zones, and the requests of the last hour.
 
 use super::Admin;
-use super::announce::{INTERVAL, step_at};
+use super::announce::{DOWN_AFTER_SECS, INTERVAL, step_at};
 use super::health::{bridged_routes, zone_links};
 use crate::http::date;
 use hayloft_common::capability::OldMember;
@@ -10,9 +10,6 @@ use hayloft_proto::admin::{ClusterTopology, ClusterTraffic, GatewayStatus, Traff
 use hayloft_proto::membership::gateways::{MAX_SAMPLES, STEP};
 use hayloft_proto::message::membership::GatewayRecord;
 use std::collections::BTreeSet;
-
-/// A gateway that has missed four announcements is down.
-pub(super) const DOWN_AFTER_SECS: u64 = 4 * INTERVAL.as_secs();
 
 impl Admin {
     pub(super) async fn cluster_topology(&self) -> ClusterTopology {

@@ -1,7 +1,6 @@
 //! PlanCluster: capacity planning for given sites, or for the zones of the cluster.
 
 use super::health::{Facts, has_open_port};
-use super::overview::DOWN_AFTER_SECS;
 use super::{Admin, AdminError};
 use hayloft_common::plan::{self, OffSite, Plan, PlanRequest, PlanSite, Scheme};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,8 +32,7 @@ impl Admin {
         if !facts.gateway_machines.is_empty() && !facts.is_converting {
             return facts.gateway_zones().into_iter().map(|zone| Some(zone.to_owned())).collect();
         }
-        let records = self.announcer.gateways(false).await.records.into_iter();
-        records.filter(|record| record.silent_secs < DOWN_AFTER_SECS).map(|record| record.info.zone).collect()
+        self.announcer.gateways(false).await.running().map(|info| info.zone).collect()
     }
 }
 

@@ -43,6 +43,8 @@ pub struct Facts {
     pub feeds: Option<Arc<[BucketFeed]>>,
     /// The machines of the roster that have a gateway, each with its zone in the roster.
     pub gateway_machines: BTreeMap<String, String>,
+    /// Those of them whose gateway has stopped announcing itself.
+    pub stopped_gateways: BTreeSet<String>,
     /// A copy of the recovery key is on this gateway's machine.
     pub has_recovery_key: bool,
 }
@@ -188,19 +190,27 @@ impl Facts {
         up.len() == 1 && zones(true).difference(&up).count() > 1
     }
 
-    /// The zones with a gateway. The role of a machine's node overrides the zone with which the machine joined.
+    /// The zones with a gateway, whether it runs or not.
     pub fn gateway_zones(&self) -> BTreeSet<&str> {
+        self.gateways().map(|(_, zone)| zone).collect()
+    }
+
+    /// Each gateway's machine and zone. The role of a machine's node overrides the zone with which the machine joined.
+    pub(super) fn gateways(&self) -> impl Iterator<Item = (&str, &str)> {
         let zone_of = |machine: &String| {
             let mut nodes =
                 self.nodes.iter().filter(|(_, node)| !node.removed && node.machine.as_ref() == Some(machine));
             nodes.find_map(|(id, _)| self.zone(*id))
         };
-        self.gateway_machines.iter().map(|(machine, zone)| zone_of(machine).unwrap_or(zone)).collect()
+        self.gateway_machines
+            .iter()
+            .map(move |(machine, zone)| (machine.as_str(), zone_of(machine).unwrap_or(zone)))
     }
 
     /// The zone of the layout in which all gateways run, if the layout has other zones.
     pub(super) fn sole_gateway_zone(&self) -> Option<&str> {
-        let gateways = self.gateway_zones();
+        let running = self.gateways().filter(|(machine, _)| !self.stopped_gateways.contains(*machine));
+        let gateways: BTreeSet<&str> = running.map(|(_, zone)| zone).collect();
         let zones: BTreeSet<&str> =
             self.layout.current.roles.values().map(|role| role.zone.as_str()).collect();
         gateways

@@ -5,6 +5,7 @@ use super::facts::{EncryptionFacts, Facts, NodeFacts, Split};
 use super::model::assess;
 use super::spool_trend::SpoolTrend;
 use super::survey::Survey;
+use crate::admin::announce::Announcer;
 use crate::data::{DomainError, Gateway};
 use crate::http::tls::Tls;
 use crate::jobs::reseal::Resealer;
@@ -60,6 +61,8 @@ struct State {
     attentive_until: Duration,
     outline: Option<Outline>,
     recovery_key_file: Option<PathBuf>,
+    announcer: Option<Arc<Announcer>>,
+    stopped_gateways: BTreeSet<String>,
     is_held: bool,
     verdict: Option<(Duration, ClusterHealth)>,
     stored: Option<StoredData>,
@@ -102,6 +105,11 @@ impl Monitor {
     /// Warns for as long as `file` exists.
     pub fn watch_recovery_key(&self, file: Option<PathBuf>) {
         self.state.lock().recovery_key_file = file;
+    }
+
+    /// From now on, a gateway of the roster counts only while `announcer` lists it as running.
+    pub fn watch_gateways(&self, announcer: Arc<Announcer>) {
+        self.state.lock().announcer = Some(announcer);
     }
 
     /// Whether the gateway's supervisor keeps the S3 port closed, because it is still creating keys and buckets.
@@ -161,7 +169,29 @@ impl Monitor {
                 last.report = report.map(Arc::new).or(last.report.take());
             }
         };
-        futures::future::join_all(self.node_ids().into_iter().map(poll)).await;
+        let reports = futures::future::join_all(self.node_ids().into_iter().map(poll));
+        futures::future::join(reports, self.poll_gateways()).await;
+    }
+
+    async fn poll_gateways(&self) {
+        let (announcer, roster) =
+            (self.state.lock().announcer.clone(), self.membership.cluster().pool().trust().roster());
+        let (Some(announcer), Some(roster)) = (announcer, roster) else { return };
+        let is_other =
+            |member: &&RosterMember| member.role == MemberRole::Gateway && member.id != announcer.id();
+        let mut silent: BTreeMap<NodeId, String> =
+            roster.members().filter(is_other).map(|member| (member.id, member.name.clone())).collect();
+        if !silent.is_empty() {
+            let gateways = announcer.gateways(false).await;
+            if !gateways.is_cluster_wide {
+                return;
+            }
+            for running in gateways.running() {
+                silent.remove(&running.id);
+            }
+        }
+        let mut state = self.state.lock();
+        (state.stopped_gateways, state.verdict) = (silent.into_values().collect(), None);
     }
 
     /// Asks every node for its report, unless that was done within `max_age`.
@@ -266,6 +296,7 @@ impl Monitor {
             feeds: self.survey.feeds(),
             has_recovery_key: state.recovery_key_file.as_deref().is_some_and(Path::exists),
             gateway_machines: gateways.map(|member| (member.name.clone(), member.zone.clone())).collect(),
+            stopped_gateways: state.stopped_gateways.clone(),
         }
     }
 

@@ -90,6 +90,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         encryption: EncryptionFacts::default(),
         feeds: None,
         gateway_machines: BTreeMap::new(),
+        stopped_gateways: [].into(),
         has_recovery_key: false,
     }
 }
@@ -380,6 +381,11 @@ fn the_zone_of_the_only_gateway_cannot_fail() {
         assert_eq!(verdict(&health), (HealthStatus::Healthy, 3, spare_zones));
         assert_eq!(health.warnings.iter().any(|text| text.contains("only gateway")), spare_zones == 0);
     }
+    facts.gateway_machines.insert("m2".into(), "m2".into());
+    facts.stopped_gateways.insert("m2".into());
+    let health = assess(&facts);
+    assert_eq!(verdict(&health), (HealthStatus::Healthy, 3, 0));
+    assert!(health.warnings.iter().any(|text| text.contains("The gateway on m2 is down")), "{health:?}");
 }
 
 #[test]

@@ -50,9 +50,12 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
         ("installation.md#open-a-second-port", text)
     }));
     all.extend(facts.sole_gateway_zone().map(|zone| {
+        let advice = match facts.gateways().find(|(_, other)| *other != zone) {
+            Some((machine, _)) => format!("The gateway on {machine} is down: start it."),
+            None => "Add one in another zone with `hayloft invite NAME --gateway`.".to_owned(),
+        };
         let text = format!(
-            "Zone {zone} is a single point of failure: it has the only gateway, so its failure stops S3 and all alerts. Add one \
-             in another zone with `hayloft invite NAME --gateway`."
+            "Zone {zone} is a single point of failure: it has the only gateway, so its failure stops S3 and all alerts. {advice}"
         );
         ("installation.md#add-a-gateway", text)
     }));

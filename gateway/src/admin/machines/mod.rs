@@ -6,7 +6,6 @@ mod remove;
 
 use super::announce;
 use super::health::Facts;
-use super::overview::DOWN_AFTER_SECS;
 use super::state::Holder;
 use super::{Admin, AdminError};
 use crate::data::DomainError;
@@ -57,11 +56,6 @@ fn gateway_machines(roster: &Roster) -> BTreeSet<&str> {
         .filter(|member| member.role == MemberRole::Gateway)
         .map(|member| member.name.as_str())
         .collect()
-}
-
-fn running(gateways: announce::Gateways) -> Vec<GatewayInfo> {
-    let records = gateways.records.into_iter();
-    records.filter(|record| record.silent_secs < DOWN_AFTER_SECS).map(|record| record.info).collect()
 }
 
 /// Whether a daemon can connect only with `rpc_secret`.
@@ -129,7 +123,7 @@ impl Admin {
     pub(super) async fn roster_info(&self) -> RosterInfo {
         let ((roster, facts), gateways) =
             futures::future::join(self.refresh(), self.announcer.gateways(false)).await;
-        let gateways = running(gateways);
+        let gateways: Vec<_> = gateways.running().collect();
         let secret_retired = roster.as_ref().is_some_and(|roster| roster.is_secret_retired());
         let mut info = RosterInfo {
             roster: None,
@@ -241,8 +235,8 @@ impl Admin {
                 "rpc_secret was not retired, because no node said which gateways are running: try again",
             ));
         }
-        let outside: Vec<String> = running(gateways)
-            .iter()
+        let outside: Vec<String> = gateways
+            .running()
             .filter(|gateway| needs_secret(roster, gateway.id))
             .map(|gateway| format!("the gateway on {} ({})", gateway.hostname, gateway.id.short()))
             .collect();

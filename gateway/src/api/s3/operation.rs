@@ -10,7 +10,7 @@ pub enum Level {
     Object,
 }
 
-/// Who may call an operation.
+/// The authorization that an operation requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Who {
     /// Any key: no existing bucket is involved.
