@@ -41,3 +41,4 @@ pub mod telemetry;
 pub mod throttle;
 pub mod times;
 pub mod watch;
+pub mod worker;

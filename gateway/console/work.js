@@ -1,4 +1,4 @@
-// The page "Workers": the nodes' background work, the last scrubs, block errors, and repairs to start by hand.
+// The page "Workers": background work of nodes and gateway, the last scrubs, block errors, and repairs to start by hand.
 
 import { act, read } from "./api.js";
 import { h, update } from "./dom.js";
@@ -158,11 +158,12 @@ export async function showWork(place) {
     const name = namesOf(status.nodes);
     const silent = Object.keys(workers.error).map(name).sort();
     const blocks = flatten(errors.success, name);
+    const own = (workers.gateway ?? []).map((worker) => ({ ...worker, node: "This gateway" }));
     update(
       activity,
       silent.length > 0 && notice("warn", `No answer from ${silent.join(", ")}. This page shows only the other nodes.`),
       blocks.length > 0 && blockErrorsCard(blocks),
-      workersCard(flatten(workers.success, name)),
+      workersCard([...flatten(workers.success, name), ...own]),
     );
     update(
       scrubs,
@@ -173,7 +174,7 @@ export async function showWork(place) {
   };
   await draw();
   place.append(
-    pageHeader("Workers", { text: "Storage nodes repair, verify and compact their data in the background." }),
+    pageHeader("Workers", { text: "Background work of the storage nodes and of this gateway." }),
     activity,
     h("div", { class: "columns" }, repairsCard(draw), scrubs),
   );

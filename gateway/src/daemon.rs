@@ -24,10 +24,9 @@ use crate::http::observe::{Finished, Observer, Traffic};
 use crate::http::server::{Handler, Server, ServerConfig};
 use crate::http::tls::{Tls, TlsFiles};
 use crate::jobs::delivery::{self, Delivery};
-use crate::jobs::lifecycle;
 use crate::jobs::reseal::Resealer;
+use crate::jobs::{event_log, lifecycle, migration, snapshots};
 use crate::limits::DomainConfig;
-use crate::remote::migration::fill;
 use crate::remote::s3_client::S3Connector;
 use anyhow::Context as _;
 use arc_swap::ArcSwap;
@@ -42,6 +41,8 @@ use hayloft_common::telemetry::metric::{
     ApiMetrics, BlockBufferMetrics, ClusterMetrics, IgnoredMetrics, MetricError, Metrics, RpcMetrics,
     certificate_end, peer_rtt, waiting_polls,
 };
+use hayloft_common::telemetry::worker::WorkerMetrics;
+use hayloft_common::worker::{self, Host as _};
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
 use hayloft_proto::limits::Limits;
 use hayloft_proto::membership::Membership;
@@ -115,7 +116,7 @@ pub fn start(parts: Parts) -> Core {
     let gateway = Gateway::with_clock(env.clone(), order, store, domain.clone());
     let stale = gateway.for_offline_reads(env.clone(), reachable, domain);
     let offline = Offline::new(cluster, gateway.clone(), stale);
-    let resealer = Resealer::start(&env, &gateway, membership.clone(), answered(&traffic), planted);
+    let resealer = Resealer::start(&gateway, membership.clone(), answered(&traffic), planted);
     Core { env, gateway, membership, resealer, offline, traffic }
 }
 
@@ -364,22 +365,23 @@ fn start_watchdog(env: &Env) {
     }
 }
 
-/// Starts lifecycle rules, migrations, the event log, health alerts, notifications and replication.
 fn start_background_work(
     config: &GatewayConfig,
     core: &Core,
     ports: &Ports,
     monitor: Arc<Monitor>,
 ) -> Delivery {
-    let (env, gateway) = (&core.env, || Arc::downgrade(&core.gateway));
-    env.spawn("lifecycle", lifecycle::watch(gateway(), env.clone(), answered(&core.traffic)));
-    core.gateway.overlay.set_connector(Arc::new(S3Connector::new(env.clone())));
-    env.spawn("fill buckets", fill::watch(gateway(), env.clone(), instance_name(config)));
-    env.spawn("events", Gateway::keep_events(gateway()));
-    let (alerts, stop) =
-        (Alerts::new(env.clone(), core.gateway.clone(), monitor, instance_name(config)), ports.stop.clone());
+    let (env, gateway, instance) = (&core.env, &core.gateway, instance_name(config));
+    gateway.overlay.set_connector(Arc::new(S3Connector::new(env.clone())));
+    worker::start(gateway, lifecycle::LifecycleRules(answered(&core.traffic)));
+    worker::start(gateway, lifecycle::Converter::new(env, &answered(&core.traffic)));
+    worker::start(gateway, snapshots::ScheduledSnapshots);
+    worker::start(gateway, migration::Migration::new(&instance));
+    worker::start(gateway, event_log::EventLog);
+    let alerts = worker::run(gateway.clone(), Alerts::new(env.clone(), gateway.clone(), monitor, instance));
+    let stop = ports.stop.clone();
     env.spawn("health alerts", async move {
-        stop.run_until_cancelled(alerts.run()).await;
+        stop.run_until_cancelled(alerts).await;
     });
     let options =
         delivery::Options { region: config.s3_api.s3_region.clone(), ..delivery::Options::default() };
@@ -538,6 +540,7 @@ fn admin(
 fn sample_cluster(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig) -> Result<(), MetricError> {
     let gauges = ClusterMetrics::new(metrics)?;
     let buffers = BlockBufferMetrics::new(metrics)?;
+    let workers = WorkerMetrics::new(metrics)?;
     let rtt = peer_rtt(metrics)?;
     let polls = waiting_polls(metrics)?;
     let certificate = admin.tls.is_some().then(|| certificate_end(metrics)).transpose()?;
@@ -548,6 +551,7 @@ fn sample_cluster(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig)
     let as_i64 = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
     metrics.on_scrape(move || {
         set_gauges(&gauges, &admin.monitor.health());
+        workers.update(admin.gateway.workers());
         admin.monitor.count_for_metrics();
         let layout = admin.membership.cluster().layout();
         gauges.set_replication_factor(layout.current.parameters.replication_factor);

@@ -10,11 +10,12 @@ use hayloft_common::schema::StorageClass::{self, Coded, Standard};
 use hayloft_common::schema::setting::{self, Lifecycle, Setting as _, VersioningStatus};
 use hayloft_common::schema::{ObjectMetadata, ObjectVersion};
 use hayloft_common::times::{COMMIT_MAX_AGE, HEARTBEAT};
+use hayloft_common::worker::{Next, Report, Worker as _};
 use hayloft_gateway::data::{
     BodyChecks, Bucket, ClassConversion, CompleteUpload, CopyObject, CreateUpload, DomainError, Gateway,
     ListVersions, NamedPart, NewBucket, PutDone, PutObject, RequestedEncryption, Restore, UploadRef,
 };
-use hayloft_gateway::jobs::lifecycle::{Answered, Converter, run_due};
+use hayloft_gateway::jobs::lifecycle::{Answered, Converter, LifecycleRules};
 use hayloft_gateway::limits::PUT_AGAIN_BLOCKS_IN_FLIGHT;
 use std::sync::Arc;
 use std::time::Duration;
@@ -203,7 +204,7 @@ async fn lifecycle_rules_transition_what_they_do_not_expire() {
     ] {
         world.store.set_coding(has_coding);
         world.watch.forward(2 * DAY, 2 * DAY);
-        run_due(&world.gateway, &world.env, &idle()).await.unwrap();
+        LifecycleRules(idle()).step(&world.gateway, &Report::default()).await.unwrap();
         assert_eq!(world.classes().await, expected);
     }
 }
@@ -220,6 +221,7 @@ async fn a_conversion_covers_existing_versions_and_is_resumed_by_another_worker(
     world.set_default(Coded, true).await.unwrap();
     world.watch.forward(DAY, DAY);
     world.put("z", &noise(3000, 200), Some(Standard)).await.unwrap();
+    let report = Report::default();
     let [first, second] = [(); 2].map(|()| Converter::new(&world.env, &idle()));
     // The clock ends the first turn after one batch.
     let referred = world.calls("refer_blocks");
@@ -229,12 +231,12 @@ async fn a_conversion_covers_existing_versions_and_is_resumed_by_another_worker(
         }
         world.watch.forward(Duration::from_secs(10), Duration::from_secs(10));
     };
-    assert_eq!(tokio::join!(first.take_turns(&world.gateway), hurry).0.unwrap(), 1);
+    assert_eq!(tokio::join!(first.step(&world.gateway, &report), hurry).0.unwrap(), Next::Again);
     let partial = world.conversion().await.unwrap();
     assert!(!partial.is_done && (1..120).contains(&partial.converted), "{partial:?}");
-    assert_eq!(second.take_turns(&world.gateway).await.unwrap(), 0, "the lease is live");
+    assert_ne!(second.step(&world.gateway, &report).await.unwrap(), Next::Again, "the lease is live");
     world.watch.forward(DAY, DAY);
-    while second.take_turns(&world.gateway).await.unwrap() > 0 {}
+    while second.step(&world.gateway, &report).await.unwrap() == Next::Again {}
     let done = world.conversion().await.unwrap();
     assert_eq!((done.is_done, done.converted, done.failed), (true, 120, 0));
     assert_eq!(done.converted_bytes, 3000 + 59 * 1500 + 60 * 50);

@@ -7,11 +7,12 @@ use hayloft_common::date::write_iso;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{self, Lifecycle, Setting as _, TagSet, VersioningStatus};
 use hayloft_common::schema::{Lock, ObjectMetadata, Retention, RetentionMode};
+use hayloft_common::worker::{Report, Worker as _};
 use hayloft_gateway::data::{
     BodyChecks, Bucket, CreateUpload, Deletion, Gateway, ListUploads, ListVersions, Listed, NewBucket,
     PutObject,
 };
-use hayloft_gateway::jobs::lifecycle::{Answered, run_due};
+use hayloft_gateway::jobs::lifecycle::LifecycleRules;
 use std::sync::Arc;
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;
@@ -43,8 +44,8 @@ impl Yard {
     /// What a gateway does that is so many days ahead.
     async fn after(&self, days: i64) {
         let env = Env::real_with_clock_offset(days * DAY_MS);
-        let later = Gateway::new(env.clone(), self.store.clone(), config());
-        run_due(&later, &env, &(Arc::new(|| 0_u64) as Answered)).await.unwrap();
+        let later = Gateway::new(env, self.store.clone(), config());
+        LifecycleRules(Arc::new(|| 0)).step(&later, &Report::default()).await.unwrap();
     }
 
     async fn put(&self, key: &str) {
@@ -201,4 +202,24 @@ async fn old_versions_go_and_locked_ones_stay() {
     yard.set(r#"{"Filter": {}, "Status": "Enabled", "Expiration": {"Days": 1}}"#).await;
     yard.after(5).await;
     assert_eq!(yard.versions().await, ["locked gone", "locked", "locked"]);
+}
+
+#[tokio::test]
+async fn failing_buckets_are_reported_and_stop_no_other() {
+    let yard =
+        Yard::new(r#"{"Prefix": "", "Status": "Enabled", "Expiration": {"Date": "2000-01-01T00:00:00Z"}}"#)
+            .await;
+    yard.put("old").await;
+    let control = &yard.gateway.control;
+    for n in 0..8 {
+        let new = NewBucket { global_alias: Some(format!("damaged{n}")), ..NewBucket::default() };
+        let id = control.create_bucket(new).await.unwrap().id;
+        control.set_setting(id, Lifecycle::NUMBER, Some(b"{".to_vec())).await.unwrap();
+    }
+    let report = Report::default();
+    let error = LifecycleRules(Arc::new(|| 0)).step(&yard.gateway, &report).await.unwrap_err();
+    assert!(error.to_string().starts_with("bucket damaged"), "{error}");
+    // The runner counts the eighth.
+    assert_eq!((report.status().errors, report.status().items), (7, 1));
+    assert!(!yard.has("old").await);
 }

@@ -231,6 +231,28 @@ def test_a_gateway_that_is_added_to_a_member_shares_its_name(paris: Machine, new
     refused(paris.run("invite", "lyon", "--gateway"), "already a member")
 
 
+def test_a_stopped_gateway_is_no_spare(paris: Machine, new: NewMachine) -> None:
+    lyon = add(paris, new("lyon"), "--gateway")
+    add(paris, new("nice"))
+    settle(paris, 3)
+    wait_for(lambda: "1 more can fail" in text(paris.run("status")))
+    lyon.stop("gateway")
+    wait_for(lambda: "0 more can fail" in text(paris.run("status")))
+    assert any("The gateway on lyon is down" in warning for warning in paris.ctl("status")["health"]["warnings"])
+    lyon.start()
+    wait_for(lambda: "1 more can fail" in text(paris.run("status")))
+
+
+def test_the_workers_of_a_new_gateway_are_listed_without_errors(paris: Machine) -> None:
+    listed = paris.ctl("worker", "list")
+    errors = {worker["name"]: worker["errors"] for worker in listed["gateway"]}
+    assert {"lifecycle", "migration", "encryption"} <= errors.keys() and not any(errors.values()), listed
+    assert len(listed["success"]) == 1
+    assert "gateway: lifecycle" in text(paris.run("worker", "info", "lifecycle"))
+    assert "gateway" not in paris.ctl("worker", "list", "--node", "paris")
+    assert "gateway" not in api(paris, "ListWorkers?extended=false", {})[1]
+
+
 def test_bridges_are_shown_and_the_only_one_is_kept(paris: Machine, new: NewMachine, closed_address: str) -> None:
     lyon = add(paris, new("lyon"), address=closed_address)
     add(paris, new("nice"), address=closed_address)

@@ -46,7 +46,8 @@ def sandbox(tmp_path: pathlib.Path) -> Sandbox:
 
 def assert_succeeds(result: subprocess.CompletedProcess[str]) -> None:
     print(result.stdout)
-    assert result.returncode == 0, re.findall(r"(?m)^== .*", result.stdout)[-1:]
+    last_command = result.stdout.rpartition("\n== ")[2]
+    assert result.returncode == 0, last_command.partition("==> /var/log/")[0]
 
 
 @pytest.mark.parametrize("page", [page for page in PAGES if has_commands_to_run(page)], ids=name)

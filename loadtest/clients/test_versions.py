@@ -164,6 +164,7 @@ def test_snapshots(cluster: Cluster, s3: Any, kept: str) -> None:
     assert [s["Name"] for s in cluster.ctl("bucket", "snapshot", "list", kept)["Snapshot"]] == [taken["name"]]
     cluster.ctl("bucket", "snapshot", "schedule", kept, "--every", "24", "--keep", "7")
     cluster.ctl("bucket", "snapshot", "schedule", kept, "--every", "0")
+    assert "has no snapshot" in cluster.ctl("bucket", "snapshot", "drop", kept, "typo", check=False).stderr
     cluster.ctl("bucket", "snapshot", "drop", kept, taken["name"], "--yes")
     assert refusal(s3.list_objects_v2, Bucket=view) == "NoSuchBucket"
 

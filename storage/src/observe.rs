@@ -8,8 +8,8 @@ use crate::workers::repair::resync;
 use hayloft_common::config::StorageConfig;
 use hayloft_common::telemetry::metric::{
     BlockMetrics, BlockState, CommitMetrics, DiskMetrics, MetricError, Metrics, RpcMetrics, TableMetrics,
-    WorkerMetrics,
 };
+use hayloft_common::telemetry::worker::WorkerMetrics;
 use hayloft_proto::membership::one_way::Direction;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -159,24 +159,14 @@ impl Observer {
         self.blocks.shares.fragments.set(gauge(shares.fragments));
         self.blocks.shares.fragment_bytes.set(gauge(shares.fragment_bytes));
         self.blocks.shares.trim_bytes.set(gauge(shares.trim_bytes));
-        for slot in self.background.workers.list() {
-            let (status, name) = (slot.report.status(), &[slot.name]);
-            self.workers.items.with_label_values(name).set(gauge(status.items));
-            self.workers.bytes.with_label_values(name).set(gauge(status.bytes));
-            self.workers.errors.with_label_values(name).set(gauge(status.errors));
-            if slot.name == resync::NAME {
-                self.blocks.resync_counter.set(status.items);
-            }
-            if let Some(queue) = status.queue {
-                self.workers.queue.with_label_values(name).set(gauge(queue));
-                match slot.name {
-                    resync::NAME => self.blocks.resync_queue_length.set(gauge(queue)),
-                    tombstones::NAME => {
-                        self.tables.gc_queue_length.with_label_values(&["all"]).set(gauge(queue));
-                    }
-                    _ => {}
-                }
-            }
+        self.workers.update(&self.background.workers);
+        let status = |name| self.background.workers.get(name).map(|slot| slot.report.status());
+        if let Some(resync) = status(resync::NAME) {
+            self.blocks.resync_counter.set(resync.items);
+            self.blocks.resync_queue_length.set(gauge(resync.queue.unwrap_or(0)));
+        }
+        if let Some(queue) = status(tombstones::NAME).and_then(|status| status.queue) {
+            self.tables.gc_queue_length.with_label_values(&["all"]).set(gauge(queue));
         }
         match resync::errors(&self.background).await {
             Ok(errors) => self.blocks.resync_errored_blocks.set(gauge(errors.len() as u64)),

@@ -344,7 +344,9 @@ async fn readers_do_not_notice_that_blocks_are_moved() {
 /// Works for a second in each step, and has always more to do.
 struct Busy(Arc<AtomicU64>);
 
-impl Worker for Busy {
+impl Worker<Background> for Busy {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         "busy"
     }

@@ -3,9 +3,10 @@
 use super::bandwidth::BandwidthMetrics;
 use super::metric::{
     ApiMetrics, BlockBufferMetrics, BlockMetrics, BlockState, ClusterMetrics, CommitMetrics, Description,
-    DiskMetrics, IgnoredMetrics, MetricError, Metrics, RpcMetrics, TableMetrics, WorkerMetrics,
-    certificate_end, peer_rtt, waiting_polls,
+    DiskMetrics, IgnoredMetrics, MetricError, Metrics, RpcMetrics, TableMetrics, certificate_end, peer_rtt,
+    waiting_polls,
 };
+use super::worker::WorkerMetrics;
 
 /// Every metric, by the daemons that export it, sorted by name. A client test compares it with running daemons.
 #[derive(Debug)]
@@ -28,6 +29,7 @@ impl Catalog {
         };
         BandwidthMetrics::new(m)?;
         RpcMetrics::new(m)?;
+        WorkerMetrics::new(m)?;
         let both = take();
 
         ApiMetrics::new(m, Self::PORT)?;
@@ -44,7 +46,6 @@ impl Catalog {
         CommitMetrics::new(m)?;
         DiskMetrics::new(m)?;
         TableMetrics::new(m)?;
-        WorkerMetrics::new(m)?;
         Ok(Self { both, gateway, storage: take() })
     }
 }

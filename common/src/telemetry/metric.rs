@@ -358,32 +358,6 @@ impl TableMetrics {
     }
 }
 
-/// Background workers of a storage node, by name.
-#[derive(Clone, Debug)]
-pub struct WorkerMetrics {
-    pub items: IntGaugeVec,
-    pub bytes: IntGaugeVec,
-    pub errors: IntGaugeVec,
-    pub queue: IntGaugeVec,
-}
-
-impl WorkerMetrics {
-    /// Registers the family.
-    pub fn new(m: &Metrics) -> Result<Self, MetricError> {
-        let worker = &["worker"];
-        Ok(Self {
-            items: m.int_gauges("hayloft_worker_items", "Items processed since the node started", worker)?,
-            bytes: m.int_gauges("hayloft_worker_bytes", "Bytes processed since the node started", worker)?,
-            errors: m.int_gauges("hayloft_worker_errors", "Errors since the node started", worker)?,
-            queue: m.int_gauges(
-                "hayloft_worker_queue_length",
-                "Items queued, for workers that count them",
-                worker,
-            )?,
-        })
-    }
-}
-
 /// The disks of a storage node: `hayloft_local_disk_…` (and under the old prefix), by `volume` (`data` or `metadata`); and each
 /// data disk by its `path`: `hayloft_disk_…`.
 #[derive(Clone)]

@@ -13,6 +13,7 @@ mod process;
 pub mod shares;
 pub mod span;
 pub mod totals;
+pub mod worker;
 
 use crate::config::{LogConfig, LogFormat, TraceConfig};
 use crate::env::Env;

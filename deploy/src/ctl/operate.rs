@@ -13,7 +13,8 @@ use hayloft_common::schema::BlockOwner;
 use hayloft_proto::admin::{
     BlockDetails, BlockError, BucketListItem, ClusterHealth, Endpoint, GetBlockInfo, GetWorkerVariable,
     LaunchRepairOperation, ListWorkersRequest, MetadataTrustPreview, NodeState, PerNode, PurgedBlocks,
-    RepairType, Retried, RetryBlockResync, ScrubCommand, SetWorkerVariable, Snapshot, Worker, WorkerState,
+    RepairType, Retried, RetryBlockResync, ScrubCommand, SetWorkerVariable, Snapshot, Worker, WorkerList,
+    WorkerState,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -82,7 +83,7 @@ pub(super) enum Scrub {
 /// Commands about background workers.
 #[derive(Subcommand, Debug)]
 pub enum WorkerCommand {
-    /// List the background workers of all nodes
+    /// List the background workers of all nodes and of this gateway
     List {
         /// Show only busy workers
         #[arg(short, long)]
@@ -177,7 +178,7 @@ pub enum MetaCommand {
     },
 }
 
-/// Checks all stored data for missing or orphaned entries. Changes nothing.
+/// Checks all stored data for missing or orphaned entries. Deletes nothing.
 #[derive(Args, Debug)]
 pub struct Verify {
     #[command(flatten)]
@@ -284,22 +285,16 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
                 ">Errors",
                 "Last error",
             ]);
-            for (node, workers) in &answers.success {
-                for worker in workers {
-                    table.row(line(&node.short(), worker));
-                }
+            for (host, worker) in workers_by_host(&json)? {
+                table.row(line(&host, &worker));
             }
             Ok(report(json, table.to_string(), &answers))
         }
         WorkerCommand::Info { name, on } => {
             let request = ListWorkersRequest::default();
             let (json, answers) = post::<Vec<Worker>>(client, Endpoint::ListWorkers, on, &request).await?;
-            let mut text = String::new();
-            for (node, workers) in &answers.success {
-                for worker in workers.iter().filter(|worker| worker.name == *name) {
-                    text += &details(&node.short(), worker);
-                }
-            }
+            let named = workers_by_host(&json)?.into_iter().filter(|(_, worker)| worker.name == *name);
+            let text: String = named.map(|(host, worker)| details(&host, &worker)).collect();
             anyhow::ensure!(!text.is_empty(), "no node has a worker `{name}`: see `hayloft worker list`");
             Ok(report(json, text, &answers))
         }
@@ -318,6 +313,16 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
             Ok(report(json, variables(&answers), &answers))
         }
     }
+}
+
+/// The workers of a `ListWorkers` response, each with the name of the daemon that runs it.
+fn workers_by_host(json: &Value) -> anyhow::Result<Vec<(String, Worker)>> {
+    let list: WorkerList = read(Endpoint::ListWorkers, json)?;
+    let nodes = list.success.into_iter().map(|(node, workers)| (node.short(), workers));
+    let hosts = nodes.chain([("gateway".to_owned(), list.gateway)]);
+    Ok(hosts
+        .flat_map(|(host, workers)| workers.into_iter().map(move |worker| (host.clone(), worker)))
+        .collect())
 }
 
 fn state(worker: &Worker) -> &'static str {

@@ -8,11 +8,12 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Loss;
 use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, MAX_BLOCK_SIZE};
+use hayloft_common::worker::Host as _;
 use hayloft_proto::admin::{
     BlockDetails, BlockError, BlockVersion, GetBlockInfo, GetWorkerInfo, GetWorkerVariable,
     LaunchRepairOperation, ListWorkersRequest, MetadataTrustPreview, PerNode, PurgedBlocks, RepairType,
     Retried, RetryBlockResync, ScrubCommand, SetWorkerVariable, Snapshot, Verification, Worker,
-    WorkerLastError, WorkerState,
+    WorkerLastError, WorkerList, WorkerState,
 };
 use hayloft_proto::message::Message;
 use hayloft_proto::message::operate as wire;
@@ -159,7 +160,7 @@ impl Admin {
         Ok(out)
     }
 
-    pub(super) async fn list_workers(&self, call: &Call) -> Result<PerNode<Vec<Worker>>, AdminError> {
+    pub(super) async fn list_workers(&self, call: &Call) -> Result<WorkerList, AdminError> {
         let request: ListWorkersRequest =
             if call.body.is_empty() { ListWorkersRequest::default() } else { call.json()? };
         let wanted = |worker: &Worker| {
@@ -167,7 +168,14 @@ impl Admin {
                 && (!request.error_only || worker.errors > 0)
         };
         let shown = |workers| shown(workers).into_iter().filter(wanted).collect();
-        self.ask(call, wire::ListWorkers {}, DEADLINE, shown).await
+        let PerNode { success, error } = self.ask(call, wire::ListWorkers {}, DEADLINE, shown).await?;
+        let gateway = match call.query.get("node") {
+            None | Some("*") => {
+                shown(wire::WorkerInfo::list(self.gateway.workers(), self.gateway.env().now()))
+            }
+            Some(_) => Vec::new(),
+        };
+        Ok(WorkerList { success, error, gateway })
     }
 
     pub(super) async fn worker_info(&self, call: &Call) -> Result<PerNode<Worker>, AdminError> {

@@ -84,7 +84,7 @@ fn ours(endpoint: Endpoint) -> &'static [&'static str] {
             "bandwidth",
             "witness",
         ],
-        E::ListWorkers | E::GetWorkerInfo => &["items", "bytes", "etaSecs"],
+        E::ListWorkers | E::GetWorkerInfo => &["items", "bytes", "etaSecs", "gateway"],
         E::ListBlockErrors => &["lastError"],
         E::PurgeBlocks => &["versionsKept"],
         E::GetBlockInfo => &["fragment"],

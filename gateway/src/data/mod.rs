@@ -65,10 +65,8 @@ use crate::limits::{DomainConfig, IN_LINE_BYTES};
 pub use hayloft_common::cas::IdempotencyToken;
 use hayloft_common::env::Env;
 use hayloft_common::stamp::HybridClock;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
-
-const EVENTS_INTERVAL: Duration = Duration::from_secs(5);
+use hayloft_common::worker::{Host, Workers};
+use std::sync::Arc;
 
 /// The data layer of one gateway, used by all requests.
 pub struct Gateway {
@@ -79,6 +77,18 @@ pub struct Gateway {
     pub events: Events,
     pub feed: Arc<Feed>,
     memory: Arc<Memory>,
+    env: Env,
+    workers: Workers,
+}
+
+impl Host for Gateway {
+    fn env(&self) -> &Env {
+        &self.env
+    }
+
+    fn workers(&self) -> &Workers {
+        &self.workers
+    }
 }
 
 /// Memory for one XML body, held until it is dropped. See [`Gateway::reserve_body_memory`].
@@ -139,27 +149,18 @@ impl Gateway {
         let items = Arc::new(Items::new(rows.clone(), control.clone(), memory.clone(), &config));
         let blocks = Arc::new(Blocks::new(rows.clone(), memory.clone(), config));
         let objects = Objects::new(rows, blocks, control.clone());
-        let overlay = Overlay::new(env, objects.clone(), control.clone(), items.clone());
-        Arc::new(Self { control, objects, overlay, items, events, feed, memory })
-    }
-
-    /// Flushes the event log periodically until the gateway is dropped.
-    pub async fn keep_events(gateway: Weak<Self>) {
-        while let Some(gateway) = gateway.upgrade() {
-            if let Err(error) = gateway.events.write(&gateway.items).await {
-                tracing::debug!(%error, "cannot store events; will retry");
-            }
-            drop(gateway);
-            tokio::time::sleep(EVENTS_INTERVAL).await;
-        }
-    }
-
-    /// Waits at most `most` for background work ([`Control::wait_for_work`]). `None` if the gateway was dropped.
-    pub async fn next_work(gateway: &Weak<Self>, most: Duration) -> Option<Arc<Self>> {
-        let control = gateway.upgrade()?.control.clone();
-        control.wait_for_work(most).await;
-        drop(control);
-        gateway.upgrade()
+        let overlay = Overlay::new(env.clone(), objects.clone(), control.clone(), items.clone());
+        Arc::new(Self {
+            control,
+            objects,
+            overlay,
+            items,
+            events,
+            feed,
+            memory,
+            env,
+            workers: Workers::default(),
+        })
     }
 
     /// Claims memory for a body of which `received` bytes have arrived. Nothing is claimed for the declared length, so an idle connection holds

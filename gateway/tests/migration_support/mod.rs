@@ -7,8 +7,10 @@ use crate::domain_support::{config, noise};
 use crate::replicas::Replicas;
 use hayloft_common::env::{Entropy, Env, TaskHandle};
 use hayloft_common::schema::setting::{Setting as _, Versioning};
+use hayloft_common::worker;
 use hayloft_gateway::data::{Bucket, DomainError, Gateway, ListVersions, NewBucket, VersionEntry};
-use hayloft_gateway::remote::migration::{export, fill, origin};
+use hayloft_gateway::jobs::migration::Migration;
+use hayloft_gateway::remote::migration::{export, origin};
 use hayloft_gateway::remote::s3_client::S3Connector;
 use hayloft_proto::admin::{ExportObjects, OtherStore};
 use std::sync::Arc;
@@ -95,9 +97,8 @@ impl World {
     pub(crate) fn restart(&mut self, index: usize) {
         self.kill(index);
         self.gateways[index] = gateway(&self.env, &self.replicas);
-        let watch =
-            fill::watch(Arc::downgrade(&self.gateways[index]), self.env.clone(), format!("gateway {index}"));
-        self.fills[index] = Some(self.env.spawn("fill", watch));
+        self.fills[index] =
+            Some(worker::start(&self.gateways[index], Migration::new(&format!("gateway {index}"))));
     }
 
     /// Returns how many seconds it took.

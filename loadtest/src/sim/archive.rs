@@ -11,6 +11,7 @@ use super::options::Redundancy;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{Lifecycle, Setting as _, Versioning};
 use hayloft_common::schema::{Lock, Retention, RetentionMode, StorageClass};
+use hayloft_common::worker::{Report, Worker as _};
 use hayloft_gateway::data::{
     BodyChecks, Bucket, Deletion, DomainError, Gateway, NewBucket, PutDone, PutObject, Restore, VersionName,
 };
@@ -184,9 +185,9 @@ impl Archive {
 
     pub(super) async fn apply_rules(&self) -> Result<(), Failure> {
         self.renew_rules().await?;
-        let applied = self.client.call(("lifecycle", ""), |env, gateway, _| async move {
-            let idle: lifecycle::Answered = Arc::new(|| 0);
-            lifecycle::run_due(&gateway, &env, &idle).await
+        let applied = self.client.call(("lifecycle", ""), |_, gateway, _| async move {
+            let done = lifecycle::LifecycleRules(Arc::new(|| 0)).step(&gateway, &Report::default()).await;
+            done.map(drop).map_err(|failure| failure.error)
         });
         applied.await
     }

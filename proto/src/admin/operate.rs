@@ -58,6 +58,16 @@ pub struct ListWorkersRequest {
     pub error_only: bool,
 }
 
+/// Response of ListWorkers: the workers of each node, keyed by node ID. Nodes that failed are listed in `error`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkerList {
+    pub success: BTreeMap<NodeId, Vec<Worker>>,
+    pub error: BTreeMap<NodeId, String>,
+    /// *Extension.* The workers of the gateway that answers, if all nodes were asked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gateway: Vec<Worker>,
+}
+
 /// Request of GetWorkerInfo: the number that ListWorkers gave.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GetWorkerInfo {

@@ -4,8 +4,10 @@ use super::message;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::BlockOwner;
+use hayloft_common::worker::{Slot, Workers};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// All background workers of the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +33,40 @@ pub struct WorkerInfo {
     pub bytes: u64,
     pub tranquility: u32,
     pub notes: Vec<String>,
+}
+
+impl WorkerInfo {
+    /// In order of name. `now` is the daemon's monotonic time.
+    pub fn list(workers: &Workers, now: Duration) -> Vec<Self> {
+        workers.list().iter().map(|slot| Self::new(slot, now)).collect()
+    }
+
+    fn new(slot: &Slot, now: Duration) -> Self {
+        let status = slot.report.status();
+        let state = match (slot.is_paused(), status.busy) {
+            (true, _) => WorkerState::Paused,
+            (false, true) => WorkerState::Busy,
+            (false, false) => WorkerState::Idle,
+        };
+        let eta_secs = status.progress.zip(status.round_began).and_then(|((done, all), began)| {
+            let spent = now.saturating_sub(began).as_secs();
+            (done > 0 && all > done).then(|| spent * (all - done) / done)
+        });
+        Self {
+            name: slot.name.into(),
+            state,
+            errors: status.errors,
+            errors_in_a_row: status.errors_in_a_row,
+            last_error: status.last_error.map(|(text, at)| (text, now.saturating_sub(at).as_secs())),
+            progress: status.progress,
+            eta_secs,
+            queue: status.queue,
+            items: status.items,
+            bytes: status.bytes,
+            tranquility: slot.tranquility(),
+            notes: status.notes,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

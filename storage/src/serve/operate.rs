@@ -3,19 +3,18 @@
 use super::{Answer, Request, Service, reply};
 use crate::blocks::Location;
 use crate::meta::Space;
+use crate::workers::WorkerError;
 use crate::workers::on_demand;
 use crate::workers::repair::{resync, scrub};
-use crate::workers::{Slot, WorkerError};
 use hayloft_common::codec;
 use hayloft_common::schema::{BlockRefRow, Row as _, TableId};
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::operate::{
     BlockErrors, BlockInfo, LaunchRepair, ListBlockErrors, ListWorkers, ReadBlockInfo, ReadFindings,
-    ReadVariables, ReferenceInfo, RetryBlocks, SetVariable, TakeSnapshot, Variables, WorkerInfo, WorkerState,
+    ReadVariables, ReferenceInfo, RetryBlocks, SetVariable, TakeSnapshot, Variables, WorkerInfo,
 };
 use hayloft_proto::message::table::ReadRange;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// The maximum number of references listed for one block.
 const MAX_REFERENCES: u32 = 1000;
@@ -25,10 +24,7 @@ const TRANQUILITY: &str = "-tranquility";
 
 impl Service {
     pub(super) async fn list_workers(&self, _: Request<ListWorkers>) -> Answer {
-        let now = self.node.env.now();
-        let workers: Vec<WorkerInfo> =
-            self.background.workers.list().iter().map(|slot| worker_info(slot, now)).collect();
-        reply(&workers)
+        reply(&WorkerInfo::list(&self.background.workers, self.node.env.now()))
     }
 
     pub(super) async fn variables(&self, _: Request<ReadVariables>) -> Answer {
@@ -156,31 +152,4 @@ impl Service {
 
 fn worker_error(error: &WorkerError) -> RpcError {
     RpcError::remote(RemoteCode::Internal, error.to_string())
-}
-
-fn worker_info(slot: &Slot, now: Duration) -> WorkerInfo {
-    let status = slot.report.status();
-    let state = match (slot.is_paused(), status.busy) {
-        (true, _) => WorkerState::Paused,
-        (false, true) => WorkerState::Busy,
-        (false, false) => WorkerState::Idle,
-    };
-    let eta_secs = status.progress.zip(status.round_began).and_then(|((done, all), began)| {
-        let spent = now.saturating_sub(began).as_secs();
-        (done > 0 && all > done).then(|| spent * (all - done) / done)
-    });
-    WorkerInfo {
-        name: slot.name.into(),
-        state,
-        errors: status.errors,
-        errors_in_a_row: status.errors_in_a_row,
-        last_error: status.last_error.map(|(text, at)| (text, now.saturating_sub(at).as_secs())),
-        progress: status.progress,
-        eta_secs,
-        queue: status.queue,
-        items: status.items,
-        bytes: status.bytes,
-        tranquility: slot.tranquility(),
-        notes: status.notes,
-    }
 }

@@ -2,7 +2,6 @@
 
 use super::Settings;
 use super::error::WorkerError;
-use super::registry::Workers;
 use super::state::block_state::BlockWork;
 use super::state::clock_monitor::ClockWatch;
 use super::state::findings::Verification;
@@ -11,9 +10,11 @@ use crate::commit::Job;
 use crate::node::Node;
 use crate::snapshot::Snapshots;
 use crate::tables::queue::{self, Work};
+use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
+use hayloft_common::worker::{Host, Workers};
 use hayloft_proto::error::RpcError;
 use hayloft_proto::membership::bandwidth::Bandwidth;
 use hayloft_proto::message::block::ShareStats;
@@ -39,6 +40,24 @@ pub struct Background {
     pub compaction_asked: AtomicBool,
     /// `None` for a node without files.
     pub snapshots: Option<Arc<Snapshots>>,
+}
+
+impl Host for Background {
+    fn env(&self) -> &Env {
+        &self.node.env
+    }
+
+    fn workers(&self) -> &Workers {
+        &self.workers
+    }
+
+    fn is_ready(&self) -> bool {
+        !self.node.is_in_recovery_grace()
+    }
+
+    fn is_in_use(&self) -> bool {
+        self.node.is_in_use()
+    }
 }
 
 impl Background {

@@ -1,7 +1,7 @@
-//! Background workers: everything that a node does on its own, and the registry through which operators inspect and control it.
+//! Background workers: everything that a node does on its own.
 //!
-//! The framework is at this level. A [`Worker`] does a bounded amount of work per [`Worker::step`] and says when it wants to run again.
-//! The run loop (`worker.rs`) adds throttling and backoff, and [`Background`] holds the state that workers share. The workers are
+//! A [`Worker`] does a bounded amount of work per [`Worker::step`] and says when it wants to run again.
+//! The run loop ([`hayloft_common::worker`]) adds throttling and backoff, and [`Background`] holds the state that workers share. The workers are
 //! grouped by purpose, and each group imports only [`support`] and the groups before it:
 //!
 //! - [`gc`]: garbage collection of versions, block references, tombstones and promises.
@@ -17,14 +17,11 @@ mod error;
 pub mod gc;
 pub mod layout;
 pub mod on_demand;
-mod registry;
 pub mod repair;
 mod state;
 pub mod support;
-mod worker;
 
 pub use background::Background;
 pub use error::WorkerError;
 pub use hayloft_common::config::WorkerSettings as Settings;
-pub use registry::{Report, Slot, Workers};
-pub use worker::{Next, Worker, start};
+pub use hayloft_common::worker::{Next, Report, Slot, Worker, start};

@@ -15,11 +15,13 @@ use crate::jobs::delivery::WebhookClient;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::number::ALERTS;
 use hayloft_common::schema::setting::{Destination, Targets, Webhook};
+use hayloft_common::worker::{Next, Report, Worker};
 use hayloft_proto::admin::ClusterHealth;
 use message::Message;
 use parking_lot::Mutex;
 use state::{Alert, Duty, Record, Tracker, Trouble};
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -64,6 +66,27 @@ fn receivers(targets: Targets) -> BTreeMap<String, Webhook> {
     webhooks.collect()
 }
 
+impl Worker<Gateway> for Alerts {
+    type Error = Infallible;
+
+    fn name(&self) -> &'static str {
+        "health alerts"
+    }
+
+    /// Lasts for as long as a target receives alerts. Without one, it sends no request at all.
+    async fn step(&self, _: &Arc<Gateway>, report: &Report) -> Result<Next, Infallible> {
+        report.set_busy(false);
+        if !self.receivers().is_empty() {
+            // The lease is renewed separately, because a slow receiver can take longer than it lasts.
+            tokio::select! { biased;
+                () = Box::pin(self.keep_lease()) => {}
+                () = Box::pin(self.watch(report)) => {}
+            }
+        }
+        Ok(Next::After(INTERVAL))
+    }
+}
+
 impl Alerts {
     pub fn new(env: Env, gateway: Arc<Gateway>, monitor: Arc<Monitor>, instance: String) -> Self {
         let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -75,21 +98,6 @@ impl Alerts {
             hostname,
             duty: Mutex::new(Duty::Own),
             retries: Mutex::default(),
-        }
-    }
-
-    /// Never returns. Without a target for alerts it sends no request at all.
-    pub async fn run(self) {
-        loop {
-            if !self.receivers().is_empty() {
-                // The lease is renewed separately, because a slow receiver can take longer than it lasts.
-                tokio::select! {
-                    biased;
-                    () = Box::pin(self.keep_lease()) => {}
-                    () = Box::pin(self.watch()) => {}
-                }
-            }
-            sleep(INTERVAL).await;
         }
     }
 
@@ -131,7 +139,7 @@ impl Alerts {
     }
 
     /// Returns when no target receives alerts any more.
-    async fn watch(&self) {
+    async fn watch(&self, report: &Report) {
         let mut tracker = Tracker::new(self.instance.clone(), self.env.now());
         let mut refresh_at = Duration::ZERO;
         loop {
@@ -149,7 +157,8 @@ impl Alerts {
                 return self.retries.lock().clear();
             }
             let due = self.due(&tracker);
-            let sent = due.iter().map(|(name, webhook, alert)| self.deliver(name, webhook, alert, &health));
+            let sent =
+                due.iter().map(|(name, webhook, alert)| self.deliver(name, webhook, alert, &health, report));
             for ((name, _, alert), is_delivered) in due.iter().zip(futures::future::join_all(sent).await) {
                 if is_delivered {
                     tracker.delivered(name, alert);
@@ -213,7 +222,14 @@ impl Alerts {
     }
 
     /// Returns whether the receiver accepted the message.
-    async fn deliver(&self, name: &str, webhook: &Webhook, alert: &Alert, health: &ClusterHealth) -> bool {
+    async fn deliver(
+        &self,
+        name: &str,
+        webhook: &Webhook,
+        alert: &Alert,
+        health: &ClusterHealth,
+        report: &Report,
+    ) -> bool {
         let message = Message::new(alert, health, &self.hostname);
         let posted = async {
             let client = WebhookClient::new(&self.env, webhook)?;
@@ -222,9 +238,11 @@ impl Alerts {
         let Err(error) = posted.await else {
             tracing::info!(receiver = name, title = message.title, "sent a health alert");
             self.retries.lock().remove(name);
+            report.count(1, 0);
             return true;
         };
         tracing::warn!(receiver = name, %error, "cannot send a health alert; will retry");
+        report.error(self.env.now(), &format!("target {name}: {error}"));
         let mut retries = self.retries.lock();
         let pause = retries.get(name).map_or(MIN_RETRY, |retry| (retry.pause * 2).min(MAX_RETRY));
         retries.insert(name.to_owned(), Retry { at: self.env.now() + pause, pause });

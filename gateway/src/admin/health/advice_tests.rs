@@ -2,6 +2,7 @@
 
 use super::tests::{cluster, good_node, id, lose_metadata, node, report, stop};
 use super::*;
+use hayloft_proto::message::operate::{WorkerInfo, WorkerState};
 
 #[test]
 fn a_former_node_is_needed_while_members_lack_blocks() {
@@ -51,5 +52,29 @@ fn trust_is_advised_only_if_nodes_wait_for_each_other() {
     for (lost, is_advised) in [(0, false), (1, true)] {
         lose_metadata(&mut facts, lost);
         assert_eq!(assess(&facts).advice[0].contains("meta trust"), is_advised);
+    }
+}
+
+#[test]
+fn a_gateway_worker_that_keeps_failing_is_a_warning() {
+    for (errors_in_a_row, is_warned) in [(2, false), (3, true)] {
+        let mut facts = cluster(&[0, 1, 2], 3);
+        facts.workers.push(WorkerInfo {
+            name: "lifecycle".into(),
+            state: WorkerState::Idle,
+            errors: 9,
+            errors_in_a_row,
+            last_error: None,
+            progress: None,
+            eta_secs: None,
+            queue: None,
+            items: 0,
+            bytes: 0,
+            tranquility: 0,
+            notes: Vec::new(),
+        });
+        let health = assess(&facts);
+        assert!(health.problems.is_empty());
+        assert_eq!(health.warnings.iter().any(|text| text.contains("\"lifecycle\"")), is_warned);
     }
 }

@@ -12,6 +12,7 @@ use hayloft_common::layout::{
 use hayloft_proto::admin::{BucketFeed, FailedLink, NodeState, StoredData};
 use hayloft_proto::error::Refusal;
 use hayloft_proto::message::membership::{DiskStatus, NodeReport, PeerLink};
+use hayloft_proto::message::operate::WorkerInfo;
 use hayloft_proto::roster::row_keys::Rejections;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,6 +46,8 @@ pub struct Facts {
     pub gateway_machines: BTreeMap<String, String>,
     /// Those of them whose gateway has stopped announcing itself.
     pub stopped_gateways: BTreeSet<String>,
+    /// This gateway's background workers.
+    pub workers: Vec<WorkerInfo>,
     /// A copy of the recovery key is on this gateway's machine.
     pub has_recovery_key: bool,
 }

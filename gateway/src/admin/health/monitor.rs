@@ -12,10 +12,12 @@ use crate::jobs::reseal::Resealer;
 use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Loss, Partition};
+use hayloft_common::worker::Host as _;
 use hayloft_proto::admin::{ClusterHealth, HealthStatus, StoredData};
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::membership::Membership;
 use hayloft_proto::message::membership::{NodeReport, NodeStatus, PeerInfo, ReadReport, ReadStatus};
+use hayloft_proto::message::operate::WorkerInfo;
 use hayloft_proto::roster::{MemberRole, Roster, RosterMember};
 use hayloft_proto::transport::body::Body;
 use parking_lot::Mutex;
@@ -296,6 +298,7 @@ impl Monitor {
             feeds: self.survey.feeds(),
             has_recovery_key: state.recovery_key_file.as_deref().is_some_and(Path::exists),
             gateway_machines: gateways.map(|member| (member.name.clone(), member.zone.clone())).collect(),
+            workers: WorkerInfo::list(self.gateway.workers(), self.now()),
             stopped_gateways: state.stopped_gateways.clone(),
         }
     }

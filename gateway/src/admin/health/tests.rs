@@ -90,6 +90,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         encryption: EncryptionFacts::default(),
         feeds: None,
         gateway_machines: BTreeMap::new(),
+        workers: Vec::new(),
         stopped_gateways: [].into(),
         has_recovery_key: false,
     }

@@ -17,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A smaller capacity is probably a number without its unit.
 const MIN_LIKELY_CAPACITY: u64 = 10_000_000;
+/// The consecutive errors of a worker that cause a warning.
+const FAILING_AFTER: u32 = 3;
 
 /// Each warning, with the section of the manual that covers it.
 pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<(&'static str, String)> {
@@ -58,6 +60,14 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
             "Zone {zone} is a single point of failure: it has the only gateway, so its failure stops S3 and all alerts. {advice}"
         );
         ("installation.md#add-a-gateway", text)
+    }));
+    // The error itself is left out, because it can name an object.
+    all.extend(facts.workers.iter().filter(|worker| worker.errors_in_a_row >= FAILING_AFTER).map(|worker| {
+        let text = format!(
+            "The worker \"{}\" of this gateway keeps failing. `hayloft worker list --errors` shows why.",
+            worker.name
+        );
+        ("monitoring.md#background-workers", text)
     }));
     let feeds = feed_problems(facts.feeds.as_deref().unwrap_or_default());
     all.extend(feeds.into_iter().map(of_problem));

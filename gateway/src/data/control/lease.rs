@@ -73,9 +73,14 @@ impl<R: LeaseRecord> Lease<R> {
         control.set_record(self.bucket, self.number, &self.record).await
     }
 
-    /// Zero if the holder's clock is ahead of ours.
+    /// Publishes the record as expired, so that any gateway can continue at once.
+    pub(crate) async fn release(&mut self, control: &Control) -> Result<(), DomainError> {
+        self.renew(control, 0).await
+    }
+
+    /// A date in the future counts like one in the past. Otherwise one wrong clock would stop the work until that date.
     fn age(&self, now_ms: u64) -> Duration {
-        Duration::from_millis(now_ms.saturating_sub(self.record.renewed_ms()))
+        Duration::from_millis(now_ms.abs_diff(self.record.renewed_ms()))
     }
 }
 
@@ -114,9 +119,10 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_from_a_clock_that_is_ahead_is_live() {
+    fn a_lease_from_a_clock_that_is_far_ahead_is_not_live() {
+        assert!(renewed_at(13_000).is_live(10_000));
         for lease in [renewed_at(20_000), renewed_at(u64::MAX)] {
-            assert!(lease.is_live(10_000) && !lease.needs_renewal(10_000));
+            assert!(!lease.is_live(10_000) && lease.needs_renewal(10_000));
         }
     }
 

@@ -58,8 +58,7 @@ pub struct Control {
     index_shards: u16,
     shards_follow_layout: bool,
     disks_are_encrypted: bool,
-    /// See [`Control::wait_for_work`].
-    work_came: Notify,
+    job_setting_changed: Notify,
     subscribers_changed: Notify,
     last_targets: parking_lot::Mutex<Targets>,
     /// Held while this gateway changes a target.
@@ -88,7 +87,7 @@ impl Control {
             index_shards: config.index_shards,
             shards_follow_layout: config.shards_follow_layout,
             disks_are_encrypted: config.disks_are_encrypted,
-            work_came: Notify::new(),
+            job_setting_changed: Notify::new(),
             subscribers_changed: Notify::new(),
             last_targets: parking_lot::Mutex::default(),
             target_changes: tokio::sync::Mutex::default(),

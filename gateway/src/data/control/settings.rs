@@ -19,7 +19,6 @@ use hayloft_common::schema::setting::{
 use hayloft_common::schema::{SettingsRow, TableId, control_partition_key};
 use serde::Serialize;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// S3 removes a bucket's notifications by writing an empty configuration.
 fn is_empty_notification(number: u16, json: &[u8]) -> bool {
@@ -136,7 +135,7 @@ impl Control {
             self.announce_subscriber_change();
         }
         if [Lifecycle::NUMBER, Origin::NUMBER, DefaultClass::NUMBER].contains(&number) {
-            self.work_came.notify_waiters();
+            self.job_setting_changed.notify_waiters();
         }
         Ok(())
     }
@@ -152,9 +151,9 @@ impl Control {
         self.set_setting(bucket, number, Some(json)).await
     }
 
-    /// Waits at most `most` for this gateway to write a setting that starts background work.
-    pub async fn wait_for_work(&self, most: Duration) {
-        let _ = tokio::time::timeout(most, self.work_came.notified()).await;
+    /// Completes when this gateway next writes a setting that starts a job, even if it is first polled later.
+    pub fn job_setting_changed(&self) -> impl Future<Output = ()> + Send {
+        self.job_setting_changed.notified()
     }
 
     /// Deletes the settings of a deleted bucket. Any leftovers are unreachable.

@@ -77,17 +77,12 @@ impl Control {
         self.change_snapshots(bucket, set).await
     }
 
-    /// Creates and deletes the scheduled snapshots of all buckets.
-    pub async fn keep_schedules(&self) -> Result<(), DomainError> {
-        for settings in self.all_settings().await? {
-            if settings.document(Snapshots::NUMBER).is_some() {
-                let keep = |kept: &mut Snapshots| {
-                    Ok(self.rows.env.confirmed_wall_millis().is_some_and(|now_ms| kept.keep_schedule(now_ms)))
-                };
-                self.change_snapshots(settings.bucket, keep).await?;
-            }
-        }
-        Ok(())
+    /// Creates and deletes a bucket's scheduled snapshots.
+    pub async fn apply_schedule(&self, bucket: BucketId) -> Result<(), DomainError> {
+        let keep = |kept: &mut Snapshots| {
+            Ok(self.rows.env.confirmed_wall_millis().is_some_and(|now_ms| kept.keep_schedule(now_ms)))
+        };
+        self.change_snapshots(bucket, keep).await
     }
 
     /// Applies `change` until it has no effect, because a concurrent write through another gateway can overwrite it.

@@ -8,8 +8,11 @@ use crate::data::control::subscribers::{Subscriber, SubscriberKind};
 use crate::data::feed::Shard;
 use crate::data::rows::all;
 use crate::data::{Bucket, Control, DomainError, Gateway};
+use crate::jobs::buckets::unless_unavailable;
+use futures::FutureExt as _;
 use hayloft_common::env::Env;
 use hayloft_common::schema::{BucketRow, KeyRow};
+use hayloft_common::worker::{Next, Report, Worker, run};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,12 +35,11 @@ pub struct Delivery {
 pub fn start(gateway: &Arc<Gateway>, env: &Env, options: Options) -> Delivery {
     let delivery = Delivery { env: env.clone(), stop: CancellationToken::new(), tasks: TaskTracker::new() };
     let options = Arc::new(options);
-    delivery.spawn("find subscribers", run(gateway.clone(), options.clone(), delivery.clone()));
-    let trim = trim::run(gateway.clone(), env.clone(), options);
-    let stop = delivery.stop.clone();
-    delivery.spawn("trim feeds", async move {
-        stop.run_until_cancelled(trim).await;
-    });
+    delivery.start_worker(
+        gateway,
+        Manager { options: options.clone(), delivery: delivery.clone(), running: Mutex::default() },
+    );
+    delivery.start_worker(gateway, trim::FeedTrim(options));
     delivery
 }
 
@@ -49,6 +51,11 @@ impl Delivery {
         if tokio::time::timeout(STOP_TIMEOUT, self.tasks.wait()).await.is_err() {
             tracing::warn!("cannot save the position of event delivery; some events may be delivered again");
         }
+    }
+
+    fn start_worker(&self, gateway: &Arc<Gateway>, worker: impl Worker<Gateway>) {
+        let (name, stop) = (worker.name(), self.stop.clone());
+        self.spawn(name, stop.run_until_cancelled_owned(run(gateway.clone(), worker)).map(drop));
     }
 
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
@@ -66,19 +73,32 @@ struct Running {
     ended: CancellationToken,
 }
 
-async fn run(gateway: Arc<Gateway>, options: Arc<Options>, delivery: Delivery) {
-    let mut running = BTreeMap::new();
-    let manage = async {
-        loop {
-            // While settings cannot be read, the known subscriptions continue.
-            match find(&gateway, &delivery.env, &options).await {
-                Ok(wanted) => reconcile(&delivery, &mut running, wanted),
-                Err(error) => tracing::debug!(%error, "cannot read the subscribers of buckets; will retry"),
-            }
-            let _ = tokio::time::timeout(options.poll_interval, gateway.control.subscribers_changed()).await;
+struct Manager {
+    options: Arc<Options>,
+    delivery: Delivery,
+    running: Mutex<BTreeMap<Key, Running>>,
+}
+
+impl Worker<Gateway> for Manager {
+    type Error = DomainError;
+
+    fn name(&self) -> &'static str {
+        "event delivery"
+    }
+
+    fn wakeup(&self, gateway: &Gateway) -> impl Future<Output = ()> + Send {
+        gateway.control.subscribers_changed()
+    }
+
+    /// While settings cannot be read, the known subscriptions continue.
+    async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, DomainError> {
+        if let Some(wanted) =
+            unless_unavailable(report, find(gateway, &self.delivery.env, &self.options).await)?
+        {
+            reconcile(&self.delivery, &mut self.running.lock(), wanted);
         }
-    };
-    delivery.stop.run_until_cancelled(manage).await;
+        Ok(Next::After(self.options.poll_interval))
+    }
 }
 
 /// Stops the supervisors that are no longer wanted, and starts those that are new or have changed.

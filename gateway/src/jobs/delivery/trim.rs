@@ -7,37 +7,38 @@ use super::options::Options;
 use crate::data::control::subscribers::Subscriber;
 use crate::data::feed::{LEASE_RENEWAL, Shard};
 use crate::data::{Control, DomainError, Gateway};
-use hayloft_common::env::Env;
+use crate::jobs::buckets::{self, JobError, Work};
 use hayloft_common::id::BucketId;
+use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::FeedRecord;
 use hayloft_common::schema::setting::number::FEED;
-use std::convert::Infallible;
+use hayloft_common::worker::{Next, Report, Worker};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::sleep;
 
 /// Keeps gateways from trimming a bucket at the same moment, which would be safe but wasteful.
 const LEASE: &str = "trim";
 
-pub(super) async fn run(gateway: Arc<Gateway>, env: Env, options: Arc<Options>) -> Infallible {
-    // The first round is at a random time, so that gateways spread out and one that restarts often still trims.
-    sleep(options.trim_interval.mul_f64((env.random_u64() % 1024) as f64 / 1024.0)).await;
-    loop {
-        match gateway.control.all_settings().await {
-            Ok(rows) => {
-                let buckets: Vec<_> = rows
-                    .into_iter()
-                    .filter(|row| row.document(FEED).is_some())
-                    .map(|row| row.bucket)
-                    .collect();
-                for bucket in buckets {
-                    if let Err(error) = trim_under_lease(&gateway, &options, bucket).await {
-                        tracing::warn!(%bucket, %error, "cannot trim the bucket's change feed; will retry");
-                    }
-                }
-            }
-            Err(error) => tracing::debug!(%error, "cannot find the change feeds to trim; will retry"),
-        }
-        sleep(options.trim_interval).await;
+pub(super) struct FeedTrim(pub(super) Arc<Options>);
+
+impl Worker<Gateway> for FeedTrim {
+    type Error = JobError;
+
+    fn name(&self) -> &'static str {
+        "feed trim"
+    }
+
+    fn start_jitter(&self) -> Duration {
+        self.0.trim_interval
+    }
+
+    async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, JobError> {
+        let visit = |row: SettingsRow| async move {
+            trim_under_lease(gateway, &self.0, row.bucket).await.map(|()| Work::Done)
+        };
+        buckets::for_each(gateway, report, FEED, visit).await?;
+        Ok(Next::After(self.0.trim_interval))
     }
 }
 
@@ -62,12 +63,7 @@ async fn trim_under_lease(gateway: &Gateway, options: &Options, bucket: BucketId
 }
 
 async fn trim(gateway: &Gateway, options: &Options, bucket: BucketId) -> Result<(), DomainError> {
-    let row = match gateway.control.bucket_row(bucket).await {
-        Ok(row) => row,
-        // Deleting a bucket fences its feed.
-        Err(DomainError::NoSuchBucket { .. }) => return Ok(()),
-        Err(error) => return Err(error),
-    };
+    let row = gateway.control.bucket_row(bucket).await?;
     for shard in Shard::all(&row) {
         // Read for each shard, because a stale list would miss a new subscriber.
         let settings = gateway.control.read_settings(bucket).await?;

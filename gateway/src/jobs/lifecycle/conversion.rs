@@ -11,12 +11,16 @@ use crate::data::{
     Bucket, ClassConversion, DomainError, Gateway, Lease, LeaseRecord as _, ListVersions, Transition,
     VersionEntry, VersionName, VersionStart,
 };
+use crate::jobs::buckets::{self, JobError, Work};
 use crate::limits::CONTROL_TOLD;
 use hayloft_common::env::Env;
 use hayloft_common::id::BucketId;
 use hayloft_common::limits::MAX_LIST_PAGE;
+use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::CLASS_CONVERSION;
-use std::sync::Weak;
+use hayloft_common::schema::setting::{DefaultClass, Setting as _};
+use hayloft_common::worker::{Next, Report, Worker};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a gateway looks for a conversion that failed, or whose worker has stopped.
@@ -26,22 +30,6 @@ const BATCH_SIZE: usize = 50;
 /// A scan that skipped versions is repeated, up to this many scans in all.
 const MAX_SCANS: u32 = 3;
 
-/// Runs until the gateway is dropped.
-pub(super) async fn watch(gateway: &Weak<Gateway>, env: &Env, answered: &Answered) {
-    let worker = Converter::new(env, answered);
-    let mut pause = POLL_INTERVAL;
-    while let Some(gateway) = Gateway::next_work(gateway, pause).await {
-        pause = match worker.take_turns(&gateway).await {
-            Ok(0) => POLL_INTERVAL,
-            Ok(_) => Duration::ZERO,
-            Err(error) => {
-                tracing::warn!(%error, "cannot read the buckets' storage classes; will retry");
-                POLL_INTERVAL
-            }
-        };
-    }
-}
-
 /// One gateway's worker.
 pub struct Converter {
     env: Env,
@@ -49,33 +37,37 @@ pub struct Converter {
     answered: Answered,
 }
 
+impl Worker<Gateway> for Converter {
+    type Error = JobError;
+
+    fn name(&self) -> &'static str {
+        "class conversion"
+    }
+
+    fn start_jitter(&self) -> Duration {
+        POLL_INTERVAL
+    }
+
+    fn wakeup(&self, gateway: &Gateway) -> impl Future<Output = ()> + Send {
+        gateway.control.job_setting_changed()
+    }
+
+    /// Gives a turn to each unfinished conversion that no other worker holds.
+    async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, JobError> {
+        let visit = |row: SettingsRow| async move {
+            let bucket = row.bucket;
+            let Some(lease) = self.available(&Settings::from(row))? else { return Ok(Work::Done) };
+            self.take_turn(gateway, bucket, lease).await.map(|()| Work::Pending)
+        };
+        let is_pending = gateway.control.has_coding()
+            && buckets::for_each(gateway, report, DefaultClass::NUMBER, visit).await? == Work::Pending;
+        Ok(if is_pending { Next::Again } else { Next::After(POLL_INTERVAL) })
+    }
+}
+
 impl Converter {
     pub fn new(env: &Env, answered: &Answered) -> Self {
         Self { env: env.clone(), id: env.random_u64(), answered: answered.clone() }
-    }
-
-    /// Gives a turn to each unfinished conversion that no other worker holds. Returns the number of turns that succeeded.
-    pub async fn take_turns(&self, gateway: &Gateway) -> Result<usize, DomainError> {
-        if !gateway.control.has_coding() {
-            return Ok(0);
-        }
-        let mut turns = 0;
-        for row in gateway.control.all_settings().await? {
-            let bucket = row.bucket;
-            let turn = match self.available(&Settings::from(row)) {
-                Ok(None) => continue,
-                Ok(Some(lease)) => self.take_turn(gateway, bucket, lease).await,
-                Err(error) => Err(error),
-            };
-            match turn {
-                Ok(()) => turns += 1,
-                Err(DomainError::NoSuchBucket { .. }) => {}
-                Err(error) => {
-                    tracing::warn!(%bucket, %error, "cannot convert objects to the coded class; will retry");
-                }
-            }
-        }
-        Ok(turns)
     }
 
     /// The lease of the bucket's conversion, if this worker may continue it.

@@ -1,5 +1,5 @@
 //! Applies lifecycle rules: expires objects, noncurrent versions, delete markers and incomplete uploads, and moves versions to the coded
-//! class. Also takes scheduled snapshots, and converts buckets to the coded class on request (`conversion`).
+//! class. Also converts buckets to the coded class on request (`conversion`).
 //!
 //! Once a day, and when the rules change, one gateway scans each bucket that has rules, under a lease (`data::control::lease`).
 //! Concurrent scans only waste effort: every removal is conditional on the version being unchanged, and object locks apply as
@@ -18,16 +18,18 @@ use crate::data::{
     Bucket, Cause, DomainError, Gateway, Lease, LeaseRecord, ListUploads, ListVersions, Listed, Transition,
     UploadEntry, UploadRef, UploadStart, VersionEntry, VersionKind, VersionStart, caused_by,
 };
+use crate::jobs::buckets::{self, JobError, Work};
 use ages::{Ages, Position};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use hayloft_common::env::Env;
+use hayloft_common::env::{BackOff, Env};
 use hayloft_common::hash::Hash;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::LIFECYCLE_LEASE;
 use hayloft_common::schema::setting::{Aged, Lifecycle, Setting as _, Tag};
+use hayloft_common::worker::{Host as _, Next, Report, Worker};
 use serde::{Deserialize, Serialize};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use transition::{can_transition, transition_all};
 
@@ -70,56 +72,58 @@ struct Totals {
     transitions: u64,
 }
 
-/// Runs until the gateway is dropped. Client requests throttle it.
-pub async fn watch(gateway: Weak<Gateway>, env: Env, answered: Answered) {
-    // Separate loops, because a round or a conversion can take hours and must not delay the other.
-    tokio::join!(watch_rules(&gateway, &env, &answered), conversion::watch(&gateway, &env, &answered));
-}
+/// Applies the rules of each bucket that is due. Client requests throttle it.
+pub struct LifecycleRules(pub Answered);
 
-async fn watch_rules(gateway: &Weak<Gateway>, env: &Env, answered: &Answered) {
-    // A random start, so that gateways do not all run at once.
-    let mut pause = Duration::from_millis(env.random_u64() % POLL_INTERVAL.as_millis() as u64);
-    while let Some(gateway) = Gateway::next_work(gateway, pause).await {
-        if let Err(error) = gateway.control.keep_schedules().await {
-            tracing::warn!(%error, "cannot take scheduled snapshots; will retry");
-        }
-        if let Err(error) = run_due(&gateway, env, answered).await {
-            tracing::warn!(%error, "cannot read the buckets' lifecycle rules; will retry");
-        }
-        pause = POLL_INTERVAL;
+impl Worker<Gateway> for LifecycleRules {
+    type Error = JobError;
+
+    /// Each attempt scans the bucket from its start.
+    const BACK_OFF: BackOff = BackOff { first: Duration::from_secs(10), longest: POLL_INTERVAL };
+
+    fn name(&self) -> &'static str {
+        "lifecycle"
+    }
+
+    fn start_jitter(&self) -> Duration {
+        POLL_INTERVAL
+    }
+
+    fn wakeup(&self, gateway: &Gateway) -> impl Future<Output = ()> + Send {
+        gateway.control.job_setting_changed()
+    }
+
+    async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, JobError> {
+        buckets::for_each(gateway, report, Lifecycle::NUMBER, |row| self.run_if_due(gateway, report, row))
+            .await?;
+        Ok(Next::After(POLL_INTERVAL))
     }
 }
 
-/// Applies the rules of each bucket that is due.
-pub async fn run_due(gateway: &Arc<Gateway>, env: &Env, answered: &Answered) -> Result<(), DomainError> {
-    for settings in gateway.control.all_settings().await? {
-        let Some(document) = settings.document(Lifecycle::NUMBER) else { continue };
+impl LifecycleRules {
+    async fn run_if_due(
+        &self,
+        gateway: &Arc<Gateway>,
+        report: &Report,
+        settings: SettingsRow,
+    ) -> Result<Work, DomainError> {
+        let env = gateway.env();
         let Some(confirmed_ms) = env.confirmed_wall_millis() else {
-            tracing::warn!(
-                "lifecycle rules are not applied until a majority of the storage nodes has reported its clock"
-            );
-            break;
+            let note = "lifecycle rules are not applied until a majority of the storage nodes has reported its clock";
+            tracing::warn!("{note}");
+            report.notes(vec![note.into()]);
+            return Ok(Work::Done);
         };
         let now_ms = env.wall_millis();
-        let record = RoundRecord {
-            day: confirmed_ms / DAY_MS,
-            rules: Hash::of(document).to_string(),
-            seen_ms: now_ms,
-            done: false,
-        };
-        if !is_due(&settings, &record, now_ms) {
-            continue;
+        let rules = Hash::of(settings.document(Lifecycle::NUMBER).unwrap_or_default()).to_string();
+        let record = RoundRecord { day: confirmed_ms / DAY_MS, rules, seen_ms: now_ms, done: false };
+        if is_due(&settings, &record, now_ms) {
+            let totals = run(gateway, Pace::new(env, &self.0), &settings, record).await?;
+            report.count(totals.objects + totals.versions + totals.uploads + totals.transitions, 0);
+            tracing::info!(bucket = %settings.bucket, ?totals, "lifecycle rules applied");
         }
-        match run(gateway, (env, Pace::new(env, answered)), &settings, record).await {
-            Ok(totals) => {
-                tracing::info!(bucket = %settings.bucket, ?totals, "lifecycle rules applied");
-            }
-            Err(error) => {
-                tracing::warn!(bucket = %settings.bucket, %error, "cannot apply lifecycle rules; will retry");
-            }
-        }
+        Ok(Work::Done)
     }
-    Ok(())
 }
 
 /// Whether `next` should start: no gateway has finished, or is still running, a round for the same day and rules.
@@ -153,14 +157,11 @@ struct Round<'a> {
 
 async fn run(
     gateway: &Arc<Gateway>,
-    (env, pace): (&Env, Pace),
+    pace: Pace,
     settings: &SettingsRow,
     record: RoundRecord,
 ) -> Result<Totals, DomainError> {
-    let row = match gateway.control.bucket_row(settings.bucket).await {
-        Err(DomainError::NoSuchBucket { .. }) => return Ok(Totals::default()),
-        row => row?,
-    };
+    let (env, row) = (gateway.env(), gateway.control.bucket_row(settings.bucket).await?);
     let Some(rules) = gateway.control.settings(row.id).await?.get::<Lifecycle>()? else {
         return Ok(Totals::default());
     };
@@ -170,17 +171,26 @@ async fn run(
     let bucket = Arc::new(Bucket { name: row.id.to_string(), row });
     let lease = Lease::new(bucket.id(), LIFECYCLE_LEASE, record);
     let mut round = Round { gateway, env, bucket, rules, lease, pace, totals: Totals::default() };
-    round.renew_lease().await?;
-    caused_by(Cause { operation: Cause::LIFECYCLE.into(), ..Cause::default() }, round.versions()).await?;
-    if round.rules.has_uploads() {
-        round.uploads().await?;
+    let result = round.run().await;
+    if result.is_err()
+        && let Err(error) = round.lease.release(&gateway.control).await
+    {
+        tracing::debug!(%error, "cannot release the lease of a failed lifecycle round; it will expire");
     }
-    round.lease.record.done = true;
-    round.renew_lease().await?;
-    Ok(round.totals)
+    result.map(|()| round.totals)
 }
 
 impl Round<'_> {
+    async fn run(&mut self) -> Result<(), DomainError> {
+        self.renew_lease().await?;
+        caused_by(Cause { operation: Cause::LIFECYCLE.into(), ..Cause::default() }, self.versions()).await?;
+        if self.rules.has_uploads() {
+            self.uploads().await?;
+        }
+        self.lease.record.done = true;
+        self.renew_lease().await
+    }
+
     async fn renew_lease(&mut self) -> Result<(), DomainError> {
         self.lease.renew(&self.gateway.control, self.env.wall_millis()).await
     }

@@ -5,6 +5,7 @@ use crate::data::Gateway;
 use crate::jobs::lifecycle::Answered;
 use hayloft_common::crypt::{Generation, PLAINTEXT};
 use hayloft_common::env::Env;
+use hayloft_common::worker::Report;
 use hayloft_proto::admin::EventKind;
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::roster::{Entry, Roster, Statement};
@@ -42,6 +43,7 @@ pub(super) struct Job<'a> {
     pub(super) gateway: &'a Gateway,
     pub(super) cluster: &'a Cluster,
     pub(super) answered: &'a Answered,
+    pub(super) report: &'a Report,
     pub(super) progress: &'a Mutex<Progress>,
     /// Notified when an operator asks for the progress.
     pub(super) asked: &'a Notify,

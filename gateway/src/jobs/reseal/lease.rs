@@ -31,6 +31,13 @@ struct Record {
     progress: Progress,
 }
 
+impl Record {
+    /// Unlike [`Lease::is_live`], this accepts any date in the future, because the end of a pause is one.
+    fn has_expired(&self, now_ms: u64) -> bool {
+        Duration::from_millis(now_ms.saturating_sub(self.renewed_ms())) >= Self::TTL
+    }
+}
+
 impl LeaseRecord for Record {
     const TTL: Duration = Duration::from_secs(15);
     const RENEW_INTERVAL: Duration = Duration::from_secs(3);
@@ -127,7 +134,7 @@ impl Holder<'_> {
             // By the wall clock alone, the lease of a gateway whose clock was years ahead would never expire.
             let pause = Duration::from_millis(record.pause_ms);
             let is_silent = env.now().saturating_sub(changed_at) > pause.saturating_add(Record::TTL);
-            if is_asked || is_silent || !lease.is_live(env.wall_millis()) {
+            if is_asked || is_silent || record.has_expired(env.wall_millis()) {
                 return Turn::Work;
             }
             let left = Duration::from_millis(record.renewed_ms().saturating_sub(env.wall_millis()));
@@ -140,7 +147,8 @@ impl Holder<'_> {
         loop {
             self.publish(Duration::ZERO).await;
             tokio::time::sleep(Record::RENEW_INTERVAL).await;
-            if matches!(self.other().await, Ok(Some(lease)) if lease.is_live(self.job.env.wall_millis())) {
+            if matches!(self.other().await, Ok(Some(lease)) if !lease.record.has_expired(self.job.env.wall_millis()))
+            {
                 return;
             }
         }

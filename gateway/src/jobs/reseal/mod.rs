@@ -16,19 +16,16 @@ pub use progress::{Amount, Progress, Skipped, Stage, Wait};
 use crate::data::Gateway;
 use crate::jobs::lifecycle::Answered;
 use hayloft_common::crypt::KeyState;
-use hayloft_common::env::Env;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
+use hayloft_common::worker::{Host as _, Next, Report, Worker, start};
 use hayloft_proto::membership::Membership;
 use hayloft_proto::roster::Roster;
 use hayloft_proto::roster::trust::{Trust, TrustError};
 use job::{Goal, Job};
 use parking_lot::Mutex;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
-
-/// The pause after the retirement could not be signed.
-const RETIRE_RETRY: Duration = Duration::from_mins(1);
 
 /// A gateway's part in the pass.
 pub struct Resealer {
@@ -46,7 +43,6 @@ fn first_stage(roster: Option<&Roster>) -> Stage {
 impl Resealer {
     /// Starts the pass. `answered` counts client requests, which throttle it.
     pub fn start(
-        env: &Env,
         gateway: &Arc<Gateway>,
         membership: Arc<Membership>,
         answered: Answered,
@@ -54,7 +50,7 @@ impl Resealer {
     ) -> Arc<Self> {
         let (keys, progress) = (Mutex::default(), Mutex::default());
         let this = Arc::new(Self { membership, keys, progress, asked: Notify::new() });
-        env.spawn("reseal", this.clone().run(env.clone(), Arc::downgrade(gateway), answered, planted));
+        start(gateway, Reseal { resealer: this.clone(), answered, planted });
         this
     }
 
@@ -74,51 +70,6 @@ impl Resealer {
 
     fn trust(&self) -> &Arc<Trust> {
         self.membership.cluster().pool().trust()
-    }
-
-    async fn run(
-        self: Arc<Self>,
-        env: Env,
-        gateway: Weak<Gateway>,
-        answered: Answered,
-        planted: PlantedBugs,
-    ) {
-        loop {
-            let roster = self.trust().roster();
-            let keys = roster.as_deref().map(Roster::key_state).unwrap_or_default();
-            self.begin(keys, first_stage(roster.as_deref()));
-            if let Some((roster, goal)) =
-                roster.as_deref().and_then(|roster| Some((roster, Goal::of(roster)?)))
-            {
-                let Some(gateway) = gateway.upgrade() else { return };
-                let job = Job {
-                    env: &env,
-                    gateway: &gateway,
-                    cluster: self.membership.cluster(),
-                    answered: &answered,
-                    progress: &self.progress,
-                    asked: &self.asked,
-                    goal,
-                    newest: keys.newest,
-                };
-                if !(keys.is_changing() && planted.has(PlantedBug::RetireEarly)) {
-                    tokio::select! { biased;
-                        () = self.trust().key_state_changed(keys) => continue,
-                        () = Box::pin(lease::run(&job)) => {}
-                    }
-                }
-                if let Err(error) = self.retire(roster).await {
-                    tracing::error!(%error, "cannot retire the earlier keys; retrying");
-                    job.update(|progress| progress.last_error = Some(error.to_string()));
-                    tokio::time::sleep(RETIRE_RETRY).await;
-                    continue;
-                }
-                if keys.is_changing() {
-                    job.log_event(format!("All metadata is encrypted under key generation {}.", keys.newest));
-                }
-            }
-            self.trust().key_state_changed(keys).await;
-        }
     }
 
     /// Resets the progress for new keys. The rows that a rotation skipped stay listed after its end.
@@ -151,5 +102,60 @@ impl Resealer {
             }
         }
         Ok(())
+    }
+}
+
+struct Reseal {
+    resealer: Arc<Resealer>,
+    answered: Answered,
+    planted: PlantedBugs,
+}
+
+impl Worker<Gateway> for Reseal {
+    type Error = TrustError;
+
+    fn name(&self) -> &'static str {
+        "encryption"
+    }
+
+    async fn wakeup(&self, _: &Gateway) {
+        let keys = *self.resealer.keys.lock();
+        self.resealer.trust().key_state_changed(keys).await;
+    }
+
+    /// Completes one stage, unless the keys change first.
+    async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, TrustError> {
+        const UNTIL_KEYS_CHANGE: Next = Next::After(Duration::MAX);
+        let resealer = &self.resealer;
+        let roster = resealer.trust().roster();
+        let keys = roster.as_deref().map(Roster::key_state).unwrap_or_default();
+        resealer.begin(keys, first_stage(roster.as_deref()));
+        let Some((roster, goal)) = roster.as_deref().and_then(|roster| Some((roster, Goal::of(roster)?)))
+        else {
+            return Ok(UNTIL_KEYS_CHANGE);
+        };
+        let job = Job {
+            env: gateway.env(),
+            gateway,
+            cluster: resealer.membership.cluster(),
+            answered: &self.answered,
+            report,
+            progress: &resealer.progress,
+            asked: &resealer.asked,
+            goal,
+            newest: keys.newest,
+        };
+        if !(keys.is_changing() && self.planted.has(PlantedBug::RetireEarly)) {
+            tokio::select! { biased;
+                () = resealer.trust().key_state_changed(keys) => return Ok(Next::Again),
+                () = Box::pin(lease::run(&job)) => {}
+            }
+        }
+        let retired = resealer.retire(roster).await;
+        retired.inspect_err(|error| job.update(|progress| progress.last_error = Some(error.to_string())))?;
+        if keys.is_changing() {
+            job.log_event(format!("All metadata is encrypted under key generation {}.", keys.newest));
+        }
+        Ok(UNTIL_KEYS_CHANGE)
     }
 }

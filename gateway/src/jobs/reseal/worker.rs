@@ -119,6 +119,9 @@ impl<'a> Worker<'a> {
             let nodes = found.reporting.iter().filter(|_| found.error.is_none());
             waiting.extend(nodes.map(|node| round::wait_for(*node, &reason)));
         }
+        if let Some(error) = &found.error {
+            self.job.report.error(self.job.env.now(), error);
+        }
         self.was_empty = found.reporting.is_empty() && found.error.is_none();
         self.has_skipped |= found.skipped.count > 0;
         let is_complete = found.error.is_none() && found.unscanned.is_empty();

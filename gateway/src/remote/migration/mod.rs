@@ -1,6 +1,6 @@
 //! Migration from another S3 store, and export to one. [`crate::data::Overlay`] serves clients meanwhile.
 //!
-//! A migration has four steps: [`origin::set`] probes the store and attaches it, [`fill`] copies everything in the background,
+//! A migration has four steps: [`origin::set`] probes the store and attaches it, [a job](crate::jobs::migration) copies everything in the background,
 //! [`verify`] compares both sides, and [`origin::remove`] detaches the store.
 
 mod compare;
@@ -8,11 +8,10 @@ pub(crate) mod copier;
 mod cursor;
 mod error;
 pub mod export;
-pub mod fill;
 mod follow;
 pub mod origin;
 mod probe;
-mod progress;
+pub(crate) mod progress;
 pub mod verify;
 
 pub use compare::Depth;

@@ -152,7 +152,7 @@ pub async fn remove(gateway: &Gateway, bucket: &Bucket, force: bool) -> Result<B
 }
 
 /// Deletes what a removed origin leaves: delete markers in a bucket without versioning, whiteouts, progress, and the setting itself.
-pub(super) async fn clean_up(gateway: &Gateway, bucket: &Bucket) -> Result<(), DomainError> {
+pub(crate) async fn clean_up(gateway: &Gateway, bucket: &Bucket) -> Result<(), DomainError> {
     // A gateway that still reads the origin would resurrect deleted objects.
     tokio::time::sleep(2 * CONTROL_TOLD).await;
     // The records are needed again if an origin was set meanwhile.
@@ -192,7 +192,7 @@ pub(super) async fn clean_up(gateway: &Gateway, bucket: &Bucket) -> Result<(), D
 }
 
 /// Deletes the records of a migration, and its setting last, so that an interrupted call is repeated.
-pub(super) async fn forget(gateway: &Gateway, bucket: BucketId) -> Result<(), DomainError> {
+pub(crate) async fn forget(gateway: &Gateway, bucket: BucketId) -> Result<(), DomainError> {
     gateway.overlay.whiteouts.clear(bucket).await?;
     let gateways = progress::of_gateways(&gateway.control.read_settings(bucket).await?.row);
     for number in gateways.into_keys().chain([FINDINGS, Origin::NUMBER]) {

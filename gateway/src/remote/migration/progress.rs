@@ -9,19 +9,19 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub(super) use hayloft_common::schema::setting::number::MIGRATION_FINDINGS as FINDINGS;
+pub(crate) use hayloft_common::schema::setting::number::MIGRATION_FINDINGS as FINDINGS;
 
 /// What one gateway has done for a bucket. Gateways of release 0.2 read and write it too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     /// Its last heartbeat.
-    pub(super) seen_ms: u64,
-    pub(super) objects: u64,
-    pub(super) bytes: u64,
+    pub(crate) seen_ms: u64,
+    pub(crate) objects: u64,
+    pub(crate) bytes: u64,
     /// What could not be fetched in the last round, and why.
-    pub(super) failures: Vec<String>,
+    pub(crate) failures: Vec<String>,
     /// Set if its last round found nothing to do: the gateways among which the keys were divided.
-    pub(super) idle_with: Option<Vec<u16>>,
+    pub(crate) idle_with: Option<Vec<u16>>,
 }
 
 /// When a gateway's lease expires, its keys are reassigned to the others.
@@ -40,38 +40,38 @@ impl LeaseRecord for Progress {
 
 /// What the last probe or verification found.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Findings {
-    pub(super) warnings: Vec<String>,
+pub(crate) struct Findings {
+    pub(crate) warnings: Vec<String>,
     /// When the verification ended, if it passed.
-    pub(super) verified_ms: Option<u64>,
+    pub(crate) verified_ms: Option<u64>,
     /// Contents were found to differ, so only a verification of contents can pass.
     #[serde(default)]
-    pub(super) contents_differed: bool,
+    pub(crate) contents_differed: bool,
 }
 
 /// The number of a gateway's [`Progress`]. Two gateways with the same number duplicate each other's work.
-pub(super) fn number_of(gateway_name: &str) -> u16 {
+pub(crate) fn number_of(gateway_name: &str) -> u16 {
     let hash = Hash::of(gateway_name.as_bytes());
     MIGRATION_LEASES.start
         + u16::from_be_bytes([hash.as_bytes()[0], hash.as_bytes()[1]])
             % (MIGRATION_LEASES.end - MIGRATION_LEASES.start)
 }
 
-pub(super) fn of_gateways(settings: &SettingsRow) -> BTreeMap<u16, Progress> {
+pub(crate) fn of_gateways(settings: &SettingsRow) -> BTreeMap<u16, Progress> {
     Lease::read_all(settings, MIGRATION_LEASES).map(|lease| (lease.number, lease.record)).collect()
 }
 
 /// The progress of the gateways whose leases are live.
-pub(super) fn of_live_gateways(settings: &SettingsRow, now_ms: u64) -> BTreeMap<u16, Progress> {
+pub(crate) fn of_live_gateways(settings: &SettingsRow, now_ms: u64) -> BTreeMap<u16, Progress> {
     let live = Lease::read_all(settings, MIGRATION_LEASES).filter(|lease| lease.is_live(now_ms));
     live.map(|lease| (lease.number, lease.record)).collect()
 }
 
-pub(super) fn findings(settings: &SettingsRow) -> Findings {
+pub(crate) fn findings(settings: &SettingsRow) -> Findings {
     settings.document(FINDINGS).and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
 }
 
-pub(super) async fn write(
+pub(crate) async fn write(
     gateway: &Gateway,
     bucket: BucketId,
     number: u16,

@@ -226,7 +226,7 @@ impl World {
         let gateway = Gateway::new(env.clone(), store, domain);
         // It is told of no client requests, so that it competes with them at full speed.
         let resealer =
-            Resealer::start(&env, &gateway, membership.clone(), Arc::new(|| 0), self.knobs.domain.planted);
+            Resealer::start(&gateway, membership.clone(), Arc::new(|| 0), self.knobs.domain.planted);
         let front = Front {
             gateway,
             resealer,

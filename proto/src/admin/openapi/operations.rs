@@ -297,7 +297,7 @@ impl Operation {
                     .query(&[NODE])
             }
             E::ListWorkers => {
-                Self::new::<api::PerNode<Vec<api::Worker>>>("Workers", "List the background workers")
+                Self::new::<api::WorkerList>("Workers", "List the background workers")
                     .query(&[NODE])
                     .optional_body::<api::ListWorkersRequest>()
             }

@@ -74,7 +74,9 @@ struct Candidates {
     segments: BTreeMap<u32, SegmentUsage>,
 }
 
-impl Worker for Compaction {
+impl Worker<Background> for Compaction {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

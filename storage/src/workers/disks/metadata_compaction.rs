@@ -32,7 +32,9 @@ pub fn start(background: &Arc<Background>) {
     background.workers.wake(NAME);
 }
 
-impl Worker for MetadataCompaction {
+impl Worker<Background> for MetadataCompaction {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

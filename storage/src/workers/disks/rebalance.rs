@@ -31,7 +31,9 @@ pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     background.ask_for_round(NAME).await
 }
 
-impl Worker for Rebalance {
+impl Worker<Background> for Rebalance {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

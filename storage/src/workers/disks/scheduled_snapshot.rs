@@ -31,7 +31,9 @@ impl Timed {
     }
 }
 
-impl Worker for Timed {
+impl Worker<Background> for Timed {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         "metadata snapshot"
     }

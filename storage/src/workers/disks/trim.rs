@@ -70,7 +70,9 @@ impl Trim {
     }
 }
 
-impl Worker for Trim {
+impl Worker<Background> for Trim {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

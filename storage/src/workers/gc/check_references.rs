@@ -48,7 +48,9 @@ impl Default for CheckRefs {
     }
 }
 
-impl Worker for CheckRefs {
+impl Worker<Background> for CheckRefs {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

@@ -26,7 +26,9 @@ impl Default for DropEvents {
     }
 }
 
-impl Worker for DropEvents {
+impl Worker<Background> for DropEvents {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

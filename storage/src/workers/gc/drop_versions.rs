@@ -61,7 +61,9 @@ impl Default for DropVersions {
     }
 }
 
-impl Worker for DropVersions {
+impl Worker<Background> for DropVersions {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

@@ -133,7 +133,9 @@ impl Promises {
     }
 }
 
-impl Worker for Promises {
+impl Worker<Background> for Promises {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

@@ -110,7 +110,9 @@ struct Batch {
     tombstones: Vec<Tombstone>,
 }
 
-impl Worker for Tombstones {
+impl Worker<Background> for Tombstones {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

@@ -13,7 +13,7 @@
 
 use crate::node::Node;
 use crate::workers::disks::missing_disk;
-use crate::workers::worker::start as start_worker;
+use crate::workers::start as start_worker;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::layout::{ActiveLayout, WaitReason, may_advance, waits_for};
 use hayloft_common::planted::PlantedBug;
@@ -76,7 +76,9 @@ pub fn start(background: &Arc<Background>) {
     });
 }
 
-impl Worker for LayoutDriver {
+impl Worker<Background> for LayoutDriver {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

@@ -113,7 +113,9 @@ impl State {
     }
 }
 
-impl Worker for LayoutSync {
+impl Worker<Background> for LayoutSync {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

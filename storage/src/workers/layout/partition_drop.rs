@@ -56,7 +56,9 @@ struct Confirmed {
     partitions: BTreeSet<Partition>,
 }
 
-impl Worker for PartitionDrop {
+impl Worker<Background> for PartitionDrop {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

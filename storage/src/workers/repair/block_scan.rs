@@ -51,7 +51,9 @@ const REFERENCES: u8 = 0;
 const INDEX: u8 = 1;
 const FILES: u8 = 2;
 
-impl Worker for BlockScan {
+impl Worker<Background> for BlockScan {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

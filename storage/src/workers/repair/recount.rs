@@ -69,7 +69,9 @@ async fn rebuild_page(node: &Arc<Node>, mut rebuild: Rebuild) -> Result<Rebuild,
     Ok(rebuild)
 }
 
-impl Worker for Recount {
+impl Worker<Background> for Recount {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

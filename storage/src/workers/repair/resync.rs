@@ -93,7 +93,9 @@ struct State {
     next_review: Duration,
 }
 
-impl Worker for Resync {
+impl Worker<Background> for Resync {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

@@ -143,7 +143,9 @@ pub async fn variables(background: &Arc<Background>) -> Result<BTreeMap<String, 
     ]))
 }
 
-impl Worker for Scrub {
+impl Worker<Background> for Scrub {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

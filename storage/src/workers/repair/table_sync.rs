@@ -143,7 +143,9 @@ impl Peers {
     }
 }
 
-impl Worker for TableSync {
+impl Worker<Background> for TableSync {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

@@ -50,7 +50,9 @@ pub fn start(background: &Arc<Background>) {
 
 pub struct Verify;
 
-impl Worker for Verify {
+impl Worker<Background> for Verify {
+    type Error = WorkerError;
+
     fn name(&self) -> &'static str {
         NAME
     }

@@ -3,14 +3,15 @@
 //! Gateways with a recent heartbeat divide the keys by hash. There is no checkpoint: each round lists the origin again and fetches what is
 //! missing. A bucket is filled when every gateway's last round found nothing to do under the same division.
 
-use super::origin;
-use super::progress::{self, Progress};
 use crate::data::overlay::history::{History, histories, is_complete, sole_version};
 use crate::data::overlay::local::versions_of;
 use crate::data::overlay::remote::{Tokens, unexpected};
 use crate::data::{
     Bucket, DomainError, Fetched, Gateway, Lease, LeaseRecord as _, ListStart, Origin, VersioningMode,
 };
+use crate::jobs::buckets::{self, JobError, Work};
+use crate::remote::migration::origin;
+use crate::remote::migration::progress::{self, Progress};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
@@ -18,9 +19,10 @@ use hayloft_common::id::BucketId;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::{self, Setting as _};
+use hayloft_common::worker::{Host as _, Next, Report, Worker};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The interval between checks for buckets to fill.
@@ -53,78 +55,78 @@ fn relevant(settings: &SettingsRow) -> Vec<Option<Vec<u8>>> {
     numbers.iter().map(|number| settings.document(*number).map(<[u8]>::to_vec)).collect()
 }
 
-/// Runs for the gateway's lifetime. `name` is stable across restarts, so that a restarted gateway keeps its assigned keys.
-pub async fn watch(gateway: Weak<Gateway>, env: Env, name: String) {
-    let mut filler = Filler { env, me: progress::number_of(&name), backoffs: BTreeMap::new() };
-    let mut pause = POLL_INTERVAL;
-    while let Some(gateway) = Gateway::next_work(&gateway, pause).await {
-        let began = filler.env.now();
-        pause = if filler.visit_all(&gateway).await {
-            filler.env.now().saturating_sub(began).clamp(MIN_PAUSE, POLL_INTERVAL)
-        } else {
-            POLL_INTERVAL
-        };
-    }
-}
-
-struct Filler {
-    env: Env,
+pub struct Migration {
+    /// The number of this gateway's progress record.
     me: u16,
-    backoffs: BTreeMap<BucketId, Backoff>,
+    backoffs: Mutex<BTreeMap<BucketId, Backoff>>,
 }
 
-impl Filler {
-    /// One round for each bucket. Returns whether one of them should have its next round soon.
-    async fn visit_all(&mut self, gateway: &Gateway) -> bool {
-        let all = gateway.control.all_settings().await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "migrations are paused: the buckets' settings cannot be read");
-            Vec::new()
-        });
-        let mut is_busy = false;
-        for settings in all.iter().filter(|settings| settings.document(setting::Origin::NUMBER).is_some()) {
-            match self.visit(gateway, settings.bucket).await {
-                Ok(continues) => is_busy |= continues,
-                Err(error) => {
-                    tracing::warn!(bucket = %settings.bucket, %error, "a migration step failed and will be retried");
-                }
-            }
-        }
-        is_busy
+impl Worker<Gateway> for Migration {
+    type Error = JobError;
+
+    fn name(&self) -> &'static str {
+        "migration"
     }
 
-    async fn visit(&mut self, gateway: &Gateway, id: BucketId) -> Result<bool, DomainError> {
+    fn start_jitter(&self) -> Duration {
+        POLL_INTERVAL
+    }
+
+    fn wakeup(&self, gateway: &Gateway) -> impl Future<Output = ()> + Send {
+        gateway.control.job_setting_changed()
+    }
+
+    /// One round for each bucket.
+    async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, JobError> {
+        let began = gateway.env().now();
+        let visit = |row: SettingsRow| self.visit(gateway, report, row.bucket);
+        Ok(Next::After(match buckets::for_each(gateway, report, setting::Origin::NUMBER, visit).await? {
+            Work::Pending => gateway.env().now().saturating_sub(began).clamp(MIN_PAUSE, POLL_INTERVAL),
+            Work::Done => POLL_INTERVAL,
+        }))
+    }
+}
+
+impl Migration {
+    /// `name` is stable across restarts, so that a restarted gateway keeps its assigned keys.
+    pub fn new(name: &str) -> Self {
+        Self { me: progress::number_of(name), backoffs: Mutex::default() }
+    }
+
+    async fn visit(&self, gateway: &Gateway, report: &Report, id: BucketId) -> Result<Work, DomainError> {
+        let env = gateway.env();
         let bucket = match gateway.control.bucket_row(id).await {
             Err(DomainError::NoSuchBucket { .. }) => {
-                return origin::forget(gateway, id).await.map(|()| false);
+                return origin::forget(gateway, id).await.map(|()| Work::Done);
             }
             row => Arc::new(Bucket { name: id.to_string(), row: row? }),
         };
         let settings = gateway.control.read_settings(id).await?;
-        let Some(setting) = settings.get::<setting::Origin>()? else { return Ok(false) };
-        let backoff = self.backoffs.remove(&id).filter(|backoff| backoff.settings == relevant(&settings.row));
+        let Some(setting) = settings.get::<setting::Origin>()? else { return Ok(Work::Done) };
+        let backoff =
+            self.backoffs.lock().remove(&id).filter(|backoff| backoff.settings == relevant(&settings.row));
         let Some(origin) = gateway.overlay.origin_in(&settings)? else {
-            return origin::clean_up(gateway, &bucket).await.map(|()| false);
+            return origin::clean_up(gateway, &bucket).await.map(|()| Work::Done);
         };
         if origin.is_filled {
-            return Ok(false);
+            return Ok(Work::Done);
         }
-        if let Some(backoff) = backoff.as_ref().filter(|backoff| self.env.now() < backoff.until) {
-            self.backoffs.insert(id, Backoff { settings: relevant(&settings.row), ..*backoff });
-            return Ok(false);
+        if let Some(backoff) = backoff.as_ref().filter(|backoff| env.now() < backoff.until) {
+            self.backoffs.lock().insert(id, Backoff { settings: relevant(&settings.row), ..*backoff });
+            return Ok(Work::Done);
         }
         let progress = progress::of_gateways(&settings.row).remove(&self.me).unwrap_or_default();
         let state = Mutex::new(State { progress, ..State::default() });
         let is_versioned = settings.versioning_mode()? == VersioningMode::Enabled;
-        let round =
-            Round { gateway, env: &self.env, bucket, origin, setting, is_versioned, me: self.me, state };
+        let round = Round { gateway, env, report, bucket, origin, setting, is_versioned, me: self.me, state };
         match round.run().await? {
-            Outcome::Done => Ok(false),
-            Outcome::Continues => Ok(true),
+            Outcome::Done => Ok(Work::Done),
+            Outcome::Continues => Ok(Work::Pending),
             Outcome::Stuck => {
                 let pause = backoff.map_or(POLL_INTERVAL / 2, |last| (last.pause * 2).min(MAX_BACKOFF));
-                let until = self.env.now() + pause;
-                self.backoffs.insert(id, Backoff { settings: relevant(&settings.row), pause, until });
-                Ok(false)
+                let until = env.now() + pause;
+                self.backoffs.lock().insert(id, Backoff { settings: relevant(&settings.row), pause, until });
+                Ok(Work::Done)
             }
         }
     }
@@ -153,6 +155,7 @@ struct State {
 struct Round<'a> {
     gateway: &'a Gateway,
     env: &'a Env,
+    report: &'a Report,
     bucket: Arc<Bucket>,
     origin: Origin,
     setting: setting::Origin,
@@ -300,6 +303,7 @@ impl Round<'_> {
     }
 
     fn count(&self, bytes: u64) {
+        self.report.count(1, bytes);
         let state = &mut *self.state.lock();
         state.stored += 1;
         state.progress.objects += 1;
@@ -308,6 +312,7 @@ impl Round<'_> {
     }
 
     fn fail(&self, what: &str, error: &DomainError) {
+        self.report.error(self.env.now(), &format!("bucket {}: {error}", self.bucket.id()));
         let state = &mut *self.state.lock();
         state.unfinished += 1;
         state.progress.idle_with = None;

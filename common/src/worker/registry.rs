@@ -1,4 +1,4 @@
-//! The registry of a node's workers by name: their status, and the controls to pause, wake and throttle them.
+//! The registry of a daemon's workers by name: their status, and the controls to pause, wake and throttle them.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Highest tranquility: while the node is in use, sleep this many times as long as the work took.
+/// Highest tranquility: while the daemon is in use, sleep this many times as long as the work took.
 const MAX_TRANQUILITY: u32 = 100;
 
 /// The status that a worker reports.
@@ -17,16 +17,16 @@ pub struct Status {
     pub progress: Option<(u64, u64)>,
     /// The queue length, if known.
     pub queue: Option<u64>,
-    /// Items and bytes done since the node started.
+    /// Items and bytes done since the daemon started.
     pub items: u64,
     pub bytes: u64,
-    /// When the present round began, by the node's monotonic clock; with `progress` it gives rate and ETA.
+    /// When the present round began, by the daemon's monotonic clock; with `progress` it gives rate and ETA.
     pub round_began: Option<Duration>,
     /// Lines for the operator.
     pub notes: Vec<String>,
     pub errors: u64,
     pub errors_in_a_row: u32,
-    /// The last error and when, by the node's monotonic clock.
+    /// The last error and when, by the daemon's monotonic clock.
     pub last_error: Option<(String, Duration)>,
     pub busy: bool,
 }
@@ -39,6 +39,11 @@ impl Report {
     /// Updates the status in place, for the run loop.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut Status) -> T) -> T {
         change(&mut self.0.lock())
+    }
+
+    /// A step counts as busy, unless it says here that it only waits.
+    pub fn set_busy(&self, is_busy: bool) {
+        self.0.lock().busy = is_busy;
     }
 
     /// Sets the progress of the current round.

@@ -1,0 +1,73 @@
+//! Runs a job on each bucket that has a given setting, so that one bucket's failure does not stop the others.
+
+use crate::data::{DomainError, Gateway};
+use hayloft_common::schema::SettingsRow;
+use hayloft_common::worker::{Host as _, Report};
+
+/// A failed step of a job on buckets.
+#[derive(Debug, thiserror::Error)]
+#[error("{subject}: {error}")]
+pub struct JobError {
+    subject: String,
+    pub error: DomainError,
+}
+
+/// Whether a job should continue without its usual pause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Work {
+    Done,
+    Pending,
+}
+
+/// `None` while the cluster is unavailable. That is a note and no error of the job, because health reports it.
+pub(super) fn unless_unavailable<T>(
+    report: &Report,
+    result: Result<T, DomainError>,
+) -> Result<Option<T>, DomainError> {
+    match result {
+        Err(error) if error.is_retryable() => {
+            report.notes(vec![format!("waiting for the cluster: {error}")]);
+            Ok(None)
+        }
+        result => {
+            report.notes(Vec::new());
+            result.map(Some)
+        }
+    }
+}
+
+/// Visits each bucket that has the document `number`. Every failure is counted. The last one fails the step, unless the backoff would
+/// delay another bucket's pending work.
+pub(super) async fn for_each<F: Future<Output = Result<Work, DomainError>>>(
+    gateway: &Gateway,
+    report: &Report,
+    number: u16,
+    visit: impl Fn(SettingsRow) -> F,
+) -> Result<Work, JobError> {
+    let all = unless_unavailable(report, gateway.control.all_settings().await);
+    let mut all =
+        all.map_err(|error| JobError { subject: "the buckets' settings".into(), error })?.unwrap_or_default();
+    all.retain(|settings| settings.document(number).is_some());
+    let (mut work, mut failures) = (Work::Done, Vec::new());
+    for settings in all {
+        let id = settings.bucket;
+        match visit(settings).await {
+            Ok(Work::Pending) => work = Work::Pending,
+            Ok(Work::Done) | Err(DomainError::NoSuchBucket { .. }) => {}
+            Err(error) => {
+                let name =
+                    gateway.control.bucket_row(id).await.ok().and_then(|row| row.names().into_iter().next());
+                failures.push(JobError {
+                    subject: format!("bucket {}", name.unwrap_or_else(|| id.to_string())),
+                    error,
+                });
+            }
+        }
+    }
+    let last = failures.pop_if(|_| work == Work::Done);
+    for error in failures {
+        tracing::warn!(%error, "background work failed; retrying");
+        report.error(gateway.env().now(), &error);
+    }
+    last.map_or(Ok(work), Err)
+}
