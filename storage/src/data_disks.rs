@@ -73,22 +73,23 @@ pub async fn open(
 ) -> Result<BlockStore, DisksError> {
     let disks = remember(&**engine, disks)?;
     let store = BlockStore::open(disks, identity, config, env.clone())?;
-    keep(&**engine, &store.stats().await?)?;
     let crashed = engine.get(Space::Node, RUNNING_KEY)?.is_some();
     if engine.get(Space::Node, INDEX_KEY)?.is_none() {
-        if is_empty(&**engine, Space::BlockIndex)? && store.holds_anything() {
+        if store.holds_anything() {
             tracing::error!(
-                "the block index is empty but the data disks contain blocks, so the metadata was lost; rebuilding the index"
+                "the block index is incomplete, because the metadata was lost or restored, or a rebuild was interrupted; rebuilding it"
             );
-            rebuild(engine, &store, env, &mut |so_far| {
-                tracing::info!(blocks = so_far.blocks, "rebuilding the block index");
-            })?;
+            rebuild(engine, &store, env, &mut log_progress)?;
         } else {
             mark(&**engine, INDEX_KEY)?;
         }
-    } else if crashed {
-        rounds::ask_at_start(&**engine, BLOCK_SCAN, env.wall_millis())?;
+    } else {
+        index_unknown_disks(&**engine, &store, env)?;
+        if crashed {
+            rounds::ask_at_start(&**engine, BLOCK_SCAN, env.wall_millis())?;
+        }
     }
+    keep(&**engine, &store.stats().await?)?;
     mark(&**engine, RUNNING_KEY)?;
     if !store.is_counted() {
         // With millions of blocks that takes longer than anybody wants to wait for the node.
@@ -96,6 +97,37 @@ pub async fn open(
         env.tasks.run_blocking(Box::new(move || counting.count(&index)));
     }
     Ok(store)
+}
+
+/// Indexes the disks that the metadata has no record of, such as one that was not mounted during a rebuild. Compaction and the block scan would
+/// otherwise erase them. Readable entries stay as they are.
+fn index_unknown_disks(engine: &dyn Engine, store: &BlockStore, env: &Env) -> Result<(), MetaError> {
+    let mut unknown = store.readable_disks();
+    engine.scan(Space::Node, &KeyRange::prefix(&disk_key("")), Direction::Forward, &mut |_, id| {
+        unknown.retain(|disk| disk.0.to_le_bytes() != id[..]);
+        Step::Next
+    })?;
+    let before = EngineIndex(engine.snapshot());
+    let is_new = |item: &ScanItem| match item {
+        ScanItem::Block { hash, .. } => !before.get(hash).is_some_and(|known| store.is_readable(&known)),
+        ScanItem::Damaged { .. } => true,
+    };
+    let mut added = Rebuilt::default();
+    enter_all(
+        engine,
+        store.scan_disks(&unknown, ScanDepth::Headers).filter(is_new),
+        &mut added,
+        &mut log_progress,
+    )?;
+    if added != Rebuilt::default() {
+        tracing::warn!(blocks = added.blocks, "indexed a data disk that the metadata did not know");
+        rounds::ask_at_start(engine, BLOCK_SCAN, env.wall_millis() + UNREFERRED_GRACE.as_millis() as u64)?;
+    }
+    Ok(())
+}
+
+fn log_progress(so_far: &Rebuilt) {
+    tracing::info!(blocks = so_far.blocks, "rebuilding the block index");
 }
 
 /// Lets the empty disks of an unused node follow it to the cluster of a corrected secret (see [`format::claim`]). Runs at every
@@ -165,11 +197,11 @@ pub fn remember(engine: &dyn Engine, mut disks: Vec<DiskConfig>) -> Result<Vec<D
     Ok(disks)
 }
 
-/// Notes which disk lies where.
+/// Records which disk is at which path. A recorded disk counts as indexed, so one that is offline is left out.
 pub(crate) fn keep(engine: &dyn Engine, disks: &[DiskStats]) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     for disk in disks {
-        let Some(id) = disk.id else { continue };
+        let Some(id) = disk.id.filter(|_| disk.health.takes_reads()) else { continue };
         let key = disk_key(&disk.path);
         if engine.get(Space::Node, &key)?.as_deref() != Some(&id.0.to_le_bytes()[..]) {
             batch.put(Space::Node, key, id.0.to_le_bytes().to_vec());
@@ -202,8 +234,9 @@ pub async fn rebuild_stopped(
 ) -> Result<Rebuilt, DisksError> {
     let disks = remember(&**engine, disks)?;
     let store = BlockStore::open(disks, identity, config, env.clone())?;
+    let rebuilt = rebuild(engine, &store, env, progress)?;
     keep(&**engine, &store.stats().await?)?;
-    Ok(rebuild(engine, &store, env, progress)?)
+    Ok(rebuilt)
 }
 
 /// What a rebuild of the index found.
@@ -233,30 +266,7 @@ pub fn rebuild(
     batch.delete(Space::Node, INDEX_KEY);
     engine.commit(batch, true)?;
     let mut rebuilt = Rebuilt { dropped: drop_searched(&**engine, store)?, ..Rebuilt::default() };
-    let mut found: Vec<(Hash, Location)> = Vec::with_capacity(BATCH);
-    for item in store.scan(ScanDepth::Headers) {
-        match item {
-            ScanItem::Block { hash, location } => found.push((hash, location)),
-            ScanItem::Damaged { path, offset, bytes, reason, .. } => {
-                rebuilt.damaged += 1;
-                tracing::warn!(
-                    path,
-                    offset,
-                    bytes,
-                    reason,
-                    "skipping a corrupt region that contains no valid block"
-                );
-            }
-        }
-        if found.len() >= BATCH {
-            let before = rebuilt.blocks / PROGRESS;
-            enter(&**engine, &mut found, &mut rebuilt)?;
-            if rebuilt.blocks / PROGRESS > before {
-                progress(&rebuilt);
-            }
-        }
-    }
-    enter(&**engine, &mut found, &mut rebuilt)?;
+    enter_all(&**engine, store.scan(ScanDepth::Headers), &mut rebuilt, progress)?;
     // With the metadata went the references. They come back from other nodes; what has none then is let go.
     let lost = is_empty(&**engine, Space::Table(hayloft_common::schema::TableId::BlockRef))?;
     let from = env.wall_millis() + if lost { UNREFERRED_GRACE.as_millis() as u64 } else { 0 };
@@ -299,6 +309,38 @@ fn drop_searched(engine: &dyn Engine, store: &BlockStore) -> Result<u64, MetaErr
         }
     }
     Ok(dropped)
+}
+
+fn enter_all(
+    engine: &dyn Engine,
+    items: impl Iterator<Item = ScanItem>,
+    rebuilt: &mut Rebuilt,
+    progress: &mut dyn FnMut(&Rebuilt),
+) -> Result<(), MetaError> {
+    let mut found: Vec<(Hash, Location)> = Vec::with_capacity(BATCH);
+    for item in items {
+        match item {
+            ScanItem::Block { hash, location } => found.push((hash, location)),
+            ScanItem::Damaged { path, offset, bytes, reason, .. } => {
+                rebuilt.damaged += 1;
+                tracing::warn!(
+                    path,
+                    offset,
+                    bytes,
+                    reason,
+                    "skipping a corrupt region that contains no valid block"
+                );
+            }
+        }
+        if found.len() >= BATCH {
+            let before = rebuilt.blocks / PROGRESS;
+            enter(engine, &mut found, rebuilt)?;
+            if rebuilt.blocks / PROGRESS > before {
+                progress(rebuilt);
+            }
+        }
+    }
+    enter(engine, &mut found, rebuilt)
 }
 
 /// Enters what was found. Of several finds of a block the last counts, which on one disk is the newest, but a fragment never replaces a

@@ -13,7 +13,7 @@
 
 use crate::disk::{Disk as _, RealDisk};
 use crate::meta::fjall::{self, FjallEngine};
-use crate::meta::format::DOUBT_KEY;
+use crate::meta::format::{DOUBT_KEY, INDEX_KEY};
 use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Step, View};
 use crate::space;
 use hayloft_common::env::Env;
@@ -92,6 +92,8 @@ impl Snapshots {
         let entries = copy_all(&*view, &copy)?;
         let mut mark = Batch::new();
         mark.put(Space::Node, DOUBT_KEY, name.to_owned());
+        // Blocks move after the snapshot, so a node that starts on it must rebuild its index.
+        mark.delete(Space::Node, INDEX_KEY);
         copy.commit(mark, true)?;
         drop(copy);
         for (original, name) in [(&self.key, "node_key.pem"), (&self.roster, "roster")] {
@@ -264,6 +266,7 @@ mod tests {
         let put = |value: &str| {
             let mut batch = Batch::new();
             batch.put(Space::Node, "key", value.to_owned());
+            batch.put(Space::Node, INDEX_KEY, "1");
             batch.put(Space::BlockIndex, "block", vec![7; 5000]);
             engine.commit(batch, true).unwrap();
         };
@@ -293,6 +296,7 @@ mod tests {
         assert_eq!(copy.get(Space::Node, b"key").unwrap().unwrap(), "three");
         assert_eq!(copy.get(Space::BlockIndex, b"block").unwrap().unwrap(), vec![7; 5000]);
         assert_eq!(restored(&copy).unwrap().as_deref(), last.file_name().unwrap().to_str());
+        assert_eq!(copy.get(Space::Node, INDEX_KEY).unwrap(), None, "a start rebuilds the index");
         forget_restored(&copy).unwrap();
         assert_eq!((restored(&copy).unwrap(), restored(&*engine).unwrap()), (None, None));
     }

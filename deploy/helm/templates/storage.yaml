@@ -55,7 +55,8 @@ spec:
             - { name: rpc, containerPort: 3901 }
             - { name: admin, containerPort: 3905 }
           # Open ports: a node without room for data is not healthy, but a restart gives it none.
-          startupProbe: { tcpSocket: { port: admin }, periodSeconds: 5, failureThreshold: 360 }
+          # A start may take a week, because it can have to rebuild the block index.
+          startupProbe: { tcpSocket: { port: admin }, periodSeconds: 5, failureThreshold: 120960 }
           livenessProbe: { tcpSocket: { port: admin }, periodSeconds: 30 }
           readinessProbe: { httpGet: { path: /health, port: admin } }
           resources: {{ toJson .Values.storage.resources }}

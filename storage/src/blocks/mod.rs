@@ -349,9 +349,11 @@ impl BlockStore {
 
     /// Everything that lies on the disks (for rebuilding the index). The iterator blocks its thread.
     pub fn scan(&self, depth: ScanDepth) -> Scan {
-        let volumes = self.0.disks.read().volumes.clone();
-        let readable = volumes.into_values().filter(|volume| volume.health().takes_reads());
-        Scan::new(readable, depth, self.0.config.max_stored)
+        self.scan_disks(&self.readable_disks(), depth)
+    }
+
+    pub fn scan_disks(&self, disks: &BTreeSet<DiskId>, depth: ScanDepth) -> Scan {
+        Scan::new(disks.iter().filter_map(|disk| self.volume_of(*disk).ok()), depth, self.0.config.max_stored)
     }
 
     fn volume(&self, location: &Location) -> Result<Arc<Volume>, BlockError> {

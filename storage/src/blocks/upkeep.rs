@@ -9,6 +9,7 @@ use super::error::BlockError;
 use super::format::{BLOCKS, HEADER, plain_path};
 use super::index::{DiskId, Location};
 use super::usage::SegmentUsage;
+use super::volume::Volume;
 use super::{BlockStore, Purpose, RedoRecords, Scan, ScanDepth};
 use bytes::Bytes;
 use hayloft_common::fragment;
@@ -223,13 +224,15 @@ impl BlockStore {
     /// Whether any disk holds anything that looks like blocks. Blocks its thread.
     pub fn holds_anything(&self) -> bool {
         let volumes = self.0.disks.read().volumes.clone();
-        volumes.values().any(|volume| {
-            let packed = volume.usage.lock().segments().values().any(|s| s.file_bytes > HEADER as u64);
-            packed
-                || (0..=u8::MAX).any(|first| {
-                    let files = volume.disk.list(&format!("{BLOCKS}/{first:02x}"));
-                    files.is_ok_and(|files| !files.is_empty())
-                })
-        })
+        volumes.values().any(|volume| has_blocks(volume))
     }
+}
+
+pub(super) fn has_blocks(volume: &Volume) -> bool {
+    let packed = volume.usage.lock().segments().values().any(|s| s.file_bytes > HEADER as u64);
+    packed
+        || (0..=u8::MAX).any(|first| {
+            let files = volume.disk.list(&format!("{BLOCKS}/{first:02x}"));
+            files.is_ok_and(|files| !files.is_empty())
+        })
 }

@@ -8,6 +8,7 @@ use super::disk_health::{Event, Health};
 use super::error::BlockError;
 use super::index::{BlockIndex, DiskId, Location};
 use super::marker::{self, MarkerFault};
+use super::upkeep::has_blocks;
 use super::volume::Volume;
 use super::{Absent, BlockStore, Inner, RedoRecords, StoredRedo, new_disk_id};
 use crate::limits::MAX_MISSED_CHECKS;
@@ -107,7 +108,7 @@ impl BlockStore {
                 continue;
             }
             if let Some(new) = self.0.reopen(&old) {
-                count(&new, index);
+                count(&new, index, new.id == old.id);
                 if new.id == old.id {
                     self.0.reopened.fetch_add(1, Ordering::Relaxed);
                 }
@@ -118,9 +119,9 @@ impl BlockStore {
             }
         }
         for Returned(new) in returned {
-            count(&new, index);
+            count(&new, index, self.is_absent(new.id));
             let mut disks = self.0.disks.write();
-            disks.absent.retain(|other| other.id != Some(new.id));
+            disks.absent.retain(|other| other.path != new.name);
             disks.volumes.insert(new.id, new);
             changed = true;
         }
@@ -128,13 +129,19 @@ impl BlockStore {
     }
 }
 
-/// Computes a disk's usage from the index, before the disk is put into use.
-fn count(volume: &Volume, index: &dyn BlockIndex) {
+/// Computes a disk's usage from the index, before the disk is put into use. An unexpected disk of whose blocks the index has none stays
+/// offline, because they would be taken for garbage. The next start indexes it.
+fn count(volume: &Volume, index: &dyn BlockIndex, is_expected: bool) {
+    let mut is_indexed = is_expected;
     index.for_each(&mut |_, location| {
         if location.disk == volume.id {
+            is_indexed = true;
             volume.usage.lock().add(&location);
         }
     });
+    if !is_indexed && has_blocks(volume) {
+        volume.event(Event::Unusable("its blocks are not indexed".into()));
+    }
     volume.refresh();
 }
 
@@ -156,7 +163,7 @@ impl Inner {
                 id
             }
             Ok(Some(id)) if !self.disks.read().volumes.contains_key(&id) => {
-                tracing::error!(disk = old.name, was = %old.id, now = %id, "another data disk of this node is mounted in place of a missing one; using it");
+                tracing::error!(disk = old.name, was = %old.id, now = %id, "another data disk of this node is mounted in place of a missing one");
                 id
             }
             Ok(None) if !old.read_only && same_file_system(old) => {
@@ -180,9 +187,8 @@ impl Inner {
 
     /// Opens a disk that was not there at the start, once its marker is.
     fn mounted(&self, absent: &Absent) -> Option<Arc<Volume>> {
-        let known = absent.id?;
         let id = marker::read(&*absent.disk, &self.identity).ok()??;
-        if id != known || self.disks.read().volumes.contains_key(&id) {
+        if absent.id.is_some_and(|known| known != id) || self.disks.read().volumes.contains_key(&id) {
             return None;
         }
         let volume = self.open_volume(absent.disk.clone(), id, absent.capacity, absent.read_only);

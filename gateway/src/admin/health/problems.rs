@@ -346,6 +346,11 @@ fn unwritable_disk(subject: &str, health: &str) -> Problem {
             "is not mounted, or was emptied",
             "Mount it: it returns without a restart. If it is lost, replace it.",
         )
+    } else if cause.contains("not indexed") {
+        (
+            "appeared after the node had rebuilt its metadata",
+            "Keep it mounted, and restart the node. Its data is intact.",
+        )
     } else if state == "hanging" {
         ("does not respond", "Check its cable and the kernel's log. It returns by itself when it responds.")
     } else if state.starts_with("read-only") {
@@ -422,6 +427,11 @@ mod tests {
             ),
             (format!("{failed}: 5 consecutive read errors"), "has failed", true),
             ("read-only until the node is restarted: a sync failed".into(), "is read-only", true),
+            (
+                format!("{failed}: its blocks are not indexed"),
+                "appeared after the node had rebuilt its metadata",
+                true,
+            ),
             ("read-only: configured".into(), "is configured as read-only", false),
             ("hanging: I/O requests are not completing".into(), "does not respond", false),
         ] {

@@ -4,6 +4,7 @@
 //! step, and asserts that the situation arose before it checks the outcome. Races between single messages of versioned writes are
 //! scripted in `gateway/tests/domain_version_races.rs`.
 
+mod block_index;
 mod downloads;
 mod nodes;
 mod references;

@@ -89,7 +89,8 @@ impl World {
         let running = storage.running.lock();
         let broken = |running: &Running| {
             running.node.rows.engine.is_poisoned()
-                || running.node.blocks.store.disks().iter().any(|disk| !disk.writable)
+                || running.node.blocks.store.disks().iter().filter(|disk| disk.writable).count()
+                    < storage.disks.len()
         };
         storage.restart || running.as_ref().is_some_and(broken)
     }

@@ -1,0 +1,69 @@
+//! Blocks that the index does not cover must not be taken for garbage.
+
+use super::{MINUTE, is_serving, scenario, wait_until};
+use crate::history::State;
+use crate::sim::clients::Site;
+use crate::sim::quiet::BLOCK;
+use hayloft_storage::meta::format::INDEX_KEY;
+use hayloft_storage::meta::{Batch, Direction, KeyRange, Space, Step};
+use tokio::time::sleep;
+
+/// Stores an object of several blocks, which then exist on node 0 only.
+async fn leave_last_copy(site: &Site) {
+    assert!(site.put("t", 0, "key", 4 * BLOCK as u64, 0).await);
+    sleep(MINUTE).await;
+    (1..3).for_each(|host| site.world.disk(host, 0).unplug());
+}
+
+async fn assert_survives(site: &Site) {
+    wait_until("the node serves", 10 * MINUTE, || is_serving(&site.world, 0)).await;
+    // Long enough for compaction and a block scan.
+    sleep(5 * MINUTE).await;
+    assert!(matches!(site.get("t", 0, "key", None).await, Ok(State::Present { .. })));
+}
+
+#[test]
+fn a_disk_that_was_away_while_the_index_was_rebuilt_keeps_its_blocks() {
+    scenario(
+        |_| {},
+        |site| async move {
+            let world = &site.world;
+            leave_last_copy(&site).await;
+            world.crash(0, true, 0);
+            world.metadata(0).wipe();
+            world.disk(0, 0).unplug();
+            world.start(0);
+            sleep(MINUTE).await;
+            world.disk(0, 0).plug_in();
+            sleep(5 * MINUTE).await;
+            let disks = world.node(0).unwrap().blocks.store.stats().await.unwrap();
+            assert!(disks[0].health.to_string().contains("not indexed"), "{disks:?}");
+            assert!(world.needs_restart(0));
+            world.crash(0, true, 0);
+            world.start(0);
+            assert_survives(&site).await;
+        },
+    );
+}
+
+#[test]
+fn a_start_completes_an_interrupted_rebuild() {
+    scenario(
+        |_| {},
+        |site| async move {
+            let world = &site.world;
+            leave_last_copy(&site).await;
+            let (engine, mut batch) = (world.node(0).unwrap().rows.engine.clone(), Batch::new());
+            batch.delete(Space::Node, INDEX_KEY);
+            let drop_first =
+                engine.scan(Space::BlockIndex, &KeyRange::all(), Direction::Forward, &mut |key, _| {
+                    batch.delete(Space::BlockIndex, key.to_vec());
+                    Step::Stop
+                });
+            drop_first.and_then(|()| engine.commit(batch, true)).unwrap();
+            world.crash(0, true, 0);
+            world.start(0);
+            assert_survives(&site).await;
+        },
+    );
+}
