@@ -90,7 +90,8 @@ function reportRemoval({ name, isInvitation, delivery }) {
  * @param {() => Promise<unknown>} changed
  */
 async function confirmRemoval(key, changed) {
-  const { name, isInvitation, needsRecoveryKey, risks } = await act("RemoveMachine", { name: key, dryRun: true });
+  const plan = await act("RemoveMachine", { name: key, dryRun: true });
+  const { name, isInvitation, needsRecoveryKey, risks, warning } = plan;
   const title = isInvitation ? `Cancel the invitation for ${name}` : `Remove ${name}`;
   if (needsRecoveryKey) {
     show(title, riskNotice(risks), recoveryKeyCommand("This change", `sudo hayloft remove ${shellWord(name)}`));
@@ -104,7 +105,7 @@ async function confirmRemoval(key, changed) {
   const question = isInvitation
     ? { text: "Its join command stops working.", action: "Cancel invitation", dismiss: "Keep it" }
     : {
-        text: h("div", { class: "stack" }, riskNotice(risks), h("p", {}, effect)),
+        text: h("div", { class: "stack" }, riskNotice(risks), warning && notice("warn", warning), h("p", {}, effect)),
         action: force ? "Remove anyway" : "Remove machine",
         confirm: name,
       };

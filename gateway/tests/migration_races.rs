@@ -5,6 +5,7 @@ use crate::migration_support::store::Stored;
 use crate::migration_support::{World, address};
 use bytes::Bytes;
 use futures::StreamExt as _;
+use hayloft_common::worker::Host as _;
 use hayloft_gateway::data::{Connector as _, Deletion, DomainError, Upload, VersionKind, VersionName};
 use hayloft_gateway::remote::migration::origin;
 use hayloft_gateway::remote::s3_client::S3Connector;
@@ -120,6 +121,7 @@ async fn a_fill_that_only_fails_backs_off() {
     let status = origin::status(&world.gateways[0], world.bucket.id()).await.unwrap();
     assert!(!status.filled && status.failures[0].contains("corrupt"), "{status:?}");
     assert!((4..12).contains(&world.old.state.lock().downloads));
+    assert!(world.gateways[0].workers().get("migration").unwrap().report.status().failed_retries >= 4);
 }
 
 #[tokio::test(start_paused = true)]

@@ -299,3 +299,21 @@ def test_machines_are_invited_only_after_a_conversion(own_cluster: Cluster, tmp_
     refused(hayloft("invite", "lyon", env=env), "--finish")
     assert "conversion to a roster is not finished" in text(hayloft("status", env=env))
     assert "Not converted: the gateway" in text(hayloft("machines", env=env))
+
+
+def test_a_gateway_waits_for_its_own_node_before_it_follows_a_forced_layout(paris: Machine, new: NewMachine) -> None:
+    lyon, nice = add(paris, new("lyon"), "--gateway"), add(paris, new("nice"))
+    settle(paris, 3)
+    for machine in (paris, lyon, nice):
+        machine.stop()
+    text(hayloft("storage", "--config", paris.config("storage"), "force-new-cluster", "--yes"))
+    paris.start()
+    wait_for(lambda: paris.run("health").returncode == 0)
+    refused(paris.run("remove", "nice"), "writes that this cluster lacks")
+
+    lyon.launch()
+    lyon.stop("storage")
+    wait_for(lambda: lyon.run("status").returncode == 0 and lyon.nodes_up() == 1)
+    nice.start()
+    lyon.start()
+    wait_for(lambda: "was forced into a cluster of its own" in lyon.run("status").stdout)

@@ -26,6 +26,8 @@ pub struct Status {
     pub notes: Vec<String>,
     pub errors: u64,
     pub errors_in_a_row: u32,
+    /// The consecutive failures of work that the worker retries by itself, without failing its step.
+    pub failed_retries: u32,
     /// The last error and when, by the daemon's monotonic clock.
     pub last_error: Option<(String, Duration)>,
     pub busy: bool,
@@ -79,6 +81,10 @@ impl Report {
         let mut status = self.0.lock();
         status.errors += 1;
         status.last_error = Some((error.to_string(), now));
+    }
+
+    pub fn failed_retries(&self, count: u32) {
+        self.0.lock().failed_retries = count;
     }
 
     pub fn status(&self) -> Status {

@@ -295,6 +295,9 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
         });
     }
     if !plan.is_invitation && !plan.keys.is_empty() {
+        if let Some(warning) = &plan.warning {
+            eprintln!("Warning about {name}: {}", shown(warning));
+        }
         confirm(options.yes, &format!("cut {name} off from the cluster for good"))?;
     }
     let roster = if plan.needs_recovery_key {

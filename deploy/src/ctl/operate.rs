@@ -295,7 +295,10 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
             let (json, answers) = post::<Vec<Worker>>(client, Endpoint::ListWorkers, on, &request).await?;
             let named = workers_by_host(&json)?.into_iter().filter(|(_, worker)| worker.name == *name);
             let text: String = named.map(|(host, worker)| details(&host, &worker)).collect();
-            anyhow::ensure!(!text.is_empty(), "no node has a worker `{name}`: see `hayloft worker list`");
+            anyhow::ensure!(
+                !text.is_empty(),
+                "no node that was asked has a worker `{name}`: see `hayloft worker list`"
+            );
             Ok(report(json, text, &answers))
         }
         WorkerCommand::Get { variable, on } => {
@@ -473,7 +476,7 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
     let doubt = if silent.is_empty() {
         String::new()
     } else {
-        format!(", although nodes that did not answer may have the blocks ({})", list(silent))
+        format!(", although nodes that are down or split off may have the blocks ({})", list(silent))
     };
     Ok(format!(
         "delete every object that needs one of {} blocks ({}), or acknowledge its loss if a lock or snapshot keeps it{doubt}",

@@ -191,7 +191,12 @@ pub(super) async fn run(client: &Client, command: &OriginCommand) -> anyhow::Res
         OriginCommand::Remove { bucket, force, yes } => {
             let (_, info) = find_exact_bucket(client, bucket).await?;
             let bucket = info.global_aliases.first().unwrap_or(bucket);
-            confirm(*yes, &format!("stop using the store from which {bucket} is migrated"))?;
+            let loss = if *force {
+                " without a verification, so that objects which are not copied yet disappear from the bucket"
+            } else {
+                ""
+            };
+            confirm(*yes, &format!("stop using the store from which {bucket} is migrated{loss}"))?;
             let body = RemoveBucketOrigin { bucket_id: info.id, incomplete: *force };
             let json = client.without_timeout().post(Endpoint::RemoveBucketOrigin, &[], &body).await?;
             // A gateway of release 0.2 answers `null`.

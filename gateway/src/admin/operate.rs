@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(30);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A snapshot copies the whole metadata.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_mins(30);
 
@@ -135,6 +136,10 @@ impl Admin {
             RepairType::Scrub(ScrubCommand::Resume) => wire::Repair::ScrubResume,
             RepairType::Scrub(ScrubCommand::Cancel) => wire::Repair::ScrubCancel,
         };
+        // A node that has just restarted would otherwise miss the repair, and go on missing this gateway's writes.
+        let (pool, mut absent) = (self.membership.cluster().pool(), self.nodes(call)?);
+        absent.retain(|node| !pool.peer_stats(*node).connected);
+        futures::future::join_all(absent.chunks(1).map(|node| pool.reach(node, RECONNECT_TIMEOUT))).await;
         self.ask(call, wire::LaunchRepair { repair }, DEADLINE, |()| ()).await
     }
 

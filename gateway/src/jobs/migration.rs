@@ -13,7 +13,7 @@ use crate::jobs::buckets::{self, JobError, Work};
 use crate::remote::migration::origin;
 use crate::remote::migration::progress::{self, Progress};
 use futures::stream::{self, StreamExt as _};
-use hayloft_common::env::Env;
+use hayloft_common::env::{BackOff, Env};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::limits::MAX_LIST_PAGE;
@@ -29,8 +29,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest pause between two rounds. Otherwise it is as long as the last round took.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
-/// The pause doubles up to this while rounds only fail, since each lists the whole origin.
-const MAX_BACKOFF: Duration = Duration::from_mins(10);
+/// The pauses while rounds only fail, since each lists the whole origin.
+const RETRY: BackOff = BackOff { first: Duration::from_secs(5), longest: Duration::from_mins(10) };
 /// Objects that a gateway fetches at once. Each reserves upload memory, so that clients have priority when it is scarce.
 const CONCURRENT_FETCHES: usize = 32;
 /// The limit on failures listed in the progress.
@@ -40,7 +40,7 @@ const NAMED_FAILURES: usize = 20;
 struct Backoff {
     /// Any change to these ends the backoff: it may be the operator's fix.
     settings: Vec<Option<Vec<u8>>>,
-    pause: Duration,
+    failures: u32,
     until: Duration,
 }
 
@@ -78,9 +78,16 @@ impl Worker<Gateway> for Migration {
 
     /// One round for each bucket.
     async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, JobError> {
-        let began = gateway.env().now();
-        let visit = |row: SettingsRow| self.visit(gateway, report, row.bucket);
-        Ok(Next::After(match buckets::for_each(gateway, report, setting::Origin::NUMBER, visit).await? {
+        let (began, visited) = (gateway.env().now(), Mutex::new(Vec::new()));
+        let visit = |row: SettingsRow| {
+            visited.lock().push(row.bucket);
+            self.visit(gateway, report, row.bucket)
+        };
+        let work = buckets::for_each(gateway, report, setting::Origin::NUMBER, visit).await;
+        let mut backoffs = self.backoffs.lock();
+        backoffs.retain(|id, _| visited.lock().contains(id));
+        report.failed_retries(backoffs.values().map(|backoff| backoff.failures).max().unwrap_or(0));
+        Ok(Next::After(match work? {
             Work::Pending => gateway.env().now().saturating_sub(began).clamp(MIN_PAUSE, POLL_INTERVAL),
             Work::Done => POLL_INTERVAL,
         }))
@@ -123,9 +130,11 @@ impl Migration {
             Outcome::Done => Ok(Work::Done),
             Outcome::Continues => Ok(Work::Pending),
             Outcome::Stuck => {
-                let pause = backoff.map_or(POLL_INTERVAL / 2, |last| (last.pause * 2).min(MAX_BACKOFF));
-                let until = env.now() + pause;
-                self.backoffs.lock().insert(id, Backoff { settings: relevant(&settings.row), pause, until });
+                let failures = backoff.map_or(1, |last| last.failures.saturating_add(1));
+                let until = env.now() + RETRY.wait(failures);
+                self.backoffs
+                    .lock()
+                    .insert(id, Backoff { settings: relevant(&settings.row), failures, until });
                 Ok(Work::Done)
             }
         }
@@ -312,7 +321,8 @@ impl Round<'_> {
     }
 
     fn fail(&self, what: &str, error: &DomainError) {
-        self.report.error(self.env.now(), &format!("bucket {}: {error}", self.bucket.id()));
+        let name = self.bucket.row.names().into_iter().next().unwrap_or_else(|| self.bucket.name.clone());
+        self.report.error(self.env.now(), &format!("bucket {name}: {error}"));
         let state = &mut *self.state.lock();
         state.unfinished += 1;
         state.progress.idle_with = None;

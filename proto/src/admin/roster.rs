@@ -200,6 +200,9 @@ pub struct RemovedMachine {
     pub needs_recovery_key: bool,
     /// What cutting the machine off now would break, each with what to do instead.
     pub risks: Vec<String>,
+    /// A possible loss that an earlier command has confirmed, so that it needs no `force`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
     /// The state before the removal.
     #[serde(default)]
     pub encryption: EncryptionState,

@@ -1,5 +1,6 @@
 //! Whether a member follows a forced layout (`common/docs/data-safety.md`, "Forced layouts").
 
+use crate::roster::MemberRole;
 use crate::transport::pool::Pool;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Partition, read_quorum};
@@ -25,4 +26,14 @@ pub(crate) fn is_contested(
     };
     local_node.is_some_and(|node| layout.has_role(node) && remains(&node))
         || (0..layout.current.partitions()).any(has_quorum)
+}
+
+/// The storage node that the roster lists on this gateway's machine.
+pub(crate) fn node_of_own_machine(pool: &Pool) -> Option<NodeId> {
+    let roster = pool.trust().roster()?;
+    let own = roster.member(pool.local_id()).filter(|own| own.role == MemberRole::Gateway)?;
+    roster
+        .members()
+        .find(|member| member.role == MemberRole::Storage && member.name == own.name)
+        .map(|member| member.id)
 }

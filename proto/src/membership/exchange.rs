@@ -12,12 +12,14 @@ use crate::message::{
 use crate::transport::body::Body;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{Progress, is_forced_since};
+use hayloft_common::layout::{ActiveLayout, Progress, is_forced_since};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The timeout of one exchange.
 const DEADLINE: Duration = Duration::from_secs(5);
+/// How long a gateway waits for the node on its machine to start, before it follows a forced layout that leaves that node out.
+const OWN_NODE_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl Membership {
     /// Answers a peer's exchange.
@@ -105,14 +107,24 @@ impl Membership {
             && reply.notices.roster == self.cluster.pool().trust().digest()
     }
 
-    /// Whether a member that has just started should first hear from nodes that have not followed the forced layout of `epoch`.
-    fn awaits_earlier_layout(&self, epoch: u64) -> bool {
+    /// Whether a member that has just started should first hear from nodes that may not have followed `layout`, because it was forced.
+    fn awaits_earlier_layout(&self, layout: &ActiveLayout) -> bool {
+        if !self.cluster.layout().is_empty() {
+            return false;
+        }
+        let (pool, progress) = (self.cluster.pool(), self.progress());
+        let uptime = self.cluster.env().now().saturating_sub(self.started);
         let is_left_behind = |(node, progress): (&NodeId, &Progress)| {
-            is_forced_since(progress.epoch, epoch) && forced_layout::may_be_up(self.cluster.pool(), *node)
+            is_forced_since(progress.epoch, layout.epoch) && forced_layout::may_be_up(pool, *node)
         };
-        self.cluster.layout().is_empty()
-            && self.cluster.env().now().saturating_sub(self.started) < 2 * DEADLINE
-            && self.progress().iter().any(is_left_behind)
+        // A forced node forgets the progress of the others when it restarts.
+        let may_be_left_behind = |node: NodeId| {
+            !layout.has_role(node)
+                && is_forced_since(progress.get(&node).map_or(1, |known| known.epoch), layout.epoch)
+        };
+        uptime < 2 * DEADLINE && progress.iter().any(is_left_behind)
+            || uptime < OWN_NODE_TIMEOUT
+                && forced_layout::node_of_own_machine(pool).is_some_and(may_be_left_behind)
     }
 
     async fn exchange_once(&self, id: NodeId) -> bool {
@@ -167,7 +179,7 @@ impl Membership {
             self.merge_staged(staged);
         }
         if let Some(layout) = reply.layout {
-            if !self.awaits_earlier_layout(layout.epoch) {
+            if !self.awaits_earlier_layout(&layout) {
                 self.cluster.learn(layout).await;
             }
         } else if reply.epoch < self.cluster.layout().epoch {

@@ -56,7 +56,7 @@ impl WorkerInfo {
             name: slot.name.into(),
             state,
             errors: status.errors,
-            errors_in_a_row: status.errors_in_a_row,
+            errors_in_a_row: status.errors_in_a_row.max(status.failed_retries),
             last_error: status.last_error.map(|(text, at)| (text, now.saturating_sub(at).as_secs())),
             progress: status.progress,
             eta_secs,

@@ -12,7 +12,7 @@ mod tests;
 use super::health::{Monitor, assess, feed_problems, unrecovered};
 use crate::data::{DomainError, Gateway, LEASE_RENEWAL, LEASE_TTL, Shard};
 use crate::jobs::delivery::WebhookClient;
-use hayloft_common::env::Env;
+use hayloft_common::env::{BackOff, Env};
 use hayloft_common::schema::setting::number::ALERTS;
 use hayloft_common::schema::setting::{Destination, Targets, Webhook};
 use hayloft_common::worker::{Next, Report, Worker};
@@ -36,9 +36,8 @@ const REPORT_MAX_AGE: Duration = Duration::from_secs(6);
 const REFRESH_INTERVAL: Duration = Duration::from_mins(1);
 /// The longest that reading and writing the record may delay an alert.
 const STORE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause after a failed delivery doubles between these.
-const MIN_RETRY: Duration = Duration::from_secs(5);
-const MAX_RETRY: Duration = Duration::from_mins(2);
+/// The pauses after failed deliveries.
+const RETRY: BackOff = BackOff { first: Duration::from_secs(5), longest: Duration::from_mins(2) };
 
 pub struct Alerts {
     env: Env,
@@ -55,7 +54,7 @@ pub struct Alerts {
 #[derive(Clone, Copy)]
 struct Retry {
     at: Duration,
-    pause: Duration,
+    failures: u32,
 }
 
 fn receivers(targets: Targets) -> BTreeMap<String, Webhook> {
@@ -134,6 +133,12 @@ impl Alerts {
         self.receivers().keys().all(|name| self.is_paused(name))
     }
 
+    /// A delivery that is no longer retried does not count.
+    fn failed_retries(&self) -> u32 {
+        let is_current = |retry: &&Retry| self.env.now() < retry.at + RETRY.longest;
+        self.retries.lock().values().filter(is_current).map(|retry| retry.failures).max().unwrap_or(0)
+    }
+
     fn is_paused(&self, target: &str) -> bool {
         self.retries.lock().get(target).is_some_and(|retry| self.env.now() < retry.at)
     }
@@ -154,6 +159,7 @@ impl Alerts {
                 refresh_at = self.env.now() + REFRESH_INTERVAL;
             }
             if is_over {
+                report.failed_retries(0);
                 return self.retries.lock().clear();
             }
             let due = self.due(&tracker);
@@ -164,6 +170,7 @@ impl Alerts {
                     tracker.delivered(name, alert);
                 }
             }
+            report.failed_retries(self.failed_retries());
             if !due.is_empty() {
                 self.synchronize(&mut tracker).await;
             }
@@ -244,8 +251,8 @@ impl Alerts {
         tracing::warn!(receiver = name, %error, "cannot send a health alert; will retry");
         report.error(self.env.now(), &format!("target {name}: {error}"));
         let mut retries = self.retries.lock();
-        let pause = retries.get(name).map_or(MIN_RETRY, |retry| (retry.pause * 2).min(MAX_RETRY));
-        retries.insert(name.to_owned(), Retry { at: self.env.now() + pause, pause });
+        let failures = retries.get(name).map_or(1, |retry| retry.failures.saturating_add(1));
+        retries.insert(name.to_owned(), Retry { at: self.env.now() + RETRY.wait(failures), failures });
         false
     }
 }

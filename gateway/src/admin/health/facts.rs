@@ -183,6 +183,22 @@ impl Facts {
         !self.nodes.values().any(|node| node.connected) && errors.any(|error| error.contains(&refusal))
     }
 
+    /// Whether all nodes of this gateway's forced layout have gone back to the earlier one.
+    pub(super) fn is_force_undone(&self) -> bool {
+        let has_gone_back = |id| self.nodes.get(id).is_some_and(|node| node.split == Some(Split::Abandoned));
+        self.layout.current.roles.keys().all(has_gone_back)
+    }
+
+    /// What giving up a node may lose if it has not been seen to follow a forced layout.
+    pub fn abandoned_writes(&self, id: NodeId) -> Option<&'static str> {
+        let node =
+            self.nodes.get(&id).filter(|node| !(node.connected || node.removed || node.bridge_only))?;
+        let last_epoch = node.report.as_ref().map_or(1, |report| report.status.epoch);
+        (!self.layout.has_role(id) && is_forced_since(last_epoch, self.layout.epoch)).then_some(
+            "If `force-new-cluster` left it behind, it may have writes that this cluster lacks, and giving it up loses them.",
+        )
+    }
+
     /// Whether several zones are down and only one is left. A failure of that site's own connection is then the likelier cause.
     pub(super) fn is_site_cut_off(&self) -> bool {
         let zones = |is_down: bool| {

@@ -226,6 +226,12 @@ fn split(facts: &Facts, name: &str, side: Split) -> Problem {
                  nodes but the forced one, and restart the gateways."
             },
         ),
+        Split::Abandoned if facts.is_force_undone() => (
+            format!(
+                "This gateway follows a forced layout that was undone, so it cannot use storage node {name}."
+            ),
+            "Restart this gateway. Change nothing on the node.",
+        ),
         Split::Abandoned => (
             format!(
                 "Storage node {name} refuses this cluster's forced layout, and keeps the data from before."

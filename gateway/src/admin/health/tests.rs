@@ -406,6 +406,14 @@ fn a_forced_cluster_is_degraded_while_an_abandoned_node_is_up() {
     let health = assess(&facts);
     assert_eq!(health.status, HealthStatus::Degraded);
     assert!(health.problems[0].contains("refuses this cluster's forced layout"), "{health:?}");
+    let forced = node(&mut facts, 0);
+    (forced.connected, forced.split) = (false, Some(Split::Abandoned));
+    let health = assess(&facts);
+    assert_eq!(
+        health.advice.iter().filter(|text| text.starts_with("Restart this gateway")).count(),
+        2,
+        "{health:?}"
+    );
 }
 
 #[test]

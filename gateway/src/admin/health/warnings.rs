@@ -100,7 +100,11 @@ fn down_without_role(facts: &Facts, id: NodeId, cause: &str) -> String {
     } else {
         ("node forget", "")
     };
-    format!("{what}{cause}. If it is gone for good, run `hayloft {command} {}{flag}`.", facts.argument(id))
+    let loss = facts.abandoned_writes(id).map(|loss| format!(" {loss}")).unwrap_or_default();
+    format!(
+        "{what}{cause}.{loss} If it is gone for good, run `hayloft {command} {}{flag}`.",
+        facts.argument(id)
+    )
 }
 
 fn conversion_warning(facts: &Facts) -> String {

@@ -66,6 +66,7 @@ impl Admin {
                 || keys.iter().any(|key| !is_enrolled || is_or_invites_gateway(&roster, *key)),
             keys,
             risks,
+            warning: node.and_then(|node| facts.abandoned_writes(node)).map(str::to_owned),
             encryption: encryption_state(&facts),
             new_generation: None,
             delivery: RosterDelivery::default(),

@@ -234,7 +234,7 @@ impl Pool {
     }
 
     /// Reconnects to `nodes` at once, skipping the back-off. Returns whether any is connected within `timeout`.
-    pub(crate) async fn reach(&self, nodes: &[NodeId], timeout: Duration) -> bool {
+    pub async fn reach(&self, nodes: &[NodeId], timeout: Duration) -> bool {
         let peers: Vec<Arc<Peer>> = nodes.iter().filter_map(|node| self.peer(*node)).collect();
         if peers.is_empty() {
             return false;

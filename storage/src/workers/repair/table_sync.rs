@@ -60,6 +60,8 @@ struct Peer {
     /// By the node's monotonic clock.
     due: Duration,
     failures: u32,
+    /// A comparison was requested after the running round began, so another follows it.
+    is_requested: bool,
     round: Option<Round>,
 }
 
@@ -91,6 +93,7 @@ impl Peers {
             if moved || !connected {
                 peer.round = None;
             }
+            peer.is_requested = peer.round.is_some() && (peer.is_requested || all);
             if moved || back || all {
                 peer.due = now;
                 peer.failures = 0;
@@ -121,7 +124,7 @@ impl Peers {
             }
             Ok(round) if !round.failed => {
                 (peer.failures, peer.is_compared) = (0, true);
-                peer.due = now + interval;
+                peer.due = if peer.is_requested { now } else { now + interval };
             }
             _ => {
                 peer.due = now + (RETRY * (1 << peer.failures.min(16))).min(interval);
@@ -323,6 +326,11 @@ mod tests {
         peers.put_back(node(1), secs(8), Ok(round(0)), INTERVAL);
         peers.look(secs(9), 2, &up, true);
         assert_eq!(chosen(&mut peers, secs(9)), [node(1)], "asked for");
+        peers.put_back(node(1), secs(10), Ok(round(1)), INTERVAL);
+        peers.look(secs(11), 2, &up, true);
+        assert_eq!(chosen(&mut peers, secs(11)), [node(1)]);
+        peers.put_back(node(1), secs(12), Ok(round(0)), INTERVAL);
+        assert_eq!(chosen(&mut peers, secs(12)), [node(1)], "asked for during a round");
     }
 
     #[test]

@@ -103,9 +103,9 @@ impl Worker<Background> for Verify {
             disks::queue(node, &mut found).await?;
             None
         };
-        report.progress(cursor.at as u64, cursor.partitions.len() as u64 + 1);
-        report.count(found.rows, 0);
         let is_last = next.is_none();
+        report.progress(cursor.at as u64 + u64::from(is_last), cursor.partitions.len() as u64 + 1);
+        report.count(found.rows, 0);
         background.verification.add(cursor.round, found, next);
         if is_last {
             // Health reports the problems until a verification passes, also after a restart.
