@@ -139,6 +139,13 @@ async fn force_new_cluster(config: &StorageConfig, env: &Env, yes: bool) -> anyh
              a majority of the nodes instead if you can."
         );
     }
+    if forced.erased > 0 {
+        println!(
+            "This node has lost the metadata of {} partitions, and ERASES its blocks of them. They may be the last copies, even if the \
+             other nodes return. Restore its metadata, or copy its disks first.",
+            forced.erased
+        );
+    }
     println!("Afterwards, `hayloft verify` names the objects that have lost blocks.");
     let Some(version) = version else {
         anyhow::bail!(

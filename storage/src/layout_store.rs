@@ -66,6 +66,8 @@ pub struct ForcedLoss {
     /// The other nodes of the layout, with their zones.
     pub others: Vec<(NodeId, String)>,
     pub loss: Loss,
+    /// The partitions whose rows this node has lost. Their blocks have no references, so it would erase them.
+    pub erased: usize,
 }
 
 /// Why a node can't go on alone.
@@ -303,6 +305,7 @@ impl LayoutStore {
         ForcedLoss {
             others: others.map(|(id, role)| (*id, role.zone.clone())).collect(),
             loss: Loss::of(layout.read_layout(), remains),
+            erased: self.lost().len(),
         }
     }
 

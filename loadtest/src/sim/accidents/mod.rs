@@ -213,7 +213,9 @@ impl Scene<'_> {
             Accident::FollowAdvice => drop(operator.follow_advice().await),
             Accident::ForceNewCluster(host) => {
                 operator.confirmed.is_forced = true;
-                force_new_cluster(world, host).await?;
+                if force_new_cluster(world, host).await?.erased > 0 {
+                    operator.confirmed.nodes.insert(host);
+                }
             }
         }
         Ok(())

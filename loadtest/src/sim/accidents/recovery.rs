@@ -15,7 +15,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::layout::ActiveLayout;
 use hayloft_proto::admin::{BlockError, ClusterHealth, ClusterStatus, Endpoint, PerNode, RepairType};
-use hayloft_storage::layout_store::LayoutStore;
+use hayloft_storage::layout_store::{ForcedLoss, LayoutStore};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -212,16 +212,17 @@ impl<'a> Operator<'a> {
 }
 
 /// Stops a node, runs `force-new-cluster` on it, and starts it.
-pub(super) async fn force_new_cluster(world: &World, host: HostId) -> anyhow::Result<()> {
+pub(super) async fn force_new_cluster(world: &World, host: HostId) -> anyhow::Result<ForcedLoss> {
     world.stop(host).await;
     let empty = ActiveLayout::empty(PARAMETERS, world.knobs.partition_bits);
     let engine = Arc::new(world.metadata(host).open()?);
     let store = LayoutStore::open(world.tester.clone(), engine, world.id(host), empty)?;
+    let named = store.forced_loss().await;
     // The command refuses a node that has left the layout.
     if let Err(error) = store.go_on_alone(world.bug.map(Bug::planted).unwrap_or_default()).await {
         world.log.event(FAULT, format!("force-new-cluster: {error}"));
     }
     world.metadata(host).crash(0);
     world.start(host);
-    Ok(())
+    Ok(named)
 }

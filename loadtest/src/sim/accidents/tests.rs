@@ -339,3 +339,16 @@ fn a_block_is_purged_only_when_no_former_replica_offers_it() {
         purge.run(&site, 0).await.unwrap();
     });
 }
+
+#[test]
+fn forcing_a_node_that_is_refilling_names_the_erasure_of_its_blocks() {
+    with_objects(None, |site| async move {
+        let world = &site.world;
+        world.crash(0, true, 0);
+        world.metadata(0).wipe();
+        restart(world, 0).await;
+        let named = super::force_new_cluster(world, 0).await.unwrap();
+        assert_eq!(named.erased, named.loss.partitions);
+        assert_eq!(super::force_new_cluster(world, 1).await.unwrap().erased, 0);
+    });
+}

@@ -9,6 +9,7 @@ mod downloads;
 mod nodes;
 mod references;
 mod simulator;
+mod versions;
 
 use super::clients::Site;
 use super::knobs::Knobs;

@@ -15,10 +15,13 @@ use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectState, ObjectVersion, 
 use hayloft_common::stamp::HybridClock;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
 use hayloft_proto::quorum::cas::{Operation, StepOutcome};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Requests in flight at once.
+/// Objects decided at once.
 const PARALLEL: usize = 16;
+/// After this many conflicts an object waits for the next pass, so that it cannot stall the collection of others.
+const MAX_ATTEMPTS: usize = 4;
 
 fn other(error: impl std::fmt::Display) -> WorkerError {
     WorkerError::Other(error.to_string())
@@ -31,18 +34,34 @@ pub(super) async fn fates(
 ) -> Result<(Vec<Fate>, Option<WorkerError>), WorkerError> {
     let plain: Vec<Subject> = subjects.iter().filter(|s| kept_key(s).is_none()).cloned().collect();
     let (plain, mut failed) = superseded(node, &plain).await?;
-    let kept = subjects.iter().filter_map(|subject| Some((subject, kept_key(subject)?)));
-    let kept = kept.map(|(subject, key)| fate(node, subject, key)).collect::<Vec<_>>();
-    let kept: Vec<_> = stream::iter(kept).buffered(PARALLEL).collect().await;
-    let (mut plain, mut kept) = (plain.into_iter(), kept.into_iter());
-    let mut next = |subject: &Subject| match kept_key(subject) {
-        None => plain.next().unwrap_or(Fate::Unknown),
-        Some(_) => kept.next().unwrap_or(Ok(Fate::Unknown)).unwrap_or_else(|error| {
-            failed = Some(error);
-            Fate::Unknown
-        }),
-    };
-    Ok((subjects.iter().map(&mut next).collect(), failed))
+    let mut plain = plain.into_iter();
+    let mut fates = vec![Fate::Unknown; subjects.len()];
+    let mut objects: BTreeMap<(Vec<u8>, String), Vec<usize>> = BTreeMap::new();
+    for (index, subject) in subjects.iter().enumerate() {
+        match kept_key(subject) {
+            Some(key) => objects.entry((subject.owner.partition_key(), key.into())).or_default().push(index),
+            None => fates[index] = plain.next().unwrap_or(Fate::Unknown),
+        }
+    }
+    // The versions of one object take turns, because concurrent writes of its row would only preempt each other.
+    let objects = objects.into_iter().map(|((_, key), indexes)| async move {
+        let mut decided = Vec::new();
+        for index in indexes {
+            match fate(node, &subjects[index], &key).await {
+                Ok(fate) => decided.push((index, fate)),
+                Err(error) => return (decided, Some(error)),
+            }
+        }
+        (decided, None)
+    });
+    let mut objects = stream::iter(objects.collect::<Vec<_>>()).buffer_unordered(PARALLEL);
+    while let Some((decided, error)) = objects.next().await {
+        for (index, fate) in decided {
+            fates[index] = fate;
+        }
+        failed = error.or(failed);
+    }
+    Ok((fates, failed))
 }
 
 /// The object key, if the subject is a retained version.
@@ -60,11 +79,9 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
     let clock = HybridClock::new(node.env.clone());
     let mut operation = Operation::new(&node.control.cluster, &clock, head.clone(), Wanted::Anything, None);
     let mut found = operation.prepare().await.map_err(other)?;
-    loop {
+    for _ in 0..MAX_ATTEMPTS {
         if found != StepOutcome::Row {
-            return Err(other(
-                "cannot garbage collect a version yet: its object is being written concurrently",
-            ));
+            break;
         }
         let kept = read_and_write_back(node, TableId::Object, &head.partition_key, &sort_key).await?;
         let kept: Option<ObjectRow> = kept.map(|row| codec::decode(&row)).transpose().map_err(other)?;
@@ -105,4 +122,5 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
             }
         };
     }
+    Err(other("cannot garbage collect a version yet: its object is being written concurrently"))
 }

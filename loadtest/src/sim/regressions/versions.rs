@@ -1,0 +1,47 @@
+//! Garbage collection of versions.
+
+use super::{MINUTE, SECOND, scenario};
+use crate::sim::clients::BUCKET;
+use crate::sim::inspect;
+use crate::sim::knobs::Knobs;
+use crate::sim::quiet::put;
+use hayloft_gateway::data::Deletion;
+use hayloft_storage::workers::gc::drop_versions;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Each decision is a conditional write of the same row, and all replicas make them at once.
+#[test]
+fn many_deleted_versions_of_one_key_are_collected() {
+    let change = |knobs: &mut Knobs| (knobs.versions, knobs.workers.takeover_delay) = (true, SECOND);
+    scenario(change, |site| async move {
+        let world = &site.world;
+        let pause_collection = |is_paused| {
+            for host in world.storage_hosts() {
+                world.background(host).unwrap().workers.get(drop_versions::NAME).unwrap().pause(is_paused);
+            }
+        };
+        let gateway = world.front(0).unwrap().gateway;
+        let bucket = gateway.control.resolve(BUCKET).await.unwrap();
+        pause_collection(true);
+        for len in 5_000..5_032 {
+            let version = Some(put(&site, 0, "key", len, None, Duration::ZERO).await.unwrap().version);
+            let deletion = Deletion { key: "key".into(), version, condition: None, bypass: false };
+            gateway.objects.remove(&bucket, deletion).await.unwrap();
+        }
+        sleep(MINUTE).await;
+        let copies = async || {
+            inspect::cluster(world, false)
+                .await
+                .unwrap()
+                .nodes
+                .iter()
+                .map(|node| node.copies.len())
+                .sum::<usize>()
+        };
+        assert_eq!(copies().await, 3 * 32);
+        pause_collection(false);
+        sleep(10 * MINUTE).await;
+        assert_eq!(copies().await, 0);
+    });
+}
