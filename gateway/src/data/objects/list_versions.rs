@@ -17,6 +17,7 @@ use crate::data::rows::read::Reading;
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::{ObjectRow, ObjectVersion, Slot, index_partition_key, sort_key};
+use hayloft_common::stamp::Stamp;
 use std::collections::VecDeque;
 
 /// The number of rows per range read, which the shards divide among them.
@@ -75,9 +76,9 @@ fn in_order(rows: Vec<ObjectRow>, is_whole: bool) -> Vec<VersionEntry> {
     let object = rows.iter().find(|row| row.is_current());
     let current = object.and_then(ObjectRow::live).map(|version| version.id);
     // A row newer than the current object belongs to an attempt that has not taken effect.
-    let newest = object.map(|row| current.and_then(VersionId::born_micros).unwrap_or(row.stamp.micros));
-    let has_been =
-        |version: &ObjectVersion| newest.is_none_or(|newest| version.id.born_micros() <= Some(newest));
+    let newest = object
+        .map(|row| current.and_then(VersionId::born).unwrap_or(Stamp { writer: u64::MAX, ..row.stamp }));
+    let has_been = |version: &ObjectVersion| newest.is_none_or(|newest| version.id.born() <= Some(newest));
     let mut entries: Vec<VersionEntry> = rows
         .iter()
         .filter(|row| !row.is_kept_apart())
@@ -221,5 +222,37 @@ fn not_seen(entries: Vec<VersionEntry>, behind: Option<VersionName>) -> Vec<Vers
             Some(at) => entries.into_iter().skip(at + 1).collect(),
             None => entries,
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::id::BucketId;
+    use hayloft_common::schema::{ObjectState, VersionExtension};
+
+    fn object(micros: u64, writer: u64) -> ObjectRow {
+        let stamp = Stamp { micros, writer: writer << 32 };
+        let version = ObjectVersion {
+            id: VersionId::kept(stamp),
+            modified_ms: 0,
+            size: 0,
+            etag: "etag".into(),
+            checksum: None,
+            detail: None,
+            extension: VersionExtension::default(),
+        };
+        ObjectRow::current(BucketId::default(), 0, "key".into(), stamp, ObjectState::Live(version.into()))
+    }
+
+    /// The next page resumes below the last entry, so an entry that is out of order repeats those before it.
+    #[test]
+    fn a_listing_descends_from_the_current_version_even_within_one_microsecond() {
+        let all = [(9, 1), (8, 3), (8, 2), (8, 1), (7, 9)].map(|(micros, writer)| object(micros, writer));
+        for (index, current) in all.iter().enumerate() {
+            let rows = std::iter::once(current.clone()).chain(all.iter().filter_map(ObjectRow::kept));
+            let listed: Vec<Stamp> = in_order(rows.collect(), true).iter().map(|entry| entry.stamp).collect();
+            assert_eq!(listed, all[index..].iter().map(|row| row.stamp).collect::<Vec<_>>());
+        }
     }
 }
