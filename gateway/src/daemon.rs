@@ -107,9 +107,8 @@ pub fn start(parts: Parts) -> Core {
     membership.start();
     // Writes are ordered by the local clock, because the cluster's time can step.
     let order = HybridClock::new(env.clone());
-    let (late, polls) = (domain.block_ram_buffer_max / 12, domain.k2v.max_polls);
     env.spawn("usage report", hayloft_proto::membership::usage_report::run(cluster.clone()));
-    let store = Arc::new(ClusterStore::with_limits(cluster.clone(), domain.block_relay, late, polls));
+    let store = Arc::new(ClusterStore::new(cluster.clone(), &domain));
     let env = with_cluster_time(env, membership.clone());
     let (planted, traffic) = (domain.planted, Arc::<Traffic>::default());
     let reachable = Arc::new(ReachableStore::new(cluster.clone(), store.clone()));

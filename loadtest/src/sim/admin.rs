@@ -43,7 +43,7 @@ impl AdminFailure {
 pub(super) fn gateway_on_cluster_time(world: &World, front: &Front) -> (Env, Arc<Gateway>) {
     let env = with_cluster_time(front.env.clone(), front.membership.clone());
     let domain = DomainConfig { planted: PlantedBugs::default(), ..world.knobs.domain.clone() };
-    let store = Arc::new(ClusterStore::new(front.membership.cluster().clone(), domain.block_relay));
+    let store = Arc::new(ClusterStore::new(front.membership.cluster().clone(), &domain));
     (env.clone(), Gateway::new(env, store, domain))
 }
 

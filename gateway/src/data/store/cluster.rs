@@ -9,11 +9,11 @@ use super::{
     Conditional, ConditionalError, EarlyRow, Put, Replies, RowsOfBlock, Store, StoreError, StoredRow, Tried,
     Wrote,
 };
+use crate::limits::DomainConfig;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::capability::{Capability, UpgradeRequired};
 use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
-use hayloft_common::config::{BlockRelay, K2vApiConfig};
 use hayloft_common::crypt::{BlockKey, PLAINTEXT};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -46,8 +46,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The default limit on block bytes in flight to stragglers.
-const LATE_BYTES: usize = 16 << 20;
+/// The stragglers to one node may hold this fraction of the block memory.
+const STRAGGLER_DIVISOR: usize = 12;
 
 /// How long a node that rejected a message as unsupported is assumed not to support it.
 const OLD_NODE: Duration = Duration::from_mins(1);
@@ -64,19 +64,10 @@ pub struct ClusterStore {
 }
 
 impl ClusterStore {
-    pub fn new(cluster: Arc<Cluster>, relay: BlockRelay) -> Self {
-        Self::with_limits(cluster, relay, LATE_BYTES, K2vApiConfig::default().max_polls)
-    }
-
-    /// As [`ClusterStore::new`], with limits on the block bytes in flight to stragglers and on waiting K2V polls.
-    pub fn with_limits(
-        cluster: Arc<Cluster>,
-        relay: BlockRelay,
-        late_bytes: usize,
-        max_polls: usize,
-    ) -> Self {
-        let relay = Relay::new(cluster.clone(), relay, Arc::new(Stragglers::new(late_bytes)));
-        let k2v = K2v::new(cluster.clone(), max_polls);
+    pub fn new(cluster: Arc<Cluster>, config: &DomainConfig) -> Self {
+        let stragglers = Stragglers::new(config.block_ram_buffer_max / STRAGGLER_DIVISOR);
+        let relay = Relay::new(cluster.clone(), config.block_relay, Arc::new(stragglers));
+        let k2v = K2v::new(cluster.clone(), config.k2v.max_polls);
         let feeds = ClusterFeeds::new(cluster.clone());
         Self { cluster, relay, k2v, feeds, beside: Beside::default(), whole_from: AtomicU64::new(0) }
     }

@@ -222,7 +222,7 @@ impl World {
         if let Some(shares) = &self.knobs.shares {
             domain.compression = shares.compression[number];
         }
-        let store = Arc::new(ClusterStore::new(cluster, domain.block_relay));
+        let store = Arc::new(ClusterStore::new(cluster, &domain));
         let gateway = Gateway::new(env.clone(), store, domain);
         // It is told of no client requests, so that it competes with them at full speed.
         let resealer =
