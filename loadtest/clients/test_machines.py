@@ -311,9 +311,11 @@ def test_a_gateway_waits_for_its_own_node_before_it_follows_a_forced_layout(pari
     wait_for(lambda: paris.run("health").returncode == 0)
     refused(paris.run("remove", "nice"), "writes that this cluster lacks")
 
+    config = lyon.config("storage")
+    config.write_text(f"rpc_local_socket = false\n{config.read_text()}")
     lyon.launch()
     lyon.stop("storage")
     wait_for(lambda: lyon.run("status").returncode == 0 and lyon.nodes_up() == 1)
-    nice.start()
     lyon.start()
+    wait_for(lambda: "refusing a layout that was forced" in lyon.log("gateway").read_text())
     wait_for(lambda: "was forced into a cluster of its own" in lyon.run("status").stdout)

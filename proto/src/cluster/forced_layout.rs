@@ -11,7 +11,8 @@ pub(crate) fn may_be_up(pool: &Pool, node: NodeId) -> bool {
         || pool.peer_stats(node).connected
 }
 
-/// Whether the cluster of `layout`, which `forced` abandons, still works: it has a quorum, or it includes this gateway's `local_node`.
+/// Whether the cluster of `layout`, which `forced` abandons, still works: it has a quorum, or it includes the node on this gateway's
+/// machine. That is the one in the roster, or else `local_node`, which is known only by a connection over its local socket.
 pub(crate) fn is_contested(
     pool: &Pool,
     local_node: Option<NodeId>,
@@ -24,7 +25,7 @@ pub(crate) fn is_contested(
         nodes.iter().filter(|node| remains(node)).count()
             >= read_quorum(ConsistencyMode::Consistent, nodes.len())
     };
-    local_node.is_some_and(|node| layout.has_role(node) && remains(&node))
+    node_of_own_machine(pool).or(local_node).is_some_and(|node| layout.has_role(node) && remains(&node))
         || (0..layout.current.partitions()).any(has_quorum)
 }
 
