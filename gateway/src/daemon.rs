@@ -308,6 +308,7 @@ pub async fn run(
     if let Some(acme) = acme {
         env.spawn("acme", acme.run(ports.stop.clone()));
     }
+    ports.announcer.announce_start().await;
     service::ready();
     start_watchdog(&env);
     stop.await;

@@ -101,6 +101,14 @@ impl Announcer {
         self.sources.lock().push(port);
     }
 
+    /// Announces the gateway before it reports that it is ready, so that the others do not take it for stopped until its first sample.
+    pub async fn announce_start(&self) {
+        let bandwidth = Some(self.bandwidth.report());
+        let announcement =
+            AnnounceGateway { info: self.info.clone(), traffic: TrafficSamples::new(), bandwidth };
+        self.announce(&announcement, &mut Reached::default()).await;
+    }
+
     /// Runs for as long as the gateway does.
     pub async fn run(self: Arc<Self>) {
         let interval_ms = INTERVAL.as_millis() as u64;

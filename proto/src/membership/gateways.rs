@@ -1,7 +1,7 @@
 //! The gateways that were heard from in the last hour, and their traffic.
 //!
 //! Gateways do not talk to each other. Each announces itself to the storage nodes, which keep a [`Directory`] in memory, and any
-//! gateway can read it there. It is for display only: no decision depends on it.
+//! gateway can read it there. Health reports use it, but no request or deletion does.
 
 use crate::message::membership::{
     AnnounceGateway, BandwidthReport, GatewayInfo, GatewayRecord, TrafficSamples,

@@ -46,6 +46,8 @@ pub struct Facts {
     pub gateway_machines: BTreeMap<String, String>,
     /// Those of them whose gateway has stopped announcing itself.
     pub stopped_gateways: BTreeSet<String>,
+    /// The configured zones of the running gateways that use the shared secret.
+    pub secret_gateway_zones: BTreeSet<Option<String>>,
     /// This gateway's background workers.
     pub workers: Vec<WorkerInfo>,
     /// A copy of the recovery key is on this gateway's machine.
@@ -229,13 +231,12 @@ impl Facts {
     /// The zone of the layout in which all gateways run, if the layout has other zones.
     pub(super) fn sole_gateway_zone(&self) -> Option<&str> {
         let running = self.gateways().filter(|(machine, _)| !self.stopped_gateways.contains(*machine));
-        let gateways: BTreeSet<&str> = running.map(|(_, zone)| zone).collect();
+        let with_secret = self.secret_gateway_zones.iter().map(Option::as_deref);
+        let gateways: BTreeSet<Option<&str>> =
+            running.map(|(_, zone)| Some(zone)).chain(with_secret).collect();
         let zones: BTreeSet<&str> =
             self.layout.current.roles.values().map(|role| role.zone.as_str()).collect();
-        gateways
-            .first()
-            .copied()
-            .filter(|zone| gateways.len() == 1 && zones.len() > 1 && zones.contains(zone))
+        (*gateways.first()?).filter(|zone| gateways.len() == 1 && zones.len() > 1 && zones.contains(zone))
     }
 
     /// The nodes whose last verification found problems, and how many.

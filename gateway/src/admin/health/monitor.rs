@@ -65,6 +65,7 @@ struct State {
     recovery_key_file: Option<PathBuf>,
     announcer: Option<Arc<Announcer>>,
     stopped_gateways: BTreeSet<String>,
+    secret_gateway_zones: BTreeSet<Option<String>>,
     is_held: bool,
     verdict: Option<(Duration, ClusterHealth)>,
     stored: Option<StoredData>,
@@ -109,7 +110,7 @@ impl Monitor {
         self.state.lock().recovery_key_file = file;
     }
 
-    /// From now on, a gateway of the roster counts only while `announcer` lists it as running.
+    /// From now on, a gateway counts only while `announcer` lists it as running.
     pub fn watch_gateways(&self, announcer: Arc<Announcer>) {
         self.state.lock().announcer = Some(announcer);
     }
@@ -176,24 +177,32 @@ impl Monitor {
     }
 
     async fn poll_gateways(&self) {
-        let (announcer, roster) =
-            (self.state.lock().announcer.clone(), self.membership.cluster().pool().trust().roster());
-        let (Some(announcer), Some(roster)) = (announcer, roster) else { return };
-        let is_other =
-            |member: &&RosterMember| member.role == MemberRole::Gateway && member.id != announcer.id();
-        let mut silent: BTreeMap<NodeId, String> =
-            roster.members().filter(is_other).map(|member| (member.id, member.name.clone())).collect();
-        if !silent.is_empty() {
+        let Some(announcer) = self.state.lock().announcer.clone() else { return };
+        let roster = self.membership.cluster().pool().trust().roster();
+        let mut silent: BTreeMap<NodeId, String> = roster
+            .iter()
+            .flat_map(|roster| roster.members())
+            .filter(|member| member.role == MemberRole::Gateway && member.id != announcer.id())
+            .map(|member| (member.id, member.name.clone()))
+            .collect();
+        let accepts_secret = roster.as_ref().is_none_or(|roster| !roster.is_secret_retired());
+        let mut zones = BTreeSet::new();
+        if accepts_secret || !silent.is_empty() {
             let gateways = announcer.gateways(false).await;
             if !gateways.is_cluster_wide {
                 return;
             }
             for running in gateways.running() {
                 silent.remove(&running.id);
+                if accepts_secret && roster.as_ref().is_none_or(|roster| roster.member(running.id).is_none())
+                {
+                    zones.insert(running.zone);
+                }
             }
         }
         let mut state = self.state.lock();
-        (state.stopped_gateways, state.verdict) = (silent.into_values().collect(), None);
+        (state.stopped_gateways, state.secret_gateway_zones, state.verdict) =
+            (silent.into_values().collect(), zones, None);
     }
 
     /// Asks every node for its report, unless that was done within `max_age`.
@@ -300,6 +309,7 @@ impl Monitor {
             gateway_machines: gateways.map(|member| (member.name.clone(), member.zone.clone())).collect(),
             workers: WorkerInfo::list(self.gateway.workers(), self.now()),
             stopped_gateways: state.stopped_gateways.clone(),
+            secret_gateway_zones: state.secret_gateway_zones.clone(),
         }
     }
 

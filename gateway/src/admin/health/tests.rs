@@ -92,6 +92,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         gateway_machines: BTreeMap::new(),
         workers: Vec::new(),
         stopped_gateways: [].into(),
+        secret_gateway_zones: [].into(),
         has_recovery_key: false,
     }
 }
@@ -387,6 +388,11 @@ fn the_zone_of_the_only_gateway_cannot_fail() {
     let health = assess(&facts);
     assert_eq!(verdict(&health), (HealthStatus::Healthy, 3, 0));
     assert!(health.warnings.iter().any(|text| text.contains("The gateway on m2 is down")), "{health:?}");
+    facts.gateway_machines.clear();
+    for (other, spare_zones) in [(Some("z0"), 0), (Some("z1"), 1), (None, 1)] {
+        facts.secret_gateway_zones = [Some("z0".to_owned()), other.map(str::to_owned)].into();
+        assert_eq!(verdict(&assess(&facts)), (HealthStatus::Healthy, 3, spare_zones));
+    }
 }
 
 #[test]

@@ -54,6 +54,7 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     all.extend(facts.sole_gateway_zone().map(|zone| {
         let advice = match facts.gateways().find(|(_, other)| *other != zone) {
             Some((machine, _)) => format!("The gateway on {machine} is down: start it."),
+            None if facts.gateway_machines.is_empty() => "Start a gateway in another zone.".to_owned(),
             None => "Add one in another zone with `hayloft invite NAME --gateway`.".to_owned(),
         };
         let text = format!(
