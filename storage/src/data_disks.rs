@@ -13,12 +13,15 @@ use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Step, Vi
 use crate::rounds::{self, BLOCK_SCAN};
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// There as long as a node runs: found at a start, the last end was a crash.
 const RUNNING_KEY: &[u8] = b"running";
+/// The IDs of the known disks that were offline during a rebuild. Their entries may be outdated, so they stay offline until another rebuild.
+const UNINDEXED_KEY: &[u8] = b"unindexed disks";
 /// Entries written at once.
 const BATCH: usize = 4096;
 /// Blocks between two reports of progress.
@@ -74,14 +77,16 @@ pub async fn open(
     let disks = remember(&**engine, disks)?;
     let store = BlockStore::open(disks, identity, config, env.clone())?;
     let crashed = engine.get(Space::Node, RUNNING_KEY)?.is_some();
-    if engine.get(Space::Node, INDEX_KEY)?.is_none() {
+    if engine.get(Space::Node, INDEX_KEY)?.is_none()
+        || !unindexed(&**engine)?.is_disjoint(&store.readable_disks())
+    {
         if store.holds_anything() {
             tracing::error!(
-                "the block index is incomplete, because the metadata was lost or restored, or a rebuild was interrupted; rebuilding it"
+                "the block index is incomplete, because the metadata was lost or restored, or a rebuild was interrupted or missed a disk; rebuilding it"
             );
             rebuild(engine, &store, env, &mut log_progress)?;
         } else {
-            mark(&**engine, INDEX_KEY)?;
+            mark_indexed(&**engine, &store)?;
         }
     } else {
         index_unknown_disks(&**engine, &store, env)?;
@@ -102,11 +107,7 @@ pub async fn open(
 /// Indexes the disks that the metadata has no record of, such as one that was not mounted during a rebuild. Compaction and the block scan would
 /// otherwise erase them. Readable entries stay as they are.
 fn index_unknown_disks(engine: &dyn Engine, store: &BlockStore, env: &Env) -> Result<(), MetaError> {
-    let mut unknown = store.readable_disks();
-    engine.scan(Space::Node, &KeyRange::prefix(&disk_key("")), Direction::Forward, &mut |_, id| {
-        unknown.retain(|disk| disk.0.to_le_bytes() != id[..]);
-        Step::Next
-    })?;
+    let unknown = &store.readable_disks() - &known_disks(engine)?;
     let before = EngineIndex(engine.snapshot());
     let is_new = |item: &ScanItem| match item {
         ScanItem::Block { hash, .. } => !before.get(hash).is_some_and(|known| store.is_readable(&known)),
@@ -124,6 +125,38 @@ fn index_unknown_disks(engine: &dyn Engine, store: &BlockStore, env: &Env) -> Re
         rounds::ask_at_start(engine, BLOCK_SCAN, env.wall_millis() + UNREFERRED_GRACE.as_millis() as u64)?;
     }
     Ok(())
+}
+
+/// The disks whose paths are recorded.
+fn known_disks(engine: &dyn Engine) -> Result<BTreeSet<DiskId>, MetaError> {
+    let mut known = BTreeSet::new();
+    engine.scan(Space::Node, &KeyRange::prefix(&disk_key("")), Direction::Forward, &mut |_, id| {
+        known.extend(decode_ids(id));
+        Step::Next
+    })?;
+    Ok(known)
+}
+
+/// The known disks that the last rebuild missed.
+pub(crate) fn unindexed(engine: &dyn Engine) -> Result<BTreeSet<DiskId>, MetaError> {
+    Ok(decode_ids(&engine.get(Space::Node, UNINDEXED_KEY)?.unwrap_or_default()).collect())
+}
+
+fn decode_ids(bytes: &[u8]) -> impl Iterator<Item = DiskId> {
+    bytes.as_chunks().0.iter().map(|id| DiskId(u32::from_le_bytes(*id)))
+}
+
+/// Records that the index covers the readable disks, and no others.
+fn mark_indexed(engine: &dyn Engine, store: &BlockStore) -> Result<(), MetaError> {
+    let missed = &(&known_disks(engine)? | &unindexed(engine)?) - &store.readable_disks();
+    let mut batch = Batch::new();
+    batch.put(
+        Space::Node,
+        UNINDEXED_KEY,
+        missed.iter().flat_map(|disk| disk.0.to_le_bytes()).collect::<Vec<_>>(),
+    );
+    batch.put(Space::Node, INDEX_KEY, Vec::from(*b"1"));
+    engine.commit(batch, true)
 }
 
 fn log_progress(so_far: &Rebuilt) {
@@ -253,8 +286,8 @@ pub struct Rebuilt {
     pub dropped: u64,
 }
 
-/// Rebuilds the index from what lies on the disks. Entries of disks that can't be read stay. May be broken off and
-/// begun again. The node must not serve. Blocks its thread.
+/// Rebuilds the index from what lies on the disks. Entries of unreadable disks stay. It is safe to interrupt
+/// and repeat. The node must not serve. Blocks its thread.
 pub fn rebuild(
     engine: &Arc<dyn Engine>,
     store: &BlockStore,
@@ -271,7 +304,7 @@ pub fn rebuild(
     let lost = is_empty(&**engine, Space::Table(hayloft_common::schema::TableId::BlockRef))?;
     let from = env.wall_millis() + if lost { UNREFERRED_GRACE.as_millis() as u64 } else { 0 };
     rounds::ask_at_start(&**engine, BLOCK_SCAN, from)?;
-    mark(&**engine, INDEX_KEY)?;
+    mark_indexed(&**engine, store)?;
     store.recount(&EngineIndex(engine.clone()));
     let Rebuilt { blocks, bytes, duplicates, damaged, dropped } = rebuilt;
     tracing::warn!(

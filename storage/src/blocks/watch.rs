@@ -97,8 +97,13 @@ impl BlockStore {
     }
 
     /// Brings missing disks back online: those that are mounted again, and, as new empty disks, directories that were deleted from a file
-    /// system that is still mounted. Returns whether anything changed. Blocks its thread.
-    pub fn revive(&self, returned: Vec<Returned>, index: &dyn BlockIndex) -> bool {
+    /// system that is still mounted. Those in `unindexed` stay offline. Returns whether anything changed. Blocks its thread.
+    pub fn revive(
+        &self,
+        returned: Vec<Returned>,
+        index: &dyn BlockIndex,
+        unindexed: &BTreeSet<DiskId>,
+    ) -> bool {
         let gone: Vec<Arc<Volume>> =
             self.0.disks.read().volumes.values().filter(|v| v.is_gone()).cloned().collect();
         let mut changed = false;
@@ -108,7 +113,7 @@ impl BlockStore {
                 continue;
             }
             if let Some(new) = self.0.reopen(&old) {
-                count(&new, index, new.id == old.id);
+                count(&new, index, unindexed, new.id == old.id);
                 if new.id == old.id {
                     self.0.reopened.fetch_add(1, Ordering::Relaxed);
                 }
@@ -119,7 +124,7 @@ impl BlockStore {
             }
         }
         for Returned(new) in returned {
-            count(&new, index, self.is_absent(new.id));
+            count(&new, index, unindexed, self.is_absent(new.id));
             let mut disks = self.0.disks.write();
             disks.absent.retain(|other| other.path != new.name);
             disks.volumes.insert(new.id, new);
@@ -129,9 +134,9 @@ impl BlockStore {
     }
 }
 
-/// Computes a disk's usage from the index, before the disk is put into use. An unexpected disk of whose blocks the index has none stays
-/// offline, because they would be taken for garbage. The next start indexes it.
-fn count(volume: &Volume, index: &dyn BlockIndex, is_expected: bool) {
+/// Computes a disk's usage from the index, before the disk is put into use. A disk that is `unindexed`, or is unexpected and has no
+/// entries, stays offline, because its blocks would be taken for garbage. The next start indexes it.
+fn count(volume: &Volume, index: &dyn BlockIndex, unindexed: &BTreeSet<DiskId>, is_expected: bool) {
     let mut is_indexed = is_expected;
     index.for_each(&mut |_, location| {
         if location.disk == volume.id {
@@ -139,7 +144,7 @@ fn count(volume: &Volume, index: &dyn BlockIndex, is_expected: bool) {
             volume.usage.lock().add(&location);
         }
     });
-    if !is_indexed && has_blocks(volume) {
+    if unindexed.contains(&volume.id) || !is_indexed && has_blocks(volume) {
         volume.event(Event::Unusable("its blocks are not indexed".into()));
     }
     volume.refresh();

@@ -4,6 +4,7 @@ use super::{MINUTE, is_serving, scenario, wait_until};
 use crate::history::State;
 use crate::sim::clients::Site;
 use crate::sim::quiet::BLOCK;
+use crate::sim::world::World;
 use hayloft_storage::meta::format::INDEX_KEY;
 use hayloft_storage::meta::{Batch, Direction, KeyRange, Space, Step};
 use tokio::time::sleep;
@@ -22,15 +23,38 @@ async fn assert_survives(site: &Site) {
     assert!(matches!(site.get("t", 0, "key", None).await, Ok(State::Present { .. })));
 }
 
+/// Leaves node 0 as an interrupted rebuild or a restored snapshot does: its index lacks a block, and is marked as incomplete.
+fn outdate_index(world: &World) {
+    let (engine, mut batch) = (world.node(0).unwrap().rows.engine.clone(), Batch::new());
+    batch.delete(Space::Node, INDEX_KEY);
+    let drop_first = engine.scan(Space::BlockIndex, &KeyRange::all(), Direction::Forward, &mut |key, _| {
+        batch.delete(Space::BlockIndex, key.to_vec());
+        Step::Stop
+    });
+    drop_first.and_then(|()| engine.commit(batch, true)).unwrap();
+    world.crash(0, true, 0);
+}
+
 #[test]
-fn a_disk_that_was_away_while_the_index_was_rebuilt_keeps_its_blocks() {
+fn a_disk_that_was_away_after_the_loss_of_the_metadata_keeps_its_blocks() {
+    start_without_disk(|world| {
+        world.crash(0, true, 0);
+        world.metadata(0).wipe();
+    });
+}
+
+#[test]
+fn a_known_disk_that_was_away_while_the_index_was_rebuilt_keeps_its_blocks() {
+    start_without_disk(outdate_index);
+}
+
+fn start_without_disk(stop: fn(&World)) {
     scenario(
         |_| {},
-        |site| async move {
+        move |site| async move {
             let world = &site.world;
             leave_last_copy(&site).await;
-            world.crash(0, true, 0);
-            world.metadata(0).wipe();
+            stop(world);
             world.disk(0, 0).unplug();
             world.start(0);
             sleep(MINUTE).await;
@@ -53,15 +77,7 @@ fn a_start_completes_an_interrupted_rebuild() {
         |site| async move {
             let world = &site.world;
             leave_last_copy(&site).await;
-            let (engine, mut batch) = (world.node(0).unwrap().rows.engine.clone(), Batch::new());
-            batch.delete(Space::Node, INDEX_KEY);
-            let drop_first =
-                engine.scan(Space::BlockIndex, &KeyRange::all(), Direction::Forward, &mut |key, _| {
-                    batch.delete(Space::BlockIndex, key.to_vec());
-                    Step::Stop
-                });
-            drop_first.and_then(|()| engine.commit(batch, true)).unwrap();
-            world.crash(0, true, 0);
+            outdate_index(world);
             world.start(0);
             assert_survives(&site).await;
         },

@@ -38,9 +38,17 @@ async fn revive(background: &Background) {
         tracing::error!(%error, "a disk is back but cannot be used yet; retrying");
         return;
     }
-    let (blocks, index) = (node.blocks.store.clone(), EngineIndex(engine.clone()));
-    if !matches!(node.env.run_blocking(move || blocks.revive(returned, &index)).await, Ok(true)) {
-        return;
+    let (blocks, metadata) = (node.blocks.store.clone(), engine.clone());
+    let revived = node.env.run_blocking(move || {
+        data_disks::unindexed(&*metadata)
+            .map(|unindexed| blocks.revive(returned, &EngineIndex(metadata), &unindexed))
+    });
+    match revived.await {
+        Ok(Ok(true)) => {}
+        Ok(Err(error)) => {
+            return tracing::error!(%error, "cannot read which data disks are indexed; retrying");
+        }
+        _ => return,
     }
     let Ok(stats) = node.blocks.store.stats().await else { return };
     let engine = engine.clone();
