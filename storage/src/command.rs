@@ -139,11 +139,11 @@ async fn force_new_cluster(config: &StorageConfig, env: &Env, yes: bool) -> anyh
              a majority of the nodes instead if you can."
         );
     }
-    if forced.erased > 0 {
+    if !forced.erased.is_empty() {
         println!(
             "This node has lost the metadata of {} partitions, and ERASES its blocks of them. They may be the last copies, even if the \
              other nodes return. Restore its metadata, or copy its disks first.",
-            forced.erased
+            forced.erased.len()
         );
     }
     println!("Afterwards, `hayloft verify` names the objects that have lost blocks.");

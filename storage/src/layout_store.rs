@@ -67,7 +67,7 @@ pub struct ForcedLoss {
     pub others: Vec<(NodeId, String)>,
     pub loss: Loss,
     /// The partitions whose rows this node has lost. Their blocks have no references, so it would erase them.
-    pub erased: usize,
+    pub erased: Vec<Partition>,
 }
 
 /// Why a node can't go on alone.
@@ -305,7 +305,7 @@ impl LayoutStore {
         ForcedLoss {
             others: others.map(|(id, role)| (*id, role.zone.clone())).collect(),
             loss: Loss::of(layout.read_layout(), remains),
-            erased: self.lost().len(),
+            erased: self.lost(),
         }
     }
 

@@ -101,7 +101,7 @@ pub(super) fn rows_of_other_generations(
     Ok(found)
 }
 
-fn partition_of(stored_key: &[u8]) -> Option<Partition> {
+pub(super) fn partition_of(stored_key: &[u8]) -> Option<Partition> {
     stored_key.first_chunk::<2>().map(|number| Partition(u16::from_be_bytes(*number)))
 }
 

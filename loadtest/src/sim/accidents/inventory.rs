@@ -7,7 +7,7 @@ use crate::sim::world::World;
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
-use hayloft_common::layout::Share;
+use hayloft_common::layout::{Partition, Share, partition_of};
 use hayloft_common::schema::{ObjectRow, Row as _, TableId};
 use hayloft_storage::meta::Engine as _;
 use hayloft_storage::tables::stored::Stored;
@@ -62,6 +62,16 @@ impl Inventory {
 
     pub(super) fn without(mut self, is_left_out: impl Fn(HostId) -> bool) -> Self {
         self.0.retain(|host, _| !is_left_out(*host));
+        self
+    }
+
+    pub(super) fn without_partitions(mut self, left_out: &BTreeSet<(HostId, Partition)>, bits: u8) -> Self {
+        for (host, node) in &mut self.0 {
+            node.shares.retain(|block, _| !left_out.contains(&(*host, partition_of(block, bits))));
+            node.rows.retain(|(key, _)| {
+                !inspect::partition_of(key).is_some_and(|partition| left_out.contains(&(*host, partition)))
+            });
+        }
         self
     }
 

@@ -137,7 +137,10 @@ impl Scene<'_> {
             sleep(world.knobs.workers.tombstone_settle).await;
         }
         let confirmed = &self.operator.confirmed;
-        let before = before.without(|host| confirmed.nodes.contains(&host)).recoverable(wanted);
+        let before = before
+            .without(|host| confirmed.nodes.contains(&host))
+            .without_partitions(&confirmed.partitions, world.knobs.partition_bits)
+            .recoverable(wanted);
         let after = Inventory::take(world, wanted)?.recoverable(wanted);
         if let Some((key, version)) =
             before.difference(&after).find(|(_, version)| !self.operator.has_purged(*version))
@@ -213,9 +216,8 @@ impl Scene<'_> {
             Accident::FollowAdvice => drop(operator.follow_advice().await),
             Accident::ForceNewCluster(host) => {
                 operator.confirmed.is_forced = true;
-                if force_new_cluster(world, host).await?.erased > 0 {
-                    operator.confirmed.nodes.insert(host);
-                }
+                let erased = force_new_cluster(world, host).await?.erased;
+                operator.confirmed.partitions.extend(erased.into_iter().map(|partition| (host, partition)));
             }
         }
         Ok(())

@@ -13,7 +13,7 @@ use crate::sim::options::Bug;
 use crate::sim::world::{PARAMETERS, Standing, World};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
-use hayloft_common::layout::ActiveLayout;
+use hayloft_common::layout::{ActiveLayout, Partition};
 use hayloft_proto::admin::{BlockError, ClusterHealth, ClusterStatus, Endpoint, PerNode, RepairType};
 use hayloft_storage::layout_store::{ForcedLoss, LayoutStore};
 use serde_json::{Value, json};
@@ -32,6 +32,8 @@ const LAYOUT_WAIT: Duration = Duration::from_secs(10);
 pub(super) struct Confirmed {
     /// What only these nodes have.
     pub(super) nodes: BTreeSet<HostId>,
+    /// What only these nodes have of these partitions.
+    pub(super) partitions: BTreeSet<(HostId, Partition)>,
     /// The versions that have one of these blocks.
     pub(super) blocks: BTreeSet<Hash>,
     /// Clients may see only what the forced node has. The disks of the others must still keep the rest.

@@ -348,7 +348,7 @@ fn forcing_a_node_that_is_refilling_names_the_erasure_of_its_blocks() {
         world.metadata(0).wipe();
         restart(world, 0).await;
         let named = super::force_new_cluster(world, 0).await.unwrap();
-        assert_eq!(named.erased, named.loss.partitions);
-        assert_eq!(super::force_new_cluster(world, 1).await.unwrap().erased, 0);
+        assert_eq!(named.erased.len(), named.loss.partitions);
+        assert_eq!(super::force_new_cluster(world, 1).await.unwrap().erased, []);
     });
 }
