@@ -94,7 +94,8 @@ async function confirmRemoval(key, changed) {
   const { name, isInvitation, needsRecoveryKey, risks, warning } = plan;
   const title = isInvitation ? `Cancel the invitation for ${name}` : `Remove ${name}`;
   if (needsRecoveryKey) {
-    show(title, riskNotice(risks), recoveryKeyCommand("This change", `sudo hayloft remove ${shellWord(name)}`));
+    const command = recoveryKeyCommand("This change", `sudo hayloft remove ${shellWord(name)}`);
+    show(title, riskNotice(risks), warning && notice("warn", warning), command);
     return;
   }
   const force = risks.length > 0;

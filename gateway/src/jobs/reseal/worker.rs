@@ -37,15 +37,32 @@ pub(super) struct Worker<'a> {
     /// The number of steps so far, and of rechecks that waited for an operator.
     steps: u32,
     rechecks: u32,
+    /// Consecutive rounds that had an error.
+    failures: u32,
     /// Whether the last round found nothing to do.
     was_empty: bool,
     /// Whether a round has skipped anything. Until then, the progress lists what the stage before skipped.
     has_skipped: bool,
 }
 
+impl Drop for Worker<'_> {
+    /// The stage may have been completed by another gateway.
+    fn drop(&mut self) {
+        self.job.report.failed_retries(0);
+    }
+}
+
 impl<'a> Worker<'a> {
     pub(super) fn new(job: &'a Job<'a>) -> Self {
-        Self { job, learned: BTreeMap::new(), steps: 0, rechecks: 0, was_empty: false, has_skipped: false }
+        Self {
+            job,
+            learned: BTreeMap::new(),
+            steps: 0,
+            rechecks: 0,
+            failures: 0,
+            was_empty: false,
+            has_skipped: false,
+        }
     }
 
     pub(super) async fn step(&mut self) -> Next {
@@ -122,6 +139,8 @@ impl<'a> Worker<'a> {
         if let Some(error) = &found.error {
             self.job.report.error(self.job.env.now(), error);
         }
+        self.failures = if found.error.is_some() { self.failures.saturating_add(1) } else { 0 };
+        self.job.report.failed_retries(self.failures);
         self.was_empty = found.reporting.is_empty() && found.error.is_none();
         self.has_skipped |= found.skipped.count > 0;
         let is_complete = found.error.is_none() && found.unscanned.is_empty();
