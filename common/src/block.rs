@@ -1,6 +1,6 @@
 //! The block envelope: how a plain block is wrapped for the wire and for the disk.
 //!
-//! One kind byte (raw or zstd), then the payload. The gateway seals and opens; a storage node keeps what
+//! One kind byte (raw or zstd), then the payload. The gateway encodes and opens; a storage node keeps what
 //! it was given and opens it only to check it. A block is named by the blake3 hash of its *plain* bytes,
 //! so raw and compressed envelopes of one block may replace each other.
 //!
@@ -93,11 +93,11 @@ thread_local! {
 /// Wraps a plain block. With a level (clamped to −99..=22; 0 is zstd's default) it is compressed when
 /// that saves at least 1/32; with `None`, or when it does not pay, it is stored raw. Data that does not
 /// compress is recognised from a sample, so a high level costs little on it.
-pub fn seal(plain: &[u8], level: Option<i32>) -> Bytes {
+pub fn encode(plain: &[u8], level: Option<i32>) -> Bytes {
     level.and_then(|level| compressed(plain, level)).unwrap_or_else(|| [&[RAW], plain].concat().into())
 }
 
-/// As [`seal`], but `None` where compressing does not pay.
+/// As [`encode`], but `None` where compressing does not pay.
 pub fn compressed(plain: &[u8], level: i32) -> Option<Bytes> {
     let level = level.clamp(MIN_LEVEL, MAX_LEVEL);
     let may_pay = plain.len() >= MIN_COMPRESS && looks_compressible(plain, level);
@@ -201,33 +201,33 @@ mod tests {
     fn text_is_compressed_and_noise_is_not() {
         let text = b"the quick brown fox jumps over the lazy dog; ".repeat(4000);
         for level in [-99, -3, 0, 1, 3, 19, 22, 1000] {
-            let sealed = seal(&text, Some(level));
-            assert_eq!(kind(&sealed), ZSTD, "level {level}");
-            assert!(sealed.len() < text.len() / 2, "level {level}");
-            assert_eq!(open(&sealed, &Hash::of(&text), MAX).unwrap(), text);
-            assert_eq!(kind(&seal(&noise(200_000), Some(level))), RAW);
+            let envelope = encode(&text, Some(level));
+            assert_eq!(kind(&envelope), ZSTD, "level {level}");
+            assert!(envelope.len() < text.len() / 2, "level {level}");
+            assert_eq!(open(&envelope, &Hash::of(&text), MAX).unwrap(), text);
+            assert_eq!(kind(&encode(&noise(200_000), Some(level))), RAW);
         }
-        assert_eq!(kind(&seal(&text, None)), RAW);
+        assert_eq!(kind(&encode(&text, None)), RAW);
     }
 
     #[test]
     fn a_raw_envelope_is_opened_without_a_copy() {
-        let sealed = seal(&noise(5000), None);
-        let plain = open(&sealed, &Hash::of(&noise(5000)), MAX).unwrap();
-        assert_eq!(plain.as_ptr(), sealed[1..].as_ptr());
+        let envelope = encode(&noise(5000), None);
+        let plain = open(&envelope, &Hash::of(&noise(5000)), MAX).unwrap();
+        assert_eq!(plain.as_ptr(), envelope[1..].as_ptr());
     }
 
     #[test]
     fn a_bomb_is_refused_before_anything_is_allocated() {
         let zeros = vec![0; MAX + 1];
-        let sealed = seal(&zeros, Some(3));
+        let envelope = encode(&zeros, Some(3));
         assert_eq!(
-            open(&sealed, &Hash::of(&zeros), MAX),
+            open(&envelope, &Hash::of(&zeros), MAX),
             Err(EnvelopeError::TooLarge { size: MAX as u64 + 1, max: MAX })
         );
         // A frame that lies about its size: announce less than there is, by splicing another header.
-        let mut double = seal(&vec![1; 50_000], Some(3)).to_vec();
-        double.extend_from_slice(&seal(&vec![1; 50_000], Some(3))[1..]);
+        let mut double = encode(&vec![1; 50_000], Some(3)).to_vec();
+        double.extend_from_slice(&encode(&vec![1; 50_000], Some(3))[1..]);
         assert!(matches!(open(&double.into(), &Hash::default(), MAX), Err(EnvelopeError::Damaged(_))));
     }
 
@@ -242,14 +242,14 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn open_is_the_inverse_of_seal(
+        fn open_is_the_inverse_of_encode(
             piece in prop::collection::vec(any::<u8>(), 0..2000), times in 1_usize..100,
             level in prop::option::of(-10_i32..6),
         ) {
             let plain = piece.repeat(times);
-            let sealed = seal(&plain, level);
-            prop_assert!(sealed.len() <= plain.len() + OVERHEAD);
-            prop_assert_eq!(open(&sealed, &Hash::of(&plain), MAX).unwrap(), plain);
+            let envelope = encode(&plain, level);
+            prop_assert!(envelope.len() <= plain.len() + OVERHEAD);
+            prop_assert_eq!(open(&envelope, &Hash::of(&plain), MAX).unwrap(), plain);
         }
 
         #[test]
@@ -257,11 +257,11 @@ mod tests {
             piece in prop::collection::vec(any::<u8>(), 1..500), at in any::<prop::sample::Index>(), bit in 0_u8..8,
         ) {
             let plain = piece.repeat(40);
-            let mut sealed = seal(&plain, Some(1)).to_vec();
-            let at = at.index(sealed.len());
-            sealed[at] ^= 1_u8 << bit;
+            let mut envelope = encode(&plain, Some(1)).to_vec();
+            let at = at.index(envelope.len());
+            envelope[at] ^= 1_u8 << bit;
             // zstd has bits without meaning: a flip may go unnoticed, but never change the plain bytes.
-            if let Ok(opened) = open(&sealed.into(), &Hash::of(&plain), MAX) {
+            if let Ok(opened) = open(&envelope.into(), &Hash::of(&plain), MAX) {
                 prop_assert_eq!(opened, plain);
             }
         }

@@ -110,7 +110,7 @@ fn encode(plain: &[u8], index: u8, level: Option<i32>) -> Option<Bytes> {
     let data = |index| slice::cut(plain, &half(plain.len(), index));
     let payload = if index == PARITY { xor(&data(0)?, &data(1)?) } else { data(index)? };
     let len = (plain.len() as u32).to_le_bytes();
-    Some([&[FRAGMENT, index], &len[..], &block::seal(&payload, level)].concat().into())
+    Some([&[FRAGMENT, index], &len[..], &block::encode(&payload, level)].concat().into())
 }
 
 /// Checks a fragment against its block. Of a parity only the form can be checked without a second fragment.
@@ -184,7 +184,7 @@ mod tests {
     fn a_mebibyte_takes_one_and_a_half() {
         for len in [1 << 20, (1 << 20) + 4096, (1 << 20) + 256] {
             let plain = noise(len);
-            let stored = fragments(&block::seal(&plain, None), &Hash::of(&plain)).concat().len();
+            let stored = fragments(&block::encode(&plain, None), &Hash::of(&plain)).concat().len();
             assert!(stored * 1000 <= len * 1504, "{stored} for {len}");
         }
     }
@@ -192,20 +192,20 @@ mod tests {
     #[test]
     fn fragments_of_different_envelopes_fit_together() {
         let plain = hex::encode(noise(30_000)).into_bytes();
-        let (block, compressed) = (Hash::of(&plain), block::seal(&plain, Some(1)));
+        let (block, compressed) = (Hash::of(&plain), block::encode(&plain, Some(1)));
         let half = cut(&compressed, &block, 0).unwrap().unwrap();
         assert!(half.len() * 3 < plain.len(), "it is compressed too");
-        let parity = cut(&block::seal(&plain, None), &block, PARITY).unwrap().unwrap();
+        let parity = cut(&block::encode(&plain, None), &block, PARITY).unwrap().unwrap();
         assert_eq!(rebuild(&parity, &half, &block).unwrap()[1..], plain);
     }
 
     #[test]
     fn blocks_stay_whole_where_a_fragment_saves_nothing() {
         let short = noise(MIN_BLOCK - 1);
-        assert_eq!(cut(&block::seal(&short, None), &Hash::of(&short), 0), Ok(None));
+        assert_eq!(cut(&block::encode(&short, None), &Hash::of(&short), 0), Ok(None));
         let zeros = vec![0; 1 << 20];
-        assert_eq!(cut(&block::seal(&zeros, Some(3)), &Hash::of(&zeros), 0), Ok(None));
-        assert!(cut(&block::seal(&zeros, None), &Hash::default(), 0).is_err(), "of another block");
+        assert_eq!(cut(&block::encode(&zeros, Some(3)), &Hash::of(&zeros), 0), Ok(None));
+        assert!(cut(&block::encode(&zeros, None), &Hash::default(), 0).is_err(), "of another block");
     }
 
     proptest! {
@@ -214,7 +214,7 @@ mod tests {
         #[test]
         fn any_two_fragments_rebuild_the_block(len in MIN_BLOCK..70_000, at in any::<prop::sample::Index>()) {
             let plain = noise(len);
-            let (block, envelope) = (Hash::of(&plain), block::seal(&plain, None));
+            let (block, envelope) = (Hash::of(&plain), block::encode(&plain, None));
             let all = fragments(&envelope, &block);
             for (a, b) in [(0, 1), (1, 0), (0, 2), (2, 1)] {
                 prop_assert_eq!(&rebuild(&all[a], &all[b], &block).unwrap(), &envelope);
@@ -230,7 +230,7 @@ mod tests {
             len in MIN_BLOCK..70_000, index in 0..3_usize, at in any::<prop::sample::Index>(), bit in 0_u8..8,
         ) {
             let plain = noise(len);
-            let (block, envelope) = (Hash::of(&plain), block::seal(&plain, None));
+            let (block, envelope) = (Hash::of(&plain), block::encode(&plain, None));
             let all = fragments(&envelope, &block);
             prop_assert_eq!(check_against(&all[index], &envelope, &block), Ok(()));
             let mut damaged = all[index].to_vec();

@@ -48,12 +48,12 @@ pub enum PlantedBug {
     BlockKeyReused,
     /// A gateway retires the old keys without sealing all rows again.
     RetireEarly,
-    /// A gateway acknowledges a write whose event arrived below the seal.
+    /// A gateway acknowledges a write whose event arrived below the fence.
     LateCounts,
-    /// A node loses the seals of its feeds when it restarts.
-    SealNotDurable,
-    /// During a layout change, a reader seals only the replica set that it reads from.
-    SealOldSetOnly,
+    /// A node loses the fences of its feeds when it restarts.
+    FenceNotDurable,
+    /// During a layout change, a reader fences only the replica set that it reads from.
+    FenceOldSetOnly,
     /// A gateway lets nodes drop events without first marking them as trimmed.
     DropBeforeGone,
     /// A gateway sends no event if an earlier attempt of a write turns out to have taken effect.

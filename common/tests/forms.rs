@@ -42,7 +42,7 @@ fn rows_and_records_keep_their_form() {
 #[test]
 fn fragments_keep_their_form() {
     let plain: Vec<u8> = (0..20_000_u32).map(|n| (n % 251) as u8).collect();
-    let (envelope, hash) = (block::seal(&plain, None), Hash::of(&plain));
+    let (envelope, hash) = (block::encode(&plain, None), Hash::of(&plain));
     let fragments = [0, 1, 2].map(|index| fragment::cut(&envelope, &hash, index).unwrap().unwrap());
     assert_eq!(fragments[2][..7], [2, 2, 0x20, 0x4e, 0, 0, 0]);
     assert_eq!(fragments.each_ref().map(bytes::Bytes::len), [8263, 11_847, 11_847]);

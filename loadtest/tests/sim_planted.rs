@@ -19,7 +19,7 @@ const SCRIPTED: [Bug; 14] = [
     Bug::PromiseNotDurable,
     Bug::NoWriteBack,
     Bug::ChangesUnseen,
-    Bug::SealOldSetOnly,
+    Bug::FenceOldSetOnly,
     Bug::NoSecondRead,
     Bug::NeighboursNotReplaced,
 ];
@@ -69,7 +69,7 @@ planted! {
     roster_goes_back: RosterGoesBack, run(0, BRIEF), "has not saved its roster";
     removal_keeps_connections: RemovalKeepsConnections, run(1, BRIEF), "was removed, but";
     late_counts: LateCounts, run(0, BRIEF), "neither an event nor a gap";
-    seal_not_durable: SealNotDurable, run(66, BRIEF), "gap";
+    fence_not_durable: FenceNotDurable, run(66, BRIEF), "gap";
     cursor_before_delivery: CursorBeforeDelivery, run(0, BRIEF), "the webhook has neither";
     drop_before_gone: DropBeforeGone, run(0, BRIEF), "neither an event nor a gap";
     earlier_try_no_event: EarlierTryNoEvent, run(2, BRIEF), "neither an event nor a gap";

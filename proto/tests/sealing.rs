@@ -337,7 +337,7 @@ async fn a_stale_gateway_learns_the_generation_of_a_row_and_blames_no_node() {
 #[tokio::test(start_paused = true)]
 async fn a_gateway_without_a_share_sends_no_row_until_it_has_one() {
     let (waiting, row) = (add(rotated(&only_nodes(), 1), GATEWAY), access_key("key"));
-    let shared = waiting.with_key_shared(&recovery(), &RealEntropy).unwrap();
+    let shared = waiting.with_wrapped_keys(&recovery(), &RealEntropy).unwrap();
     let (cluster, nodes) = start(&waiting, &shared).await;
     let refused = call(&cluster, &nodes[0], write_of(&row)).await;
     assert!(matches!(refused, Err(RpcError::StaleKeys { .. })), "{refused:?}");

@@ -257,7 +257,7 @@ fn plant_amnesia(engine: &dyn Engine, planted: PlantedBugs) -> Result<(), crate:
     if planted.has(PlantedBug::PromisesNotDurable) {
         tables::promise::clear(engine)?;
     }
-    if planted.has(PlantedBug::SealNotDurable) {
+    if planted.has(PlantedBug::FenceNotDurable) {
         tables::feed::forget_fences(engine)?;
     }
     Ok(())

@@ -109,7 +109,7 @@ pub struct Marks {
     /// Rises by one when the feed is opened or closed, so it is odd while the feed is open.
     pub generation: u64,
     /// Readers may have passed this date. An event that arrives at or below it is late, and must be sent again.
-    pub sealed: u64,
+    pub fence: u64,
     /// Readers may have delivered undecided events up to this date, so these can no longer be withdrawn.
     pub resolved: u64,
     /// Readers whose cursor is below this date report a gap.
@@ -131,7 +131,7 @@ impl Marks {
     pub fn merged(self, other: Self) -> Self {
         Self {
             generation: self.generation.max(other.generation),
-            sealed: self.sealed.max(other.sealed),
+            fence: self.fence.max(other.fence),
             resolved: self.resolved.max(other.resolved),
             trimmed: self.trimmed.max(other.trimmed),
             dropped: self.dropped.max(other.dropped),
@@ -259,8 +259,8 @@ impl Row for FeedRow {
 
     fn validate(&self) -> Result<(), RowError> {
         let highest = match &self.entry {
-            FeedEntry::Marks(Marks { generation, sealed, resolved, trimmed, dropped }) => {
-                *generation.max(sealed).max(resolved).max(trimmed).max(dropped)
+            FeedEntry::Marks(Marks { generation, fence, resolved, trimmed, dropped }) => {
+                *generation.max(fence).max(resolved).max(trimmed).max(dropped)
             }
             FeedEntry::Cursor { subscriber, cursor } => {
                 rule(Self::TABLE, subscriber.len() <= MAX_SUBSCRIBER, "length of a subscriber's name")?;
@@ -311,9 +311,9 @@ mod tests {
 
     #[test]
     fn marks_and_cursors_only_rise() {
-        let a = Marks { generation: 1, sealed: 9, resolved: 2, trimmed: 4, dropped: 0 };
-        let b = Marks { generation: 2, sealed: 5, resolved: 3, trimmed: 1, dropped: 1 };
-        let both = Marks { generation: 2, sealed: 9, resolved: 3, trimmed: 4, dropped: 1 };
+        let a = Marks { generation: 1, fence: 9, resolved: 2, trimmed: 4, dropped: 0 };
+        let b = Marks { generation: 2, fence: 5, resolved: 3, trimmed: 1, dropped: 1 };
+        let both = Marks { generation: 2, fence: 9, resolved: 3, trimmed: 4, dropped: 1 };
         assert_eq!(merged(&row(FeedEntry::Marks(a)), &row(FeedEntry::Marks(b))).marks(), Some(both));
         let cursor = |generation, date| {
             row(FeedEntry::Cursor { subscriber: "s".into(), cursor: Cursor { generation, date } })

@@ -48,8 +48,8 @@ impl Signer {
     }
 
     /// Gives the newest key to the gateways that lack it.
-    pub(crate) fn share_key(&mut self) -> Result<(), RosterError> {
-        self.roster = self.roster.with_key_shared(&self.key, &*Env::real().entropy)?;
+    pub(crate) fn wrap_key(&mut self) -> Result<(), RosterError> {
+        self.roster = self.roster.with_wrapped_keys(&self.key, &*Env::real().entropy)?;
         Ok(())
     }
 

@@ -84,7 +84,7 @@ fn add(roster: &Roster, node: &Node, id: NodeId, dir: &Path, env: &Env) -> anyho
     let grant = Grant { name, zone: node.zone.clone(), storage: !gateway, gateway, witness: false };
     let keys = MachineKeys { node: (!gateway).then_some(id), gateway: gateway.then_some(id) };
     let roster = roster.signed(&Statement::Add(grant, keys), &key.root_key())?;
-    Ok(roster.with_key_shared(&key, &*env.entropy)?)
+    Ok(roster.with_wrapped_keys(&key, &*env.entropy)?)
 }
 
 #[cfg(test)]

@@ -68,7 +68,7 @@ pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
     }
     installer.start().await?;
     if !is_new && lacks_key(&installer.machine) {
-        share_key(options, &mut installer).await.context("cannot give the encryption keys to the gateway")?;
+        wrap_key(options, &mut installer).await.context("cannot give the encryption keys to the gateway")?;
     }
     describe(&mut installer, &peers);
     Ok(installer.outcome)
@@ -108,7 +108,7 @@ async fn enrol(
     let addresses = machine.node.saved.as_ref().map(|saved| saved.addresses.clone()).unwrap_or_default();
     let mut saved = SavedRoster { roster, addresses };
     let merged = survivors::merged_roster(gateway, &saved, peers, &mut installer.outcome).await?;
-    saved.roster = merged.with_key_shared(&key, &*Env::real().entropy)?;
+    saved.roster = merged.with_wrapped_keys(&key, &*Env::real().entropy)?;
     if machine.roster.is_none() {
         files::remove(&machine.paths.first_layout())?;
     }
@@ -137,11 +137,11 @@ fn grant(options: &RecoverOptions, machine: &Machine, gateway: &Identity) -> Gra
 }
 
 /// Gives the keys to a gateway that has learned only after its start that the cluster is encrypted.
-async fn share_key(options: &RecoverOptions, installer: &mut Installer<'_>) -> anyhow::Result<()> {
+async fn wrap_key(options: &RecoverOptions, installer: &mut Installer<'_>) -> anyhow::Result<()> {
     let Some(config) = &installer.machine.gateway.config else { return Ok(()) };
     let client = local_api::gateway(config, &Connection::default())?;
     let mut signer = Signer::new(&client, options.recovery_key_file.as_deref()).await?;
-    signer.share_key()?;
+    signer.wrap_key()?;
     signer.import(&client).await?;
     // The gateway saves its roster in the background.
     let paths = installer.machine.paths.clone();
@@ -182,7 +182,7 @@ fn describe_encryption(machine: &Machine, outcome: &mut Outcome) -> bool {
              client use this gateway until `hayloft encryption` agrees with you.",
         );
     } else if lacks_key(machine) {
-        outcome.warn("this gateway has no share of the cluster's newest key: run `hayloft rotate`".into());
+        outcome.warn("this gateway lacks the cluster's newest key: run `hayloft rotate`".into());
     } else {
         outcome.say(format!(
             "The cluster is encrypted, and this gateway has its keys (generation {}).",

@@ -100,7 +100,7 @@ mod tests {
 
     /// Three members that all have the reference.
     fn members(minimum: [Share; 3], held: [Share; 3]) -> Vec<Holder> {
-        let (envelope, block) = (block::seal(&plain(), None), Hash::of(&plain()));
+        let (envelope, block) = (block::encode(&plain(), None), Hash::of(&plain()));
         let member = |n: usize| Holder {
             name: format!("s{n}"),
             zone: format!("z{n}"),

@@ -40,7 +40,7 @@ impl Enrolment {
             Grant { name: name.into(), zone: zone.into(), storage: !gateway, gateway, witness: false };
         let keys = MachineKeys { node: (!gateway).then_some(id), gateway: gateway.then_some(id) };
         let roster = self.roster.signed(&Statement::Add(grant, keys), &self.key.root_key())?;
-        self.roster = roster.with_key_shared(&self.key, &*self.env.entropy)?;
+        self.roster = roster.with_wrapped_keys(&self.key, &*self.env.entropy)?;
         Ok(())
     }
 

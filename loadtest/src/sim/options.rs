@@ -48,10 +48,12 @@ pub enum Bug {
     RetireEarly,
     /// Gateways count an event as stored in time although its date was sealed.
     LateCounts,
-    /// Storage nodes lose the seals of feeds when they restart.
-    SealNotDurable,
+    /// Storage nodes lose the fences of feeds when they restart.
+    #[value(alias = "seal-not-durable")]
+    FenceNotDurable,
     /// During a layout change, readers seal a feed only on the old replica set.
-    SealOldSetOnly,
+    #[value(alias = "seal-old-set-only")]
+    FenceOldSetOnly,
     /// A webhook's cursor is saved before its events are delivered.
     CursorBeforeDelivery,
     /// Storage nodes drop trimmed events before a quorum knows of the gap.
@@ -209,8 +211,8 @@ impl Bug {
             Self::BlockKeyReused => &[PlantedBug::BlockKeyReused],
             Self::RetireEarly => &[PlantedBug::RetireEarly],
             Self::LateCounts => &[PlantedBug::LateCounts],
-            Self::SealNotDurable => &[PlantedBug::SealNotDurable],
-            Self::SealOldSetOnly => &[PlantedBug::SealOldSetOnly],
+            Self::FenceNotDurable => &[PlantedBug::FenceNotDurable],
+            Self::FenceOldSetOnly => &[PlantedBug::FenceOldSetOnly],
             Self::CursorBeforeDelivery => &[PlantedBug::CursorBeforeDelivery],
             Self::DropBeforeGone => &[PlantedBug::DropBeforeGone],
             Self::EarlierTryNoEvent => &[PlantedBug::EarlierTryNoEvent],
@@ -262,8 +264,8 @@ impl Bug {
             | Self::BlockKeyReused
             | Self::RetireEarly
             | Self::LateCounts
-            | Self::SealNotDurable
-            | Self::SealOldSetOnly
+            | Self::FenceNotDurable
+            | Self::FenceOldSetOnly
             | Self::CursorBeforeDelivery
             | Self::DropBeforeGone
             | Self::NoSecondRead
@@ -323,8 +325,8 @@ impl Bug {
         matches!(
             self,
             Self::LateCounts
-                | Self::SealNotDurable
-                | Self::SealOldSetOnly
+                | Self::FenceNotDurable
+                | Self::FenceOldSetOnly
                 | Self::CursorBeforeDelivery
                 | Self::DropBeforeGone
                 | Self::EarlierTryNoEvent

@@ -37,7 +37,7 @@ impl Shard {
     }
 }
 
-/// Merges `raise` into the feed's marks durably, and then reads the events dated after `after`, up to the fence (`raise.sealed`).
+/// Merges `raise` into the feed's marks durably, and then reads the events dated after `after`, up to the fence (`raise.fence`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadEvents {
     pub shard: Shard,

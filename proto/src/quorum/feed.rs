@@ -86,7 +86,7 @@ pub async fn read_events(cluster: &Arc<Cluster>, read: ReadEvents) -> Result<Pag
     loop {
         let mut attempt = driver.attempt();
         let mut sets = attempt.write_sets(&place)?;
-        if cluster.has_bug(PlantedBug::SealOldSetOnly) {
+        if cluster.has_bug(PlantedBug::FenceOldSetOnly) {
             sets = vec![replicas(cluster, read.shard)?];
         }
         let mut tracker = attempt.write_tracker(&sets);

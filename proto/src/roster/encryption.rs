@@ -40,8 +40,8 @@ impl Encryption {
         }
         for statement in statements {
             match statement {
-                Statement::ShareKey { check, shares } if Some(*check) == this.check => {
-                    for (gateway, wrapped) in shares {
+                Statement::WrapKey { check, wrapped_keys } if Some(*check) == this.check => {
+                    for (gateway, wrapped) in wrapped_keys {
                         this.wrapped_keys.entry(*gateway).or_default().push(wrapped.clone());
                     }
                 }

@@ -109,7 +109,8 @@ pub enum Statement {
     NewKey(NewKey),
     /// The secret with this check, wrapped for each of these gateways. Signed by the root key or by a gateway. A gateway cannot know the check
     /// in advance, so it cannot pretend that the others already have a later key.
-    ShareKey { check: Hash, shares: Vec<(NodeId, ByteBuf)> },
+    #[serde(rename = "ShareKey")]
+    WrapKey { check: Hash, wrapped_keys: Vec<(NodeId, ByteBuf)> },
     /// All rows are sealed under the generation with this check, so earlier ones are rejected. Signed by the root key or by a gateway,
     /// which cannot know the check of a generation in advance.
     RetireKeys { check: Hash },

@@ -92,8 +92,7 @@ impl Evaluation {
             Some(Statement::Remove { keys, keep }) => keys.iter().for_each(|key| self.remove(*key, keep)),
             Some(Statement::RetireSecret) => self.secret_retired = true,
             // A statement of a later release is passed on, so that rosters become equal during an upgrade.
-            Some(Statement::NewKey(_) | Statement::ShareKey { .. } | Statement::RetireKeys { .. }) | None => {
-            }
+            Some(Statement::NewKey(_) | Statement::WrapKey { .. } | Statement::RetireKeys { .. }) | None => {}
             Some(_) => return,
         }
         self.accept(parsed);
@@ -115,7 +114,7 @@ impl Evaluation {
                     }
                 }
             }
-            Some(Statement::ShareKey { .. } | Statement::RetireKeys { .. }) | None => {}
+            Some(Statement::WrapKey { .. } | Statement::RetireKeys { .. }) | None => {}
             Some(_) => return,
         }
         self.accept(parsed);

@@ -214,11 +214,11 @@ impl Roster {
         let excluded = self.removed_gateways().map(|gateway| gateway.id).collect();
         let new =
             NewKey { state: KeyState { newest, oldest: oldest.min(newest) }, check: ring.check(), excluded };
-        self.signed(&Statement::NewKey(new), &key.root_key())?.with_key_shared(key, entropy)
+        self.signed(&Statement::NewKey(new), &key.root_key())?.with_wrapped_keys(key, entropy)
     }
 
     /// Wraps the newest key for the gateways that lack it, as after `Statement::Add`. Changes nothing without encryption.
-    pub fn with_key_shared(&self, key: &RecoveryKey, entropy: &dyn Entropy) -> Result<Self, RosterError> {
+    pub fn with_wrapped_keys(&self, key: &RecoveryKey, entropy: &dyn Entropy) -> Result<Self, RosterError> {
         let ring = key.ring(self.authority.cluster).at(self.key_state().newest);
         match ring.and_then(|ring| self.wrapping_statement(&ring, entropy)) {
             Some(statement) => self.signed(&statement, &key.root_key()),
@@ -230,8 +230,8 @@ impl Roster {
     pub(crate) fn wrapping_statement(&self, ring: &Ring, entropy: &dyn Entropy) -> Option<Statement> {
         let wrap =
             |gateway: &RosterMember| Some((gateway.id, wrapped_key::wrap(ring, gateway.id, entropy)?.into()));
-        let shares: Vec<_> = self.gateways_without_key().filter_map(wrap).collect();
-        (!shares.is_empty()).then_some(Statement::ShareKey { check: ring.check(), shares })
+        let wrapped_keys: Vec<_> = self.gateways_without_key().filter_map(wrap).collect();
+        (!wrapped_keys.is_empty()).then_some(Statement::WrapKey { check: ring.check(), wrapped_keys })
     }
 
     /// The gateways of an encrypted cluster that wait for the newest key.

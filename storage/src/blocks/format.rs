@@ -88,7 +88,7 @@ fn header_bytes(bytes: &[u8]) -> Result<&[u8; HEADER], FormatError> {
     bytes.first_chunk().ok_or(FormatError::Short { found: bytes.len(), needed: HEADER })
 }
 
-fn seal(header: &mut [u8; HEADER]) {
+fn write_checksum(header: &mut [u8; HEADER]) {
     let crc = crc32c(&header[..HEADER - 4]);
     header[HEADER - 4..].copy_from_slice(&crc.to_le_bytes());
 }
@@ -117,7 +117,7 @@ impl SegmentHeader {
         out[12..16].copy_from_slice(&self.disk.0.to_le_bytes());
         out[16..20].copy_from_slice(&self.segment.to_le_bytes());
         out[24..56].copy_from_slice(&self.node.0);
-        seal(&mut out);
+        write_checksum(&mut out);
         out
     }
 
@@ -198,7 +198,7 @@ impl RecordHeader {
         out[16..24].copy_from_slice(&place.to_le_bytes());
         out[24..56].copy_from_slice(&self.hash.0);
         out[56..60].copy_from_slice(&self.disk.0.to_le_bytes());
-        seal(&mut out);
+        write_checksum(&mut out);
         out
     }
 
@@ -347,7 +347,7 @@ mod tests {
         assert_eq!(RecordHeader::decode(&bytes, DiskId(8), place), Err(FormatError::Misplaced));
         let mut newer = bytes;
         newer[4] = 2;
-        seal(&mut newer);
+        write_checksum(&mut newer);
         let error = RecordHeader::decode(&newer, DiskId(7), place).unwrap_err();
         assert!(error.to_string().contains("format 2 is not supported"), "{error}");
     }

@@ -232,7 +232,7 @@ impl PackWriter {
     }
 
     /// Stops appending to `segment`, so that the next batch starts a new one.
-    pub(super) fn seal(&mut self, segment: u32) {
+    pub(super) fn close_segment(&mut self, segment: u32) {
         self.current.take_if(|current| current.segment == segment);
     }
 

@@ -179,16 +179,16 @@ impl BlockStore {
     }
 
     /// Closes a segment to further appends. It may still contain puts that have no index entry yet.
-    pub async fn seal(&self, disk: DiskId, segment: u32) -> Result<(), BlockError> {
+    pub async fn close_segment(&self, disk: DiskId, segment: u32) -> Result<(), BlockError> {
         let volume = self.volume_of(disk)?;
         self.blocking(move || {
-            volume.seal(segment);
+            volume.close_segment(segment);
             Ok(())
         })
         .await
     }
 
-    /// Removes a sealed segment that no index entry names, or will.
+    /// Removes a closed segment that no index entry names, or will.
     pub async fn remove_segment(&self, disk: DiskId, segment: u32) -> Result<(), BlockError> {
         let volume = self.volume_of(disk)?;
         self.blocking(move || volume.remove_segment(segment)).await

@@ -497,11 +497,11 @@ impl Volume {
     }
 
     /// Makes sure that nothing is appended to a segment any more.
-    pub(super) fn seal(&self, segment: u32) {
-        self.packer.lock().seal(segment);
+    pub(super) fn close_segment(&self, segment: u32) {
+        self.packer.lock().close_segment(segment);
     }
 
-    /// Removes a sealed segment of which nothing is needed any more.
+    /// Removes a closed segment of which nothing is needed any more.
     pub(super) fn remove_segment(&self, segment: u32) -> Result<(), BlockError> {
         self.need_deletable()?;
         self.segments.lock().pop(&segment);

@@ -83,7 +83,7 @@ impl Tables {
     pub fn read_events(&self, view: &dyn View, read: &ReadEvents) -> Result<EventPage, TablesError> {
         let partition_key = read.shard.partition_key();
         let marks = self.marks_in(view, &partition_key)?;
-        let (mut events, mut end) = (Vec::new(), read.raise.sealed);
+        let (mut events, mut end) = (Vec::new(), read.raise.fence);
         let (mut bytes, mut last, mut failed) = (0, 0, None);
         let range = self.dates(&partition_key, read.after, end);
         view.scan(FEED, &range, Direction::Forward, &mut |key, value| {
@@ -193,7 +193,7 @@ impl Tables {
     }
 }
 
-/// Resets the fences of all feeds, which is the planted bug `SealNotDurable`. The stored hashes stay, so anti-entropy does not notice.
+/// Resets the fences of all feeds, which is the planted bug `FenceNotDurable`. The stored hashes stay, so anti-entropy does not notice.
 pub fn forget_fences(engine: &dyn Engine) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     engine.snapshot().scan(FEED, &KeyRange::all(), Direction::Forward, &mut |key, value| {
@@ -201,7 +201,7 @@ pub fn forget_fences(engine: &dyn Engine) -> Result<(), MetaError> {
             && let Ok(mut row) = stored.decode_short::<FeedRow>(key)
             && let FeedEntry::Marks(marks) = &mut row.entry
         {
-            marks.sealed = 0;
+            marks.fence = 0;
             batch.put(
                 FEED,
                 key.clone(),

@@ -285,9 +285,9 @@ impl Admin {
             }
             Statement::RetireSecret => Some("retire rpc_secret".to_owned()),
             Statement::NewKey(new) => Some(describe_new_key(keys, new.state)),
-            Statement::ShareKey { shares, .. } => Some(format!(
+            Statement::WrapKey { wrapped_keys, .. } => Some(format!(
                 "give the key to {}",
-                owners(shares.iter().map(|(gateway, _)| *gateway).collect())
+                owners(wrapped_keys.iter().map(|(gateway, _)| *gateway).collect())
             )),
             Statement::RetireKeys { .. } => Some("retire the earlier key generations".to_owned()),
             Statement::Admit { .. } => None,

@@ -142,7 +142,7 @@ impl Blocks {
         let claim = self.memory.downloads.claim(2 * entry.stored_len() + block::OVERHEAD).await?;
         let stored = self.rows.store.get_block(entry.hash, entry.stored_len()).await?;
         let level = self.config.compression.filter(|_| entry.key.is_none());
-        let envelope = self.rows.env.run_blocking(move || block::seal(&stored, level)).await?;
+        let envelope = self.rows.env.run_blocking(move || block::encode(&stored, level)).await?;
         let reference = self.reference(referrer, entry.hash);
         Ok(self.rows.store.put_block(entry.hash, reference, hold(envelope, claim)).await?)
     }

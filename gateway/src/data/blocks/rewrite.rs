@@ -118,8 +118,8 @@ impl Blocks {
         if plain.is_empty() {
             return Ok(Referred { blocks: Vec::new(), since: Moment::now(&self.rows.env) });
         }
-        let sealed = self.encode_block(to, self.encrypts(to.customer_key), 0, plain).await?;
-        self.store_encoded(to.referrer, sealed).await
+        let encoded = self.encode_block(to, self.encrypts(to.customer_key), 0, plain).await?;
+        self.store_encoded(to.referrer, encoded).await
     }
 
     /// Stores each piece as a new block. Renews the references to these and to `shared`, none of which is older than `since`.
@@ -183,15 +183,15 @@ impl Blocks {
         let (len, level) = (plain.len(), self.config.compression);
         let claim = self.memory.uploads.claim(encrypted_len(len) + block::OVERHEAD).await?;
         let secret = encrypt.then(|| self.new_secret(position, to.customer_key));
-        let seal = move || match secret {
+        let encode = move || match secret {
             Some(secret) => secret.encrypt(&plain, level),
             None => EncodedBlock {
                 entry: BlockEntry { hash: Hash::of(&plain), len: len as u32, key: None },
-                envelope: block::seal(&plain, level),
+                envelope: block::encode(&plain, level),
             },
         };
         let EncodedBlock { entry, envelope } =
-            if len <= IN_LINE_BYTES { seal() } else { self.rows.env.run_blocking(seal).await? };
+            if len <= IN_LINE_BYTES { encode() } else { self.rows.env.run_blocking(encode).await? };
         Ok(EncodedBlock { entry, envelope: hold(envelope, claim) })
     }
 }

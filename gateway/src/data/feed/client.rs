@@ -94,9 +94,9 @@ impl Feed {
         }
         let (marks, newest) = present?;
         // Written even if the feed was found open, because that may have been so on a minority only.
-        let raised = Marks { generation: marks.generation | 1, sealed: marks.sealed.max(newest), ..marks };
+        let raised = Marks { generation: marks.generation | 1, fence: marks.fence.max(newest), ..marks };
         self.raise(shard, raised).await?;
-        Ok(Cursor { generation: raised.generation, date: raised.sealed })
+        Ok(Cursor { generation: raised.generation, date: raised.fence })
     }
 
     /// A subscriber's stored cursor. One round trip.
@@ -149,7 +149,7 @@ impl Feed {
 
     /// Raises the marks on a write quorum. Returns the highest marks and the newest date there.
     pub(super) async fn raise(&self, shard: Shard, raise: Marks) -> Result<(Marks, u64), DomainError> {
-        let read = ReadEvents { shard, raise, after: raise.sealed, limit: 1 };
+        let read = ReadEvents { shard, raise, after: raise.fence, limit: 1 };
         Ok(highest(&self.store.feeds().read_events(read).await?))
     }
 

@@ -23,13 +23,13 @@ impl Dates {
         first
     }
 
-    pub(super) fn note_fence(&mut self, sealed: u64) {
-        self.last = self.last.max(sealed);
+    pub(super) fn note_fence(&mut self, fence: u64) {
+        self.last = self.last.max(fence);
     }
 
     /// After a late event: dates the next ones `margin` above the fence, which may itself be far ahead of this gateway's clock.
-    pub(super) fn lead_by(&mut self, margin: Duration, sealed: u64, wall_micros: u64, now: Duration) {
-        self.lead = sealed.saturating_sub(wall_micros).saturating_add(margin.as_micros() as u64);
+    pub(super) fn lead_by(&mut self, margin: Duration, fence: u64, wall_micros: u64, now: Duration) {
+        self.lead = fence.saturating_sub(wall_micros).saturating_add(margin.as_micros() as u64);
         self.lead_until = now + LEAD_TIME;
     }
 }
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_are_unique_and_stay_above_the_seal_whatever_the_clock_says() {
+    fn dates_are_unique_and_stay_above_the_fence_whatever_the_clock_says() {
         let (mut dates, now) = (Dates::default(), Duration::ZERO);
         assert_eq!([dates.issue(3, 100, now), dates.issue(1, 50, now)], [100, 103]);
         dates.note_fence(900);

@@ -93,7 +93,7 @@ impl Feed {
     fn learn(&self, shard: Shard, receipt: &Receipt) {
         let mut dates = self.dates.lock();
         if receipt.is_open() {
-            dates.entry(shard).or_default().note_fence(receipt.marks.sealed);
+            dates.entry(shard).or_default().note_fence(receipt.marks.fence);
         } else {
             dates.remove(&shard);
         }
@@ -101,7 +101,7 @@ impl Feed {
 
     fn note_late(&self, shard: Shard, receipt: &Receipt, margin: Duration) {
         if let Some(dates) = self.dates.lock().get_mut(&shard) {
-            dates.lead_by(margin, receipt.marks.sealed, self.env.clock.wall_micros(), self.env.now());
+            dates.lead_by(margin, receipt.marks.fence, self.env.clock.wall_micros(), self.env.now());
         }
     }
 }
@@ -173,7 +173,7 @@ impl Outbox {
         let mut is_done = attempt.changes.is_empty();
         if let Some((round, receipt)) = &receipt {
             feed.learn(self.shard, receipt);
-            let is_in_time = |date| date > receipt.marks.sealed || feed.planted.has(PlantedBug::LateCounts);
+            let is_in_time = |date| date > receipt.marks.fence || feed.planted.has(PlantedBug::LateCounts);
             is_done |= !receipt.is_open() || *round == id && attempt.date.is_some_and(is_in_time);
             if !is_done && *round == id && attempt.date.is_some() {
                 feed.note_late(
@@ -218,7 +218,7 @@ impl Outbox {
             let receipt = feed.store.feeds().write_events(shard, events).await?;
             self.attempts.clear();
             feed.learn(shard, &receipt);
-            if date > receipt.marks.sealed {
+            if date > receipt.marks.fence {
                 return Ok(());
             }
             feed.note_late(shard, &receipt, (MIN_LEAD + feed.env.now().saturating_sub(began)) * round);

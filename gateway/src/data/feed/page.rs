@@ -49,7 +49,7 @@ fn collect(pages: &Pages, after: u64, end: u64) -> Result<BTreeMap<(u64, Stamp),
 
 /// An event may be delivered if it is committed, if a write quorum stored its attempt, or if it can no longer be withdrawn.
 pub(super) fn merge(read: &ReadEvents, pages: &Pages) -> Result<Merged, DomainError> {
-    let end = pages.pages.iter().map(|(_, page)| page.end).fold(read.raise.sealed, u64::min);
+    let end = pages.pages.iter().map(|(_, page)| page.end).fold(read.raise.fence, u64::min);
     let mut merged = Merged { end, ..Merged::default() };
     for ((date, stamp), Copies { state, holders, direct }) in collect(pages, read.after, end)? {
         let (body, is_certain) = match state {
@@ -114,7 +114,7 @@ mod tests {
         let nodes = [1, 2, 3].map(|n| NodeId([n; 32]));
         let pages = nodes.into_iter().zip(replies.iter().map(|letters| page(letters))).collect();
         let pages = Pages { pages, quorums: Tracker::new(&[nodes.to_vec()], |_| 2) };
-        let raise = Marks { sealed: 9, resolved, ..Marks::default() };
+        let raise = Marks { fence: 9, resolved, ..Marks::default() };
         let merged = merge(&ReadEvents { shard: SHARD, raise, after: 0, limit: 9 }, &pages).unwrap();
         (
             merged.events.iter().map(|event| event.date).collect(),

@@ -168,10 +168,10 @@ impl Reader {
 
     fn request(&self, now: Duration) -> ReadEvents {
         let delay = *self.feed.fence_delay.lock() + self.backoff.extra(now);
-        let sealed = self.marks.sealed.max(self.sightings.as_of(now, delay));
+        let fence = self.marks.fence.max(self.sightings.as_of(now, delay));
         // Raised only when necessary, because a slow writer can then no longer refuse its write.
         let overdue = if self.is_blocked { self.sightings.as_of(now, RESOLVE_DELAY) } else { 0 };
-        let raise = Marks { sealed, resolved: self.marks.resolved.max(overdue), ..Marks::default() };
+        let raise = Marks { fence, resolved: self.marks.resolved.max(overdue), ..Marks::default() };
         let limit = if self.is_blocked { BLOCKED_PAGE_EVENTS } else { PAGE_EVENTS };
         ReadEvents { shard: self.shard, raise, after: self.cursor.date, limit }
     }
@@ -197,7 +197,7 @@ impl Reader {
         }
         self.is_blocked = is_blocked;
         let has_backlog =
-            !is_blocked && end < self.marks.sealed && (end > request.after || end == request.raise.sealed);
+            !is_blocked && end < self.marks.fence && (end > request.after || end == request.raise.fence);
         self.read_at = (!has_backlog).then_some(began);
         Ok((end > self.cursor.date).then_some(Batch {
             gap: None,
@@ -211,7 +211,7 @@ impl Reader {
         let (from, marks) = (self.cursor.date, self.marks);
         // A cursor above the fence is not one of this feed, or the nodes were restored from an older snapshot.
         let (cursor, to) =
-            if marks.generation != self.cursor.generation || !marks.is_open() || from > marks.sealed {
+            if marks.generation != self.cursor.generation || !marks.is_open() || from > marks.fence {
                 let cursor = self.feed.open_above(self.shard, marks).await?;
                 (cursor, cursor.date.max(from).max(self.feed.env.clock.wall_micros()))
             } else if marks.trimmed > from {

@@ -45,7 +45,7 @@ impl Feed {
             }
             return Ok(Trimmed::Closed);
         }
-        let mut read = marks.sealed;
+        let mut read = marks.fence;
         for subscriber in subscribers {
             read = read.min(self.cursor(shard, subscriber).await?.map_or(0, |cursor| cursor.date));
         }
@@ -90,7 +90,7 @@ impl Feed {
     async fn drop_until(&self, shard: Shard, marks: Marks, date: u64) -> Result<(), DomainError> {
         let date = date.max(marks.trimmed);
         let trimmed = if self.planted.has(PlantedBug::DropBeforeGone) { 0 } else { date };
-        let marks = Marks { sealed: marks.sealed.max(date), trimmed, ..marks };
+        let marks = Marks { fence: marks.fence.max(date), trimmed, ..marks };
         self.raise(shard, marks).await?;
         // With `trimmed` again, because this may reach a node that the first call missed.
         self.raise(shard, Marks { dropped: date, ..marks }).await.map(drop)

@@ -127,7 +127,7 @@ mod tests {
     fn only_what_was_promised_is_taken() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
-        let envelope = block::seal(&[7; 1000], None);
+        let envelope = block::encode(&[7; 1000], None);
         std::fs::write(&path, [b"head", &envelope[..], b"tail"].concat()).unwrap();
         let crc = checksum(CrcAlgorithm::Crc32Iscsi, &envelope) as u32;
         let found =

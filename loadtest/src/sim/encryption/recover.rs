@@ -46,5 +46,5 @@ fn recovered_roster(world: &World, host: HostId) -> anyhow::Result<Roster> {
     let key = world.recovery_key();
     let grant = Grant { name: format!("recovered{host}"), ..world.grant(host) };
     let roster = roster.signed(&Statement::Add(grant, world.machine_keys(host)), &key.root_key())?;
-    Ok(roster.with_key_shared(&key, &*world.tester.entropy)?)
+    Ok(roster.with_wrapped_keys(&key, &*world.tester.entropy)?)
 }

@@ -89,7 +89,7 @@ async fn hold_a_layout_change(world: &World) -> Vec<Link> {
 
 /// A reader fences a date far ahead after the new nodes have copied the feed. When they have taken over, a gateway whose clock is
 /// behind that date writes. Returns how many new nodes got the fence from the reader, and the keys that it reads afterwards.
-async fn sealed_during_a_layout_change(site: Site) -> (usize, Vec<String>) {
+async fn fenced_during_a_layout_change(site: Site) -> (usize, Vec<String>) {
     let (world, front) = (&site.world, site.world.front(0).unwrap());
     let phase = || front.membership.cluster().layout().phase;
     let bucket = front.gateway.control.resolve(BUCKET).await.unwrap();
@@ -101,29 +101,29 @@ async fn sealed_during_a_layout_change(site: Site) -> (usize, Vec<String>) {
     assert_eq!(phase(), Phase::Introduced);
     let rows: Vec<FeedRow> =
         (3..6).flat_map(|host| stored::rows(world, bucket.id(), host).unwrap()).collect();
-    let sealed = rows.iter().filter_map(FeedRow::marks).filter(|marks| marks.sealed > 0).count();
+    let fenced = rows.iter().filter_map(FeedRow::marks).filter(|marks| marks.fence > 0).count();
     world.network.heal(&links);
     wait_until(|| phase() == Phase::Stable).await;
     tokio::time::sleep(5 * SECOND).await;
     assert!(site.put("t", 1, "behind", 1, 0).await);
     tokio::time::sleep(5 * SECOND).await;
     assert!(site.put("t", 0, "last", 1, 0).await);
-    (sealed, keys_until(&mut reader, "last").await)
+    (fenced, keys_until(&mut reader, "last").await)
 }
 
 #[test]
-fn a_seal_must_reach_the_new_nodes_of_a_layout_change() {
+fn a_fence_must_reach_the_new_nodes_of_a_layout_change() {
     let run = |bug| {
         let change = |knobs: &mut Knobs| {
             knobs.storage.extend_from_within(..);
             (knobs.partition_bits, knobs.domain.index_shards) = (1, 1);
         };
         let clocks = [Duration::from_hours(1), Duration::ZERO];
-        on_a_changed_cluster((bug, &clocks, true), change, sealed_during_a_layout_change)
+        on_a_changed_cluster((bug, &clocks, true), change, fenced_during_a_layout_change)
     };
-    let (sealed, keys) = run(None);
-    assert!(sealed >= 2, "only {sealed} new nodes have the seal");
+    let (fenced, keys) = run(None);
+    assert!(fenced >= 2, "only {fenced} new nodes have the fence");
     assert_eq!(keys, ["behind", "last"]);
     // Whether an event is then lost depends on whether the nodes copy the fence before the write arrives.
-    assert_eq!(run(Some(Bug::SealOldSetOnly)).0, 0);
+    assert_eq!(run(Some(Bug::FenceOldSetOnly)).0, 0);
 }

@@ -31,7 +31,7 @@ impl Knobs {
             self.domain.index_shards = self.domain.index_shards.min(2);
         }
         match options.bug {
-            Some(Bug::SealNotDurable) => self.mix.add(Kind::PowerCut, 100),
+            Some(Bug::FenceNotDurable) => self.mix.add(Kind::PowerCut, 100),
             Some(Bug::CursorBeforeDelivery) => self.mix.add(Kind::CrashGateway, 100),
             _ => {}
         }

@@ -92,7 +92,7 @@ fn with_invited(roster: &Roster) -> Roster {
 #[test]
 fn every_gateway_gets_the_key_and_no_node_does() {
     assert_eq!((grown().key_state(), grown().gateways_without_key().count()), (state(0, 0), 0));
-    assert_eq!(grown().with_key_shared(&recovery(), &Fixed).unwrap().digest(), grown().digest());
+    assert_eq!(grown().with_wrapped_keys(&recovery(), &Fixed).unwrap().digest(), grown().digest());
     let bytes = encrypted().encode();
     let roster = Roster::decode(&bytes).unwrap();
     assert_eq!((roster.key_state(), roster.gateways_without_key().count()), (state(1, 1), 0));
@@ -106,7 +106,7 @@ fn every_gateway_gets_the_key_and_no_node_does() {
 fn a_generated_identity_unwraps_its_key_before_and_after_it_is_saved() {
     let generated = Identity::generate().unwrap();
     let loaded = Identity::from_pem(&generated.to_pem()).unwrap();
-    let roster = with_gateway(&encrypted(), generated.id()).with_key_shared(&recovery(), &Fixed).unwrap();
+    let roster = with_gateway(&encrypted(), generated.id()).with_wrapped_keys(&recovery(), &Fixed).unwrap();
     for identity in [generated, loaded] {
         assert_eq!(roster.ring_for(&identity.signing_key()).unwrap().secret(), ring(1).secret());
     }
@@ -136,7 +136,7 @@ fn a_gateway_that_joins_gets_the_key_from_another_gateway_or_from_the_recovery_k
     let joined = with_invited(&encrypted());
     assert_eq!(ids(joined.gateways_without_key()), BTreeSet::from([id(THIRD)]));
     assert_eq!(held_by(&joined, THIRD), None);
-    for roster in [wrapped_by(&joined, SECOND), joined.with_key_shared(&recovery(), &Fixed).unwrap()] {
+    for roster in [wrapped_by(&joined, SECOND), joined.with_wrapped_keys(&recovery(), &Fixed).unwrap()] {
         assert_eq!(held_by(&roster, THIRD), Some(1));
         assert!(roster.wrapping_statement(&ring(1), &Fixed).is_none());
     }
@@ -146,7 +146,8 @@ fn a_gateway_that_joins_gets_the_key_from_another_gateway_or_from_the_recovery_k
 fn a_wrapped_key_with_another_secret_is_not_used() {
     let roster = with_gateway(&encrypted(), id(THIRD));
     let wrong = wrapped_key::wrap(&Ring::new(1, [1; 32]), id(THIRD), &Fixed).unwrap();
-    let statement = Statement::ShareKey { check: ring(1).check(), shares: vec![(id(THIRD), wrong.into())] };
+    let statement =
+        Statement::WrapKey { check: ring(1).check(), wrapped_keys: vec![(id(THIRD), wrong.into())] };
     assert_eq!(held_by(&roster.signed(&statement, &key(SECOND)).unwrap(), THIRD), None);
 }
 
@@ -169,7 +170,7 @@ fn only_the_root_key_starts_a_generation_and_nodes_neither_wrap_nor_retire_keys(
 fn a_wrong_recovery_key_neither_rotates_nor_wraps_keys() {
     let (roster, wrong) = (with_gateway(&encrypted(), id(THIRD)), RecoveryKey::new([1; 20]));
     assert!(matches!(roster.with_new_key(&wrong, 1, &Fixed), Err(RosterError::OtherAuthority)));
-    assert!(roster.with_key_shared(&wrong, &Fixed).is_err());
+    assert!(roster.with_wrapped_keys(&wrong, &Fixed).is_err());
     let other_cluster = recovery().ring(wrong.authority().cluster);
     for other in [wrong.ring(roster.authority().cluster), other_cluster] {
         assert_ne!(other.at(1).unwrap().check(), ring(1).check());
@@ -201,7 +202,7 @@ fn a_removed_gateway_gets_no_later_key_even_from_one_that_missed_the_removal() {
 fn what_a_gateway_signed_before_its_removal_does_not_affect_the_next_generation() {
     let mut roster = encrypted();
     for check in [ring(1).check(), Hash([0; 32])] {
-        let junk = Statement::ShareKey { check, shares: vec![(id(GATEWAY), vec![0_u8; 80].into())] };
+        let junk = Statement::WrapKey { check, wrapped_keys: vec![(id(GATEWAY), vec![0_u8; 80].into())] };
         for statement in [junk, Statement::RetireKeys { check }] {
             roster = roster.signed(&statement, &key(SECOND)).unwrap();
         }

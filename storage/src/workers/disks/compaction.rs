@@ -40,7 +40,7 @@ const MIN_DEAD_BYTES: u64 = 1 << 20;
 /// Dead bytes that every segment has: its header.
 const HEADER_BYTES: u64 = 64;
 /// The timeout for a disk to report its open segment.
-const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct Compaction {
@@ -139,7 +139,7 @@ impl Compaction {
         self.skipped.lock().retain(|_, until| *until > now);
         let mut disks = Vec::new();
         for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
-            let appending = tokio::time::timeout(SEAL_TIMEOUT, node.blocks.store.appending(disk.disk)).await;
+            let appending = tokio::time::timeout(CLOSE_TIMEOUT, node.blocks.store.appending(disk.disk)).await;
             let Ok(Ok(appending)) = appending else { continue };
             disks.push(Candidates { disk, appending, segments: node.blocks.store.segments(disk.disk) });
         }
@@ -195,7 +195,7 @@ async fn compact_batch(
     let node = &background.node;
     let Chosen { disk, segment, offset, mut blocks, damaged } = chosen;
     if offset == 0 {
-        seal(node, disk, segment).await?;
+        close_segment(node, disk, segment).await?;
     }
     let bytes = if node.is_in_use() { BATCH_BYTES_IN_USE } else { BATCH_BYTES };
     let records = node.blocks.store.scan_segment(disk, segment, offset)?;
@@ -208,7 +208,7 @@ async fn compact_batch(
     }
     if offset > 0 {
         // A disk that was reopened between two steps has resumed appending to its last segment.
-        seal(node, disk, segment).await?;
+        close_segment(node, disk, segment).await?;
     }
     let is_counted_live =
         node.blocks.store.segments(disk).get(&segment).is_some_and(|left| left.live_blocks > 0);
@@ -233,8 +233,8 @@ async fn compact_batch(
 }
 
 /// Closes the segment and waits for puts in flight. Afterwards no new index entry points into it.
-async fn seal(node: &Arc<Node>, disk: DiskId, segment: u32) -> Result<(), WorkerError> {
-    node.blocks.store.seal(disk, segment).await?;
+async fn close_segment(node: &Arc<Node>, disk: DiskId, segment: u32) -> Result<(), WorkerError> {
+    node.blocks.store.close_segment(disk, segment).await?;
     wait_for_puts(node).await
 }
 

@@ -20,7 +20,7 @@ pub(crate) async fn cut(
 ) -> Result<Option<Bytes>, WorkerError> {
     let planted = node.control.planted;
     let (block, whole) = if planted.has(PlantedBug::CodeTheEnvelope) && whole.first() == Some(&block::ZSTD) {
-        (Hash::of(whole), block::seal(whole, None))
+        (Hash::of(whole), block::encode(whole, None))
     } else {
         (block, whole.clone())
     };
