@@ -7,12 +7,14 @@
 #   deploy/scripts/test.sh rust       only what cargo builds, checks and tests
 #   deploy/scripts/test.sh clients    only the real clients (further arguments go to pytest)
 #   deploy/scripts/test.sh reference  tests nothing: regenerates the pages in deploy/docs/reference
-#   deploy/scripts/test.sh simulator  more seeds of the simulator, which `all` leaves out, as it does the following
+#   deploy/scripts/test.sh release    all of the following, which `all` leaves out; takes hours
+#   deploy/scripts/test.sh simulator  500 new seeds of the simulator on the release build, and more of each workload
+#   deploy/scripts/test.sh fuzz       each fuzz target for a minute (or as many seconds as given); needs a nightly compiler
 #   deploy/scripts/test.sh packages   builds the files of a release; installs, uses and removes the package, and runs the image; needs root, podman and runc
 #   deploy/scripts/test.sh arm64      cross-builds the package for arm64 and serves S3 from it under QEMU; names the tools it needs
 #   deploy/scripts/test.sh rust-sdk   the Rust SDK of AWS, which takes minutes to compile
 #   deploy/scripts/test.sh processes  a minute of faults on real processes
-#   deploy/scripts/test.sh upgrade    builds releases 0.1 and 0.2; upgrades a cluster under load from each, and back
+#   deploy/scripts/test.sh upgrade    builds releases 0.1 to 0.3; upgrades a cluster under load from each, and back
 #   deploy/scripts/test.sh charts     the Helm chart, the Nomad job and the alerts; needs promtool, and helm or micromamba
 #   deploy/scripts/test.sh apps       OpenTofu with the AWS provider, Ansible and Iceberg; needs micromamba for the first two
 #   deploy/scripts/test.sh moving     migration from the real Garage and MinIO, and replication to MinIO; needs them and mc on PATH, or micromamba
@@ -27,7 +29,8 @@ export RUSTC_WORKSPACE_WRAPPER=$PWD/deploy/scripts/rustc.sh
 # Hundreds of daemons are started. Their random numbers are seeded by the kernel alone, without timing the processor for 70 ms each.
 export AWS_LC_SYS_NO_JITTER_ENTROPY=1
 proxies=$PWD/target/proxies
-PATH=$PATH:$proxies/usr/sbin:$proxies/usr/bin
+nextest=$PWD/target/nextest
+PATH=$PATH:$proxies/usr/sbin:$proxies/usr/bin:$nextest/bin
 
 step() { printf '\n== %s (%(%H:%M:%S)T)\n' "$1" -1; }
 
@@ -41,7 +44,7 @@ build() {
 # The tests' build has the feature `testing` and lacks jemalloc. What people install is the other way round.
 shipped() {
     step "the features that are shipped"
-    RUSTC_WORKSPACE_WRAPPER= cargo check --profile quick --locked -p hayloft --bin hayloft
+    RUSTC_WORKSPACE_WRAPPER= nice -n 19 cargo check --profile quick --locked -p hayloft --bin hayloft
 }
 
 tidy() {
@@ -51,10 +54,21 @@ tidy() {
     python3 deploy/scripts/imports.py
 }
 
+# nextest runs each test in a process of its own, with the timeout of .config/nextest.toml.
+install_nextest() {
+    command -v cargo-nextest >/dev/null && return
+    if command -v micromamba >/dev/null; then
+        micromamba create --yes --quiet --prefix "$nextest" --channel conda-forge cargo-nextest=0.9.132
+    else
+        RUSTC_WORKSPACE_WRAPPER= cargo install --locked --root "$nextest" cargo-nextest@0.9.132
+    fi
+}
+
 rust_tests() {
     step "tests"
-    # More threads than cores: many tests wait for time to pass.
-    RUST_TEST_THREADS=${RUST_TEST_THREADS:-4} cargo test "${cargo_options[@]}" --no-fail-fast
+    install_nextest
+    cargo nextest run "${cargo_options[@]/--profile/--cargo-profile}"
+    cargo test "${cargo_options[@]}" --doc --quiet
 }
 
 # Of the system's Python if that will do: distributions optimise theirs, version managers don't.
@@ -144,11 +158,11 @@ all() {
     trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
     # Installing waits for the network, and the build of a small change leaves a core free.
     beside checks build
-    shipped
     if [ -n "${HAYLOFT_IN_TURN:-}" ]; then
         rust_tests
-        client_tests "$@"
+        beside shipped client_tests "$@"
     else
+        shipped
         # Either alone leaves a third of the cores idle.
         beside rust_tests client_tests "$@"
     fi
@@ -210,6 +224,30 @@ chart_tools() {
     PATH=$PATH:$1/bin
 }
 
+# Runs each fuzz target for $1 seconds. An input that fails is saved in the crate's fuzz/artifacts.
+fuzz() {
+    local crate file
+    unset RUSTC_WORKSPACE_WRAPPER
+    cargo fuzz --version >/dev/null 2>&1 || cargo install --locked cargo-fuzz
+    for file in */fuzz/fuzz_targets/*.rs; do
+        step "$file"
+        crate=${file%%/*}
+        cargo +nightly fuzz run --fuzz-dir "$crate/fuzz" --target-dir target/fuzz "$(basename "$file" .rs)" -- -max_total_time="$1"
+    done
+}
+
+# A suite that fails does not stop the others, because a rerun takes hours.
+release_suites() {
+    local suite failed=()
+    for suite in dependencies charts upgrade processes moving apps rust-sdk packages arm64 fuzz simulator; do
+        deploy/scripts/test.sh $suite || failed+=("$suite")
+    done
+    if [ ${#failed[@]} -gt 0 ]; then
+        echo "failed: ${failed[*]}" >&2
+        exit 1
+    fi
+}
+
 case $what in
 all) all "$@" ;;
 rust) tidy; build; shipped; rust_tests ;;
@@ -218,7 +256,11 @@ reference) build; target/quick/hayloft reference deploy/docs/reference ;;
 simulator)
     step "simulator"
     cargo test "${cargo_options[@]}" --test all -- --ignored sim_seeds
+    first=$(date +%s)
+    RUSTC_WORKSPACE_WRAPPER= cargo run --release --locked -p hayloft-loadtest -- sim --seeds "$first..$((first + 500))"
     ;;
+fuzz) fuzz "${1:-60}" ;;
+release) release_suites ;;
 packages)
     deploy/scripts/release.sh --quick
     client_tools
@@ -244,7 +286,8 @@ upgrade)
     build
     release 0.1 0ca0280 -p hayloft-storage -p hayloft-gateway -p hayloft-deploy
     release 0.2 1522ed1 -p hayloft
-    client_tests --dist load -k an_upgrade "$@"
+    release 0.3 3a2e6e6 -p hayloft
+    client_tests --dist load -k "an_upgrade or an_old_gateway" "$@"
     ;;
 apps)
     client_tools
@@ -277,5 +320,5 @@ dependencies)
     # It finds `.deny.toml` by itself; where `--config` must stand differs between its versions.
     cargo deny check "${@:-all}"
     ;;
-*) echo "usage: $0 [all|rust|clients|reference|simulator|packages|arm64|rust-sdk|processes|upgrade|apps|moving|charts|dependencies]" >&2; exit 2 ;;
+*) echo "usage: $0 [all|rust|clients|reference|release|simulator|fuzz|packages|arm64|rust-sdk|processes|upgrade|apps|moving|charts|dependencies]" >&2; exit 2 ;;
 esac

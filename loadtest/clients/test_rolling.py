@@ -88,7 +88,7 @@ def test_an_upgrade_from_0_1_lets_settings_in_with_the_last_node(own_cluster: Cl
     assert s3.get_bucket_tagging(Bucket="tagged")["TagSet"] == tagging["TagSet"]
 
 
-@pytest.mark.parametrize("release", ["0.1", "0.2"])
+@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3"])
 def test_an_upgrade_node_by_node_and_back(own_cluster: Cluster, release: str) -> None:
     released = programs_of(release)
     cluster = own_cluster.start(programs=released)
