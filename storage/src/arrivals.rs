@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long an entry is kept, and how many are.
+/// The lifetime of an entry, and the maximum number of entries.
 const LIFETIME: Duration = Duration::from_secs(10);
 const MAX_ENTRIES: usize = 32 << 10;
 /// The longest wait for a block on behalf of another member.
@@ -24,7 +24,7 @@ const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct Record {
     /// The checkpoint round in which it was written.
     pub(crate) round: u64,
-    /// It is found only as long as this block stays at this location.
+    /// The record can be replayed only while this block stays at this location.
     pub(crate) block: Hash,
     pub(crate) location: Location,
 }

@@ -64,7 +64,7 @@ enum Command {
 /// How long a node that has stopped waits for background work on its disks, which may take minutes and survives any crash.
 const LAST_WORK: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// Runs the daemon, or what the arguments say.
+/// Runs the daemon, or the command selected by the arguments.
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     file::keep_private();
     let loaded = StorageConfig::open(&arguments.config)?;

@@ -1,4 +1,4 @@
-//! Builds a storage node from its parts, in order, and stops it in reverse: the only file that knows all.
+//! Startup and shutdown: assembles a storage node's components in order, and stops them in reverse. Only this file depends on all of them.
 //!
 //! [`start`] takes the seams from the caller, so that the simulator runs the same node on a simulated network, clock
 //! and disks; [`run`] gives it the operating system's and waits for the signal to stop.
@@ -69,30 +69,30 @@ use tokio::sync::watch;
 
 /// The node's key, in its metadata directory.
 const IDENTITY_FILE: &str = "node_key.pem";
-/// For calls that run to finish, when the node stops.
+/// How long in-flight calls may take to finish at shutdown.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
-/// What a node is made of: the seams, and the few settings that matter below the configuration file.
+/// The inputs for starting a node: the seams, and the settings derived from the configuration file.
 pub struct Parts {
     pub env: Env,
     pub secure: Arc<dyn Secure>,
     pub trust: Arc<Trust>,
     pub engine: Arc<dyn Engine>,
     pub disks: Vec<DiskConfig>,
-    /// Where the metadata lies, to watch its free space. None: not watched.
+    /// The metadata disk, whose free space is monitored. `None` disables that.
     pub metadata_disk: Option<Arc<dyn Disk>>,
     pub blocks: BlockConfig,
     pub commit: commit::Config,
     pub rpc: Limits,
     pub rpc_bind_addr: String,
-    /// `host:port` for others; the bind address if empty.
+    /// The `host:port` advertised to peers. Defaults to the bind address.
     pub rpc_public_addr: Option<String>,
-    /// Whether processes on this machine may come by a socket of their own.
+    /// Whether processes on this machine may connect through a local socket.
     pub rpc_local_socket: bool,
     pub bootstrap: Vec<Peer>,
     pub hostname: String,
     pub settings: Settings,
-    /// Where copies of the metadata go, if it lies in files.
+    /// The store for metadata snapshots. `None` if the metadata is not file-backed.
     pub snapshots: Option<Arc<Snapshots>>,
     /// Empty except in tests and the simulator.
     pub planted: PlantedBugs,
@@ -111,7 +111,7 @@ impl Running {
         self.server.local_addr()
     }
 
-    /// Takes no more calls, lets those that run finish, for a bounded time.
+    /// Stops accepting calls, and waits a bounded time for those in flight.
     pub async fn stop(self) {
         self.server.stop(STOP_GRACE).await;
         let engine = self.node.rows.engine.clone();
@@ -268,7 +268,7 @@ fn announced_addresses(address: String, trust: &Trust) -> Vec<String> {
     if trust.secret().is_none() && preflight::is_wildcard(&address) { Vec::new() } else { vec![address] }
 }
 
-/// Starts everything the node does by itself.
+/// Starts the background workers.
 fn start_workers(background: &Arc<Background>) {
     workers::start(background, Verify);
     workers::start(background, DropVersions::default());
@@ -297,8 +297,7 @@ fn start_workers(background: &Arc<Background>) {
     }
 }
 
-/// Gives those workers a turn at once whose work begins with a new epoch of the layout; what pollers watched under an
-/// older one is over.
+/// On each new layout epoch, wakes the workers that depend on the layout and ends the K2V poll sessions of older epochs.
 fn wake_with_layout(background: &Arc<Background>) {
     let background = background.clone();
     let env = background.node.env.clone();
@@ -414,16 +413,16 @@ pub async fn rebuild_index(
         .map_err(Into::into)
 }
 
-/// What became of a directory that an operator wants a stopped node to use.
+/// The result of accepting a data directory on a stopped node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Accepted {
-    /// The node has forgotten which disk it knew there: it may be a new one.
+    /// The record of this disk was removed, so a new disk may be used at its path.
     Forgotten(blocks::DiskId),
-    /// It was this other node's, and is this one's with all its blocks.
+    /// The directory belonged to the given node. This node has adopted it with all its blocks.
     Adopted(NodeId),
 }
 
-/// Lets a stopped node use the data directory `path` though it is not the one that it knew there, or another node's.
+/// Lets a stopped node use the data directory `path`, although it is not the disk recorded for that path or belongs to another node.
 pub fn accept_disk(config: &StorageConfig, path: &std::path::Path) -> anyhow::Result<Accepted> {
     let resolved = path.canonicalize().ok();
     let is_meant =
@@ -476,7 +475,7 @@ fn block_config(config: &StorageConfig) -> BlockConfig {
     }
 }
 
-/// Runs a storage node as its configuration says, until `stop` is ready. It follows what can change meanwhile.
+/// Runs a storage node until `stop` completes, and applies reloadable settings as they change.
 pub async fn run(
     newest: watch::Receiver<Arc<StorageConfig>>,
     bandwidth_file: PathBuf,
@@ -542,7 +541,7 @@ pub async fn run(
         () = stop => {}
         reason = engine_fails(&running.node) => {
             tracing::error!(reason, "the metadata engine no longer accepts writes; exiting so that the node can be restarted");
-            // At once: what is left of the engine could hold up an orderly end for ever.
+            // Exit immediately: the failed engine could block a graceful shutdown forever.
             std::process::exit(1);
         }
     }
@@ -557,8 +556,8 @@ const ENGINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A write that takes longer than this counts as hung, because no disk needs this long to spin up.
 const ENGINE_WRITE_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// Ready when the metadata engine has failed and a new process could open it: only that takes writes again. While its file
-/// system is full this node is still good for reading. Until then the manager of services hears that all is well.
+/// Completes when the metadata engine has failed and a restart, which alone restores writes, could reopen it. While the file system is full, the node
+/// stays up to serve reads. Pings the service manager's watchdog until it completes.
 async fn engine_fails(node: &Arc<Node>) -> String {
     let pause =
         service::watchdog().map_or(ENGINE_CHECK_INTERVAL, |interval| interval.min(ENGINE_CHECK_INTERVAL));

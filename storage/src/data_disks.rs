@@ -1,8 +1,8 @@
-//! The data disks of a node and its block index, as they hang together: which disk was known at which path, what to do
-//! when one comes back, and how the index is rebuilt from the disks alone.
+//! Keeps a node's data disks and block index consistent: records which disk is at which path, handles disks that return, and rebuilds the index from
+//! the disks alone.
 //!
-//! A node whose metadata was lost (new engine, disks full of blocks) rebuilds its index when it starts, before it
-//! serves anything: until then no file on its disks may be taken for one that nobody needs.
+//! A node that lost its metadata (new engine, disks full of blocks) rebuilds its index at startup, before it serves requests. Until then, no file on
+//! its disks may be treated as an orphan.
 
 use crate::blocks::{
     self, BlockConfig, BlockIndex, BlockStore, DiskConfig, DiskId, DiskStats, Location, OpenError, ScanDepth,
@@ -18,16 +18,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// There as long as a node runs: found at a start, the last end was a crash.
+/// Present while the node runs. If it exists at startup, the previous run crashed.
 const RUNNING_KEY: &[u8] = b"running";
 /// The IDs of the known disks that were offline during a rebuild. Their entries may be outdated, so they stay offline until another rebuild.
 const UNINDEXED_KEY: &[u8] = b"unindexed disks";
-/// Entries written at once.
+/// Index entries per commit.
 const BATCH: usize = 4096;
 /// Blocks between two reports of progress.
 const PROGRESS: u64 = 20_000;
-/// After the metadata was lost: how long references may take at most to come from other nodes before blocks that have
-/// none are let go. Sooner, once the node has everything from them.
+/// After metadata loss: the longest wait for references from other nodes before unreferenced blocks are released. The wait ends earlier once the node
+/// has fully synced.
 const UNREFERRED_GRACE: Duration = Duration::from_hours(6);
 
 /// The block index in the metadata engine, or in a frozen view of it.
@@ -97,7 +97,7 @@ pub async fn open(
     keep(&**engine, &store.stats().await?)?;
     mark(&**engine, RUNNING_KEY)?;
     if !store.is_counted() {
-        // With millions of blocks that takes longer than anybody wants to wait for the node.
+        // Count in the background: with millions of blocks, it would delay startup too long.
         let (counting, index) = (store.clone(), EngineIndex(engine.snapshot()));
         env.tasks.run_blocking(Box::new(move || counting.count(&index)));
     }
@@ -181,7 +181,7 @@ pub fn follow_secret(
     Ok(())
 }
 
-/// The node stops in good order: the next start need not look for what a crash leaves.
+/// Records a clean shutdown, so that the next start skips the checks that follow a crash.
 pub fn close(engine: &dyn Engine) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     batch.delete(Space::Node, RUNNING_KEY);
@@ -222,7 +222,7 @@ fn known_at(engine: &dyn Engine, path: &Path) -> Result<Vec<(Vec<u8>, DiskId)>, 
     Ok(known)
 }
 
-/// Says of each disk which one this node knew under that name, so that an unmounted disk is not taken for a new one.
+/// Sets each disk's `known_as` to the id recorded for its path, so that an unmounted disk is not mistaken for a new one.
 pub fn remember(engine: &dyn Engine, mut disks: Vec<DiskConfig>) -> Result<Vec<DiskConfig>, MetaError> {
     for disk in &mut disks {
         disk.known_as = known_at(engine, Path::new(&disk.disk.name()))?.first().map(|(_, id)| *id);
@@ -278,29 +278,29 @@ pub struct Rebuilt {
     /// Blocks found, each once, and their bytes.
     pub blocks: u64,
     pub bytes: u64,
-    /// Further finds of the same blocks: deleted and put again, or moved, and not compacted yet.
+    /// Additional copies of the same blocks: deleted and put again, or moved, and not compacted yet.
     pub duplicates: u64,
-    /// Places with bytes that are no block.
+    /// Regions of invalid data.
     pub damaged: u64,
-    /// Entries dropped at the start: of disks that were searched.
+    /// Old index entries removed before the scan.
     pub dropped: u64,
 }
 
-/// Rebuilds the index from what lies on the disks. Entries of unreadable disks stay. It is safe to interrupt
-/// and repeat. The node must not serve. Blocks its thread.
+/// Rebuilds the index by scanning the disks. Entries of unreadable disks are kept. It is safe to interrupt and repeat. The node must not be serving
+/// requests. Blocks its thread.
 pub fn rebuild(
     engine: &Arc<dyn Engine>,
     store: &BlockStore,
     env: &Env,
     progress: &mut dyn FnMut(&Rebuilt),
 ) -> Result<Rebuilt, MetaError> {
-    // Until the index is whole again, a start goes on with this.
+    // Mark the index as incomplete, so that the next start repeats an interrupted rebuild.
     let mut batch = Batch::new();
     batch.delete(Space::Node, INDEX_KEY);
     engine.commit(batch, true)?;
     let mut rebuilt = Rebuilt { dropped: drop_searched(&**engine, store)?, ..Rebuilt::default() };
     enter_all(&**engine, store.scan(ScanDepth::Headers), &mut rebuilt, progress)?;
-    // With the metadata went the references. They come back from other nodes; what has none then is let go.
+    // References lost with the metadata are restored from other nodes. Blocks that are still unreferenced afterwards are released.
     let lost = is_empty(&**engine, Space::Table(hayloft_common::schema::TableId::BlockRef))?;
     let from = env.wall_millis() + if lost { UNREFERRED_GRACE.as_millis() as u64 } else { 0 };
     rounds::ask_at_start(&**engine, BLOCK_SCAN, from)?;
@@ -318,7 +318,7 @@ pub fn rebuild(
     Ok(rebuilt)
 }
 
-/// Drops the entries of disks that are about to be searched, and those that can't be read.
+/// Removes the entries of disks that are about to be scanned, and entries that cannot be decoded.
 fn drop_searched(engine: &dyn Engine, store: &BlockStore) -> Result<u64, MetaError> {
     let mut dropped = 0;
     let mut from = Some(Vec::new());
@@ -376,8 +376,8 @@ fn enter_all(
     enter(engine, &mut found, rebuilt)
 }
 
-/// Enters what was found. Of several finds of a block the last counts, which on one disk is the newest, but a fragment never replaces a
-/// whole copy.
+/// Adds scanned blocks to the index. The last occurrence of a block wins, which on one disk is the newest, but a fragment never replaces a whole
+/// copy.
 fn enter(
     engine: &dyn Engine,
     found: &mut Vec<(Hash, Location)>,

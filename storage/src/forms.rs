@@ -1,4 +1,4 @@
-//! The node's own records keep their form. Called by a test beside each of them.
+//! Golden test helper that keeps the encodings of the node's local records stable. Each record type has a test that calls it.
 
 use hayloft_common::codec::Format;
 use hayloft_common::sample::Golden;

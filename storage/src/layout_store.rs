@@ -1,10 +1,8 @@
-//! The node's durable part in agreeing on layouts, what it holds of each partition under them, and the staged
-//! changes it was told.
+//! The node's durable layout state: its consensus register, the state of each partition, and the staged layout changes.
 //!
-//! Guarantees: the register, the states of partitions that follow from it, and the staged changes are on disk before
-//! any answer that depends on them; a layout and the states that it leads to in one write. At the next start they are
-//! found again. All changes go through one lock: there is no second writer of these entries. Looking up a state
-//! takes no lock.
+//! The register, the partition states derived from it, and the staged changes are durable before any reply that depends on them, and are reloaded at
+//! startup. A layout and its partition states are written atomically. All changes go through one lock, and nothing else writes these entries. Looking
+//! up a state takes no lock.
 
 use crate::meta::format::{LAYOUT_KEY as REGISTER_KEY, STAGED_KEY};
 use crate::meta::{Batch, Engine, MetaError, Space};
@@ -47,11 +45,11 @@ struct Kept {
     holdings: Holdings,
     staged: StagedChanges,
     rounds: Rounds,
-    /// A later round of this node than it remembers, which a peer has recorded.
+    /// A round of this node that a peer has recorded, and that is later than the one stored here.
     forgotten_round: Option<u64>,
 }
 
-/// Why a node's progress could not be kept.
+/// Why a node's sync progress could not be recorded.
 #[derive(Debug, thiserror::Error)]
 pub enum SyncedError {
     #[error(transparent)]
@@ -60,7 +58,7 @@ pub enum SyncedError {
     NotSynced(#[from] NotSynced),
 }
 
-/// What a node lacks to continue alone.
+/// What `force-new-cluster` would lose on this node.
 #[derive(Clone, Debug)]
 pub struct ForcedLoss {
     /// The other nodes of the layout, with their zones.
@@ -70,7 +68,7 @@ pub struct ForcedLoss {
     pub erased: Vec<Partition>,
 }
 
-/// Why a node can't go on alone.
+/// Why `force-new-cluster` failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AloneError {
     #[error("this node has no role in the cluster's layout, so it has no data to continue with")]
@@ -81,7 +79,7 @@ pub enum AloneError {
     Meta(#[from] MetaError),
 }
 
-/// See the module's head.
+/// The durable layout state of this node.
 pub struct LayoutStore {
     env: Env,
     engine: Arc<dyn Engine>,
@@ -94,7 +92,7 @@ pub struct LayoutStore {
 }
 
 impl LayoutStore {
-    /// Reads what node `me` kept; `empty` stands for a node that never had a layout. Blocks.
+    /// Loads the stored state of node `me`, or uses `empty` if it never had a layout. Blocks its thread.
     pub fn open(
         env: Env,
         engine: Arc<dyn Engine>,
@@ -116,7 +114,7 @@ impl LayoutStore {
         })
     }
 
-    /// The layout in force and the staged changes, as kept.
+    /// The stored committed layout and staged changes.
     pub async fn kept(&self) -> (ActiveLayout, StagedChanges) {
         let kept = self.kept.lock().await;
         (kept.register.committed().clone(), kept.staged.clone())
@@ -127,7 +125,7 @@ impl LayoutStore {
         self.holdings.load().state(partition)
     }
 
-    /// All that this node holds, as it is now.
+    /// The current state of all partitions on this node.
     pub fn holdings(&self) -> Arc<Holdings> {
         self.holdings.load_full()
     }
@@ -143,12 +141,12 @@ impl LayoutStore {
         self.holdings.load().all_in(PartitionState::Lost)
     }
 
-    /// The newest version of which this node has everything.
+    /// The newest layout version for which this node is fully synced.
     pub fn synced(&self) -> u64 {
         self.holdings.load().synced()
     }
 
-    /// The rows of a leftover are gone, durably: none, or a member if the partition was given to this node again.
+    /// Records that a leftover partition's rows are durably deleted. If it was reassigned to this node meanwhile, the node becomes a member.
     pub async fn dropped(&self, partition: Partition) -> Result<(), MetaError> {
         let me = self.me;
         self.hold(|holdings, active| holdings.dropped(me, active, partition)).await
@@ -159,14 +157,14 @@ impl LayoutStore {
         self.hold(|holdings, _| holdings.refilled(partition)).await
     }
 
-    /// This node has everything that it is to hold in `version`. Refused while a partition lacks something.
+    /// Records that this node is fully synced for `version`. Fails while any partition is incomplete.
     pub async fn set_synced(&self, version: u64) -> Result<(), SyncedError> {
         let me = self.me;
         Ok(self.hold(|holdings, active| holdings.set_synced(me, active, version)).await??)
     }
 
-    /// Others know this node in a later state than its own: nothing that it holds is trusted any more, and its
-    /// incarnation becomes `incarnation`, in one write.
+    /// Handles a rollback, in which peers know a later state of this node than its own. Atomically marks all its partitions as untrusted and sets its
+    /// incarnation to `incarnation`.
     pub async fn outlive(&self, incarnation: u64) -> Result<(), MetaError> {
         let mut kept = self.kept.lock().await;
         let mut holdings = kept.holdings.clone();
@@ -178,7 +176,7 @@ impl LayoutStore {
         batch.put(Space::Node, ROUNDS_KEY, codec::encode(&rounds));
         batch.put(Space::Node, HOLDINGS_KEY, codec::encode(&holdings));
         batch.put(Space::Node, INCARNATION_KEY, incarnation.to_le_bytes().to_vec());
-        // Before it is durable: from here on nothing is served by what was trusted before.
+        // Publish before the write is durable, so that untrusted data stops being served immediately.
         self.holdings.store(Arc::new(holdings.clone()));
         self.write(batch).await?;
         (kept.holdings, kept.rounds, kept.forgotten_round) = (holdings, rounds, None);
@@ -232,12 +230,12 @@ impl LayoutStore {
         Ok(answer)
     }
 
-    /// Phase one of agreeing on a layout.
+    /// Layout consensus, phase 1 (prepare).
     pub async fn prepare(&self, epoch: u64, ballot: Ballot) -> Result<PrepareReply, MetaError> {
         self.change(|register| register.prepare(epoch, ballot)).await
     }
 
-    /// Phase two.
+    /// Layout consensus, phase 2 (accept).
     pub async fn accept(&self, ballot: Ballot, layout: &ActiveLayout) -> Result<AcceptReply, MetaError> {
         self.change(|register| register.accept(ballot, layout)).await
     }
@@ -265,7 +263,7 @@ impl LayoutStore {
     async fn learn(&self, layout: &ActiveLayout) -> Result<Result<(), LearnError>, MetaError> {
         let mut kept = self.kept.lock().await;
         let (mut register, mut holdings) = (kept.register.clone(), kept.holdings.clone());
-        // A node takes part in agreeing on the first layout that it has a place in, and never forgets that.
+        // A node votes on the first layout that includes it, so it always has a promise unless it lost its state.
         let remembers = kept.register.promised() != Ballot::ZERO;
         match register.learn(layout) {
             Ok(true) => holdings.learn(self.me, kept.register.committed(), layout, remembers),
@@ -309,8 +307,8 @@ impl LayoutStore {
         }
     }
 
-    /// Makes this node the only one of its cluster, whatever the others have agreed on: they are gone for good. Only while it is
-    /// stopped. Returns the version of the layout. Partitions that it had nothing of begin anew.
+    /// Forces a layout with only this node, bypassing consensus because the others are permanently lost. The node must be stopped. Returns the layout
+    /// version. Partitions that it did not hold start empty.
     pub async fn go_on_alone(&self, planted: PlantedBugs) -> Result<u64, AloneError> {
         let invalid = |e: &dyn std::fmt::Display| AloneError::Layout(e.to_string());
         let (before, _) = self.kept().await;
@@ -320,7 +318,7 @@ impl LayoutStore {
         let roles = [(self.me, Role { witness: false, ..role })].into();
         let next = compute(Some(&before.current), &roles, &parameters, before.current.bits);
         let next = next.map_err(|e| invalid(&e))?.0;
-        // Above whatever the others may have come to without this node.
+        // The epoch must exceed any that the other nodes may have reached without this one.
         let rest = ActiveLayout {
             epoch: forced_epoch(before.epoch, self.env.random_u64()),
             phase: Phase::Stable,
@@ -366,7 +364,7 @@ impl LayoutStore {
 
     async fn write(&self, batch: Batch) -> Result<(), MetaError> {
         let engine = self.engine.clone();
-        // Always synced, whatever the configuration says of rows: a forgotten promise could split the cluster.
+        // Always synced, regardless of `metadata_fsync`: a lost promise could split the cluster.
         self.env.run_blocking(move || engine.commit(batch, true)).await.map_err(|_| MetaError::Closed)?
     }
 }

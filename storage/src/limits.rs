@@ -7,8 +7,8 @@ use hayloft_common::limits::MAX_BLOCK_SIZE;
 pub const MAX_STORED_BLOCK: usize = MAX_BLOCK_SIZE + block::OVERHEAD;
 /// Envelopes shorter than this are packed into segments, by default; longer ones get a file each.
 pub const DEFAULT_PACK_BELOW: usize = 4 << 20;
-/// Packed blocks from this length on are worth calls of their own to the kernel: they are not copied together with others, leave the
-/// page cache unless they will be read, and give their space back when they are deleted.
+/// Packed blocks of at least this length justify their own system calls: they are written without buffering, evicted from the page cache unless a
+/// read is expected, and hole-punched when deleted.
 pub const LONG_RECORD: usize = 256 << 10;
 /// A segment takes no more records once it is this long, by default.
 pub const DEFAULT_SEGMENT_SIZE: u64 = 256 << 20;
@@ -18,29 +18,29 @@ pub const MAX_SEGMENT_SIZE: u64 = 2 << 30;
 pub const MAX_PACK_BATCH: usize = 32 << 20;
 /// A disk with less free space than this takes no new blocks, by default.
 pub const DEFAULT_DISK_RESERVE: u64 = 1 << 30;
-/// Bytes of blocks that a node is passing on to others at a time; it takes on no more.
+/// The maximum total size of the blocks that a node relays to others at one time.
 pub const PASSED_ON: usize = 32 << 20;
-/// Bytes of K2V rows that may be on their way to replicas that are silent.
+/// The maximum total size of K2V rows in flight to unresponsive replicas.
 pub const K2V_LATE_BYTES: usize = 16 << 20;
-/// Reads of one disk that may run side by side, by default.
+/// The default limit on concurrent reads per disk.
 pub const DEFAULT_READS_PER_DISK: usize = 16;
-/// Large blocks of one disk that may be written side by side, by default.
+/// The default limit on concurrent writes of large blocks per disk.
 pub const DEFAULT_WRITES_PER_DISK: usize = 8;
-/// Bytes of blocks waiting to be written to one disk, by default; further puts wait for room.
+/// The default size of a disk's write queue, in bytes. Further puts wait.
 pub const DEFAULT_WRITE_QUEUE: usize = 64 << 20;
-/// Puts that may wait for room in one disk's queue; further ones are refused at once.
+/// The maximum number of puts waiting to enter a disk's write queue. Further ones are refused immediately.
 pub const MAX_WAITING_PUTS: usize = 4096;
 /// Open segment files kept per disk for reading.
 pub const OPEN_SEGMENTS_PER_DISK: usize = 128;
 /// Read errors in a row after which a disk is taken offline.
 pub const MAX_READ_ERRORS: u32 = 16;
-/// Writes in a row that fail for no known fault of the disk, after which it takes no more.
+/// A disk becomes read-only after this many consecutive write failures that cannot be attributed to it.
 pub const MAX_ODD_WRITES: u32 = 16;
 /// A disk counts as hanging after this many consecutive health checks were due while an earlier one had not returned.
 pub const MAX_MISSED_CHECKS: u32 = 8;
-/// Blocks expanding to at most this many bytes are checked on the spot; larger ones in a blocking thread.
+/// Blocks up to this uncompressed size are verified inline, larger ones on a blocking thread.
 pub const INLINE_CHECK: u64 = 64 << 10;
-/// The most calls that wait for a change at one time. It leaves most of the server's places to other calls.
+/// The maximum number of concurrent calls that wait for a change. It leaves most of the server's call slots to other calls.
 pub const MAX_WATCHERS: usize = 2048;
 /// A fingerprint leaf with at least this many rows is indexed, by default. All leaves of a table reach it at about 32,000 rows.
 pub const DEFAULT_LEAF_INDEX_ROWS: u64 = 16;

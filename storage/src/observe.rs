@@ -32,7 +32,7 @@ pub struct Observer {
     config: watch::Receiver<Arc<StorageConfig>>,
 }
 
-/// Connections at once. They must leave files for the node's own work.
+/// The connection limit, which leaves file descriptors for the node's own work.
 const MAX_CONNECTIONS: usize = 64;
 
 /// Serves until the node's tasks end.
@@ -152,7 +152,7 @@ impl Observer {
         }
     }
 
-    /// What the background workers say of themselves.
+    /// Updates the gauges of background work.
     async fn count_work(&self) {
         let gauge = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         let shares = self.background.share_stats();

@@ -1,5 +1,5 @@
-//! How far passes over everything are (a scrub, a rebalance, a scan of the index): records in the metadata engine, so that they
-//! go on after a restart.
+//! The progress of rounds, which are full passes such as a scrub, a rebalance or an index scan. It is stored in the metadata engine, so that rounds
+//! resume after a restart.
 
 use crate::blocks::DiskId;
 use crate::meta::{Batch, Engine, MetaError, Space};
@@ -12,28 +12,28 @@ pub const BLOCK_SCAN: &str = "block scan";
 /// The check of everything on a node, as by `hayloft verify`.
 pub const VERIFY: &str = "verify";
 
-/// How far a kind of round is. Durable.
+/// The durable progress of one kind of round.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Round {
     /// Rises with each round that begins.
     pub number: u64,
-    /// A round is to begin: as soon as the present one is over, but not before this date (milliseconds, wall clock).
+    /// A requested round starts after the current one, but not before this time (wall clock, milliseconds).
     pub wanted: Option<u64>,
     /// When the present round began, in milliseconds by the wall clock; none: no round is under way.
     pub began_ms: Option<u64>,
-    /// Whether somebody asked for the present round: then it does not take its time.
+    /// Whether the current round was explicitly requested, in which case it is not spread out over time.
     pub asked: bool,
-    /// Where the present round is, in the worker's own form; empty at its start.
+    /// The position of the current round, in the worker's own encoding. Empty at its start.
     #[serde(with = "serde_bytes")]
     pub cursor: Vec<u8>,
     pub done: u64,
-    /// For a verification: its `faults`, and the losses that an operator has acknowledged.
+    /// The estimated total work. For a verification: its `faults` plus the losses that an operator has acknowledged.
     pub all: u64,
     /// When the last round that was finished began, and when it ended.
     pub last: Option<(u64, u64)>,
-    /// Paused by an operator, for as long as nobody says otherwise.
+    /// Paused by an operator until explicitly resumed.
     pub paused: bool,
-    /// What the last finished round found wrong.
+    /// The number of faults found by the last finished round.
     pub faults: u64,
     /// The disks that the last finished round knew, each with its share of the blocks.
     pub disks: BTreeMap<DiskId, u64>,
@@ -77,7 +77,7 @@ impl Round {
     }
 }
 
-/// Asks for a round of a node that is not running yet.
+/// Requests a round before the node has started.
 pub fn ask_at_start(engine: &dyn Engine, name: &str, from_ms: u64) -> Result<(), MetaError> {
     let kept = engine.get(Space::Node, &round_key(name))?;
     let mut round: Round = kept.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default();

@@ -1,15 +1,15 @@
-//! Copies of the metadata to go back to when all else is lost: `hayloft meta snapshot`, and timed.
+//! Metadata snapshots for disaster recovery, taken by `hayloft meta snapshot` or on a schedule.
 //!
-//! A snapshot is a directory with a database of its own (`db`, to be put in the place of the node's), with the node's key and roster.
-//! It is one state of the engine, taken while the node works; it gets its name only when it is complete and synced. The
-//! engine offers no way to share files between two databases, so each snapshot is a whole copy; the last two are kept.
+//! A snapshot is a directory with its own database (`db`, which replaces the node's on restore) and the node's key and roster. It is a consistent
+//! state of the running engine, and gets its final name only when complete and synced. The engine cannot share files between databases, so each
+//! snapshot is a full copy. The last two are kept.
 //!
-//! A node that starts on a snapshot finds a mark in it: what it holds may lack what it acknowledged since. It then takes no
-//! part in a partition until it has pulled the rows anew from a quorum of others, if there are others; if they are lost as
-//! well, an operator says that what is here is to be taken for all there is (`hayloft meta trust`).
+//! A snapshot is marked as untrusted, because it may lack later acknowledged writes. A node restored from it serves a partition only after pulling
+//! its rows again from a quorum of the other nodes, if there are any. If those are lost too, an operator can accept the local data as complete
+//! (`hayloft meta trust`).
 //!
-//! For clusters with several copies a snapshot is the *last* way back: a node that lost its metadata fills an empty
-//! database from the other replicas, which know everything up to now (`deploy/docs/disaster-recovery.md`).
+//! In a replicated cluster, a snapshot is the *last* resort: a node that lost its metadata refills an empty database from the other replicas, which
+//! are up to date (`deploy/docs/disaster-recovery.md`).
 
 use crate::disk::{Disk as _, RealDisk};
 use crate::meta::fjall::{self, FjallEngine};
@@ -73,7 +73,7 @@ impl Snapshots {
             let last = this.complete()?.last().map_or(0, |(date, _)| *date);
             let taken = this.write(&*engine, &now.max(last + 1).to_string());
             if taken.is_err() {
-                // Half a copy only takes room.
+                // A partial copy only wastes space.
                 this.remove_unfinished()?;
             }
             taken
@@ -166,13 +166,13 @@ impl Snapshots {
     }
 }
 
-/// Why `engine` may lack what the node has acknowledged, if so: it is a snapshot that was put in the place of the node's
-/// database (then this is its date in milliseconds), or see [`crate::meta::format::doubt`].
+/// Why `engine` may lack acknowledged writes, if it may. For a restored snapshot, this is its time in milliseconds. For other reasons, see
+/// [`crate::meta::format::doubt`].
 pub fn restored(engine: &dyn Engine) -> Result<Option<String>, MetaError> {
     Ok(engine.get(Space::Node, DOUBT_KEY)?.map(|why| String::from_utf8_lossy(&why).into_owned()))
 }
 
-/// What follows from the database being an old one has been done, durably.
+/// Clears the untrusted flag and the K2V log record. Call this once the restore has been durably handled.
 pub fn forget_restored(engine: &dyn Engine) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     batch.delete(Space::Node, DOUBT_KEY);
@@ -197,7 +197,7 @@ fn make_dir(path: &Path) -> Result<(), SnapshotError> {
     std::fs::create_dir_all(path).map_err(io("cannot create", path))
 }
 
-/// Copies every keyspace; how many entries.
+/// Copies every keyspace. Returns the number of entries.
 fn copy_all(view: &dyn View, copy: &dyn Engine) -> Result<u64, MetaError> {
     let mut entries = 0;
     let mut batch = Batch::new();

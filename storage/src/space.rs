@@ -1,8 +1,7 @@
 //! Free space: what a data disk reports, and the reserve that keeps the metadata file system from filling up.
 //!
-//! The engine stops for good when a write of its journal fails (it can't know what the disk kept), and it needs
-//! room to tidy up. So the free space is watched, and below a reserve writes get `NoSpace`, a state that ends by
-//! itself when space is freed. Reads go on.
+//! The engine stops accepting writes after a failed journal write, because it cannot know what reached the disk. It also needs free space for
+//! compaction. Below a reserve, writes therefore fail with `NoSpace` until space is freed. Reads continue.
 
 use crate::blocks::DiskStats;
 use crate::disk::Disk;
@@ -27,7 +26,7 @@ impl MetadataSpace {
         Self { disk, seen: Mutex::default() }
     }
 
-    /// Looks again.
+    /// Queries the free space again.
     pub async fn refresh(&self, env: &Env) {
         let Some(disk) = self.disk.clone() else { return };
         match env.run_blocking(move || disk.space()).await {
@@ -47,7 +46,7 @@ impl MetadataSpace {
         self.now().is_none_or(|(available, total)| available >= reserve(total) + bytes)
     }
 
-    /// Refuses a write while there is too little room.
+    /// Refuses a write while free space is below the reserve.
     pub fn check(&self) -> Result<(), RpcError> {
         match self.now() {
             Some((available, total)) if available < reserve(total) => {

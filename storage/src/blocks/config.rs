@@ -11,7 +11,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct DiskConfig {
     pub disk: Arc<dyn Disk>,
-    /// Bytes of blocks it may hold, and its share of new blocks; by default the size of its file system.
+    /// The maximum bytes of blocks, which is also the disk's placement weight. Defaults to the size of its file system.
     pub capacity: Option<u64>,
     /// Takes no new blocks and no deletions.
     pub read_only: bool,

@@ -34,13 +34,13 @@ pub enum ReadOnlyReason {
 pub enum Health {
     /// Reads, writes, deletions.
     Healthy,
-    /// Reads and deletions; writes again when there is room.
+    /// Allows reads and deletions. Writes resume when there is free space.
     Full,
     /// Reads only, until the daemon is started again.
     ReadOnly { reason: ReadOnlyReason },
-    /// Nothing, until the daemon is started again.
+    /// Offline until the daemon restarts.
     Failed { reason: String },
-    /// Nothing, until it answers again.
+    /// Offline until the disk responds again.
     Hanging,
 }
 
@@ -96,7 +96,7 @@ impl fmt::Display for Health {
     }
 }
 
-/// What happened on a disk.
+/// An event that affects a disk's health.
 #[derive(Debug)]
 pub enum Event<'a> {
     /// `available` bytes may still be written; `reserve` of them must stay free.
@@ -113,7 +113,7 @@ pub enum Event<'a> {
     Gone(String),
     /// The disk cannot be used at all.
     Unusable(String),
-    /// It has not answered for long.
+    /// The disk has stopped responding.
     Hangs,
     Answers,
 }
@@ -123,7 +123,7 @@ pub enum Event<'a> {
 pub struct Monitor {
     health: Health,
     read_errors: u32,
-    /// Writes in a row that failed for no reason that is known to be the disk's.
+    /// Consecutive write failures that cannot be attributed to the disk.
     odd_writes: u32,
     hangs: bool,
     gone: bool,
@@ -144,12 +144,12 @@ impl Monitor {
         }
     }
 
-    /// Whether it failed because its directory is not there: it may be opened anew when that is mended.
+    /// Whether the disk failed because its directory is missing. It can be reopened once the directory is back.
     pub fn is_gone(&self) -> bool {
         self.gone
     }
 
-    /// Takes an event in; returns the new state if it changed in kind.
+    /// Applies an event. Returns the new state if it is a different variant.
     pub fn apply(&mut self, event: Event<'_>) -> Option<Health> {
         let before = self.health().word();
         match event {
@@ -214,11 +214,11 @@ impl Monitor {
     }
 }
 
-/// Whether a failed write says something about the disk. Others are the machine's (too many open files, no memory), or
-/// nobody knows: they may pass.
+/// Whether a write error indicates a disk fault. Other errors come from the host (too many open files, out of memory) or have an unknown cause, and
+/// may be transient.
 fn is_of_the_disk(error: &io::Error) -> bool {
     use rustix::io::Errno;
-    // An error without a number was made by a test or a library, not by the system.
+    // An error without an errno comes from a test or a library, not from the operating system.
     let Some(number) = error.raw_os_error() else { return true };
     [Errno::IO, Errno::NXIO, Errno::NODEV, Errno::STALE].iter().any(|errno| errno.raw_os_error() == number)
 }

@@ -1,4 +1,4 @@
-//! The on-disk form of blocks. Numbers are little-endian; every header is 64 bytes and checksummed.
+//! The on-disk format of blocks. Numbers are little-endian; every header is 64 bytes and checksummed.
 //!
 //! ```text
 //! data directory   hayloft-disk                the marker (marker.rs)
@@ -19,10 +19,9 @@
 //!
 //! Zeros between records are preallocated space, or the hole that a deleted block left.
 //!
-//! A record says by itself which block it holds and where it belongs (`place` is segment and offset, or
-//! `u64::MAX` in a file of its own), so the index can be rebuilt by scanning, and a record that was
-//! written to the wrong place, or that is a copy inside some user's data, is not taken for one. After a
-//! torn write a scan goes on at the next multiple of 64 where a header checks out.
+//! Each record identifies its block and its own address (`place` is segment and offset, or `u64::MAX` in a file of its own). The index can therefore
+//! be rebuilt by scanning, and a misdirected write, or a copy of a record inside user data, is not mistaken for a valid record. After a torn write, a
+//! scan resumes at the next multiple of 64 that has a valid header.
 
 use super::index::{DiskAddress, DiskId};
 use crc_fast::{CrcAlgorithm, checksum};
@@ -142,7 +141,7 @@ impl SegmentHeader {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecordKind {
     Block,
-    /// What goes with the block before it.
+    /// The metadata writes that belong to the preceding block.
     Redo,
 }
 
@@ -150,7 +149,7 @@ pub enum RecordKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordHeader {
     pub kind: RecordKind,
-    /// Of the block.
+    /// The block's hash.
     pub hash: Hash,
     pub disk: DiskId,
     pub place: DiskAddress,
@@ -202,7 +201,7 @@ impl RecordHeader {
         out
     }
 
-    /// Reads a header that stands at `place` of `disk`; one that says otherwise is refused.
+    /// Decodes a header read from `place` on `disk`. Rejects it if it records a different address.
     pub fn decode(bytes: &[u8], disk: DiskId, place: DiskAddress) -> Result<Self, FormatError> {
         let what = "record";
         let header = header_bytes(bytes)?;
@@ -235,7 +234,7 @@ impl RecordHeader {
         }
     }
 
-    /// Checks the payload behind this header.
+    /// Verifies the payload against this header.
     pub fn check_payload(&self, payload: &[u8]) -> Result<(), FormatError> {
         if payload.len() != self.len as usize {
             return Err(FormatError::Short { found: payload.len(), needed: self.len as usize });

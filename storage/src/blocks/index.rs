@@ -130,7 +130,7 @@ impl Location {
 
 /// The node's index of blocks.
 pub trait BlockIndex: Send + Sync {
-    /// Where a block lies, `None` if this node does not have it.
+    /// A block's location, or `None` if this node does not have it.
     fn get(&self, hash: &Hash) -> Option<Location>;
     /// Calls `visit` for each entry, in any order.
     fn for_each(&self, visit: &mut dyn FnMut(Hash, Location));

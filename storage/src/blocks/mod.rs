@@ -8,7 +8,7 @@
 //!   error; a damaged, torn, truncated, misplaced or missing copy is an error;
 //! - *bounded*: bytes waiting per disk, operations per disk and open files are limited; a hanging disk
 //!   holds up only its own blocks;
-//! - *not fatal*: a disk that fails, fills up or is read-only is passed over and reported.
+//! - *not fatal*: a disk that fails, fills up or is read-only is skipped and reported.
 //!
 //! The store keeps no index, so it does not know which blocks are needed. `put` returns a location, which the caller commits and later
 //! passes to `get` and `delete` (see the rules in `index.rs`). Concurrent calls for one hash are safe, except that the caller must not
@@ -182,8 +182,7 @@ impl BlockStore {
         }
     }
 
-    /// Writes a block and returns where it lies, once that is durable. A disk that fails or is full is
-    /// passed over for the next.
+    /// Writes a block and returns its location once it is durable. If a disk fails or is full, the next one is tried.
     pub async fn put(&self, hash: Hash, envelope: Bytes) -> Result<Location, BlockError> {
         self.put_for(Purpose::Keep, hash, envelope).await
     }
@@ -198,8 +197,8 @@ impl BlockStore {
         self.put_with_redo(purpose, hash, envelope, Bytes::new()).await
     }
 
-    /// As [`BlockStore::put_for`]. A block with a non-empty redo record is packed, whatever its size, with the record behind
-    /// it: both are durable when this returns, and [`BlockStore::redo_records_from`] finds the record again.
+    /// As [`BlockStore::put_for`]. A block with a non-empty redo record is packed, whatever its size, and followed by the record. Both are durable
+    /// when this returns, and [`BlockStore::redo_records_from`] finds the record again.
     pub async fn put_with_redo(
         &self,
         purpose: Purpose,
@@ -231,7 +230,7 @@ impl BlockStore {
         self.0.config.data_fsync
     }
 
-    /// Reads a block's envelope from where the index says it lies.
+    /// Reads a block's envelope from its indexed location.
     pub async fn get(&self, hash: &Hash, location: &Location) -> Result<Bytes, BlockError> {
         let began = self.0.env.now();
         let read = self.read(hash, location).await;
@@ -347,7 +346,7 @@ impl BlockStore {
         .await
     }
 
-    /// Everything that lies on the disks (for rebuilding the index). The iterator blocks its thread.
+    /// Scans all readable disks, for rebuilding the index. The iterator blocks its thread.
     pub fn scan(&self, depth: ScanDepth) -> Scan {
         self.scan_disks(&self.readable_disks(), depth)
     }
@@ -491,7 +490,7 @@ impl Drop for Leader {
     }
 }
 
-/// Claims room for a block in the queue of a disk; waits when it is full, up to a number of waiters.
+/// Reserves space for a block in a disk's write queue. Waits if the queue is full, and fails if too many puts are waiting already.
 async fn reserve_queue_space(volume: &Arc<Volume>, len: usize) -> Result<OwnedSemaphorePermit, BlockError> {
     struct Waiting<'a>(&'a AtomicUsize);
     impl Drop for Waiting<'_> {

@@ -51,7 +51,7 @@ impl PlainWriter {
         let written = Self::write_tmp(disk, id, hash, payload, how, &tmp)
             .and_then(|()| disk.rename(&tmp, &path).map_err(WriteError::Write));
         if let Err(error) = written {
-            // Whatever stays behind is removed when the disk is opened next.
+            // A leftover temporary file is removed the next time the disk is opened.
             let _ = disk.remove(&tmp);
             return Err(error);
         }
@@ -92,7 +92,7 @@ struct DirSync {
     finished: Condvar,
 }
 
-/// Tickets of one directory. It is dropped when nobody waits.
+/// The sync tickets of one directory. Removed when no caller is waiting.
 #[derive(Default)]
 struct Round {
     waiting: u64,

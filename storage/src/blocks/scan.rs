@@ -3,9 +3,8 @@
 //! Scans rebuild a lost index and find orphaned blocks. Packed records are verified including their payload. For large blocks, only the
 //! header and length are checked unless the depth is [`ScanDepth::Full`], because their files get their final names only once complete.
 //!
-//! A block may be found more than once (it was deleted and put again, or lies on two disks): the last
-//! find on a disk is the newest. Blocks that were deleted but not yet compacted are found too; they have
-//! no reference and are deleted again.
+//! A block may be found more than once, if it was deleted and put again or is on two disks. The last occurrence on a disk is the newest. Blocks that
+//! were deleted but not yet compacted are found too; they have no reference and are deleted again.
 
 use super::format::{
     BLOCKS, FormatError, HEADER, RecordHeader, RecordKind, aligned, plain_hash, segment_path,
@@ -24,20 +23,20 @@ use std::sync::Arc;
 /// How much of large blocks is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScanDepth {
-    /// Nothing but their names: their length is given as 0. On a hard disk opening a file costs a seek.
+    /// Only file names are read, and lengths are reported as 0. On a hard disk, opening a file costs a seek.
     Names,
     Headers,
     Full,
 }
 
-/// One thing a scan comes across.
+/// One result of a scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ScanItem {
     Block {
         hash: Hash,
         location: Location,
     },
-    /// Bytes that are no block: what a torn write or a failing disk leaves. `bytes` of them were skipped.
+    /// Invalid data left by a torn write or a failing disk. `bytes` is the length skipped.
     Damaged {
         disk: DiskId,
         path: String,
@@ -107,7 +106,7 @@ pub struct Scan {
     ready: VecDeque<ScanItem>,
     depth: ScanDepth,
     max_stored: usize,
-    /// Files up to this path are passed over.
+    /// Files up to this path are skipped.
     after: Option<String>,
     /// The redo records found so far, if the caller wants them.
     redo_records: Option<VecDeque<StoredRedo>>,
@@ -115,7 +114,7 @@ pub struct Scan {
     failed: Option<io::Error>,
 }
 
-/// What is still to be looked at, in order.
+/// A pending step of the scan.
 enum Work {
     Volume(Arc<Volume>),
     /// A segment that is not open yet.
@@ -136,7 +135,7 @@ struct SegmentScan {
     before: Option<(Hash, Location)>,
 }
 
-/// A record that checks out.
+/// A record that passed verification.
 struct ValidRecord {
     header: RecordHeader,
     /// Empty for a block.
@@ -185,7 +184,7 @@ impl Scan {
         Self { work, ..Self::new([], depth, max_stored) }
     }
 
-    /// Passes over the files up to this path.
+    /// Skips the files up to this path.
     pub(super) fn after(self, after: Option<String>) -> Self {
         Self { after, ..self }
     }
@@ -238,7 +237,7 @@ impl Scan {
         Ok(())
     }
 
-    /// Goes on to the next record of a segment; puts the segment back if there is more.
+    /// Advances to the next record of a segment, and requeues the segment if more remain.
     fn segment(&mut self, volume: Arc<Volume>, mut scan: SegmentScan) -> io::Result<()> {
         let disk = volume.id;
         while scan.offset + (HEADER as u64) <= scan.window.len {
@@ -423,7 +422,7 @@ struct Window {
     bytes: Vec<u8>,
 }
 
-/// Read at once, in bytes.
+/// The size of one read, in bytes.
 const STEP: usize = 512 << 10;
 
 impl Window {

@@ -23,7 +23,7 @@ pub struct DiskUse {
     pub disk: DiskId,
     /// Its share of the blocks; 0 if it takes none.
     pub weight: u64,
-    /// Whether it takes writes, now or when there is room again.
+    /// Whether it accepts writes, now or once space is freed.
     pub writable: bool,
     pub readable: bool,
     /// Whether it is full, or nine tenths of its configured capacity are taken.
@@ -188,13 +188,13 @@ impl BlockStore {
         .await
     }
 
-    /// Removes a closed segment that no index entry names, or will.
+    /// Removes a closed segment. No index entry may point into it, now or later.
     pub async fn remove_segment(&self, disk: DiskId, segment: u32) -> Result<(), BlockError> {
         let volume = self.volume_of(disk)?;
         self.blocking(move || volume.remove_segment(segment)).await
     }
 
-    /// Removes the file of a large block that no index entry names, or will; says whether there was one.
+    /// Removes a large block's file, and returns whether it existed. No index entry may point to it, now or later.
     pub async fn remove_orphan(&self, disk: DiskId, hash: Hash) -> Result<bool, BlockError> {
         let volume = self.volume_of(disk)?;
         self.blocking(move || volume.remove_plain(&hash)).await

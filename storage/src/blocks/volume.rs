@@ -143,7 +143,7 @@ impl Volume {
     }
 
     fn list(disk: &dyn Disk, name: &str, monitor: &mut Monitor) -> Vec<u32> {
-        // A marked directory is complete: one without its parts is damaged or half mounted.
+        // A directory with a marker was fully initialized, so missing subdirectories mean that it is damaged or partly mounted.
         match disk.list(BLOCKS).and_then(|_| list_segments(disk)) {
             Ok(segments) => segments,
             Err(error) => {
@@ -239,7 +239,7 @@ impl Volume {
         Some((space, available))
     }
 
-    /// The error to give when the disk does not take writes (any more).
+    /// Fails if the disk does not accept writes for this purpose.
     fn need_writable(&self, purpose: Purpose) -> Result<(), BlockError> {
         match self.health() {
             Health::Healthy => Ok(()),
@@ -417,7 +417,7 @@ impl Volume {
 
     fn read_plain(&self, hash: &Hash) -> io::Result<Vec<u8>> {
         let file = self.disk.open(&plain_path(hash).1, Access::Read)?;
-        // A longer file is damaged: what is read of it does not check out.
+        // A longer file is corrupt, and the truncated read fails verification.
         let longest = (HEADER + self.config.max_stored) as u64;
         file.read_range(0, file.len()?.min(longest) as usize)
     }
@@ -437,7 +437,7 @@ impl Volume {
         Ok(file)
     }
 
-    /// The error to give when the disk takes no deletions.
+    /// Fails if the disk does not accept deletions.
     pub(super) fn need_deletable(&self) -> Result<(), BlockError> {
         let health = self.health();
         if health.takes_deletions() {
@@ -537,7 +537,7 @@ impl Volume {
     }
 }
 
-/// Applies an event and logs a change of state: the one place where a disk's trouble is reported.
+/// Applies an event and logs any state change. Disk health is logged only here.
 fn record_event(name: &str, monitor: &mut Monitor, event: Event<'_>) {
     match monitor.apply(event) {
         Some(Health::Healthy) => tracing::info!(disk = name, "data disk is writable again"),
@@ -554,7 +554,7 @@ pub(super) enum DiskProbe {
     Failed(String),
 }
 
-/// Reads the marker of a data directory, or marks it if it is new and may be.
+/// Reads the marker of a data directory, or writes one if the directory is new and `may_create` allows it.
 pub(super) fn identify(
     disk: &dyn Disk,
     identity: &Identity,

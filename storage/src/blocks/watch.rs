@@ -155,7 +155,7 @@ fn same_file_system(old: &Volume) -> bool {
 }
 
 impl Inner {
-    /// Opens a directory that was gone, if that may be done now.
+    /// Reopens a directory that was missing, if that is now safe.
     fn reopen(&self, old: &Volume) -> Option<Arc<Volume>> {
         let disk = &*old.disk;
         let id = match marker::read(disk, &self.identity) {
@@ -190,7 +190,7 @@ impl Inner {
             .filter(|new| new.health() != Health::Hanging && !matches!(new.health(), Health::Failed { .. }))
     }
 
-    /// Opens a disk that was not there at the start, once its marker is.
+    /// Opens a disk that was missing at startup, once its marker appears.
     fn mounted(&self, absent: &Absent) -> Option<Arc<Volume>> {
         let id = marker::read(&*absent.disk, &self.identity).ok()??;
         if absent.id.is_some_and(|known| known != id) || self.disks.read().volumes.contains_key(&id) {

@@ -197,7 +197,7 @@ impl Job {
         Self::step(Step::Trim { block, from, to, references })
     }
 
-    /// Removes up to `limit` entries of a partition; [`Outcome::more`] tells whether to go on.
+    /// Removes up to `limit` entries of a partition. [`Outcome::more`] says whether more may remain.
     pub fn forget(partition: u16, limit: usize) -> Self {
         Self::step(Step::Forget { partition, limit })
     }
@@ -302,7 +302,7 @@ pub struct Outcome {
     pub released: Option<Bytes>,
     /// [`Job::collect`], [`Job::relocate`], [`Job::trim`], [`Job::done`], [`Job::redate`]: what was done, in order.
     pub done: Vec<bool>,
-    /// [`Job::insert_k2v`]: what became of each write.
+    /// [`Job::insert_k2v`]: the result of each write.
     pub inserted: Vec<Inserted>,
     /// [`Job::forget`]: something was removed; there may be more.
     pub more: bool,

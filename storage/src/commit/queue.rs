@@ -120,7 +120,7 @@ impl CommitQueue {
         self.submit(Job::entries(Batch::new())).await.map(drop)
     }
 
-    /// What was done so far.
+    /// The current statistics.
     pub fn stats(&self) -> StatsNow {
         self.stats.now()
     }

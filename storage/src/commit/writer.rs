@@ -272,7 +272,7 @@ fn is_queued(overlay: &Overlay<'_>, key: &[u8], entry: &Entry) -> Result<bool, T
     Ok(overlay.get(Space::Queue, key)?.is_some_and(|now| now == codec::encode(entry)))
 }
 
-/// Keyspaces whose entries only `tables` may make.
+/// Keyspaces that only `tables` may write.
 fn is_derived(space: Space) -> bool {
     matches!(
         space,

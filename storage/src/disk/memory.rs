@@ -28,7 +28,7 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The size of a disk unless it is set: more than anybody writes.
+/// The default disk size, which is effectively unlimited.
 const UNBOUNDED: u64 = 1 << 40;
 
 /// A simulated data directory. Clones share it.
@@ -75,8 +75,7 @@ impl MemoryDisk {
         self.state.lock().crash(0, &mut Dice(0));
     }
 
-    /// Kills the process and not the machine: handles are dead, unsynced changes stay visible and
-    /// unsynced, a planned crash is over.
+    /// Simulates killing the process: handles become invalid, unsynced changes stay visible and unsynced, and a scheduled crash is cleared.
     pub fn kill(&self) {
         let mut state = self.state.lock();
         state.run += 1;
@@ -99,17 +98,17 @@ impl MemoryDisk {
         self.state.lock().faults.failing_syncs = count;
     }
 
-    /// From now on all reads fail, or none.
+    /// Sets whether all reads fail.
     pub fn fail_reads(&self, fail: bool) {
         self.state.lock().faults.failing_reads = fail;
     }
 
-    /// From now on all changes fail with an I/O error, or none.
+    /// Sets whether all modifications fail with an I/O error.
     pub fn fail_writes(&self, fail: bool) {
         self.state.lock().faults.failing_writes = fail;
     }
 
-    /// From now on the file system is read-only, or not.
+    /// Sets whether the file system is read-only.
     pub fn set_read_only(&self, read_only: bool) {
         self.state.lock().faults.read_only = read_only;
     }
@@ -129,7 +128,7 @@ impl MemoryDisk {
         }
     }
 
-    /// Removes everything, durably, as `rm -rf` of the directory's content: whoever has a file open keeps it.
+    /// Durably removes everything, like `rm -rf` of the directory's contents. Open handles stay usable.
     pub fn wipe(&self) {
         let mut state = self.state.lock();
         state.current.clear();
@@ -174,7 +173,7 @@ impl MemoryDisk {
         self.state.lock().cached_files
     }
 
-    /// Bytes of which it was told that they need not stay in memory.
+    /// The total bytes covered by page cache eviction hints.
     pub fn evicted_bytes(&self) -> u64 {
         self.state.lock().evicted_bytes
     }
@@ -203,7 +202,7 @@ impl MemoryDisk {
         true
     }
 
-    /// Cuts a file at rest; false if there is none.
+    /// Truncates a file at rest. Returns false if it does not exist.
     pub fn cut(&self, path: &str, len: u64) -> bool {
         let mut state = self.state.lock();
         let Some(inode) = state.file(path) else { return false };
@@ -316,7 +315,7 @@ impl Disk for MemoryDisk {
         match state.current.get(path) {
             Some(&node @ Node::File(_)) => {
                 state.current.remove(path);
-                // Else it is found when the directory is synced.
+                // Otherwise the inode is collected when the directory is synced.
                 if state.durable.get(path) != Some(&node) {
                     state.collect();
                 }
@@ -419,7 +418,7 @@ impl DiskFile for MemoryFile {
         self.need_writable()?;
         let mut state = self.state.lock();
         state.change()?;
-        // Counting takes long; a disk that nobody made small is never full.
+        // Computing usage is slow, so a disk with the default capacity is treated as never full.
         let room =
             if state.capacity < UNBOUNDED { state.capacity.saturating_sub(state.used()) } else { UNBOUNDED };
         let inode = self.inode(&mut state)?;

@@ -49,14 +49,14 @@ pub struct Space {
 
 /// A data directory.
 pub trait Disk: Send + Sync + 'static {
-    /// What people call it: its path.
+    /// The name shown in messages: the directory's path.
     fn name(&self) -> String;
     /// Opens an existing file.
     fn open(&self, path: &str, access: Access) -> io::Result<Arc<dyn DiskFile>>;
     /// Creates a file for reading and writing; it must not exist.
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>>;
-    /// Creates a file that holds `parts`, one behind the other; it must not exist. Not synced. Meant for large
-    /// files written once: unless they are to be `cached`, a disk may keep their bytes out of the page cache.
+    /// Creates a file with the concatenation of `parts`; it must not exist. Not synced. Meant for large files written once: unless `cached` is set,
+    /// the write may bypass the page cache.
     fn create_filled(&self, path: &str, parts: &[&[u8]], _cached: bool) -> io::Result<Arc<dyn DiskFile>> {
         create_with(self, path, parts)
     }
@@ -75,7 +75,7 @@ pub trait Disk: Send + Sync + 'static {
     fn exists(&self, path: &str) -> io::Result<bool>;
     /// Total and free space.
     fn space(&self) -> io::Result<Space>;
-    /// Where other processes find a file. `None`: nowhere.
+    /// The path at which other processes can open a file, or `None` if they cannot.
     fn file_name(&self, _path: &str) -> Option<String> {
         None
     }
@@ -110,7 +110,7 @@ pub trait DiskFile: Send + Sync + 'static {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Reads at `offset` until `buf` is full or the file ends; returns how much was read.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
-    /// The `len` bytes at `offset`, or what there is of them.
+    /// Reads `len` bytes at `offset`, or fewer at the end of the file.
     fn read_range(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; len];
         let read = self.read_at(&mut bytes, offset)?;
@@ -125,11 +125,11 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Makes the file's bytes and length durable (not its name: see [`Disk::sync_dir`]). After an error
     /// nothing written since the last success may be trusted, and no later success changes that.
     fn sync(&self) -> io::Result<()>;
-    /// A hint: the disk may begin to write these bytes. If that fails, so does the next [`DiskFile::sync`].
+    /// A hint to start writeback of this range. If that fails, so does the next [`DiskFile::sync`].
     fn write_out(&self, _range: Range<u64>) {}
-    /// A hint: these bytes need not stay in memory.
+    /// A hint to drop this range from the page cache.
     fn evict(&self, _range: Range<u64>) {}
-    /// Gives the space of these bytes back; they read as zeros then. Not synced. Not every file system can.
+    /// Deallocates the range, which then reads as zeros. Not synced. Not every file system supports it.
     fn punch_hole(&self, _range: Range<u64>) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }

@@ -1,10 +1,9 @@
 //! The real data disk: a directory of the operating system.
 //!
-//! Writes to segments are buffered and followed by fdatasync. Files that are written once and whole go around the page
-//! cache (`O_DIRECT`) unless they will soon be read: the kernel's copying into fresh pages costs up to twice as much CPU
-//! as all else that a 1 MiB block takes, and pushes out what is read. Of a block's replicas the one that gateways will ask first
-//! keeps it in the page cache: then the first download of what was just uploaded needs no disk. A file system that can't do it is noticed at the
-//! first file and written the ordinary way: some refuse to open the file so, others (pools of disks such as mergerfs, or ZFS
+//! Writes to segments are buffered and followed by fdatasync. Write-once files bypass the page cache (`O_DIRECT`) unless they will be read soon:
+//! copying into fresh pages costs up to twice as much CPU as all other work on a 1 MiB block, and evicts data that is being read. The replica that
+//! gateways read first keeps the block in its page cache, so the first download after an upload needs no disk I/O. Missing `O_DIRECT` support is
+//! detected at the first file, and buffered writes are used instead. Some file systems reject the open, others (disk pools such as mergerfs, or ZFS
 //! on a kernel with large pages) only the write.
 
 use super::{Access, Disk, DiskFile, Entry, Space, create_with, preallocation};
@@ -20,15 +19,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Instant;
 
-/// What `O_DIRECT` asks of addresses, offsets and lengths: the largest logical block in use.
+/// The alignment that `O_DIRECT` requires of addresses, offsets and lengths: the largest logical block size in use.
 const ALIGNMENT: usize = 4096;
 /// Aligned buffers kept for the next file.
 const KEPT_BUFFERS: usize = 8;
 /// Larger buffers are not kept.
 const KEPT_SIZE: usize = 2 << 20;
-/// Syncs that usually take longer are those of a hard disk.
+/// An average sync latency above this indicates a hard disk.
 const SLOW_SYNC_US: u32 = 4000;
-/// Syncs of more bytes tell how fast a disk writes, not how long it takes to begin.
+/// Syncs of more bytes are not timed, because they measure throughput rather than latency.
 const SHORT_SYNC: usize = 1200 << 10;
 
 /// A data directory on a file system.
@@ -47,7 +46,7 @@ struct RealFile {
     file: File,
     /// Bytes written since the last sync.
     unsynced: AtomicUsize,
-    /// What went wrong when they were written out: the kernel tells it only once.
+    /// A writeback error, saved for the next sync because the kernel reports it only once.
     failed: Mutex<Option<io::Error>>,
     syncs: Arc<SyncTime>,
 }
@@ -66,7 +65,7 @@ impl SyncTime {
         let began = Instant::now();
         let done = sync();
         let took = u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX);
-        // Of two that come at once one may be left out.
+        // Concurrent updates may lose a sample, which is harmless.
         let usual = match self.0.load(Ordering::Relaxed) {
             0 => took,
             usual => usual - usual / 8 + took / 8,
@@ -103,7 +102,7 @@ impl RealDisk {
         })
     }
 
-    /// Writes a whole file around the page cache. `None`: the file system can't do that.
+    /// Writes a whole file with `O_DIRECT`. Returns `None` if the file system does not support it.
     #[cfg(target_os = "linux")]
     fn create_direct(&self, path: &str, parts: &[&[u8]]) -> io::Result<Option<Arc<dyn DiskFile>>> {
         use std::os::unix::fs::OpenOptionsExt as _;
@@ -151,7 +150,7 @@ impl RealDisk {
     }
 }
 
-/// Whether a file system says that it does not do what was asked.
+/// Whether the error means that the file system does not support the operation.
 #[cfg(target_os = "linux")]
 fn is_refused(error: &io::Error) -> bool {
     use rustix::io::Errno;
@@ -234,14 +233,14 @@ impl Disk for RealDisk {
 
     fn space(&self) -> io::Result<Space> {
         let stat = rustix::fs::statvfs(&self.root)?;
-        // Without room for the name of one more file there is none for its bytes. (Some file systems have no such number.)
+        // A file system without free inodes counts as full. (Some file systems report no inode count.)
         let has_names = stat.f_files == 0 || stat.f_favail > 0;
         let available = if has_names { stat.f_bavail.saturating_mul(stat.f_frsize) } else { 0 };
         Ok(Space { total: stat.f_blocks.saturating_mul(stat.f_frsize), available })
     }
 
     fn file_name(&self, path: &str) -> Option<String> {
-        // What is no UTF-8 can't be told.
+        // A path that is not valid UTF-8 cannot be returned.
         std::path::absolute(self.at(path)).ok()?.into_os_string().into_string().ok()
     }
 
@@ -320,8 +319,7 @@ impl DiskFile for RealFile {
 
     #[cfg(target_os = "linux")]
     fn read_cached_at(&self, buf: &mut [u8], offset: u64) -> Option<usize> {
-        // Any error (not in the page cache, not supported here, a real fault) means: ask the slow way,
-        // which reports real faults.
+        // On any error (cache miss, unsupported flag, I/O fault), the caller falls back to a blocking read, which reports real faults.
         let flags = rustix::io::ReadWriteFlags::NOWAIT;
         let read = rustix::io::preadv2(&self.file, &mut [IoSliceMut::new(buf)], offset, flags).ok()?;
         (read == buf.len()).then_some(read)
@@ -339,7 +337,7 @@ impl DiskFile for RealFile {
     #[cfg(target_os = "linux")]
     fn write_out(&self, range: Range<u64>) {
         use std::os::fd::AsRawFd as _;
-        // A hard disk gets one record at a time, into its own cache: so they arrive in order, and reads don't queue behind a whole batch.
+        // On a hard disk, wait for each record to reach the drive's cache, so that records arrive in order and reads don't queue behind a batch.
         let wait = if self.syncs.are_slow() { libc::SYNC_FILE_RANGE_WAIT_AFTER } else { 0 };
         let (at, len) = (range.start.cast_signed(), (range.end - range.start).cast_signed());
         #[expect(unsafe_code, reason = "the call takes no pointer, and the file is open")]
@@ -357,7 +355,7 @@ impl DiskFile for RealFile {
     #[cfg(target_os = "linux")]
     fn evict(&self, range: Range<u64>) {
         let len = std::num::NonZeroU64::new(range.end - range.start);
-        // Where the hint is not taken, the kernel drops them when it needs the memory.
+        // If the hint fails, the kernel still evicts the pages under memory pressure.
         let _ = rustix::fs::fadvise(&self.file, range.start, len, rustix::fs::Advice::DontNeed);
     }
 

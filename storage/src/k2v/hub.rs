@@ -1,11 +1,10 @@
-//! Who waits for which item or range at this node, by session of a gateway. Pure but for waking who waits.
+//! The registry of watches on K2V items and ranges, grouped by gateway session. It does no I/O, and only wakes pollers.
 //!
-//! A watch fires once: when a commit brings something that it has not seen, or at once if there is something already (its
-//! adder looks after adding it, so a commit in between is met by one of the two). What fired is told to whoever polls the
-//! session. Firing too often is harmless, the gateway reads what it was woken for; a watch is never forgotten in silence:
-//! a session that ends makes its polls fail.
+//! A watch fires once: when a commit brings a change that it has not seen, or immediately if one exists. The caller checks for changes after adding
+//! the watch, so a concurrent commit is never missed. Polling the session returns the fired watches. Spurious firing is harmless, because the gateway
+//! then reads the items. A watch is never dropped silently: when a session ends, its polls fail.
 //!
-//! Bounded: sessions, watches and their bytes; who comes on top is refused.
+//! The number of sessions and the memory of watches are bounded. Requests beyond the limits are refused.
 
 use crate::tables::k2v::Changed;
 use hayloft_common::codec;
@@ -18,15 +17,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Most sessions, and most bytes of all watches.
+/// The maximum number of sessions, and the maximum total size of watches.
 pub const MAX_SESSIONS: usize = 4096;
 pub const MAX_BYTES: usize = 64 << 20;
-/// A session that nobody polls for so long is over.
+/// A session expires if it is not polled for this long.
 const IDLE: Duration = Duration::from_mins(1);
-/// What a watch takes besides its keys.
+/// The memory used by a watch in addition to its keys, in bytes.
 const OVERHEAD: usize = 256;
 
-/// Why watches were not taken.
+/// Why a session or watch request was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HubError {
     #[error("the watch session does not exist or has expired: start a new one")]
@@ -52,7 +51,7 @@ struct Session {
     watches: BTreeMap<u64, Watch>,
     fired: Vec<u64>,
     wake: Arc<Notify>,
-    /// Polls that wait now, and when the last one came or went.
+    /// The number of waiting polls, and when a poll last started or ended.
     polls: usize,
     last_poll: Duration,
 }
@@ -65,14 +64,14 @@ struct State {
     bytes: usize,
 }
 
-/// See the module's head.
+/// The watch sessions of this node.
 #[derive(Default)]
 pub struct Hub(Mutex<State>);
 
 /// What a poll finds.
 pub(crate) enum PollOutcome {
     Fired(Vec<u64>),
-    /// Wait for this.
+    /// No watch has fired. The caller waits for this notification.
     Nothing(Arc<Notify>),
 }
 
@@ -95,7 +94,7 @@ impl State {
             self.remove(session, id);
         }
         if let Some(ended) = self.sessions.remove(&session) {
-            // Both who waits now, and who has looked and is about to wait.
+            // Wake both the current waiters and a poll that has checked but is not waiting yet.
             ended.wake.notify_waiters();
             ended.wake.notify_one();
         }
@@ -109,7 +108,7 @@ impl State {
         }
     }
 
-    /// The session, if it is of this epoch; one of another epoch is over.
+    /// Returns the session if it belongs to this epoch. A session of another epoch is ended.
     fn session(&mut self, session: u64, epoch: u64) -> Result<&mut Session, HubError> {
         if self.sessions.get(&session).is_some_and(|s| s.epoch != epoch) {
             self.end(session);
@@ -119,7 +118,7 @@ impl State {
 }
 
 impl Hub {
-    /// Begins a session at a layout epoch; sessions that nobody polls end.
+    /// Starts a session at a layout epoch, and expires idle sessions.
     pub(crate) fn begin(&self, session: u64, epoch: u64, now: Duration) -> Result<(), HubError> {
         let mut state = self.0.lock();
         let idle = |s: &Session| s.polls == 0 && now.saturating_sub(s.last_poll) > IDLE;
@@ -143,7 +142,7 @@ impl Hub {
         Ok(())
     }
 
-    /// Adds a watch; `base` is what the rows of its partition key begin with. The caller looks for news afterwards.
+    /// Adds a watch. `base` is the row key prefix of its partition key. The caller must check for existing changes afterwards.
     pub(crate) fn add(
         &self,
         session: u64,
@@ -177,7 +176,7 @@ impl Hub {
         Ok(())
     }
 
-    /// Takes watches off.
+    /// Removes watches.
     pub(crate) fn remove(&self, session: u64, epoch: u64, ids: &[u64]) -> Result<(), HubError> {
         let mut state = self.0.lock();
         for id in ids {
@@ -186,7 +185,7 @@ impl Hub {
         state.session(session, epoch).map(drop)
     }
 
-    /// Fires a watch that has news.
+    /// Fires a watch whose items have changed.
     pub(crate) fn fire(&self, session: u64, id: u64) {
         let mut state = self.0.lock();
         if state.sessions.get(&session).is_some_and(|s| s.watches.contains_key(&id)) {
@@ -206,7 +205,7 @@ impl Hub {
         })
     }
 
-    /// A poll comes, or goes when what is returned is dropped.
+    /// Registers an active poll until the returned guard is dropped.
     pub(crate) fn polling(&self, session: u64, clock: Arc<dyn hayloft_common::env::Clock>) -> Polling<'_> {
         if let Some(session) = self.0.lock().sessions.get_mut(&session) {
             session.polls += 1;
@@ -214,7 +213,7 @@ impl Hub {
         Polling { hub: self, session, clock }
     }
 
-    /// Fires what waits for any of these changes, which are committed.
+    /// Fires the watches that match these committed changes.
     pub(crate) fn notify(&self, changed: &[Changed]) {
         let mut state = self.0.lock();
         if state.of_base.is_empty() {
@@ -250,7 +249,7 @@ impl Hub {
         }
     }
 
-    /// Ends all sessions: what this node holds is not what it was.
+    /// Ends all sessions, because the state that they watched is no longer valid.
     pub(crate) fn clear(&self) {
         let mut state = self.0.lock();
         let all: Vec<u64> = state.sessions.keys().copied().collect();
@@ -259,14 +258,14 @@ impl Hub {
         }
     }
 
-    /// Sessions, watches, and bytes of those.
+    /// The number of sessions, the number of watches, and the watches' size in bytes.
     pub fn size(&self) -> (usize, usize, usize) {
         let state = self.0.lock();
         (state.sessions.len(), state.sessions.values().map(|s| s.watches.len()).sum(), state.bytes)
     }
 }
 
-/// A poll that waits.
+/// A guard for an active poll.
 pub(crate) struct Polling<'a> {
     hub: &'a Hub,
     session: u64,

@@ -1,11 +1,10 @@
-//! What a node's K2V part remembers while it runs: who it is as a writer of dots, how far its log of changes goes, and who
-//! waits for what ([`hub`]).
+//! A node's in-memory K2V state: its writer id for dots, its change log position, and the watches ([`hub`]).
 //!
 //! Guarantees:
-//! - a dot is never made twice, and a writer's times ascend: a writer is one run of the process, by a random number, and
-//!   another one whenever rows may have been lost (a partition was dropped) or a token claims what this writer never made;
-//! - positions in the log ascend over restarts, whatever the clock says; a log that may have gone back in time is given up
-//!   for another one ([`K2v::new_log`]), so that a marker never means two things.
+//! - Dots are unique, and a writer's times increase. The writer id is random for each run of the process, and is replaced whenever rows may have been
+//!   lost (a partition was dropped) or a token claims a dot that this writer never issued.
+//! - Log positions increase across restarts, regardless of the clock. A log that may have been rolled back is replaced with a new one
+//!   ([`K2v::new_log`]), so that a marker is never ambiguous.
 
 pub mod hub;
 
@@ -20,16 +19,16 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Where the log's record lies in [`Space::Node`]. A copy of the metadata that is put back must not bring it along.
+/// The key of the log's record in [`Space::Node`]. It must be deleted when a metadata snapshot is restored.
 pub const LOG_KEY: &[u8] = b"k2v_log";
-/// Positions reserved for one run of the process: more than it can use, and room for a million runs.
+/// Positions reserved for one run of the process: more than a run can use, while allowing a million runs.
 const POSITIONS_PER_RUN: u64 = 1 << 43;
 
-/// The log as it is kept.
+/// The persistent state of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
     id: LogId,
-    /// No position of this run or an earlier one is above.
+    /// An upper bound on the positions of this run and all earlier ones.
     ceiling: u64,
 }
 
@@ -44,11 +43,11 @@ struct Dots {
 
 struct Log {
     id: LogId,
-    /// The last position given.
+    /// The last position assigned.
     last: u64,
 }
 
-/// See the module's head.
+/// The K2V state of this node.
 pub struct K2v {
     env: Env,
     dots: Mutex<Dots>,
@@ -70,13 +69,13 @@ impl K2v {
         }
     }
 
-    /// A new dot, above what `above` says of its writer and above all that were made before.
+    /// Issues a dot whose time exceeds both `above(writer)` and that of every earlier dot.
     pub(crate) fn next_dot(&self, above: &dyn Fn(WriterId) -> u64) -> Option<(WriterId, u64)> {
         // A clock that is years wrong only makes large times.
         let wall = self.env.wall_millis().min(MAX_TIME / 2);
         let mut dots = self.dots.lock();
         if above(dots.writer) > dots.last {
-            // Only this process makes dots of this writer: somebody made up a token.
+            // Only this process issues dots for this writer, so the token is forged.
             dots.writer = WriterId(self.env.random_u64());
         }
         let time = wall.max(dots.last + 1);
@@ -87,18 +86,18 @@ impl K2v {
         Some((dots.writer, time))
     }
 
-    /// Is another writer from now on: rows with dots of the present one may have been dropped here.
+    /// Switches to a new writer id, because rows with dots of the current one may have been dropped here.
     pub(crate) fn new_writer(&self) {
         self.dots.lock().writer = WriterId(self.env.random_u64());
     }
 
-    /// The log and how far it goes: whatever is read after this holds all changes up to there. Blocks.
+    /// The log's id and committed position. Any later read sees all changes up to that position. Blocks its thread.
     pub fn at(&self, engine: &dyn Engine) -> Result<At, MetaError> {
         let log = self.opened(engine, |log| log.id)?;
         Ok(At { log, position: self.committed.load(Ordering::Acquire) })
     }
 
-    /// Begins another log: this node may have gone back in time. Blocks.
+    /// Starts a new log, because this node may have been rolled back. Blocks its thread.
     pub fn new_log(&self, engine: &dyn Engine) -> Result<(), MetaError> {
         let mut log = self.log.lock();
         let last = log.as_ref().map_or(0, |log| log.last);
@@ -124,8 +123,8 @@ impl K2v {
         Ok(work(log))
     }
 
-    /// A log whose next position is above `above`, and (for a record that was put back unnoticed) near the clock's time
-    /// if that is higher. Durable before a position is given.
+    /// Starts a log whose next position exceeds both `above` and the wall clock time, which guards against an undetected rollback of the record. The
+    /// record is durable before any position is assigned.
     fn begin(&self, engine: &dyn Engine, id: LogId, above: u64) -> Result<Log, MetaError> {
         let last = above.max(self.env.wall_micros().min(MAX_TIME / 2));
         let record = Record { id, ceiling: last.saturating_add(POSITIONS_PER_RUN) };
@@ -135,7 +134,7 @@ impl K2v {
         Ok(Log { id, last })
     }
 
-    /// Numbers what the overlay's kept requests changed; the entries for that are kept in it too.
+    /// Assigns log positions to the changes of the overlay's kept requests, and adds the log entries to the overlay.
     pub(crate) fn number(
         &self,
         engine: &dyn Engine,
@@ -200,7 +199,7 @@ mod tests {
     #[test]
     fn positions_ascend_over_restarts_and_a_lost_record_is_another_log() {
         let engine = MemoryDisk::new().open().unwrap();
-        // A clock before 1970 gives no help.
+        // With a clock before 1970, positions cannot rely on the time.
         let env = || Env::real_with_clock_offset(-3_000_000_000_000);
         let next = |k2v: &K2v| {
             k2v.opened(&engine, |log| {

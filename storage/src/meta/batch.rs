@@ -75,7 +75,7 @@ impl Batch {
         self.bytes
     }
 
-    /// Takes over all operations of `later`, which win.
+    /// Merges in the operations of `later`, which override those on the same keys.
     pub fn extend(&mut self, later: Batch) {
         for (space, key, value) in later.into_ops() {
             self.set(space, key, value);

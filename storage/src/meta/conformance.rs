@@ -1,4 +1,4 @@
-//! What every metadata engine must do, run on each of them.
+//! The conformance test suite that every metadata engine must pass.
 
 use super::{Batch, Direction, Engine, KeyRange, Space, Step, View};
 use hayloft_common::schema::TableId;
@@ -72,7 +72,7 @@ fn snapshots_stand_still(engine: &dyn Engine) {
     assert_eq!(engine.get(OBJECT, b"a").unwrap().as_deref(), Some(&b"new"[..]));
 }
 
-/// Also while the engine writes its buffers out.
+/// This must also hold during memtable flushes.
 fn no_snapshot_shows_half_a_batch(engine: &dyn Engine) {
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -82,7 +82,7 @@ fn no_snapshot_shows_half_a_batch(engine: &dyn Engine) {
                 let view = engine.snapshot();
                 let value = |space| view.get(space, b"n").unwrap();
                 let first = value(OBJECT);
-                // A batch ends meanwhile.
+                // Let a batch commit between the two reads.
                 std::thread::sleep(Duration::from_micros(300 * (snapshots % 8)));
                 assert_eq!(first, value(Space::Detail), "after {snapshots} snapshots");
                 snapshots += 1;
@@ -97,7 +97,7 @@ fn no_snapshot_shows_half_a_batch(engine: &dyn Engine) {
             }
             batch.put(Space::Detail, "n", n.to_be_bytes().to_vec());
             engine.commit(batch, true).unwrap();
-            // The engine needs a moment without a commit to begin writing a buffer out.
+            // The engine needs a gap between commits to start a flush.
             std::thread::sleep(Duration::from_micros(300));
         }
         done.store(true, Ordering::Relaxed);

@@ -1,9 +1,9 @@
-//! Why the metadata engine could not do what was asked.
+//! Errors of the metadata engine.
 
 use hayloft_common::id::{ClusterId, NodeId};
 use std::path::PathBuf;
 
-/// A failure of the metadata engine. Cheap to clone: one failed sync answers many writers.
+/// A failure of the metadata engine. Cheap to clone, because one failed sync is reported to many writers.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum MetaError {
     #[error("metadata: {doing} failed: {reason}; check the disk and its free space, then restart the node")]

@@ -3,16 +3,16 @@
 //!
 //! A commit is one record of the journal; a durable one ends with fdatasync of it, which covers all records
 //! before. (A new journal is preallocated, so that sync writes only the record. A journal that was reopened after a
-//! restart grows with each record, and its syncs are slower.) Rows are flushed from memory to tables by fjall's own threads. Details (inline data, block
-//! lists) are kept in blob files, apart from the tree, so that compaction does not copy them at each level.
+//! restart grows with each record, and its syncs are slower.) Rows are flushed from memory to tables by fjall's own threads. Details (inline data,
+//! block lists) are kept in blob files, apart from the tree, so that compaction does not copy them at each level.
 //!
-//! fjall publishes what its own threads do by the same counter as batches, and with it the part of a batch that is in its buffers
-//! by then: a snapshot opened at that moment shows half of the batch, and maybe shows more of it later. So while a batch is
-//! being written, snapshots are copies of one that was opened before.
+//! fjall's background threads publish their work through the same sequence number as batches, which also exposes the part of a batch that is already
+//! in the memtables. A snapshot opened at that moment sees a partial batch, and may see more of it later. While a batch is being written, snapshots
+//! are therefore clones of one opened before it.
 //!
-//! When a buffer was written out, or tables were merged, the engine syncs its list of tables under a lock that all reads and writes of the
-//! keyspace need: milliseconds, or seconds on a busy disk. Replicas take the same rows, so buffers of one size would fill at the same
-//! moment and nobody would be left to ask: each node has buffers of its own size ([`Config::for_node`]).
+//! After a flush or compaction, the engine syncs its table list under a lock that blocks all reads and writes of the keyspace: for milliseconds, or
+//! seconds on a busy disk. Replicas receive the same rows, so equal memtables would fill together and stall all replicas at once. Each node therefore
+//! has its own memtable size ([`Config::for_node`]).
 //!
 //! Memory: the cache and the write buffers are bounded by [`Config`]. fjall fixes a keyspace's write
 //! buffer when the keyspace is created: a changed `memtable_bytes` takes effect in new directories only. So does the
@@ -51,7 +51,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const BLOB_MIN: u32 = 2048;
 /// How many entries a scan steps over to reach a near key before it starts a new search.
 const STEPS_BEFORE_SEEK: usize = 4;
-/// How often, and after which pause, a directory is tried that another engine holds: the last one here may be closing still.
+/// The attempts, and the delay between them, to open a locked directory. The previous engine may still be closing.
 const OPEN_TRIES: (u32, std::time::Duration) = (10, std::time::Duration::from_millis(50));
 /// fjall's smallest journal limit.
 const MIN_JOURNAL: u64 = 64 << 20;
@@ -83,11 +83,10 @@ impl Config {
         }
     }
 
-    /// Gives a node buffers of a size of its own, from half of the usual one up.
+    /// Derives a node-specific memtable size, of at least half the configured one.
     ///
-    /// While the engine adds a table to a keyspace, it syncs the list of tables under a lock that every read and write of
-    /// that keyspace needs: on a busy disk for seconds. Replicas take the same rows, so with buffers of one size they
-    /// would all write them out, and be silent, at the same time.
+    /// When the engine adds a table to a keyspace, it syncs the table list under a lock that blocks all reads and writes of that keyspace, for
+    /// seconds on a busy disk. Replicas receive the same rows, so with equal memtables they would all flush and stall at the same time.
     #[must_use]
     pub fn for_node(mut self, node: &NodeId) -> Self {
         let share = u64::from(u16::from_be_bytes([node.0[0], node.0[1]]));
@@ -95,8 +94,8 @@ impl Config {
         self
     }
 
-    /// The busy keyspaces share seven eighths, the others the rest. Writing a buffer out takes a dozen syncs however small it is: on a
-    /// hard disk a fifth of a second, for half of which the keyspace is locked.
+    /// The busy keyspaces share seven eighths, the others the rest. A flush takes a dozen syncs however small the memtable is: 200 ms on a hard disk,
+    /// for half of which the keyspace is locked.
     fn memtable_of(&self, space: Space) -> u64 {
         let busy = Space::ALL.iter().filter(|s| s.is_busy()).count() as u64;
         let others = Space::COUNT as u64 - busy;
@@ -109,34 +108,34 @@ impl Config {
     }
 }
 
-/// The engine on a directory. Opening it takes the directory's lock; dropping it gives it back.
+/// The fjall engine. It holds the directory's lock from opening until it is dropped.
 pub struct FjallEngine {
     db: Database,
     spaces: Arc<Vec<Keyspace>>,
     files: HeldFiles,
-    /// Of each keyspace, when it was last compacted.
+    /// Each keyspace's blob sizes at its last compaction.
     examined: Vec<Mutex<Blobs>>,
     /// Keyspaces that were not there when the directory was opened.
     made: Vec<Space>,
-    /// What was found damaged then.
+    /// The corruption found when the directory was opened, if any.
     damage: Option<String>,
-    /// Above it, journals are looked after.
+    /// The configured journal limit. Above twice this size, `tidy` forces flushes to release journals.
     journal_bytes: u64,
     /// Exists when a write failed: the next start must not trust what it reads.
     failure_flag: PathBuf,
     poisoned: AtomicBool,
     /// Whether there are batches that were not synced.
     unsynced: AtomicBool,
-    /// Held by who writes a batch: one at a time.
+    /// Serializes batch writes.
     writing: Mutex<()>,
     /// The state before the batch that is being written.
     before: RwLock<Option<Snapshot>>,
-    /// Keeps others out, also while the engine opens. Released last.
+    /// The directory lock, held from before the engine opens. Released last.
     _held: Option<File>,
 }
 
 impl FjallEngine {
-    /// Opens or creates the directory and checks that it is ours (see [`format::claim`]). Notes if it may lack something
+    /// Opens or creates the directory and checks its owner (see [`format::claim`]). Marks the metadata as untrusted if it may be incomplete
     /// ([`format::doubt`]).
     pub fn open(config: &Config, identity: &Identity) -> Result<Self, MetaError> {
         let engine = Self::open_unclaimed(config)?;
@@ -160,7 +159,7 @@ impl FjallEngine {
         Ok(engine)
     }
 
-    /// Opens or creates the directory, whoever's it is.
+    /// Opens or creates the directory without checking its owner.
     pub(crate) fn open_unclaimed(config: &Config) -> Result<Self, MetaError> {
         let held = hold(&config.path)?;
         let damage = journals::repair(&config.path).map_err(|error| error.in_directory(&config.path))?;
@@ -214,9 +213,9 @@ impl FjallEngine {
         &self.spaces[space.index()]
     }
 
-    /// A write that failed leaves the journal in an unknown state: no more are taken. After a failed sync of it the system claims
-    /// to hold what never reached the disk, also to the next process. (A full disk says no before that. What fails while buffers
-    /// are written out is still in the journal.)
+    /// A failed write leaves the journal in an unknown state, so further writes are refused. After a failed journal sync, the page cache serves data
+    /// that never reached the disk, even to the next process. (A full disk fails before that point, and the data of a failed flush is still in the
+    /// journal.)
     fn poison(&self, doing: &'static str, error: fjall::Error) -> MetaError {
         let says_no = [ErrorKind::StorageFull, ErrorKind::QuotaExceeded, ErrorKind::ReadOnlyFilesystem];
         let is_in_doubt = matches!(&error, fjall::Error::Io(e) if !says_no.contains(&e.kind()));
@@ -235,9 +234,9 @@ impl FjallEngine {
     }
 
     fn release_files(&self) -> Result<(), MetaError> {
-        // The engine's own compactions drop them too.
+        // The engine's automatic compactions also drop blob files.
         self.files.hold_blobs(self.space(Space::Detail));
-        // It lets go of states that nobody reads whenever it begins to write a buffer out, of any keyspace.
+        // The engine releases unused tree versions whenever it starts a flush of any keyspace.
         self.files.release(&self.db, &self.spaces, || {
             self.commit(upkeep::marks(&[Space::Node]), false)?;
             upkeep::write_out(std::slice::from_ref(self.space(Space::Node)))
@@ -399,7 +398,7 @@ impl View for FjallView {
                     Step::Stop => return Ok(()),
                 }
             }
-            // Only a target that lies far ahead leaves the loop.
+            // Only a seek to a distant key leaves the inner loop.
             if let Some(key) = target.take() {
                 range = range.narrowed(key, direction);
             }
@@ -412,8 +411,7 @@ fn io_error(doing: &'static str) -> impl Fn(std::io::Error) -> MetaError {
     move |error| MetaError::Io { doing, reason: error.to_string() }
 }
 
-/// Makes sure that nobody else uses the directory, or begins to: neither this program nor an earlier release, which locks a
-/// file in it as fjall does.
+/// Locks the directory against other processes, including earlier releases, which lock a file in it as fjall does.
 #[expect(clippy::disallowed_methods, reason = "locks, not data")]
 fn hold(path: &Path) -> Result<Option<File>, MetaError> {
     let failed = io_error("locking the directory");
@@ -458,7 +456,7 @@ mod tests {
     use std::time::Duration;
 
     fn small(path: &Path) -> Config {
-        // The smallest buffers, so that they are written out all the time.
+        // The smallest memtables, to force frequent flushes.
         Config { cache_bytes: 1 << 20, memtable_bytes: 1, workers: 1, ..Config::new(path) }
     }
 
@@ -472,7 +470,7 @@ mod tests {
         });
     }
 
-    /// As releases left it that knew nothing of conditional writes.
+    /// Simulates a directory from a release that predates conditional writes.
     #[test]
     fn a_directory_without_a_later_keyspace_opens_and_gets_it() {
         let dir = tempfile::tempdir().unwrap();
@@ -538,7 +536,7 @@ mod tests {
         ));
     }
 
-    /// Replicas take the same rows; while one writes a buffer out, the others must be there.
+    /// Replicas receive the same rows. While one flushes, the others must stay responsive.
     #[test]
     fn replicas_do_not_write_their_buffers_out_at_the_same_time() {
         let open = |node: NodeId| {
@@ -552,7 +550,7 @@ mod tests {
         };
         let replicas = [open(NodeId([0; 32])), open(NodeId([255; 32]))];
         let space = Space::ALL.into_iter().find(|space| space.is_busy()).unwrap();
-        // Enough for the smaller buffer alone.
+        // Enough to fill only the smaller memtable.
         let bytes = replicas[0].1.memtable_of(space) * 5 / 4;
         assert!(bytes < replicas[1].1.memtable_of(space));
         for (engine, ..) in &replicas {

@@ -1,7 +1,7 @@
-//! Whose directory this is: the record written at creation and checked at every start.
+//! The format and ownership record of the metadata directory, written at creation and checked at every start.
 //!
-//! A node that opened the data of another node or cluster would answer for copies it does not own, so a
-//! mismatch is refused before anything else is read. The record's form never changes except at its end.
+//! A node that opened the data of another node or cluster would serve copies that it does not own, so a mismatch is refused before anything else is
+//! read. The record's encoding may only be extended at its end.
 
 use super::{Batch, Engine, KeyRange, MetaError, Space, Step};
 use crate::meta::Direction;
@@ -9,11 +9,11 @@ use hayloft_common::codec::{self, Format};
 use hayloft_common::id::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 
-/// The form of the keyspaces that this program writes. History: 1, the first.
+/// The keyspace format version that this release writes. Version 1 is the first.
 pub const FORMAT: u16 = 1;
 const RECORD_KEY: &[u8] = b"format";
 
-/// Whose data it is.
+/// The cluster and node that own the metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: ClusterId,
@@ -90,18 +90,18 @@ pub const LAYOUT_KEY: &[u8] = b"layout";
 /// The staged layout changes.
 pub const STAGED_KEY: &[u8] = b"staged";
 
-/// The entry that says that the metadata may lack something that the node has acknowledged, and why. Its name is that of the
-/// first reason: a snapshot that was put back, whose value is its date in milliseconds.
+/// Marks the metadata as untrusted: it may lack acknowledged writes. The value is the reason. The key is named after its original use, a restored
+/// snapshot, for which the value is the snapshot's time in milliseconds.
 pub const DOUBT_KEY: &[u8] = b"restored";
 
-/// There once the index is known to name what the disks hold; a lost engine lacks it.
+/// Present once the block index is known to cover the disks' contents. Absent after metadata loss.
 pub const INDEX_KEY: &[u8] = b"block index";
 
 /// The names of all keyspaces that were ever made here.
 const SPACES_KEY: &[u8] = b"keyspaces";
 
-/// Of the keyspaces that were just `made`, those that were there before: the engine drops one whose files are damaged.
-/// Remembers them all from now on.
+/// Returns the keyspaces in `made` that had existed before, which happens when the engine drops one with corrupt files. Also records all current
+/// keyspaces.
 pub fn vanished(engine: &dyn Engine, made: &[Space]) -> Result<Vec<Space>, MetaError> {
     let known = engine.get(Space::Node, SPACES_KEY)?.unwrap_or_default();
     let is_known =
@@ -114,7 +114,7 @@ pub fn vanished(engine: &dyn Engine, made: &[Space]) -> Result<Vec<Space>, MetaE
     Ok(made.iter().copied().filter(is_known).collect())
 }
 
-/// Notes such a reason, unless there is one already.
+/// Marks the metadata as untrusted for `reason`, unless it is marked already.
 pub fn doubt(engine: &dyn Engine, reason: &str) -> Result<(), MetaError> {
     if engine.get(Space::Node, DOUBT_KEY)?.is_some() {
         return Ok(());

@@ -11,7 +11,7 @@
 //! - *Failed read* ([`Fault::Read`]): one read fails.
 //! - *Torn snapshots* ([`MemoryDisk::tear_snapshots`]): every other one shows what was written since
 //!   then without its details.
-//! - *Full disk* ([`MemoryDisk::set_full`]): as failed writes, until there is room and the engine is opened again.
+//! - *Full disk* ([`MemoryDisk::set_full`]): as failed writes, until space is freed and the engine is opened again.
 //! - *Lost* ([`MemoryDisk::wipe`]): nothing is left.
 //! - Out of scope: torn batches and bit rot (fjall's journal and tables carry checksums).
 //!
@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 type Maps = Vec<Arc<Map>>;
 
-/// What shall go wrong next.
+/// A fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     Write,
@@ -45,7 +45,7 @@ pub struct MemoryDisk(Arc<Mutex<State>>);
 struct State {
     /// What readers see.
     live: Maps,
-    /// What a crash cannot take.
+    /// The state that survives a crash.
     stable: Maps,
     /// Batches in `live` and not in `stable`, in commit order.
     unsynced: Vec<Batch>,
@@ -57,7 +57,7 @@ struct State {
     fault: Option<(Fault, u32)>,
     torn: bool,
     snapshots: u64,
-    /// What was replaced among the details since snapshots are torn.
+    /// The previous values of the details replaced since torn snapshots were enabled.
     details_before: BTreeMap<Bytes, Option<Bytes>>,
     commits: u64,
     syncs: u64,
@@ -110,7 +110,7 @@ impl MemoryDisk {
         Ok(MemoryEngine { disk: self.clone(), generation: state.generation })
     }
 
-    /// Power loss; see the head. `seed` decides how many unsynced batches survive.
+    /// Simulates power loss (see the module's fault model). `seed` decides how many unsynced batches survive.
     pub fn crash(&self, seed: u64) {
         let mut state = self.0.lock();
         let kept = (seed % (state.unsynced.len() as u64 + 1)) as usize;
@@ -124,24 +124,23 @@ impl MemoryDisk {
         (state.open, state.poisoned, state.fault) = (false, false, None);
     }
 
-    /// Makes the operation of that kind after the next `after` ones fail, once.
+    /// Makes one operation of this kind fail, after `after` successful ones.
     pub fn inject(&self, fault: Fault, after: u32) {
         self.0.lock().fault = Some((fault, after));
     }
 
-    /// From now on writes find no room, or do again.
+    /// Sets whether writes fail because the disk is full.
     pub fn set_full(&self, full: bool) {
         self.0.lock().full = full;
     }
 
-    /// From now on every other snapshot is torn, or none is.
+    /// Sets whether every second snapshot is torn.
     pub fn tear_snapshots(&self, torn: bool) {
         let mut state = self.0.lock();
         state.torn = torn;
         state.details_before.clear();
     }
 
-    /// Whether writes find no room.
     pub fn is_full(&self) -> bool {
         self.0.lock().full
     }
@@ -265,7 +264,7 @@ impl Engine for MemoryEngine {
                 return Err(MetaError::Io { doing: "a write", reason: reason.to_owned() });
             }
             state.commits += 1;
-            // Once written it may survive, whatever becomes of its sync; readers see it only if that succeeds.
+            // The batch may survive a crash even if its sync fails. Readers see it only if the sync succeeds.
             state.unsynced.push(batch.clone());
             if durable {
                 state.sync()?;
@@ -329,7 +328,7 @@ impl Engine for MemoryEngine {
     }
 }
 
-/// The maps at one moment, or why there are none.
+/// A snapshot of the maps, or the error that prevented it.
 struct MemoryView(Result<Maps, MetaError>);
 
 impl MemoryView {
@@ -368,7 +367,7 @@ fn scan_map(map: &Map, range: &KeyRange, direction: Direction, visit: &mut Visit
             match visit(key, value) {
                 Step::Next => {}
                 Step::Seek(target) => {
-                    // A target behind the scan is ignored: it goes on after the present key.
+                    // A target that the scan has already passed is ignored, and the scan continues after the current key.
                     break match direction {
                         Direction::Forward if *target <= **key => {
                             let mut next = key.to_vec();

@@ -12,8 +12,7 @@
 //! - after a failed write or sync the engine takes no more writes ([`MetaError::Poisoned`]): what the
 //!   operating system kept of it is unknown until the directory is opened again.
 //!
-//! It knows nothing of rows. It does not order concurrent read-modify-write: one owner of writes does
-//! (`commit.rs`).
+//! The engine knows nothing about rows and does not serialize read-modify-write cycles. The single writer in `commit` does that.
 
 pub mod batch;
 #[cfg(test)]
@@ -38,7 +37,7 @@ use std::sync::Arc;
 /// The bytes that [`Engine::replace_journal`] writes.
 pub const JOURNAL_PADDING: u64 = 64 << 20;
 
-/// What a scan calls for each entry in turn; it says how to go on.
+/// The callback for each entry of a scan. Its result says how to continue.
 pub type Visitor<'a> = dyn FnMut(&Bytes, &Bytes) -> Step + 'a;
 
 /// Something that can be read: the engine as it is now, or a frozen state of it.
@@ -69,8 +68,8 @@ pub trait Engine: View + 'static {
     /// reclaimed.
     fn snapshot(&self) -> Arc<dyn View>;
 
-    /// Gives back the space of what was overwritten and removed in a keyspace. Takes long; reads and writes go on meanwhile. An
-    /// engine that keeps no such things has nothing to do.
+    /// Reclaims the space of overwritten and deleted entries in a keyspace. Slow, but reads and writes continue meanwhile. A no-op for engines that
+    /// retain no such entries.
     fn compact(&self, _space: Space) -> Result<(), MetaError> {
         Ok(())
     }
@@ -81,7 +80,7 @@ pub trait Engine: View + 'static {
         Ok(())
     }
 
-    /// Deletes files that were replaced, and journals that pile up though their contents stand in tables. To be called now and then.
+    /// Deletes obsolete files, and journals whose contents are already in tables. Call it periodically.
     fn tidy(&self) -> Result<(), MetaError> {
         Ok(())
     }
@@ -89,7 +88,7 @@ pub trait Engine: View + 'static {
     /// Rough sizes, for metrics and status pages.
     fn stats(&self) -> Stats;
 
-    /// Whether an earlier failure ended all writing.
+    /// Whether writes are disabled after an earlier failure.
     fn is_poisoned(&self) -> bool;
 }
 
@@ -105,7 +104,7 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// All that stands on disk and waits in memory, without the journal.
+    /// The total bytes on disk and in memtables, excluding the journal.
     pub fn bytes(&self) -> u64 {
         self.spaces.iter().map(|space| space.bytes).sum::<u64>() + self.memtable_bytes
     }
@@ -117,10 +116,10 @@ pub struct SpaceStats {
     pub space: Space,
     pub entries: u64,
     pub bytes: u64,
-    /// Entries that only say that something was removed.
+    /// Deletion markers.
     pub removals: u64,
     /// Of `bytes`: long values that are known to be overwritten or removed.
     pub dead_bytes: u64,
-    /// How many may have died since it was last compacted; only a compaction tells.
+    /// The bytes that may have become dead since the last compaction. Only a compaction can confirm it.
     pub unexamined_bytes: u64,
 }

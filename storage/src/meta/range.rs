@@ -1,4 +1,4 @@
-//! Ranges of keys, and how a scan goes on.
+//! Key ranges and scan control.
 
 /// The keys from `from` (included) up to `to` (excluded; to the end of the keyspace if absent).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,15 +64,15 @@ pub enum Direction {
     Reverse,
 }
 
-/// How a scan goes on after an entry.
+/// How a scan continues after an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// With the next entry.
+    /// Continue with the next entry.
     Next,
-    /// Forward: with the first key at or above this one. Reverse: with the last key below it. A key that
-    /// lies behind the scan is ignored, so a scan always moves on.
+    /// Jump to the first key at or above this one, or in reverse to the last key below it. A key that the scan has already passed is ignored, so a
+    /// scan always makes progress.
     Seek(Vec<u8>),
-    /// Not at all.
+    /// End the scan.
     Stop,
 }
 

@@ -12,15 +12,15 @@ pub enum Space {
     Table(TableId),
     /// What [`hayloft_common::schema::Row::detach`] takes out of rows: inline data, block lists.
     Detail,
-    /// Where each block of this node lies.
+    /// The location of each block on this node.
     BlockIndex,
     /// Objects, bytes and uploads per partition and bucket, counted with the rows.
     Counters,
     /// Sums of row hashes per table, partition and leaf, and the index of the rows in large leaves (`tables::leaf_index`).
     Fingerprint,
-    /// Work that followed from a row's change and is not done yet.
+    /// Pending work caused by row changes.
     Queue,
-    /// What was promised to proposers of conditional writes, for rows of which that may still matter.
+    /// The promises made to proposers of conditional writes, for as long as they may be needed.
     Promise,
     /// What this node keeps about K2V items besides their rows: in which order they changed, and which partition keys there
     /// are (`tables::k2v`).
@@ -82,7 +82,7 @@ impl Space {
         }
     }
 
-    /// Whether it takes entries with every object, so that it deserves a larger write buffer.
+    /// Whether every object write adds entries to it, so that it needs a larger memtable.
     pub(crate) fn is_busy(self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! The blocks of a node: their bytes on the data disks, and the index entries that say where these lie.
+//! A node's blocks: their data on the disks, and the index entries that locate it.
 
 use super::rows::Rows;
 use crate::arrivals::Arrivals;
@@ -14,11 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use tokio::sync::RwLock;
 
-/// See the module's head.
 pub struct Blocks {
     rows: Arc<Rows>,
     pub store: BlockStore,
-    /// Keep the bytes of a block from being deleted between their being put and their index entry being committed.
+    /// Prevent a block's data from being deleted between its write and the commit of its index entry.
     pub locks: BlockLocks,
     pub checkpoints: Checkpoints,
     pub(crate) arrivals: Arrivals,
@@ -28,7 +27,7 @@ pub struct Blocks {
     pub(crate) lost_whole: Mutex<BTreeSet<Hash>>,
 }
 
-/// A lock for each of many groups of blocks: shared by those who put, exclusive for who deletes.
+/// Striped block locks: shared for puts, exclusive for deletions.
 pub struct BlockLocks(Vec<RwLock<()>>);
 
 impl Default for BlockLocks {
@@ -63,11 +62,11 @@ impl Blocks {
         }
     }
 
-    /// Where a block lies on this node's disks.
+    /// Looks up a block's location in the index.
     pub async fn locate(&self, block: Hash) -> Result<Option<Location>, RpcError> {
         let read = move |rows: &Rows| {
             let Some(entry) = rows.engine.get(Space::BlockIndex, block.as_bytes())? else { return Ok(None) };
-            // A damaged entry is as good as none: the block is put or fetched again, and the entry with it.
+            // A corrupt entry counts as missing. Putting or fetching the block again rewrites it.
             let location = Location::decode(&entry);
             Ok(location
                 .inspect_err(|error| tracing::error!(%block, %error, "ignoring a corrupt block index entry"))

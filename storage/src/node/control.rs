@@ -18,7 +18,7 @@ use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::membership::Membership;
 use std::sync::Arc;
 
-/// See the module's head.
+/// The node's view of the cluster, against which requests are admitted.
 pub struct Control {
     pub id: NodeId,
     pub cluster: Arc<Cluster>,
@@ -50,8 +50,7 @@ impl Control {
         Ok(())
     }
 
-    /// Refuses what is placed on other nodes, and what this node does not serve now: leftovers, and partitions of
-    /// which it may lack what it acknowledged.
+    /// Refuses partitions that are assigned to other nodes or are not currently served: leftovers, and those that may lack acknowledged writes.
     pub(crate) fn check_place(&self, place: &Hash) -> Result<(), RpcError> {
         let layout = self.cluster.layout();
         let partition = layout.partition_of(place);
@@ -89,7 +88,7 @@ impl Control {
         all.filter(|p| layout.holds(self.id, *p) && !self.is_member(*p)).collect()
     }
 
-    /// The newest version of the layout of which this node has everything; 0 if of none, or if it can't tell now.
+    /// The newest layout version for which this node is fully synced. 0 if there is none, or while a replay is pending.
     pub fn synced(&self) -> u64 {
         if self.pending_replay.load().is_some() { 0 } else { self.layout_store.synced() }
     }

@@ -1,4 +1,4 @@
-//! How failures of this node look to a peer.
+//! Converts this node's errors to RPC errors.
 
 use crate::blocks::BlockError;
 use crate::commit::CommitError;

@@ -1,27 +1,26 @@
-//! Short reads of the metadata engine, done where they are asked for.
+//! Runs short metadata reads inline on the async runtime, within a time budget.
 //!
-//! A row mostly lies in memory and is read in some microseconds; handing that to a thread for blocking work and back costs
-//! several times as much, and was half of what a node did for a get. But a disk can be slow, and the engine has locks under
-//! which it syncs: then a thread of the runtime stands still. So reads that take long may fill a tenth of the time, no more.
-//! (A single one means nothing: on a busy machine a thread often has to wait for a processor.) While all threads stand still
-//! the node looks hung, and is passed over; it could read nothing anyway.
+//! A row is usually cached and takes microseconds to read. Switching to a blocking thread and back costs several times as much, and was half of a
+//! node's work for a get. However, a slow disk, or an engine lock held during a sync, can stall a runtime thread. Slow inline reads are therefore
+//! limited to a tenth of the time. (A single one proves nothing: on a busy machine, threads often wait for a CPU.) While all threads are stalled, the
+//! node appears hung and callers skip it, but it could not read anything anyway.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// A read that takes longer counts as long.
 const SHORT_READ: Duration = Duration::from_micros(200);
-/// A long read uses up this many times its own time.
+/// A long read is charged this multiple of its duration.
 const LONG_READ_FACTOR: u32 = 10;
-/// So far ahead time may be used up.
+/// The burst allowance: how far the charged time may run ahead of the clock.
 const MAX_AHEAD: Duration = Duration::from_secs(1);
 
-/// Until when time is used up, in microseconds by the node's monotonic clock. See the module's head.
+/// The time up to which the budget is spent, in microseconds on the node's monotonic clock.
 #[derive(Default)]
 pub(super) struct InlineReads(AtomicU64);
 
 impl InlineReads {
-    /// Does `work`, or gives it back if it is to be done elsewhere.
+    /// Runs `work` inline, or returns it if the budget is spent and it must run on a blocking thread.
     pub(super) fn run<T, W: FnOnce() -> T>(&self, clock: impl Fn() -> Duration, work: W) -> Result<T, W> {
         let start = clock();
         if self.0.load(Ordering::Relaxed) > micros(start + MAX_AHEAD) {
@@ -53,7 +52,7 @@ mod tests {
         let run = |takes: Duration| reads.run(|| time.get(), || time.set(time.get() + takes)).is_ok();
         assert!((0..10_000).all(|_| run(SHORT_READ)));
         let long = Duration::from_millis(10);
-        // A second's worth at once, then as time goes by.
+        // A burst of one second's budget is allowed. The budget then refills over time.
         let at_once = (0..100).filter(|_| run(long)).count();
         assert!((10..=13).contains(&at_once), "{at_once}");
         assert!(!run(SHORT_READ));

@@ -1,6 +1,6 @@
-//! What a storage node is: what it knows of its cluster, its rows, its blocks. Each of these three knows only those before it.
+//! A storage node's state, in three layers: cluster state, rows and blocks. Each depends only on the earlier ones.
 //!
-//! What the node does by itself is in `workers`, what it answers to others in `serve`.
+//! Background work is in `workers`, and request handlers are in `serve`.
 
 mod blocks;
 mod control;
@@ -30,7 +30,7 @@ pub struct Node {
     pub id: NodeId,
     /// When it was started, by its monotonic clock.
     pub started: Duration,
-    /// When anybody asked for data last, and when a client did.
+    /// The time of the last data request from any source, and from a client.
     pub asked: LastUse,
     pub asked_by_client: LastUse,
     /// Requests that were refused because their sender's role does not allow them. Honest members never cause one.
@@ -40,7 +40,7 @@ pub struct Node {
     pub blocks: Arc<Blocks>,
 }
 
-/// How long after a request the next one is expected: who works in the background makes room meanwhile.
+/// How long the node counts as in use after a request. Background work is throttled meanwhile.
 const IN_USE: Duration = Duration::from_secs(2);
 
 /// How long after the start background work waits for staged rows to be decided.
@@ -62,7 +62,7 @@ impl LastUse {
 }
 
 impl Node {
-    /// Whether somebody may be waiting for this node: a client, or a node that lacks blocks.
+    /// Whether a client, or a node that lacks blocks, has recently requested data.
     pub fn is_in_use(&self) -> bool {
         self.asked.is_recent(self.env.now())
     }
@@ -73,7 +73,7 @@ impl Node {
         !self.control.staged.is_empty() && self.env.now().saturating_sub(self.started) < RECOVERY_GRACE
     }
 
-    /// Does what may block, for work that needs more than rows: else [`Rows::blocking`].
+    /// Runs `work` on a blocking thread. Use [`Rows::blocking`] if it needs only rows.
     pub(crate) async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, RpcError> + Send + 'static,

@@ -14,13 +14,13 @@ use hayloft_proto::error::{RemoteCode, RpcError};
 use serde_bytes::ByteBuf;
 use std::sync::{Arc, OnceLock};
 
-/// What exists once the number of partitions is known, that is with the first layout.
+/// The components that need the partition count, and so exist only once there is a layout.
 pub struct DataPlane {
     pub tables: Tables,
     pub commit: CommitQueue,
 }
 
-/// See the module's head.
+/// Access to the node's metadata.
 pub struct Rows {
     env: Env,
     control: Arc<Control>,
@@ -67,12 +67,12 @@ impl Rows {
         LeafIndex::new(self.commit_config.leaf_index_rows)
     }
 
-    /// The tables, if anybody has asked for them yet.
+    /// The tables, if they have been initialized.
     pub fn started_plane(&self) -> Option<&DataPlane> {
         self.plane.get()
     }
 
-    /// Writes a job that was admitted at `epoch`, and durably.
+    /// Durably commits a job that was admitted at `epoch`.
     pub(crate) async fn submit_at(&self, epoch: u64, job: Job) -> Result<Outcome, RpcError> {
         let job =
             if self.control.planted.has(PlantedBug::SkipEpochCheck) { job } else { job.at_epoch(epoch) };
@@ -91,7 +91,7 @@ impl Rows {
         }
     }
 
-    /// Reads the engine where it may block.
+    /// Reads from the engine on a blocking thread.
     pub(crate) async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, RpcError> + Send + 'static,
@@ -101,7 +101,7 @@ impl Rows {
         done.map_err(|_| RpcError::remote(RemoteCode::ShuttingDown, "the node is stopping"))?
     }
 
-    /// Reads a row or two from the engine, where they are asked for if that is likely to be short.
+    /// Reads a row or two from the engine, inline if that is likely to be fast.
     pub(crate) async fn read_inline<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, RpcError> + Send + 'static,
@@ -126,12 +126,12 @@ impl Rows {
         .await
     }
 
-    /// Begins another log of changes of K2V items, since the present one may have gone back in time.
+    /// Starts a new K2V change log, because the current one may have been rolled back.
     pub(crate) async fn begin_k2v_log(self: &Arc<Self>) -> Result<(), RpcError> {
         let Ok(plane) = self.plane() else { return Ok(()) };
         let k2v = plane.commit.k2v().clone();
         self.blocking(move |rows| Ok(k2v.new_log(&*rows.engine)?)).await?;
-        // Rows may be older than what this process made of them.
+        // The stored rows may lack dots that this process has issued.
         plane.commit.k2v().new_writer();
         Ok(plane.commit.barrier().await?)
     }

@@ -62,7 +62,7 @@ impl Node {
         };
         // A damaged reference may be a standard one.
         let target = if standard != coded && is_coded().unwrap_or(false) { coded } else { standard };
-        // A damaged entry is as good as none.
+        // A corrupt entry counts as missing.
         let location =
             view.get(Space::BlockIndex, block.as_bytes())?.and_then(|entry| Location::decode(&entry).ok());
         let had = match location {

@@ -218,7 +218,7 @@ impl Service {
         reply(&WatchK2vReply { refused })
     }
 
-    /// Waits for watches to fire, for half a minute or until the layout moves on.
+    /// Waits until a watch fires, `POLL_TIME` elapses or the layout epoch changes.
     pub(super) async fn poll_k2v(&self, request: Request<PollK2v>) -> Answer {
         let Request { epoch, message: PollK2v { session }, .. } = request;
         let k2v = self.node.rows.plane()?.commit.k2v().clone();

@@ -222,7 +222,7 @@ impl Service {
         if M::CHECKS_EPOCH {
             self.node.control.check_epoch(epoch)?;
         }
-        // After the epoch check, so that both sides judge the sender by the same layout.
+        // After the epoch check, so that the sender is authorized under a layout on which both sides agree.
         self.authorize(call.peer, M::SENDERS, M::NAME)?;
         if M::CHECKS_EPOCH {
             // Anti-entropy between nodes runs continuously and no client waits for it, so it does not count as client activity.

@@ -1,4 +1,4 @@
-//! What the roster means for a node: who may send which message, and the admission of new machines.
+//! Roster enforcement: authorizes messages by the sender's role, and admits new machines.
 
 use super::{Answer, Request, Service, reply};
 use async_trait::async_trait;

@@ -12,27 +12,27 @@ use hayloft_common::schema::{FloorRow, Row as _, RowError, TableId};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode};
 
-/// What became of a request's rows.
+/// The result of applying a request's rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
     /// One for each row, in order.
     pub outcomes: Vec<RowOutcome>,
     /// Whether the overlay now holds the request's writes. False if a row was outdated: then none is written.
     pub kept: bool,
-    /// Blocks of the live references among the rows, as they came, that are live after the merge.
+    /// The blocks of incoming live references that are still live after the merge.
     pub referred: Vec<Hash>,
-    /// Blocks of the live references among the rows that the stored row says are deleted for good.
+    /// The blocks of incoming live references for which a tombstone is stored.
     pub refused: Vec<Hash>,
 }
 
-/// How a row comes.
+/// The kind of write that delivers a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum How {
     /// A plain write: refused if something newer is stored, collected or promised.
     Put,
     /// A copy.
     Merge,
-    /// The second phase of a conditional write, which has been judged.
+    /// The accept phase of a conditional write, which has already been checked.
     Accept,
 }
 
@@ -45,10 +45,10 @@ impl From<WriteMode> for How {
     }
 }
 
-/// What became of one row.
+/// The result of applying one row.
 pub(super) struct Done {
     pub(super) outcome: RowOutcome,
-    /// The row came live; whether it is after the merge.
+    /// For an incoming live row, whether it is still live after the merge.
     live: Option<bool>,
 }
 
@@ -154,7 +154,7 @@ impl Tables {
                     merged.merge(&new);
                 }
                 if merged == *old {
-                    // Known already, or, with an equal stamp that no honest writer makes, the lesser of two contents.
+                    // The row is already known, or it lost the tie-break between two contents with equal stamps, which no correct writer produces.
                     let outcome = match (how, old.stamp()) {
                         (How::Put, Some(ours)) if new != *old => RowOutcome::Outdated(ours),
                         _ => RowOutcome::Written,
@@ -236,7 +236,7 @@ impl Tables {
     }
 }
 
-/// Puts a row in place of `old`, with all that follows from the change. `direct`: it is not a copy.
+/// Replaces `old` with a row, and applies the side effects. `direct` means that the row was not copied from another replica.
 pub(super) fn store<R: React>(
     overlay: &mut Overlay<'_>,
     index: LeafIndex,

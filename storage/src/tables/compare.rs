@@ -1,15 +1,14 @@
-//! Finding and giving what another replica lacks: sums first, then leaves, then rows. Pure; on any view.
+//! Anti-entropy comparison: finds the rows that a replica lacks by comparing totals, then leaves, then rows. Pure; works on any view.
 //!
-//! Both sides walk their rows of a partition once, in order of key. The asker names the hashes of those it has
-//! ([`Walk`]), a bounded number at a time with the range of keys they lie in; the other gives the rows of that range whose
-//! hashes are not named ([`page`]), a bounded number of bytes at a time. So memory is bounded on both sides, and what
-//! travels is the difference and 9 bytes for each equal row in a leaf that differs.
+//! Both sides walk their rows of a partition once, in key order. The requester sends the hashes of its rows, a bounded number at a time, with their
+//! key range ([`Walk`]). The source returns the other rows of that range, a bounded number of bytes at a time ([`page`]). Memory is thus bounded on
+//! both sides, and the traffic is the difference plus 9 bytes for each equal row in a leaf that differs.
 //!
-//! In a large table, each side finds the rows of the leaves in its leaf index instead, if the index passes its check. The asker then
-//! asks for one group of leaves after another, so that each request reads a bounded part of the index. The messages are the same.
+//! In a large table, each side finds the rows of the leaves in its leaf index instead, if the index passes its check. The requester then asks for one
+//! group of leaves after another, so that each request reads a bounded part of the index. The messages are the same.
 //!
-//! Hashes are named by 8 of their 16 bytes. Two rows that agree in them (odds of 2^-50 for each row asked for) are taken
-//! for one until one of them changes.
+//! Hashes are truncated from 16 to 8 bytes. Two rows whose short hashes collide (probability 2^-50 for each requested row) are treated as equal until
+//! one of them changes.
 
 use super::fingerprint::{self, LEAVES, Leaves};
 use super::leaf_index::{Entry, LeafIndex, Lookup, MAX_LEAVES};
@@ -25,7 +24,7 @@ use hayloft_proto::message::sync::{MAX_HAVE, RowSum, SyncRows, SyncRowsReply};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;
 
-/// Rows that one page looks at, at most: some 50 ms.
+/// The maximum number of rows examined for one page: about 50 ms.
 const PAGE_VISITS: usize = 50_000;
 /// Rows that [`held`] looks at, at most.
 const HELD_VISITS: usize = 200_000;
@@ -44,7 +43,7 @@ pub fn totals(view: &dyn View, partition: Partition) -> Result<Vec<(TableId, Row
     Ok(out)
 }
 
-/// The leaves of one table's partition, as they travel.
+/// The leaves of one table's partition, in wire format.
 pub fn leaves(
     view: &dyn View,
     table: TableId,
@@ -55,7 +54,7 @@ pub fn leaves(
     Ok(leaves.into_iter().map(|(leaf, fingerprint)| (leaf, sum(fingerprint))).collect())
 }
 
-/// The leaves in which another replica, whose leaves are `theirs`, may hold rows that lack here.
+/// The leaves in which another replica, whose leaves are `theirs`, may hold rows that this node lacks.
 pub fn wanted(ours: &[(u16, RowSum)], theirs: &[(u16, RowSum)]) -> Vec<u16> {
     let ours: BTreeMap<u16, RowSum> = ours.iter().copied().collect();
     let differs = |(leaf, sum): &&(u16, RowSum)| sum.rows > 0 && ours.get(leaf) != Some(sum);
@@ -82,7 +81,7 @@ impl LeafSet {
     }
 }
 
-/// The part of a row's hash by which it is named.
+/// The truncated hash that identifies a row in requests.
 fn short_hash(hash: u128) -> u64 {
     hash as u64
 }
@@ -104,7 +103,7 @@ fn keys_between(partition: Partition, from: Option<&[u8]>, to: Option<&[u8]>) ->
 struct Held {
     /// The short hashes of all rows of the leaves asked for.
     have: Vec<u64>,
-    /// Where the range ends (excluded); `None`: with the partition.
+    /// The exclusive end of the range, or `None` for the end of the partition.
     to: Option<Vec<u8>>,
 }
 
@@ -118,7 +117,7 @@ impl Held {
     }
 }
 
-/// The rows of some leaves that are stored here from the key `from` on: some thousands, and how far they reach.
+/// A bounded batch of the local rows in the given leaves, starting at `from`, and the end of the range that it covers.
 fn held(
     view: &dyn View,
     table: TableId,
@@ -154,13 +153,13 @@ fn held(
     failed.map_or(Ok(found), Err)
 }
 
-/// The asker's way through a table's partition, from question to question.
+/// The requester's cursor through a table's partition.
 #[derive(Clone, Debug)]
 pub struct Walk {
     table: TableId,
     partition: Partition,
     leaves: Vec<u16>,
-    /// Where the next question begins, and the last one ended.
+    /// The start of the next request's range, and the end of the last one's.
     from: Option<Vec<u8>>,
     to: Option<Vec<u8>>,
     /// The groups of leaves that follow `leaves`, the next one last.
@@ -171,7 +170,7 @@ pub struct Walk {
 }
 
 impl Walk {
-    /// Through those leaves, by scanning the partition.
+    /// A walk over the given leaves that scans the partition.
     pub fn new(table: TableId, partition: Partition, leaves: Vec<u16>) -> Self {
         Self {
             table,
@@ -185,8 +184,8 @@ impl Walk {
         }
     }
 
-    /// Through the leaves in which `theirs` may hold rows that `ours` lacks, by the index if they are large enough to be in it.
-    /// `None` if there are no such leaves.
+    /// A walk over the leaves in which `theirs` may hold rows that `ours` lacks, using the index if they are large enough to be in it. `None` if
+    /// there are no such leaves.
     pub fn plan(
         index: LeafIndex,
         table: TableId,
@@ -243,7 +242,7 @@ impl Walk {
         held(view, self.table, self.partition, &self.leaves, self.from.as_deref())
     }
 
-    /// The next question, with what is stored here.
+    /// Builds the next request from the local rows.
     pub fn ask(&mut self, view: &dyn View) -> Result<SyncRows, TablesError> {
         let Held { have, to } = self.next_held(view)?;
         self.to = to;
@@ -257,7 +256,7 @@ impl Walk {
         })
     }
 
-    /// Takes in where the answer ended. False: that was all. `None`: it leads back, which no honest node's does.
+    /// Advances past a reply. Returns whether more remains, or `None` if the reply moves backwards, which a correct node's never does.
     pub fn answered(&mut self, reply: &SyncRowsReply) -> Option<bool> {
         // Only a source that scans its rows ends a page before it is full.
         let bytes: usize = reply.rows.iter().map(|row| row.len()).sum();
@@ -290,7 +289,7 @@ pub struct Answered {
     pub is_index_stale: bool,
 }
 
-/// The rows that an asker lacks, as many as fit in one reply: by the index if possible, otherwise by [`page`].
+/// The rows that the requester lacks, as many as fit in one reply: by the index if possible, otherwise by [`page`].
 pub fn answer(index: LeafIndex, view: &dyn View, ask: &SyncRows) -> Result<Answered, TablesError> {
     let (from, to) = (ask.from.as_deref().map(Vec::as_slice), ask.to.as_deref().map(Vec::as_slice));
     let keys = keys_between(ask.partition, from, to);
@@ -305,7 +304,7 @@ pub fn answer(index: LeafIndex, view: &dyn View, ask: &SyncRows) -> Result<Answe
     Ok(Answered { reply: page(view, ask)?, is_index_stale })
 }
 
-/// The rows of those entries that the asker lacks. `None` if an entry does not match its row.
+/// The rows of those entries that the requester lacks. `None` if an entry does not match its row.
 fn page_of_entries(
     view: &dyn View,
     ask: &SyncRows,
@@ -345,7 +344,7 @@ fn add_row(
             reply.rows.extend(row.map(ByteBuf::from));
             Ok(bytes)
         }
-        // The asker may get it from others; all other rows must not wait for it.
+        // The requester may get this row from another replica. It must not block the remaining rows.
         Err(error @ TablesError::Damaged { .. }) => {
             tracing::error!(%error, "skipping an unreadable row that a replica requested");
             Ok(0)
@@ -354,7 +353,7 @@ fn add_row(
     }
 }
 
-/// The rows that an asker lacks, as many as fit in one reply, by scanning the partition.
+/// The rows that the requester lacks, as many as fit in one reply, by scanning the partition.
 pub fn page(view: &dyn View, ask: &SyncRows) -> Result<SyncRowsReply, TablesError> {
     let mut have = ask.have.clone();
     have.sort_unstable();

@@ -199,7 +199,7 @@ impl Tables {
         let (_, held) = self.held(overlay, &ask)?;
         match read(&stored)?.forget(held.row_stamp) {
             Forget::Keep => return Ok(false),
-            // A floor in the future would make plain writes of all rows go above it.
+            // A floor in the future would force the plain writes of all rows to use stamps above it.
             Forget::WithFloor(stamp) if stamp.micros / 1000 > now_ms => return Ok(false),
             Forget::WithFloor(stamp) => {
                 let floor = FloorRow { of: ask.table, partition_key: ask.partition_key, stamp };

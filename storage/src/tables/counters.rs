@@ -1,11 +1,9 @@
 //! What a node counts per index shard of a bucket: objects, bytes, unfinished uploads and their parts; and of K2V items,
 //! per partition key and per bucket in a partition.
 //!
-//! Kept in the same batch as the rows they count, under the rows' own partition and partition key: a
-//! partition that leaves takes its counters along. Several replicas count the same rows: a reader takes one
-//! node's answer per shard, never their sum.
-//! Not a replicated table: that would cost every write of an object a second one, and need repair. These are a function of the
-//! rows alone, so what brings rows into line brings them into line.
+//! Counters are written in the same batch as their rows, under the same partition and partition key, so they are dropped with the partition. Several
+//! replicas count the same rows, so a reader uses one node's answer per shard, never the sum. They are not a replicated table, which would add a
+//! write for every object write and need its own repair. They depend only on the rows, so they converge when the rows do.
 
 use super::reaction::Counts;
 use super::{Overlay, TablesError};
@@ -24,7 +22,7 @@ struct Record {
     uploads: i64,
     parts: i64,
     part_bytes: i64,
-    // Later than the others: 0 in records written before.
+    // Added later: 0 in older records.
     #[serde(default)]
     items: i64,
     #[serde(default)]
@@ -71,7 +69,7 @@ pub(crate) fn change(overlay: &mut Overlay<'_>, base: &[u8], by: Counts) -> Resu
         values: old.values.wrapping_add(by.values),
         value_bytes: old.value_bytes.wrapping_add(by.value_bytes),
     };
-    // No entry is the same as zeros, and what is stored must not depend on the way rows came.
+    // All-zero counters are stored as no entry, so that the stored state does not depend on the order in which rows arrived.
     if new == Record::default() {
         overlay.delete(Space::Counters, base.to_vec());
     } else {
@@ -80,13 +78,13 @@ pub(crate) fn change(overlay: &mut Overlay<'_>, base: &[u8], by: Counts) -> Resu
     Ok(())
 }
 
-/// What the counters under a base are wrong by.
+/// A correction to the counters of one row key prefix (`base`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CountersCorrection {
     pub(super) base: Vec<u8>,
     /// To be added.
     by: Counts,
-    /// What they should have been, for counters that cannot be read: then they can't have changed since.
+    /// The recounted values, used if the stored counters are unreadable. In that case they cannot have changed since.
     counted: Counts,
 }
 
@@ -115,7 +113,7 @@ pub(crate) fn corrections(
     Ok(wrong)
 }
 
-/// Applies a correction. Rows that have changed since it was made do not matter: it is a difference.
+/// Applies a correction. It is a delta, so it stays valid if rows have changed since the recount.
 pub(crate) fn correct(overlay: &mut Overlay<'_>, correction: &CountersCorrection) -> Result<(), TablesError> {
     let CountersCorrection { base, by, counted } = correction;
     let damaged = decode(overlay.get(Space::Counters, base)?).is_err();
@@ -125,12 +123,12 @@ pub(crate) fn correct(overlay: &mut Overlay<'_>, correction: &CountersCorrection
     change(overlay, base, if damaged { *counted } else { *by })
 }
 
-/// What is counted of K2V items under a base, as it would be after all writes so far.
+/// The number of K2V items under a key prefix, including uncommitted writes.
 pub(crate) fn items(overlay: &Overlay<'_>, base: &[u8]) -> Result<i64, TablesError> {
     Ok(decode(overlay.get(Space::Counters, base)?)?.items)
 }
 
-/// What is counted of the K2V items under a base.
+/// The K2V counters of a key prefix.
 pub(crate) fn read_k2v(view: &dyn View, base: &[u8]) -> Result<K2vCounts, TablesError> {
     let record = decode(view.get(Space::Counters, base)?)?;
     let count = |n: i64| u64::try_from(n).unwrap_or(0);
@@ -145,7 +143,7 @@ pub(crate) fn read_k2v(view: &dyn View, base: &[u8]) -> Result<K2vCounts, Tables
 /// The counters of the partition key whose rows begin with `base`.
 pub(crate) fn read(view: &dyn View, base: &[u8]) -> Result<IndexCounters, TablesError> {
     let record = decode(view.get(Space::Counters, base)?)?;
-    // Counts of what exists are never below 0: they are kept with the rows.
+    // The counts are never negative, because they are updated atomically with the rows.
     let count = |n: i64| u64::try_from(n).unwrap_or(0);
     Ok(IndexCounters {
         objects: count(record.objects),

@@ -7,8 +7,8 @@
 //! (The sum does not resist someone who crafts rows to make replicas look equal; whoever can write rows gains
 //! nothing by hiding that a replica lacks them.)
 //!
-//! Rows fall into 1,024 leaves per table and partition, by ten bits of the hash of their key. What lies above
-//! the leaves is summed when asked for.
+//! Rows fall into 1,024 leaves per table and partition, by ten bits of their key's hash. This serves the purpose of a Merkle tree, but only the
+//! leaves are stored: inner nodes are summed on demand.
 
 use super::stored::{Source, Stored};
 use super::{Overlay, TablesError};
@@ -65,7 +65,7 @@ fn leaf_key(table: TableId, partition: u16, leaf: u16) -> Vec<u8> {
 }
 
 fn partition_prefix(table: TableId, partition: u16) -> Vec<u8> {
-    // With room for a leaf's number.
+    // The capacity includes the leaf number.
     let mut key = Vec::with_capacity(5);
     key.push(u8::from(table));
     key.extend_from_slice(&partition.to_be_bytes());
@@ -127,13 +127,13 @@ pub(crate) fn remove(
     Ok(before.rows)
 }
 
-/// What a leaf is wrong by.
+/// A correction to one leaf's fingerprint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeafCorrection {
     leaf: u16,
     /// To be added, wrapping.
     by: Fingerprint,
-    /// What it should have been, for a leaf that cannot be read: then no row of it can have changed since.
+    /// The recounted value, used if the stored leaf is unreadable. In that case none of its rows can have changed since.
     counted: Fingerprint,
 }
 
@@ -168,7 +168,7 @@ pub(crate) fn corrections(
     Ok(wrong)
 }
 
-/// Applies a correction. Rows that have changed since it was made do not matter: it is a difference.
+/// Applies a correction. It is a delta, so it stays valid if rows have changed since the recount.
 pub(crate) fn correct(
     overlay: &mut Overlay<'_>,
     table: TableId,

@@ -1,8 +1,7 @@
-//! Where a row lies in its keyspace: partition (2 bytes), length of the partition key (2 bytes), partition
-//! key, sort key.
+//! The encoding of row keys: partition (2 bytes), length of the partition key (2 bytes), partition key, sort key.
 //!
-//! So a partition is one range (synced and dropped as one), and so is a partition key within it, in the
-//! order of its sort keys. The detail of a row has the same key in its own keyspace, behind the table's number.
+//! Each partition is thus one key range, synced and dropped as a unit. So is each partition key within it, ordered by sort key. A row's detail has
+//! the same key in its own keyspace, prefixed with the table number.
 
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::TableId;
@@ -40,7 +39,7 @@ impl RowKey {
         &self.bytes
     }
 
-    /// What all rows of the partition key begin with.
+    /// The key prefix shared by all rows of the partition key.
     pub fn base(&self) -> &[u8] {
         &self.bytes[..self.sort_at]
     }

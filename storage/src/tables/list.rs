@@ -1,10 +1,9 @@
-//! A page of object keys with what follows a delimiter rolled up here, so that a folder of a million objects
-//! costs one seek, not a million rows (skip-scan).
+//! Lists a page of object keys and rolls up common prefixes on the node, so that a folder of a million objects costs one seek, not a million rows
+//! (skip-scan).
 //!
-//! Tombstones are given as rows: on another replica the same key may be live and older, and only the gateway,
-//! which merges a quorum's pages, can tell. A rolled-up prefix names its first live row here as witness, which
-//! the gateway confirms the same way; a prefix with nothing but tombstones is left out. For reads that must never go
-//! back the tombstones before a witness are given too, so that the gateway sees on what nodes agree.
+//! Tombstones are returned as rows: another replica may have an older live row for the key, and only the gateway, which merges a quorum's pages, can
+//! tell. A common prefix carries its first live row as a witness, which the gateway confirms the same way. A prefix with only tombstones is omitted.
+//! For monotonic reads, the tombstones before a witness are returned too, so that the gateway can see where the nodes agree.
 //!
 //! On request, tombstones are left out and summarized instead (`omit`). They then count against that request's budget only.
 //!
@@ -80,7 +79,7 @@ struct Lister<'a> {
     delimiter: Option<&'a [u8]>,
     /// What all stored keys of the partition key begin with.
     base: &'a [u8],
-    /// Whether tombstones behind the delimiter are given too.
+    /// Whether tombstones under a common prefix are returned too.
     tombstones: bool,
     limit: usize,
     visits_left: usize,
@@ -103,7 +102,7 @@ impl Lister<'_> {
             TablesError::damaged(self.table, key, "its sort key does not start with an object key")
         })?;
         if self.table == TableId::Object && slot != OBJECT {
-            // Kept versions, which are listed by themselves. The next key may be thousands of rows away.
+            // Skip retained versions, which are listed separately. The next key may be thousands of rows away.
             match &mut self.omitter {
                 Some(omitter) => omitter.count_seek(),
                 None => self.visits_left -= 1,
@@ -133,11 +132,11 @@ impl Lister<'_> {
         self.bytes += stored.short.len() + prefix.len();
         self.entries.push(ListEntry::Prefix { prefix: prefix.to_owned(), witness: stored.short.to_vec() });
         let rolled_up = [self.base, &sort_key::prefix(common)].concat();
-        // The base is a partition and a length: never all 0xff together with UTF-8, so there is a key behind.
+        // The base (a partition and a length) followed by UTF-8 is never all 0xff, so a successor key exists.
         Ok(range::after_prefix(&rolled_up).map_or(Step::Stop, Step::Seek))
     }
 
-    /// Where the delimiter ends that comes first behind the asked prefix.
+    /// The end of the first delimiter after the requested prefix.
     fn end_of_common_prefix(&self, plain: &[u8]) -> Option<usize> {
         let delimiter = self.delimiter?;
         let rest = plain.get(self.prefix.len()..)?;

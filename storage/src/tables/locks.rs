@@ -1,10 +1,10 @@
-//! Locked versions: whatever a gateway has judged, no write that this node answers ends one before its time.
+//! Object lock enforcement: whatever a gateway decided, no write that this node acknowledges removes a version that is still locked.
 //!
-//! A write is judged on what is stored here. A node may have missed a lock: so the version as a quorum holds it comes along with what
-//! ends it, and is stored first (`conditional`). Copies from other replicas acknowledge nothing, and were judged where they were written.
+//! A write is checked against the local row. A node may have missed a lock, so a write that removes a version includes the quorum's copy of it, which
+//! is stored first (`conditional`). Copies from other replicas acknowledge nothing, and were checked where they were written.
 //!
-//! What a gateway may decide alone: to end a legal hold, or a governance before its time. It says so by a write of the version
-//! without them, before that which deletes it.
+//! A gateway alone may decide to lift a legal hold or bypass governance retention. It does so by writing the version without the lock before the
+//! write that deletes it.
 
 use super::TablesError;
 use hayloft_common::schema::{Lock, ObjectRow, ObjectVersion, Slot};
@@ -16,14 +16,14 @@ fn lock_of(version: &ObjectVersion) -> Lock {
     version.detail.as_ref().map(|detail| detail.metadata.lock()).unwrap_or_default()
 }
 
-/// Refuses to put `new` in the place of `old` if that ends a locked version, or its retention. `read`: see `React::check_change`.
+/// Refuses to replace `old` with `new` if that removes a locked version or cuts its retention short. For `read`, see `React::check_change`.
 pub(super) fn check(
     old: &ObjectRow,
     new: &ObjectRow,
     now_ms: u64,
     read: &Others<'_, ObjectRow>,
 ) -> Result<(), TablesError> {
-    // The object's row is a copy where its version has one of its own.
+    // If the version has its own row, the object's row is only a copy.
     let Some(version) = old.live().filter(|_| !old.is_kept_apart()) else { return Ok(()) };
     let lock = lock_of(version);
     if lock == Lock::default() {

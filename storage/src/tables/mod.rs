@@ -1,9 +1,8 @@
 //! The replicated tables, as one node keeps them (`common/docs/design.md`, "Tables").
 //!
-//! Rows come in encoded, are merged with what is stored, and go out as entries of one batch together with
-//! all that follows from the change: counters, fingerprints, queued work. Nothing here waits, and nothing
-//! here writes to the engine: `commit`, the one owner of writes, calls [`Tables::apply`] for each request
-//! in turn over an [`Overlay`] and commits the lot. Reading is in [`read`] and [`list`], on any view.
+//! Incoming encoded rows are merged with the stored ones and written to one batch, together with their side effects: counters, fingerprints and
+//! queued work. Nothing here waits or writes to the engine: `commit`, the single writer, calls [`Tables::apply`] for each request in turn over an
+//! [`Overlay`] and commits the result. Reads are in [`read`] and [`list`], and work on any view.
 //!
 //! Guarantees, whatever the order and grouping in which rows arrive:
 //! - the stored row is the merge of all rows applied; a tombstone is a row like any other;

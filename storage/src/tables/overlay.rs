@@ -7,7 +7,7 @@ use crate::meta::{Batch, Direction, KeyRange, MetaError, Space, Step, View};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A view with the writes of a batch in the making.
+/// A view that includes the writes of the batch being built.
 pub struct Overlay<'a> {
     view: &'a dyn View,
     kept: Batch,
@@ -24,8 +24,7 @@ impl<'a> Overlay<'a> {
         Self { view, kept: Batch::new(), request: Batch::new(), items, request_items, asked_ms: None }
     }
 
-    /// Says when a client asked for the requests that follow, by the cluster's time: then they may not end what is locked. `None`:
-    /// no client did.
+    /// Sets the cluster time against which the following requests are checked for object locks. `None` if they do not come from a client.
     pub fn asked_at(&mut self, ms: Option<u64>) {
         self.asked_ms = ms;
     }
@@ -76,7 +75,7 @@ impl<'a> Overlay<'a> {
         self.request.delete(space, key);
     }
 
-    /// Takes over entries made elsewhere, as part of the present request.
+    /// Adds externally built entries to the current request.
     pub fn extend(&mut self, entries: Batch) {
         self.request.extend(entries);
     }
@@ -93,7 +92,7 @@ impl<'a> Overlay<'a> {
         self.request_items.clear();
     }
 
-    /// Notes that a K2V item changes with the present request.
+    /// Records that the current request changes a K2V item.
     pub(crate) fn note_item(&mut self, key: &RowKey) {
         self.request_items.push(key.as_bytes().to_vec());
     }
@@ -108,7 +107,7 @@ impl<'a> Overlay<'a> {
         std::mem::take(&mut self.items)
     }
 
-    /// All that was kept.
+    /// The writes of all kept requests.
     pub fn into_batch(self) -> Batch {
         self.kept
     }

@@ -1,11 +1,10 @@
-//! Work that follows from a change of rows and outlives the process: written in the row's own batch, done
-//! later by a worker, then deleted.
+//! The durable work queue. An entry is written in the same batch as the row change that causes it, processed later by a worker, and then deleted.
 //!
-//! A key is kind, partition, id: a worker reads its kind alone, a partition that leaves takes its entries along. Queuing
-//! the same work again renews its date, and nothing else.
+//! A key consists of kind, partition and id, so a worker can read only its own kind and entries can be dropped with their partition. Queuing the same
+//! work again only updates its timestamp.
 //!
-//! Entries are hints and may be stale: each replica of a row queues what it saw superseded, so before a worker drops a
-//! version it must ask a read quorum whether the owner still has it. Dates are of this node's wall clock: they may only delay.
+//! Entries are hints and may be stale: each replica queues what it saw superseded, so a worker must ask a read quorum whether the owner still has a
+//! version before dropping it. Timestamps come from the local wall clock, and may only be used to delay work.
 
 use super::{Overlay, TablesError};
 use crate::meta::{Batch, Direction, KeyRange, Space, Step, View};
@@ -16,25 +15,25 @@ use hayloft_common::id::{BucketId, UploadId, VersionId};
 use hayloft_common::schema::{BlockOwner, TableId};
 use serde::{Deserialize, Serialize};
 
-/// Something to do.
+/// A work item.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Work {
-    /// A version of an object or part was superseded or deleted: its references and manifest rows may go.
+    /// A version of an object or part was superseded or deleted, so its references and manifest rows may be deleted.
     DropVersion {
         version: VersionId,
         owner: BlockOwner,
-        /// Each block once; empty if they stand in manifest rows.
+        /// The distinct blocks. Empty if they are listed in manifest rows.
         blocks: Vec<Hash>,
         /// Manifest rows 0, 1, … of the version; 0 if the blocks are listed here.
         manifest_chunks: u32,
     },
-    /// An upload was completed or aborted: its part rows may go.
+    /// An upload was completed or aborted, so its part rows may be deleted.
     DropParts { bucket: BucketId, shard: u16, key: String, upload: UploadId },
-    /// Look whether this node should hold the block and does: to be fetched, or to be released.
+    /// Check whether the block must be fetched or released.
     CheckBlock { block: Hash },
-    /// A live reference arrived: look after a while whether its version was committed.
+    /// A live reference arrived. Check later whether its version was committed.
     CheckRef { block: Hash, version: VersionId },
-    /// A row is a tombstone: once all replicas hold it, it may go. `key` is the stored key.
+    /// A tombstone, which may be removed once all replicas hold it. `key` is the stored key.
     Collect {
         table: TableId,
         #[serde(with = "serde_bytes")]
@@ -128,7 +127,7 @@ pub fn partition_of(key: &[u8]) -> Option<u16> {
     Some(u16::from_be_bytes([*key.get(1)?, *key.get(2)?]))
 }
 
-/// A piece of work as it stands in the queue.
+/// A stored queue entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// When it was queued last, in milliseconds by this node's wall clock.

@@ -1,9 +1,7 @@
-//! What follows from a row's change on the node that holds it, as data. Pure: the row before, the row
-//! after, and out come effects.
+//! The local side effects of a row change, computed as a pure function of the old and the new row.
 //!
-//! Effects must not depend on the path by which a row came to its state: counts are differences of a
-//! function of the row alone. Queue entries do depend on it (each replica notes what it saw superseded), so
-//! whoever works them off must first ask a quorum whether the version is still wanted.
+//! Counts must not depend on a row's history, so they are differences of a function of the row alone. Queue entries do depend on it (each replica
+//! records what it saw superseded), so a worker must first ask a quorum whether the version is still needed.
 
 use super::TablesError;
 use super::locks::{self, Others};
@@ -14,7 +12,7 @@ use hayloft_common::schema::{
     ManifestRow, ObjectData, ObjectRow, PartRow, Row, SettingsRow, TableId, UploadRow,
 };
 
-/// A change of what an index shard counts.
+/// A delta to the counters of an index shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub objects: i64,
@@ -67,7 +65,7 @@ impl std::ops::Sub for Counts {
     }
 }
 
-/// What follows from a change.
+/// The side effects of a row change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
     /// Added to the counters of the row's partition key.
@@ -87,13 +85,12 @@ pub trait React: Row {
         Vec::new()
     }
 
-    /// Work that follows from the arrival of `self`, also when it changes nothing: what a heart-beat renews.
+    /// Work to queue whenever this row arrives, even unchanged, so that a heartbeat renews the entry.
     fn work_on_arrival(&self) -> Option<Work> {
         None
     }
 
-    /// The row of the same partition key that gives this one its meaning, by table and sort key, and the work that
-    /// follows if this row is live and that one is not.
+    /// The table and sort key of this row's parent under the same partition key, and the work to queue if this row is live but the parent is not.
     fn parent(&self) -> Option<(TableId, Vec<u8>, Work)> {
         None
     }
@@ -108,13 +105,13 @@ pub trait React: Row {
         None
     }
 
-    /// Whether a plain write of this row would end what has to be kept, if `head` is in its place or that of [`React::brought_by`].
+    /// Whether a plain write of this row would destroy a version that must be kept. `head` is stored at its key or at [`React::brought_by`].
     fn displaces(&self, _head: &Self) -> bool {
         false
     }
 
-    /// Refuses what a client's write would make of this row, at that time of the cluster. `read` gives other rows of the same
-    /// partition key as they will be.
+    /// Checks whether a client may make this change at the given cluster time. `read` returns other rows of the same partition key, including pending
+    /// writes.
     fn check_change(&self, _new: &Self, _now_ms: u64, _read: &Others<'_, Self>) -> Result<(), TablesError> {
         Ok(())
     }
@@ -129,7 +126,7 @@ pub trait React: Row {
 }
 
 impl React for ObjectRow {
-    /// A kept version counts where it has its own row.
+    /// A retained version is counted only in its own row.
     fn counts(&self) -> Counts {
         let counted = self.live().filter(|version| !version.is_marker() && !self.is_kept_apart());
         counted.map_or_else(Counts::default, |v| Counts {
@@ -275,7 +272,7 @@ impl React for BlockRefRow {
     }
 }
 
-/// Each block once.
+/// Sorts and deduplicates the hashes.
 fn distinct(blocks: impl Iterator<Item = Hash>) -> Vec<Hash> {
     let mut out: Vec<Hash> = blocks.collect();
     out.sort_unstable();

@@ -10,7 +10,7 @@ use hayloft_common::schema::{ObjectRow, Row, TableId, sort_key};
 use hayloft_proto::message::table::{IndexCounters, ReadCounters, ReadRange, ReadRangeReply, ReadRow};
 use serde_bytes::ByteBuf;
 
-/// How the sort key of an object's own row ends, behind the key.
+/// The suffix that follows the object key in the sort key of an object's own row.
 pub(super) const OBJECT: &[u8] = &[0];
 
 /// Bytes of rows after which a page ends, however many were asked for: it must fit in one reply.
@@ -26,7 +26,7 @@ impl Tables {
         })
     }
 
-    /// As [`Tables::read_row`], whichever row the detail belongs to: wrong, for the simulator to find.
+    /// As [`Tables::read_row`], without checking that the detail belongs to the row. A planted bug for the simulator.
     pub fn read_row_unchecked(&self, view: &dyn View, ask: &ReadRow) -> Result<Option<Vec<u8>>, TablesError> {
         let key = self.key(&ask.partition_key, &ask.sort_key);
         let found = self.read_short(view, ask)?.zip(view.get(Space::Detail, &key.detail(ask.table))?);
@@ -60,7 +60,7 @@ impl Tables {
         self.range(view, ask, Direction::Forward)
     }
 
-    /// As [`Tables::read_range`], in either direction. In reverse `next` is the `to` to go on with.
+    /// As [`Tables::read_range`], in either direction. In reverse, `next` is the `to` of the next request.
     pub fn range(
         &self,
         view: &dyn View,
@@ -78,7 +78,7 @@ impl Tables {
         view.scan(Space::Table(ask.table), &range, direction, &mut |key, value| {
             let sort_key = &key[base.len()..];
             if page.is_full() {
-                // Reverse goes on below the last row given, which is an excluded end.
+                // A reverse scan continues with the last returned row as its exclusive end.
                 page.next = match direction {
                     Direction::Forward => Some(sort_key.to_vec()),
                     Direction::Reverse => last.take(),

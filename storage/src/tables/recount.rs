@@ -1,8 +1,7 @@
 //! Counting a partition's fingerprints and counters anew, while rows change.
 //!
-//! What is kept with the rows is changed by differences. So what it is wrong by is the same before and after any change,
-//! and can be found on a frozen view and added later. Only what was removed in between (a partition that was forgotten)
-//! must not be corrected any more: the caller sees to that.
+//! Fingerprints and counters are updated by deltas, so any error in them stays constant as rows change. It can therefore be measured on a snapshot
+//! and corrected later. The caller must ensure that the partition has not been dropped in between.
 
 use super::counters::{self, CountersCorrection};
 use super::fingerprint::{self, LeafCorrection};
@@ -13,7 +12,7 @@ use crate::meta::{Direction, KeyRange, Space, Step, View};
 use hayloft_common::schema::{K2vItemRow, ObjectRow, PartRow, TableId, UploadRow};
 use std::collections::BTreeMap;
 
-/// What a partition's fingerprints and counters are wrong by.
+/// The corrections to a partition's fingerprints and counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Correction {
     partition: u16,
@@ -22,7 +21,7 @@ pub struct Correction {
 }
 
 impl Correction {
-    /// How much is wrong: leaves and index shards.
+    /// The number of leaves and index shards to correct.
     pub fn len(&self) -> usize {
         self.leaves.len() + self.counters.len()
     }
@@ -75,7 +74,7 @@ fn count<R: React>(
 }
 
 impl Tables {
-    /// Puts right what a recount found wrong.
+    /// Applies the corrections from a recount.
     pub fn correct(&self, overlay: &mut Overlay<'_>, correction: &Correction) -> Result<(), TablesError> {
         for (table, leaf) in &correction.leaves {
             fingerprint::correct(overlay, *table, correction.partition, leaf)?;

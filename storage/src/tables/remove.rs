@@ -1,5 +1,5 @@
-//! Taking rows away for good: tombstones that every replica holds, and partitions that are not this node's any more.
-//! And what it takes to let a block go: that no live reference is left.
+//! Permanent removal of rows: tombstones that every replica holds, and partitions that this node no longer owns. Also checks that a block has no live
+//! reference before it is released.
 
 use super::queue::{self, Kind, Work};
 use super::reaction::React;
@@ -56,7 +56,7 @@ impl Tables {
         let found = overlay.any_with_prefix(Space::Table(TableId::BlockRef), &base, &mut |key, value| {
             match Stored::parse(TableId::BlockRef, key, value) {
                 Ok(stored) => stored.live,
-                // Nobody knows what it says: the block stays.
+                // A corrupt reference may be live, so keep the block.
                 Err(error) => {
                     damaged = Some(error);
                     true
@@ -66,10 +66,10 @@ impl Tables {
         damaged.map_or(Ok(found), Err)
     }
 
-    /// Removes up to `limit` entries of a partition: rows, details, counters, fingerprints, queued work. Blocks that its
-    /// references named are queued to be looked at. True if there was something: then call it again.
+    /// Removes up to `limit` entries of a partition: rows, details, counters, fingerprints, queued work. The blocks that it referenced are queued for
+    /// a check. Returns true if anything was removed, in which case the caller must call it again.
     ///
-    /// Fingerprints go first: until all is gone the partition must not be compared with anybody's.
+    /// Fingerprints are removed first. The partition must not be compared with another replica until the removal is complete.
     pub fn forget(
         &self,
         overlay: &mut Overlay<'_>,
@@ -85,7 +85,7 @@ impl Tables {
         ranges.push((Space::Fingerprint, leaf_index::entries_of(partition)));
         ranges.push((Space::Node, staged::of_partition(partition)));
         ranges.push((Space::Counters, prefix.clone()));
-        // Who gets the partition again takes over what others have promised, with their rows.
+        // If this node regains the partition, it adopts the other replicas' promises together with their rows.
         ranges.push((Space::Promise, prefix.clone()));
         ranges.extend(k2v::of_partition(partition).map(|range| (Space::K2v, range)));
         for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::CheckBlock) {

@@ -110,7 +110,7 @@ impl Scan<'_> {
                 let row: ObjectRow = stored.decode_short(key)?;
                 match row.live().filter(|version| version.extension.has_plain_blocks) {
                     None => return Ok(false),
-                    // The version counts where it has its own row.
+                    // The version is counted in its own row.
                     Some(_) if row.is_kept_apart() => return Ok(true),
                     Some(version) => version.size,
                 }

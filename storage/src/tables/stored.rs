@@ -1,5 +1,4 @@
-//! How a row stands in the engine: 16 bytes of row hash, one byte of flags, then the encoded row without
-//! its detail. Directory format 1.
+//! The stored encoding of a row: 16 bytes of row hash, one byte of flags, then the encoded row without its detail. Directory format 1.
 //!
 //! The hash is kept so that a change of the row can be taken out of the fingerprint, and rows compared with
 //! another replica's, without reading the detail. It depends on the row's content alone, so replicas that
@@ -16,8 +15,8 @@ const HASH: usize = 16;
 const HEAD: usize = HASH + 1;
 const HAS_DETAIL: u8 = 1;
 const LIVE: u8 = 2;
-/// The row was written here, not copied from another replica; only noted of events, buckets, and rows that are written conditionally.
-/// Not set in what earlier releases stored, which costs a failing condition one more write.
+/// The row was written here, not copied from another replica. Recorded only for events, buckets, and rows that are written conditionally. Earlier
+/// releases did not set it, which costs a failing condition one more write.
 const DIRECT: u8 = 4;
 
 /// The parts of a stored row, not decoded.
@@ -54,7 +53,7 @@ fn row_hash(table: TableId, key: &[u8], short: &[u8], detail: Option<&[u8]>) -> 
     u128::from_le_bytes(out)
 }
 
-/// Takes a row apart.
+/// Splits a row into its stored value, hash and detail.
 pub(crate) fn take_apart<R: Row>(mut row: R, key: &RowKey, direct: bool) -> Parts {
     let detail = row.detach();
     let bytes = codec::encode(&row);
@@ -125,12 +124,11 @@ impl Source for Overlay<'_> {
     }
 }
 
-/// What stands at a key, for who writes there.
+/// The existing row at a key that is about to be written.
 pub(crate) struct Old<R> {
     pub(crate) row: R,
     pub(crate) stored: Stored,
-    /// The detail that belongs to the row is not there: the row came without, and the same row from another replica
-    /// replaces it.
+    /// The row's detail is missing or does not match. The row was loaded without it, and the same row from another replica replaces it.
     pub(crate) is_damaged: bool,
 }
 

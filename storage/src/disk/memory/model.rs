@@ -1,5 +1,5 @@
-//! The state behind [`super::MemoryDisk`]: names and bytes as seen and as durable, and what a crash makes
-//! of the difference. The fault model stands at the head of the parent module.
+//! The state of a [`super::MemoryDisk`]: visible and durable directory entries and file contents, and the effect of a crash on unsynced changes. The
+//! parent module documents the fault model.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -92,7 +92,7 @@ pub(super) fn children<'a>(
     names: &'a BTreeMap<String, Node>,
     dir: &'a str,
 ) -> impl Iterator<Item = (&'a String, &'a Node)> {
-    // `0` follows `/`: the range holds all that lies below the directory, at any depth.
+    // `0` sorts right after `/`, so the range covers all descendants of the directory.
     let range = if dir.is_empty() {
         names.range::<str, _>(..)
     } else {
@@ -182,7 +182,7 @@ impl State {
         }
     }
 
-    /// Forgets files that no entry names and nobody has open.
+    /// Frees inodes that have no directory entry and no open handle.
     pub(super) fn collect(&mut self) {
         let named: BTreeSet<u64> = self
             .current
@@ -270,7 +270,7 @@ impl Inode {
                         at += len;
                     }
                     if let Some((at, len)) = last.filter(|_| dice.below(3) == 0) {
-                        // The end of the last surviving page did not make it.
+                        // Torn write: the end of the last surviving page is lost.
                         let cut = offset + at + dice.below(len);
                         self.durable[cut..offset + at + len].fill(0);
                         if self.durable.len() == offset + at + len {

@@ -1,4 +1,4 @@
-//! What the failures of fjall mean.
+//! Converts fjall's errors to `MetaError`.
 
 use crate::meta::MetaError;
 

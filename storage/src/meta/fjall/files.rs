@@ -1,8 +1,8 @@
 //! Deletes the files that the engine has replaced, so that the engine does not.
 //!
-//! A file goes with its last handle. fjall drops its own under a lock that all reads and writes need, and gigabytes of overwritten
-//! values take a minute to delete. So a second handle of each is held here, and dropped after the engine's. What a crash leaves, the
-//! engine removes when it opens.
+//! An obsolete file is deleted when its last handle is dropped. fjall drops its handle under a lock that blocks all reads and writes, and deleting
+//! gigabytes of overwritten values takes a minute. This module holds a second handle and drops it after the engine's. The engine removes files left
+//! by a crash when it opens.
 
 use crate::meta::MetaError;
 use fjall::{AbstractTree as _, Database, Keyspace};
@@ -13,12 +13,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The engine syncs the last file of a compaction under a lock that all reads and writes need, and a sync of the journal waits for any
-/// file that the disk is taking. So files are short.
+/// Files are kept small: the engine syncs the last file of a compaction under a lock that blocks all reads and writes, and a journal sync waits for
+/// any file that is being written to the disk.
 pub(super) const FILE_BYTES: u64 = 8 << 20;
-/// How often, and how long each time, readers of an earlier state are waited for. Then its files stay until the next time.
+/// The number and length of waits for readers of an old tree version. If they remain, its files are kept until the next call.
 const READERS: (u32, Duration) = (5, Duration::from_millis(100));
-/// After each piece of a file, so that syncs get their turn.
+/// The pause after each truncation step, so that syncs can proceed.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Handles of the engine's files.
@@ -42,7 +42,7 @@ impl HeldFiles {
         self.0.lock().entry(path.to_owned()).or_insert_with(|| Box::new(handle.clone()));
     }
 
-    /// Deletes those that no keyspace has any more. `move_on` has the engine let go of the states that nobody reads.
+    /// Deletes the files that no keyspace uses any more. `move_on` makes the engine release unused tree versions.
     pub(super) fn release(
         &self,
         db: &Database,
@@ -83,8 +83,7 @@ impl HeldFiles {
     }
 }
 
-/// Drops a handle of a file. If that deletes the file, its space is given back bit by bit: syncs wait while a file system
-/// frees it, and tells the disk so.
+/// Drops a file handle. If that unlinks the file, it is truncated in steps, because syncs stall while the file system frees and discards space.
 fn let_go(path: &Path, handle: impl Sized) {
     let file = OpenOptions::new().write(true).open(path);
     drop(handle);

@@ -1,9 +1,8 @@
-//! Looks at fjall's journals before fjall does. The only file that knows their form (fjall's format 3).
+//! Checks and repairs fjall's journals before fjall opens them. Only this file knows their encoding (fjall's format 3).
 //!
-//! fjall takes the first record that it can't read for the end of a journal, drops what follows, and goes on; or, if only the
-//! contents of the record are damaged, it refuses to open at all. Both are right after a power cut, when the last records were
-//! never synced. In between others they are damage: rows and promises that the node has acknowledged are gone. So the records
-//! that are whole are kept, the damaged one is taken out, and the caller is told, who then trusts nothing here
+//! fjall treats the first unreadable record as the end of a journal and discards the rest. If only the record's contents are corrupt, it refuses to
+//! open. Such a record is expected at the unsynced tail after a power cut. In the middle of a journal it is corruption, and acknowledged rows and
+//! promises are lost. This module keeps the intact records, removes the corrupt one and informs the caller, which marks the metadata as untrusted
 //! ([`crate::meta::format::doubt`]).
 //!
 //! A newer format looks like damage to this parser. So nothing is changed until the directory's version and all its journals are
@@ -30,7 +29,7 @@ const VERSION: &[u8] = b"FJL\x03";
 const RECORD_HEAD: usize = 1 + 4 + 8;
 /// Ends every record.
 const TRAILER: &[u8] = b"FJL\x03";
-/// What disks write whole or not at all.
+/// The unit that disks write atomically.
 const SECTOR: u64 = 512;
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
@@ -144,7 +143,7 @@ fn take<const N: usize>(from: &mut impl Read) -> io::Result<[u8; N]> {
     Ok(bytes)
 }
 
-/// Reads one record: its length, if it is whole.
+/// Reads one record. Returns its length if it is intact.
 fn read_record(from: &mut impl Read) -> io::Result<Option<u64>> {
     match try_record(from) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
@@ -212,7 +211,7 @@ fn written(mut bytes: &[u8]) -> &[u8] {
     &bytes[..bytes.len() - zeros]
 }
 
-/// Whole records behind one that is not. They begin where another ends.
+/// Finds the intact records after a corrupt one. Each starts right after a trailer.
 fn records_behind_damage(rest: &[u8]) -> io::Result<Vec<&[u8]>> {
     let (mut found, mut at) = (Vec::new(), 0);
     while let Some(next) = memchr::memmem::find(&rest[at..], TRAILER) {
@@ -252,7 +251,7 @@ fn rewrite(path: &Path, whole: u64, records: &[u8]) -> io::Result<()> {
         file.set_len(whole)?;
         return file.sync_all();
     }
-    // Beside the old one, which stays whole until the new one is.
+    // Write a separate file, so that the old journal stays intact until the new one is complete.
     let new = path.with_extension("new");
     let mut out = File::create(&new)?;
     io::copy(&mut File::open(path)?.take(whole), &mut out)?;
@@ -286,7 +285,7 @@ mod tests {
         FjallEngine::open_unclaimed(&Config { cache_bytes: 1 << 20, ..Config::new(dir) }).unwrap()
     }
 
-    /// What is left after `change` of the journal's bytes, and whether that was found to be damage.
+    /// Applies `change` to the journal. Returns the surviving values, and whether corruption was reported.
     fn after(change: impl Fn(&mut Vec<u8>, usize)) -> (Vec<u8>, bool) {
         let dir = tempfile::tempdir().unwrap();
         let (journal, written) = database(dir.path());

@@ -1,9 +1,9 @@
 //! Keeps fjall's first thread from spinning.
 //!
-//! That thread is kept for flushes: it puts each request to compact back into the queue, and takes it again at once while all others are
-//! busy. During the compaction of a whole keyspace that costs a core for minutes. fjall 3.1.13 has no setting against it but a single thread,
-//! with which writes would stand still meanwhile. The only code of ours that the loop reaches is the logger, for a line at the level `trace`
-//! in each turn, under no lock. It is therefore throttled there. The test fails if a later fjall spins without that line.
+//! That thread is reserved for flushes. It requeues each compaction request, and immediately dequeues it again while all other threads are busy.
+//! During a full compaction, that uses a core for minutes. In fjall 3.1.13 the only setting that avoids it is a single thread, which would stall
+//! writes. The only Hayloft code that the loop calls is the logger, with one `trace` line per iteration and no lock held, so the loop is throttled
+//! there. The test fails if a later fjall spins without that line.
 
 use hayloft_common::telemetry::libraries;
 use std::cell::Cell;
@@ -14,7 +14,7 @@ const THROTTLE: (u32, Duration) = (32, Duration::from_millis(4));
 
 thread_local!(static LINES: Cell<u32> = const { Cell::new(0) });
 
-/// From now on, for all engines of this process.
+/// Installs the throttle for all engines of this process.
 pub(super) fn prevent() {
     libraries::listen(|module| {
         if module == "fjall::worker_pool" {
@@ -42,7 +42,7 @@ mod tests {
     static STALLS: AtomicBool = AtomicBool::new(true);
     static MEET: Barrier = Barrier::new(2);
 
-    /// Holds up the first compaction from one meeting to the next.
+    /// Stalls the first compaction between two rendezvous with the test.
     struct Stall;
 
     impl Factory for Stall {
@@ -69,7 +69,7 @@ mod tests {
         std::fs::read_dir("/proc/self/task").unwrap().flatten().map(|entry| entry.path()).collect()
     }
 
-    /// The CPU time of fjall's among these, in hundredths of a second.
+    /// The CPU time of the fjall threads among `threads`, in hundredths of a second.
     fn ticks(threads: &BTreeSet<PathBuf>) -> u64 {
         let of = |thread: &PathBuf| {
             let stat = std::fs::read_to_string(thread.join("stat")).ok()?;

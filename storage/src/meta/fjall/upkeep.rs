@@ -1,4 +1,4 @@
-//! What fjall leaves undone: to give back the space of removed and overwritten values, and to let go of journals.
+//! Maintenance that fjall omits: reclaiming the space of deleted and overwritten values, and releasing journals.
 
 use super::error::engine_error;
 use super::files::{FILE_BYTES, HeldFiles};
@@ -8,16 +8,16 @@ use std::time::Duration;
 
 /// A key that nothing is stored at, in any keyspace.
 const NOTHING: &[u8] = &[0];
-/// How long a buffer may take to be written out before its tables are compacted; what is late waits for the next time.
+/// How long to wait for a flush before compacting. Data flushed later is left to the next compaction.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// fjall rewrites a quarter of the files with dead values at a time, the oldest first.
 const MAX_ROUNDS: u32 = 20;
-/// A share of dead values that is let be: one in so many bytes.
+/// Dead values are tolerated up to 1/`LET_BE` of the keyspace's size.
 const LET_BE: u64 = 16;
 /// fjall holds up writes from 20 tables in the top level on, and can't merge them while it compacts everything.
 const FEW_TABLES: usize = 4;
-/// Rather than more, longer ones are written.
+/// The limit on output tables. Beyond it, the tables get larger instead.
 const MOST_TABLES: u64 = 1024;
 
 /// The journal is padded with removals of keys of this length, in batches that are short enough not to delay other writes.
@@ -28,7 +28,7 @@ const PADDING_BATCH: usize = 4 << 20;
 #[derive(Clone, Copy)]
 pub(super) struct Blobs {
     pub(super) all: u64,
-    /// As far as is known: fjall learns of an overwritten value only when a compaction meets both.
+    /// A lower bound: fjall detects an overwritten value only when a compaction sees both versions.
     pub(super) dead: u64,
 }
 
@@ -38,13 +38,13 @@ impl Blobs {
         Self { all, dead: keyspace.fragmented_blob_bytes() }
     }
 
-    /// How much may have died since: whatever was written may have replaced as much.
+    /// The bytes that may have become dead since `before`. Each byte written may have replaced another.
     pub(super) fn since(self, before: Self) -> u64 {
         self.all.saturating_sub(before.all).max(self.dead.saturating_sub(before.dead))
     }
 }
 
-/// Removals of what is not there.
+/// A batch that deletes a nonexistent key in each keyspace.
 ///
 /// fjall keeps a journal until each keyspace that it touches has a table with a write at least as new. Where everything was
 /// removed again, compaction leaves no such table: journals would be kept, and read at each start, until something is written.
@@ -56,7 +56,7 @@ pub(super) fn marks(spaces: &[Space]) -> Batch {
     batch
 }
 
-/// Begins to write all buffers out.
+/// Starts flushing all memtables.
 pub(super) fn write_out(spaces: &[Keyspace]) -> Result<(), MetaError> {
     for keyspace in spaces {
         keyspace.rotate_memtable().map_err(|e| engine_error("a flush", e))?;
@@ -78,7 +78,7 @@ pub(super) fn replace_journal(
     for _ in 0..JOURNAL_PADDING / PADDING_BATCH as u64 {
         let mut batch = Batch::new();
         for number in 0..PADDING_BATCH / PADDING_KEY {
-            // No table has the number 0, with which the key of a detail begins.
+            // A detail's key starts with a table number, which is never 0, so these keys cannot exist.
             batch.delete(Space::Detail, [vec![0; PADDING_KEY], number.to_be_bytes().to_vec()].concat());
         }
         commit(batch)?;
@@ -88,7 +88,7 @@ pub(super) fn replace_journal(
     flush()
 }
 
-/// Gives back the space of what was removed and overwritten in a keyspace. `release` follows each round, and deletes what it replaced.
+/// Reclaims the space of deleted and overwritten entries in a keyspace. `release` runs after each round and deletes the replaced files.
 pub(super) fn compact(
     db: &Database,
     keyspace: &Keyspace,
@@ -108,7 +108,7 @@ pub(super) fn compact(
         let compacted = keyspace.tree.major_compact(table_bytes, snapshots.get_seqno_safe_to_gc());
         compacted.map_err(|e| engine_error("a compaction", e.into()))?;
         release()?;
-        // Which values are dead shows only when their removals are met; the next round does away with them.
+        // One round finds the dead values by their deletion markers, and the next reclaims them.
         let dead = keyspace.fragmented_blob_bytes();
         if (round > 0 && dead >= before) || dead <= keyspace.disk_space() / LET_BE {
             break;

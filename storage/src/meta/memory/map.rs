@@ -1,7 +1,7 @@
 //! An ordered map that is cheap to copy: sorted chunks of entries, shared until one of the copies changes them.
 //!
-//! Snapshots and the durable state of the engine in memory are such copies; every commit is made beside at least one of
-//! them, so copying a whole keyspace for each would make long simulations slow.
+//! The in-memory engine's snapshots and durable state are such copies. At least one exists during every commit, so copying a whole keyspace each time
+//! would make long simulations slow.
 
 use bytes::Bytes;
 use std::sync::Arc;

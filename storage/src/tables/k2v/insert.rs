@@ -7,11 +7,11 @@ use hayloft_common::k2v::{Item, WriterId};
 use hayloft_common::schema::{K2vItemRow, Row};
 use hayloft_proto::message::k2v::{K2vInsert, K2vRefusal};
 
-/// Makes a dot: its time is above what the function says of its writer, and above all that the writer made before. `None`
-/// if there is no room above.
+/// Issues a dot whose time exceeds both the callback's value for its writer and all of that writer's earlier dots. `None` if no such time is
+/// available.
 pub(crate) type NextDot<'a> = dyn FnMut(&dyn Fn(WriterId) -> u64) -> Option<(WriterId, u64)> + 'a;
 
-/// What became of one write: the encoded merged row.
+/// The result of one write: the encoded merged row, or a refusal.
 pub type Inserted = Result<Vec<u8>, K2vRefusal>;
 
 impl Tables {

@@ -12,7 +12,7 @@ pub(super) const LOG: u8 = 1;
 pub(super) const INDEX: u8 = 2;
 pub(super) const COLLECTED: u8 = 3;
 
-/// The length of a partition key that no rows have: they are at most 1,040 bytes long.
+/// A sentinel partition key length. Real partition keys are at most 1,040 bytes long.
 const TOTALS: [u8; 2] = [0xff, 0xff];
 
 pub(super) fn entry(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
@@ -28,7 +28,7 @@ pub(crate) fn index_key(partition_key: &[u8]) -> Vec<u8> {
     entry(INDEX, &[partition_key])
 }
 
-/// Under which base a bucket's items in a partition are counted together.
+/// The counter key for a bucket's K2V totals in a partition.
 pub(crate) fn totals_base(partition: u16, bucket: &BucketId) -> Vec<u8> {
     [&partition.to_be_bytes(), &TOTALS, &bucket.0[..]].concat()
 }

@@ -44,7 +44,7 @@ pub(crate) fn number(
 ) -> Result<Vec<Changed>, MetaError> {
     let mut changed = Vec::new();
     for key in overlay.take_items() {
-        // A job behind the change may have forgotten the row again.
+        // A later job in the batch may have removed the row.
         let Some(stored) = overlay.get(Space::Table(TableId::K2vItem), &key)? else { continue };
         let Some((base, sort_key)) = base_of(&key) else { continue };
         let at = entry(POSITION, &[&key]);
@@ -59,7 +59,7 @@ pub(crate) fn number(
     Ok(changed)
 }
 
-/// A collected tombstone leaves the log; the highest position of such is remembered.
+/// Removes a collected tombstone from the log, and records the highest position removed this way.
 pub(super) fn collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), TablesError> {
     let at = entry(POSITION, &[key]);
     let (Some(old), Some((base, _))) = (overlay.get(Space::K2v, &at)?, base_of(key)) else { return Ok(()) };

@@ -1,7 +1,7 @@
 //! What a node keeps about K2V items besides their rows, in the rows' own batch; and writing and reading items.
 //!
-//! Counts are kept under the rows' base as those of objects are, and once more for each bucket of a partition, under a base
-//! that no rows have (`totals_base`).
+//! As for objects, counters are stored under the rows' key prefix (their *base*). Totals per bucket and partition are stored under a prefix that no
+//! row uses (`totals_base`).
 
 mod insert;
 mod keys;
@@ -20,7 +20,7 @@ use crate::meta::{Space, View};
 use keys::totals_of;
 use std::collections::BTreeMap;
 
-/// What follows when the counts of an item's base changed by `by`: the bucket's totals, and the index.
+/// Updates the bucket's totals and the index after the counters of `base` changed by `by`.
 pub(crate) fn counted(overlay: &mut Overlay<'_>, base: &[u8], by: Counts) -> Result<(), TablesError> {
     if let Some(totals) = totals_of(base) {
         counters::change(overlay, &totals, by)?;
@@ -28,7 +28,7 @@ pub(crate) fn counted(overlay: &mut Overlay<'_>, base: &[u8], by: Counts) -> Res
     if by.items == 0 { Ok(()) } else { index(overlay, base) }
 }
 
-/// Puts the index entry of a base right.
+/// Updates the index entry of `base` to match its item count.
 pub(crate) fn index(overlay: &mut Overlay<'_>, base: &[u8]) -> Result<(), TablesError> {
     let Some((partition_key, _)) = super::key::split(base) else { return Ok(()) };
     let key = index_key(partition_key);
@@ -55,13 +55,13 @@ pub(crate) fn add_totals(counted: &mut BTreeMap<Vec<u8>, Counts>) {
     counted.extend(totals);
 }
 
-/// Whether the index says otherwise than a recount of a base.
+/// Whether the index entry of `base` disagrees with a recount.
 pub(crate) fn is_misplaced(view: &dyn View, base: &[u8], counted: Counts) -> Result<bool, TablesError> {
     let Some((partition_key, _)) = super::key::split(base) else { return Ok(false) };
     Ok(view.get(Space::K2v, &index_key(partition_key))?.is_some() != (counted.items > 0))
 }
 
-/// What follows when a tombstone is collected: it leaves the log, which remembers that there was one.
+/// Removes a collected tombstone from the change log, which records the removal.
 pub(crate) fn collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), TablesError> {
     log::collected(overlay, key)
 }

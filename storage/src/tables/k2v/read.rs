@@ -1,5 +1,5 @@
-//! Reading items: some by key, a page of a range, a page of a bucket's partition keys, totals; and whether there is news for
-//! a poller. On any view, tombstones included.
+//! K2V reads: items by key, pages of a range or of a bucket's partition keys, totals, and change checks for pollers. They work on any view and
+//! include tombstones.
 
 use super::super::read::PAGE_BYTES;
 use super::super::stored::Stored;
@@ -151,7 +151,7 @@ impl Tables {
         failed.map_or(Ok((entries, next)), Err)
     }
 
-    /// What a bucket's items in a partition come to.
+    /// The totals of a bucket's items in a partition.
     pub fn read_k2v_totals(
         &self,
         view: &dyn View,
@@ -161,7 +161,7 @@ impl Tables {
         counters::read_k2v(view, &totals_base(partition.0, bucket))
     }
 
-    /// Whether there is something that a watch waits for.
+    /// Whether there is a change that the watch has not seen.
     pub fn is_news(&self, view: &dyn View, watch: &K2vWatch, log: LogId) -> Result<bool, TablesError> {
         let base = self.k2v_base(&watch.bucket, &watch.partition_key);
         let (range, marker) = match &watch.what {
@@ -189,7 +189,7 @@ fn stored_at(view: &dyn View, key: &[u8]) -> Result<Option<Stored>, TablesError>
     view.get(Space::Table(TABLE), key)?.map(|value| Stored::parse(TABLE, key, &value)).transpose()
 }
 
-/// Whether a poller has been given all that this row shows.
+/// Whether the poller has already seen this row's state.
 fn is_covered(stored: &Stored, key: &[u8], seen: Option<&Context>) -> Result<bool, TablesError> {
     let Some(seen) = seen else { return Ok(false) };
     Ok(!stored.decode_short::<K2vItemRow>(key)?.item.is_newer_than(seen))
@@ -213,14 +213,14 @@ fn changes(
     Ok((visited <= MAX_CHANGES).then_some(found))
 }
 
-/// Which of the items that a marker names are here as new as it says.
+/// The indexes of the marker's items for which this node is at least as up to date as the marker.
 fn caught_up(view: &dyn View, base: &[u8], marker: &Marker) -> Result<Vec<u32>, TablesError> {
     let mut out = Vec::new();
     for (index, seen) in (0..).zip(&marker.seen) {
         let key = [base, &seen.sort_key].concat();
         let covers = match stored_at(view, &key)? {
             Some(stored) => stored.decode_short::<K2vItemRow>(&key)?.item.context().covers(&seen.context),
-            // Collected: everybody had it.
+            // A tombstone is collected only after every replica has it.
             None => log::forgotten(view, base)? > 0,
         };
         if covers {
@@ -235,7 +235,7 @@ struct RangePage<'a> {
     view: &'a dyn View,
     ask: &'a ReadK2vRange,
     base: &'a [u8],
-    /// What the marker says of this node's log.
+    /// The marker's position in this node's log.
     since: Option<u64>,
     limit: usize,
     visits_left: usize,

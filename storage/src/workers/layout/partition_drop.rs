@@ -1,12 +1,11 @@
 //! The "partition drop" worker: deletes rows that this node must no longer serve. There are two cases.
 //!
-//! - *Leftovers* are the rows of a partition that a layout moved away. They may predate deletions whose tombstones have since been
-//!   garbage collected. They are dropped once all current replicas are complete, and say that they lack no block. If the partition is assigned to this node again, they
-//!   are dropped first; the node then accepts writes immediately, and layout sync fills in the rest.
-//! - *Lost* partitions are those in which this node may be missing writes that it acknowledged, because its metadata was rolled back.
-//!   It could form a read quorum with another node that misses the same write. It therefore does not serve the partition until it has
-//!   dropped its rows and pulled them again from a quorum of the *other* replicas. The old rows are kept until those replicas respond,
-//!   in case they never do.
+//! - *Leftovers* are the rows of a partition that a layout moved away. They may predate deletions whose tombstones have since been garbage collected.
+//!   They are dropped once all current replicas are complete and report no missing block. If the partition is assigned to this node again, they are
+//!   dropped first; the node then accepts writes immediately, and layout sync fills in the rest.
+//! - *Lost* partitions are those in which this node may be missing writes that it acknowledged, because its metadata was rolled back. It could form a
+//!   read quorum with another node that misses the same write. It therefore does not serve the partition until it has dropped its rows and pulled
+//!   them again from a quorum of the *other* replicas. The old rows are kept until those replicas respond, in case they never do.
 //!
 //! A refill also waits until every write or promise that this node acknowledged before the rollback, and that may still be in flight to
 //! other nodes, has expired. Such an operation counts on both this node and the others for its quorum.

@@ -5,8 +5,8 @@
 //! index entry with an existing, readable location, that every index entry has a live reference, and that every file of a large block
 //! has an index entry. Copies that exceed this node's share are queued for trimming.
 //!
-//! A scan runs after an unclean shutdown, when a disk is lost, removed from the configuration or partly deleted, after a change to a layout with shares, and on demand
-//! (`hayloft repair blocks`). It resumes after a restart.
+//! A scan runs after an unclean shutdown, when a disk is lost, removed from the configuration or partly deleted, after a change to a layout with
+//! shares, and on demand (`hayloft repair blocks`). It resumes after a restart.
 
 use crate::blocks::{DiskAddress, DiskId, Location, ScanDepth, ScanItem};
 use crate::meta::{Direction, KeyRange, Space, Step};

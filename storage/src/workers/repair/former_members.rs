@@ -31,7 +31,7 @@ pub(crate) async fn complete_elsewhere(
         let cluster = &node.control.cluster;
         match cluster.call_at(layout.epoch, replica, &ReadIncomplete {}, Body::empty(), DEADLINE).await {
             Ok((incomplete, _)) => Some((replica, incomplete)),
-            // Release 0.3 tells only that it has finished the move.
+            // Release 0.3 reports only that it has finished the move.
             Err(RpcError::Remote { code: RemoteCode::Unsupported, .. }) => Some((replica, BTreeSet::new())),
             Err(_) => None,
         }

@@ -1,7 +1,8 @@
 //! The "block resync" worker: processes the queue of blocks to check. It fetches missing blocks and releases unreferenced ones.
 //!
 //! - A block with a live reference in a partition of this node, but no intact local copy, is fetched from the nearest node that has
-//!   one, or rebuilt from fragments. The node stores its share, and never less than it had. The local copy is read to check it. Within a batch, the blocks with the fewest remaining copies come first.
+//!   one, or rebuilt from fragments. The node stores its share, and never less than it had. The local copy is read to check it.
+//!   Within a batch, the blocks with the fewest remaining copies come first.
 //! - If many blocks are missing, they are fetched in the order of the source's disks (`read_ahead.rs`), except for those at risk.
 //! - A block without a live reference for `block_grace` is released: first its index entry, then its bytes.
 //! - A lost block leaves the queue once an operator has acknowledged its loss. It is searched for again whenever it is queued.

@@ -1,6 +1,6 @@
-//! How many bytes of blocks resync offers to the link's window at once (`common/docs/flow-control.md`).
+//! Limits the bytes of resync fetches that are submitted to the link's flow control window at once (`common/docs/flow-control.md`).
 //!
-//! Blocks of very different sizes wait for it in order, so it is a semaphore. It grows beyond its minimum over distance.
+//! It is a semaphore, so that blocks of very different sizes are admitted in order. It grows beyond its minimum on high-latency links.
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};

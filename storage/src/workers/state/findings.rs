@@ -102,12 +102,12 @@ impl Verification {
         findings
     }
 
-    /// What the last finished verification found, apart from what ends when an unreachable node returns.
+    /// The problem count of the last finished verification, excluding problems that resolve when an unreachable node returns.
     pub fn problems(&self) -> u64 {
         self.0.lock().problems
     }
 
-    /// The unreadable versions of the last finished verification that count as no problem.
+    /// The unreadable versions in the last finished verification whose loss an operator has acknowledged.
     pub fn acknowledged_losses(&self) -> u64 {
         self.0.lock().acknowledged_losses
     }

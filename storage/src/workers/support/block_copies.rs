@@ -27,7 +27,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a disk to store a block. The write may still complete later: see [`Stray`].
 const PUT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Corrupt whole copies that are remembered. Of further ones, the node's share is restored.
+/// The maximum number of corrupt whole copies that are remembered. Beyond it, only the node's share of a block is restored.
 const MAX_LOST_WHOLE: usize = 100_000;
 /// Index entries read at once.
 const INDEX_PAGE: usize = 65_536;

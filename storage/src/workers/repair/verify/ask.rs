@@ -282,7 +282,7 @@ async fn reference_has_block(
 ) -> Result<Wrong, WorkerError> {
     let block = reference.block;
     let held = node.blocks.held(node.blocks.locate(block).await?);
-    // An acknowledged loss is named by the node that adds up the shares.
+    // An acknowledged loss is reported by the node that adds up the shares.
     if held == Share::Whole || reference.is_loss_acknowledged() {
         return Ok(None);
     }
