@@ -30,12 +30,12 @@ pub const OVERHEAD: usize = 1;
 
 /// Below this size nothing is gained on disk or on the wire.
 const MIN_COMPRESS: usize = 128;
-/// From this size on a sample is tried before the whole block.
+/// For blocks of at least this size, a sample is compressed first to see whether the data is compressible.
 const SAMPLE_FROM: usize = 64 << 10;
 /// Three pieces of this size make the sample: start, middle and end.
 const SAMPLE_PIECE: usize = 4 << 10;
 
-/// Why an envelope cannot be opened. Every case means: this copy is useless, take another.
+/// Why an envelope cannot be decoded. In every case the copy is unusable, and the caller should read another replica.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EnvelopeError {
     #[error("the block envelope is empty")]
@@ -85,19 +85,18 @@ impl<'a> Envelope<'a> {
 }
 
 thread_local! {
-    // A zstd context costs more to make than a small block costs to compress: one per thread, kept.
+    // Each thread reuses one zstd context, because creating one costs more than compressing a small block.
     static COMPRESSOR: RefCell<Option<(i32, Compressor<'static>)>> = const { RefCell::new(None) };
     static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
-/// Wraps a plain block. With a level (clamped to −99..=22; 0 is zstd's default) it is compressed when
-/// that saves at least 1/32; with `None`, or when it does not pay, it is stored raw. Data that does not
-/// compress is recognised from a sample, so a high level costs little on it.
+/// Wraps a plain block. With a level (clamped to −99..=22; 0 is zstd's default) it is compressed when that saves at least 1/32; with `None`, or when
+/// it saves less, it is stored raw. Data that does not compress is recognised from a sample, so a high level costs little on it.
 pub fn encode(plain: &[u8], level: Option<i32>) -> Bytes {
     level.and_then(|level| compressed(plain, level)).unwrap_or_else(|| [&[RAW], plain].concat().into())
 }
 
-/// As [`encode`], but `None` where compressing does not pay.
+/// As [`encode`], but `None` if compression saves too little.
 pub fn compressed(plain: &[u8], level: i32) -> Option<Bytes> {
     let level = level.clamp(MIN_LEVEL, MAX_LEVEL);
     let may_pay = plain.len() >= MIN_COMPRESS && looks_compressible(plain, level);
@@ -125,7 +124,7 @@ pub fn plain(envelope: &Bytes, max_size: usize) -> Result<Bytes, EnvelopeError> 
     }
 }
 
-/// Judges from three pieces, at a level no dearer than 1, whether compressing may save anything.
+/// Estimates whether the block is compressible, by compressing three samples at level 1 or lower.
 fn looks_compressible(plain: &[u8], level: i32) -> bool {
     if plain.len() < SAMPLE_FROM {
         return true;
@@ -141,7 +140,7 @@ fn looks_compressible(plain: &[u8], level: i32) -> bool {
 fn compress(plain: &[u8], level: i32, limit: usize) -> Option<Bytes> {
     COMPRESSOR.with_borrow_mut(|slot| {
         if slot.as_ref().is_none_or(|(kept, _)| *kept != level) {
-            // Fails only when memory is short: then the block is stored raw, which is always right.
+            // Fails only when out of memory. The block is then stored raw, which is always valid.
             *slot = Some((level, Compressor::new(level).ok()?));
         }
         let (_, compressor) = slot.as_mut()?;
@@ -149,10 +148,10 @@ fn compress(plain: &[u8], level: i32, limit: usize) -> Option<Bytes> {
         envelope.reserve_exact(limit);
         let mut out = Cursor::new(envelope);
         out.set_position(1);
-        // The one expected failure: the result does not fit, so it does not pay.
+        // The only expected failure is that the output exceeds the buffer, which means that compression saves too little.
         compressor.compress_to_buffer(plain, &mut out).ok()?;
         let mut envelope = out.into_inner();
-        // `reserve_exact` may round up; the promise about the length is ours.
+        // `reserve_exact` may allocate more than requested, so the length limit must be checked explicitly.
         if envelope.len() > limit + 1 {
             return None;
         }
@@ -260,7 +259,7 @@ mod tests {
             let mut envelope = encode(&plain, Some(1)).to_vec();
             let at = at.index(envelope.len());
             envelope[at] ^= 1_u8 << bit;
-            // zstd has bits without meaning: a flip may go unnoticed, but never change the plain bytes.
+            // zstd ignores some bits, so a flip may go undetected. It must never change the decoded bytes.
             if let Ok(opened) = open(&envelope.into(), &Hash::of(&plain), MAX) {
                 prop_assert_eq!(opened, plain);
             }

@@ -4,7 +4,7 @@
 use crate::id::NodeId;
 use std::fmt;
 
-/// Members that a message names before it counts the rest.
+/// The maximum number of members that a message lists by name. The rest are only counted.
 const MAX_NAMED: usize = 8;
 
 /// The first two numbers of a version.
@@ -44,7 +44,7 @@ macro_rules! capabilities {
         impl Capability {
             pub const ALL: &[Self] = &[$(Self::$variant),*];
 
-            /// The release that brought it.
+            /// The release that introduced it.
             pub fn since(self) -> Release {
                 match self { $(Self::$variant => $release,)* }
             }

@@ -6,14 +6,14 @@ use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A value with a merge that obeys the three laws.
+/// A value whose merge is associative, commutative and idempotent.
 pub trait Crdt: Clone + PartialEq {
-    /// Takes in all that `other` knows.
+    /// Merges `other` into this value.
     fn merge(&mut self, other: &Self);
 }
 
-/// A last-writer-wins register. Equal stamps (never made by two honest writers) fall back to the order
-/// of the encoded values, so that the merge stays commutative.
+/// A last-writer-wins register. Equal stamps (never produced by two correct writers) fall back to the order of the encoded values, so that the merge
+/// stays commutative.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Default)]
 pub struct Lww<T> {
     pub stamp: Stamp,

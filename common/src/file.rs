@@ -5,8 +5,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
-/// Up to `len` bytes from `offset` on; fewer only at the end of the file. They are read into memory that was not cleared first:
-/// for large blocks that is a sixth of the work.
+/// Reads `len` bytes at `offset`, or fewer at the end of the file. The buffer is not zeroed first, which saves a sixth of the work for large blocks.
 pub fn read_range(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(len);
     while bytes.len() < len {
@@ -22,19 +21,19 @@ pub fn read_range(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Writes a file with mode 0600, whole or not at all even if the power fails. An existing file is replaced.
+/// Writes a file with mode 0600, atomically even if the power fails. An existing file is replaced.
 pub fn replace_private(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_with(path, content, |_| Ok(()))
 }
 
-/// As [`replace_private`]. `prepare` can change the owner or the mode before the file gets its name.
+/// As [`replace_private`]. `prepare` can change the owner or the mode before the file is renamed into place.
 pub fn replace_with(
     path: &Path,
     content: &[u8],
     prepare: impl FnOnce(&File) -> io::Result<()>,
 ) -> io::Result<()> {
     let draft = path.with_added_extension("new");
-    // A draft that a crash left behind may have another mode.
+    // A temporary file that a crash left behind may have another mode.
     if let Err(error) = std::fs::remove_file(&draft)
         && error.kind() != io::ErrorKind::NotFound
     {
@@ -49,8 +48,7 @@ pub fn replace_with(
     File::options().read(true).open(directory)?.sync_all()
 }
 
-/// From now on this process makes files that only its user and nobody else can open. First thing in a program: the metadata
-/// holds the secrets of all access keys.
+/// Sets the umask so that only this user can open new files. Call it first in a program, because the metadata holds the secrets of all access keys.
 pub fn keep_private() {
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
 }

@@ -1,7 +1,7 @@
 //! Erasure coding 2+1: a block as three fragments, of which any two rebuild it (`common/docs/shares.md`).
 //!
-//! Fragments 0 and 1 are the verified slices ([`crate::slice`]) of the block's halves, so each proves itself against the block's hash.
-//! Fragment 2 is their XOR. All are cut from the plain bytes, because two nodes may hold different envelopes of one block.
+//! Fragments 0 and 1 are the verified slices ([`crate::slice`]) of the block's halves, so each can be verified against the block's hash. Fragment 2
+//! is their XOR. All are cut from the plain bytes, because two nodes may hold different envelopes of one block.
 //!
 //! ```text
 //! fragment   kind 2 (1 byte) | index 1 | length of the block 4, little-endian | the payload in an envelope (raw or zstd)
@@ -43,7 +43,7 @@ pub enum FragmentError {
 /// A parsed fragment, not yet checked against its block.
 struct Fragment {
     index: u8,
-    /// Of the block.
+    /// The length of the whole block.
     len: usize,
     payload: Bytes,
 }
@@ -113,7 +113,7 @@ fn encode(plain: &[u8], index: u8, level: Option<i32>) -> Option<Bytes> {
     Some([&[FRAGMENT, index], &len[..], &block::encode(&payload, level)].concat().into())
 }
 
-/// Checks a fragment against its block. Of a parity only the form can be checked without a second fragment.
+/// Checks a fragment against its block. For a parity fragment, only the format can be checked without a second fragment.
 pub fn check(stored: &Bytes, block: &Hash) -> Result<(), FragmentError> {
     let Fragment { index, len, payload } = Fragment::parse(stored)?;
     if index == PARITY { Ok(()) } else { verified(&payload, block, len, index).map(drop) }

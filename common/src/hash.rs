@@ -1,4 +1,4 @@
-//! blake3 as a newtype: names of blocks and places in the partition table.
+//! A newtype for blake3 hashes, which identify blocks and select partitions.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -8,7 +8,6 @@ use std::fmt;
 pub struct Hash(pub [u8; 32]);
 
 impl Hash {
-    /// Hashes `data`.
     pub fn of(data: &[u8]) -> Self {
         Self(*blake3::hash(data).as_bytes())
     }
@@ -18,7 +17,7 @@ impl Hash {
         &self.0
     }
 
-    /// The first eight bytes as a number: enough to tell apart, not to trust.
+    /// The first eight bytes as a number: enough to distinguish hashes, but not collision-resistant.
     pub fn top64(&self) -> u64 {
         self.0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
     }

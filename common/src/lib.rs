@@ -2,9 +2,9 @@
 //! table and how they merge, the layout algebra, configuration, telemetry and the seams to the outside
 //! world.
 //!
-//! Nothing here talks to a peer or to a disk (the real versions of the seams in [`mod@env`], and [`mod@file`], excepted).
-//! Imports go downwards only (`limits`, `times`, `date` and `planted` are free for all): `id hash map codec env` ← `crypt stamp crdt capability` ← `policy k2v schema layout` ← `cas sealing` ←
-//! `config` ← `telemetry service`.
+//! Nothing here talks to a peer or to a disk (the real versions of the seams in [`mod@env`], and [`mod@file`], excepted). Imports go downwards only
+//! (`limits`, `times`, `date` and `planted` may be used anywhere): `id hash map codec env` ← `crypt stamp crdt capability` ← `policy k2v schema
+//! layout` ← `cas sealing` ← `config` ← `telemetry service`.
 
 pub mod block;
 pub mod capability;

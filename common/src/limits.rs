@@ -1,4 +1,4 @@
-//! Cluster-wide sizes and counts, and how they relate (checked when compiled).
+//! Cluster-wide sizes and counts, and how they relate (checked at compile time).
 
 /// Longest object key, in bytes of UTF-8 (S3's limit).
 pub const MAX_OBJECT_KEY: usize = 1024;
@@ -19,11 +19,11 @@ pub const MAX_USER_METADATA: usize = 2048;
 pub const DEFAULT_BLOCK_SIZE: usize = 1 << 20;
 /// Largest block size that may be configured; bounds what a node accepts and what expands from zstd.
 pub const MAX_BLOCK_SIZE: usize = 16 << 20;
-/// Objects up to this many bytes travel inside their row, by default.
+/// Objects up to this many bytes are stored inline in their row, by default.
 pub const DEFAULT_INLINE_MAX: usize = 16 << 10;
 /// Largest inline limit that may be configured.
 pub const MAX_INLINE: usize = 256 << 10;
-/// Block lists up to this long stand in the object row; longer ones go to manifest rows.
+/// Block lists up to this long are stored in the object row; longer ones go to manifest rows.
 pub const MAX_ROW_BLOCKS: usize = 64;
 /// Blocks in one manifest row.
 pub const MANIFEST_CHUNK: usize = 1024;
@@ -39,13 +39,12 @@ pub const DEFAULT_K2V_VALUE: usize = 1 << 20;
 pub const MAX_K2V_VALUE: usize = 2 << 20;
 /// All concurrent values of an item together, with the one that is being written: beyond it a client has to merge them.
 pub const MAX_K2V_ITEM: usize = 4 << 20;
-/// Largest encoded K2V row. Replicas that were cut off from one another may each have taken [`MAX_K2V_ITEM`].
+/// Largest encoded K2V row. Replicas that were cut off from one another may each have accepted [`MAX_K2V_ITEM`].
 pub const MAX_K2V_ROW: usize = 14 << 20;
-/// Writers (runs of storage processes) that an item remembers: beyond it those that have no value in it are forgotten, the
-/// oldest first. With values of that many, clients have to merge them.
+/// The number of writers (see `WriterId`) that an item remembers. Beyond it, writers without a value are evicted, oldest first. If this many writers
+/// have values, clients must merge them.
 pub const K2V_WRITERS: usize = 256;
-/// Most writers of a row or token that is taken. Replicas that were cut off from one another may each have taken
-/// [`K2V_WRITERS`].
+/// The most writers allowed in a row or token. Replicas that were cut off from one another may each have accepted [`K2V_WRITERS`].
 pub const MAX_K2V_WRITERS: usize = 1024;
 /// Longest text of a PollRange marker, in bytes.
 pub const MAX_MARKER_BYTES: usize = 48 << 10;

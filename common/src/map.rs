@@ -1,6 +1,5 @@
-//! The hash map and set that may be used: a fixed hasher, so that two runs of the simulator iterate in
-//! the same order. Keys that an outsider chooses belong in a `BTreeMap`: this hasher does not resist
-//! chosen collisions.
+//! The hash map and set to use throughout. Their hasher is fixed, so that simulator runs iterate in the same order. Put untrusted keys in a
+//! `BTreeMap`, because this hasher does not resist collision attacks.
 
 use std::hash::{BuildHasherDefault, DefaultHasher};
 

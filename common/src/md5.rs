@@ -1,8 +1,8 @@
-//! MD5, of several streams at once: one in each lane of a vector register.
+//! Multi-buffer MD5: hashes several streams at once, one in each SIMD lane.
 //!
-//! A stream's blocks follow from one another, so one alone uses a fraction of a core; eight together take little longer.
-//! Clients send several uploads or parts at a time, and the ETag of each is an MD5. (It is in this crate since even builds that are
-//! not optimised otherwise optimise it.)
+//! Each block depends on the previous one, so a single stream uses a fraction of a core; eight together take little longer. Clients send several
+//! uploads or parts at a time, and the ETag of each is an MD5. (It is in this crate because this crate is optimised even in otherwise unoptimised
+//! builds.)
 
 use crate::env::{Dropped, Env};
 use bytes::Bytes;
@@ -22,14 +22,14 @@ mod neon;
 mod steps;
 
 const BLOCK: usize = 64;
-/// Blocks hashed before others may join.
+/// The number of blocks hashed before waiting streams can join a batch.
 const STEP: usize = 256;
 
-/// The digest of one stream, as far as it was seen.
+/// The incremental MD5 state of one stream.
 #[derive(Clone, Debug)]
 pub struct Md5 {
     state: [u32; 4],
-    /// The beginning of a block: what is over of `length`.
+    /// The buffered partial block: the last `length % BLOCK` bytes.
     rest: [u8; BLOCK],
     length: u64,
 }
@@ -41,13 +41,13 @@ impl Default for Md5 {
 }
 
 impl Md5 {
-    /// Takes in what comes next.
+    /// Hashes the next bytes of the stream.
     pub fn update(&mut self, data: &[u8]) {
         let whole = self.begin(data);
         compress(&mut self.state, whole.as_chunks().0);
     }
 
-    /// Takes in all but the whole blocks that are returned: what completes the last one, and what is left over.
+    /// Completes the buffered block and buffers the tail of `data`. Returns the whole blocks in between, which the caller must hash.
     fn begin<'a>(&mut self, data: &'a [u8]) -> &'a [u8] {
         let held = self.held();
         self.length += data.len() as u64;
@@ -65,7 +65,6 @@ impl Md5 {
         (self.length % BLOCK as u64) as usize
     }
 
-    /// The digest.
     pub fn finish(mut self) -> [u8; 16] {
         let (held, mut last) = (self.held(), [0; 2 * BLOCK]);
         last[..held].copy_from_slice(&self.rest[..held]);
@@ -81,13 +80,13 @@ impl Md5 {
     }
 }
 
-/// Where streams meet: what they bring is hashed in the lanes of one thread, and of a further one only when these are taken.
+/// Batches concurrent streams into the SIMD lanes of one thread. Another thread is used only when all lanes are busy.
 #[derive(Default)]
 pub struct Together(Mutex<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    /// In no hurry yet: they go along with the next that is.
+    /// Jobs that wait for the batch to fill, or for one of them to become urgent.
     gathering: Vec<Job>,
     /// Jobs that no hashing thread has taken yet.
     waiting: VecDeque<Job>,
@@ -103,7 +102,7 @@ struct Job {
 }
 
 impl Together {
-    /// Takes in what comes next in a stream. Until `hurry` ends it waits for others to fill the lanes: two streams take as long as eight.
+    /// Hashes the next bytes of a stream. Until `hurry` completes, it waits for other streams to fill the lanes, because two take as long as eight.
     pub async fn update(
         self: &Arc<Self>,
         env: &Env,
@@ -128,7 +127,7 @@ impl Together {
         result.await.map_err(|_| Dropped)
     }
 
-    /// Has all hashed that has gathered.
+    /// Submits all gathered jobs to hashing threads.
     fn begin(self: &Arc<Self>, env: &Env) {
         let mut shared = self.0.lock();
         let gathered = std::mem::take(&mut shared.gathering);
@@ -142,7 +141,7 @@ impl Together {
         }
     }
 
-    /// Hashes until nothing waits.
+    /// Hashes until the queue is empty.
     fn hash(&self) {
         let mut jobs: Vec<Job> = Vec::with_capacity(LANES);
         loop {
@@ -161,7 +160,7 @@ impl Together {
             step(&mut jobs);
             for job in jobs.extract_if(.., |job| job.data.is_empty()) {
                 self.0.lock().free += 1;
-                // The upload may have been given up.
+                // The upload may have been cancelled.
                 let _ = job.done.send(job.md5);
             }
         }
@@ -242,7 +241,7 @@ mod tests {
             });
         }
         streams.join_all().await;
-        // The last one to hash may still be on its way out.
+        // The last hashing thread may not have exited yet.
         while together.0.lock().free > 0 {
             tokio::task::yield_now().await;
         }

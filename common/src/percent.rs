@@ -1,4 +1,4 @@
-//! Percent-encoding as S3 uses it: exact on the way in, one fixed alphabet on the way out.
+//! Percent-encoding as S3 uses it: strict decoding, and encoding with one fixed set of unreserved characters.
 //!
 //! Unlike the usual helpers, decoding refuses broken escapes and bytes that are not UTF-8, so that two
 //! different requests never name the same key by accident.

@@ -1,6 +1,6 @@
-//! Sample values of whatever serde reads, always the same ones, and the files of known encodings that they are compared with.
+//! Deterministic sample values for any deserializable type, and the golden files that their encodings are compared with.
 //!
-//! For the tests of what is stored and sent: a kind that is added needs no samples of its own, and none can be forgotten.
+//! Used by tests of the storage and wire formats. Samples are generated, so a new type or variant needs none of its own and cannot be missed.
 
 use crate::codec::{self, Format, Reader};
 use crate::id::NodeId;
@@ -13,8 +13,7 @@ use serde::de::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-/// Several values of a type: with each variant of its enums (as far as one choice for all goes), and with and without what is
-/// optional.
+/// Samples of a type, with and without optional fields, and with each enum variant. One choice of variant applies to all enums in a sample.
 pub fn samples<T: DeserializeOwned>() -> Result<Vec<T>, String> {
     let (mut values, mut rounds) = (Vec::new(), 2);
     while values.len() < rounds {
@@ -25,12 +24,12 @@ pub fn samples<T: DeserializeOwned>() -> Result<Vec<T>, String> {
     Ok(values)
 }
 
-/// Reads values out of thin air.
+/// A deserializer that generates values instead of reading input.
 struct Sampler {
     round: usize,
-    /// Numbers given so far.
+    /// The count of numbers generated so far.
     count: u8,
-    /// Of the enum that has most of those met.
+    /// The largest variant count among the enums seen.
     variants: usize,
 }
 
@@ -40,12 +39,12 @@ impl Sampler {
         self.count
     }
 
-    /// Of lists, maps and texts.
+    /// The length of generated lists, maps and strings.
     fn length(&self) -> usize {
         if self.round == 1 { 0 } else { 2 }
     }
 
-    /// A visitor of a certain length says which when it gets another.
+    /// A visitor for a fixed-size array states the length in its `expecting` message.
     fn bytes<'de, V: Visitor<'de>>(&mut self, visitor: &V) -> Vec<u8> {
         let expected = (visitor as &dyn Expected).to_string();
         let wanted = expected.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok());
@@ -53,7 +52,7 @@ impl Sampler {
     }
 }
 
-/// A layout, and one on its way to the next: what is read of them is checked, so they are made as nodes make them.
+/// A layout, and a layout change in progress. Decoding validates layouts, so these are built with the real layout code.
 fn layouts() -> Result<[(&'static str, Vec<u8>); 2], Error> {
     let parameters =
         Parameters { replication_factor: 2, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
@@ -101,7 +100,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         deserialize_i16 visit_i16 |n| -256 - i16::from(n),
         deserialize_i32 visit_i32 |n| -70_000 - i32::from(n),
         deserialize_i64 visit_i64 |n| -(5 << 32) - i64::from(n),
-        // Within the numbers of tables, which travel as one byte.
+        // Stays within the range of table IDs, which are encoded as one byte.
         deserialize_u8 visit_u8 |n| 5 + n % 5,
         deserialize_u16 visit_u16 |n| 256 + u16::from(n),
         deserialize_u32 visit_u32 |n| 70_000 + u32::from(n),
@@ -280,10 +279,10 @@ impl<'de> VariantAccess<'de> for Variant<'_> {
     }
 }
 
-/// A file of encodings that were written once: lines of a name, a tab and bytes in hexadecimal.
+/// A golden file of recorded encodings: lines of a name, a tab and bytes in hexadecimal.
 ///
-/// Each must be read, and written again as the same bytes: a later release may know more, but writes what could be said before
-/// as it was said before. So copies that two releases hold stay equal, and the older one reads them.
+/// Each must decode and re-encode to the same bytes. A later release may extend a format, but must encode existing values as before, so that replicas
+/// on different releases stay identical and the older release can read them.
 pub struct Golden<'a> {
     known: BTreeMap<&'a str, BTreeSet<&'a str>>,
     problems: String,
@@ -298,7 +297,7 @@ impl<'a> Golden<'a> {
         Self { known, problems: String::new() }
     }
 
-    /// Checks all that is known under the name, and that samples of the type are among it.
+    /// Checks every encoding recorded under the name, and that the type's samples are among them.
     pub fn check<T: DeserializeOwned, E: std::fmt::Display>(
         &mut self,
         name: &str,
@@ -326,8 +325,8 @@ impl<'a> Golden<'a> {
         }
     }
 
-    /// For bytes that samples cannot produce, such as ciphertext: checks that `written` is known under the name, and that `reads`
-    /// accepts all that is.
+    /// For bytes that samples cannot produce, such as ciphertext: checks that `written` is recorded under the name, and that `reads` accepts every
+    /// recorded encoding.
     pub fn check_written(&mut self, name: &str, written: &[u8], reads: impl Fn(&[u8]) -> bool) {
         let mut say = |text: String| self.problems += &(text + "\n");
         let (known, written) = (self.known.remove(name).unwrap_or_default(), hex::encode(written));
@@ -341,12 +340,12 @@ impl<'a> Golden<'a> {
         }
     }
 
-    /// As [`Golden::check`], for what is stored with a format byte; each stands under its own name.
+    /// As [`Golden::check`], for a type with a format byte, which is recorded under its `NAME`.
     pub fn check_stored<T: Format>(&mut self) {
         self.check(T::NAME, codec::encode::<T>, codec::decode::<T>);
     }
 
-    /// What is wrong; empty if nothing is.
+    /// Returns a report of all failures, which is empty if there were none.
     pub fn finish(mut self) -> String {
         for name in self.known.keys() {
             self.problems = self.problems + name + ": nothing is checked under this name\n";

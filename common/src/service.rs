@@ -8,17 +8,17 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-/// Requests are served from now on.
+/// Reports that the daemon is ready to serve requests.
 pub fn ready() {
     tell("READY=1");
 }
 
-/// Requests that run are finished, then the process ends.
+/// Reports that the daemon is draining its requests before it exits.
 pub fn stopping() {
     tell("STOPPING=1");
 }
 
-/// How often the manager has to hear that all is well, if it wants to: else it ends and restarts the process.
+/// How often to send watchdog keep-alives, if the manager wants them. It kills and restarts a process that stops sending them.
 pub fn watchdog() -> Option<Duration> {
     let read = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let is_ours = read("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
@@ -26,7 +26,7 @@ pub fn watchdog() -> Option<Duration> {
     Some(Duration::from_micros(limit) / 3)
 }
 
-/// All is well.
+/// Sends a watchdog keep-alive.
 pub fn well() {
     tell("WATCHDOG=1");
 }
@@ -39,7 +39,7 @@ fn tell(message: &str) {
 }
 
 fn send(path: &OsString, message: &str) -> std::io::Result<()> {
-    // A name that begins with @ is no file.
+    // A leading @ denotes an abstract socket.
     let address = match path.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(path)?,

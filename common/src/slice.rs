@@ -1,9 +1,8 @@
-//! Verified slices: some bytes of a block with what proves that they belong to it, so that a reader of 4 KiB need not fetch,
-//! and a home uplink not carry, a whole block.
+//! Verified slices: a byte range of a block with its Merkle proof, so that a 4 KiB read need not transfer a whole block over a slow uplink.
 //!
-//! A block is named by its blake3 hash, which is the root of a binary tree over its bytes (BLAKE3 paper, section 2.1). A
-//! slice is that tree walked from left to right: of each subtree outside of the range only the chaining value (32 bytes), the
-//! rest as leaves of up to [`LEAF`] bytes. A reader with the block's hash and length computes the root from it.
+//! A block is named by its blake3 hash, which is the root of a Merkle tree over its bytes (BLAKE3 paper, section 2.1). A slice is that tree walked
+//! from left to right: of each subtree outside of the range only the chaining value (32 bytes), the rest as leaves of up to [`LEAF`] bytes. A reader
+//! with the block's hash and length computes the root from it.
 //!
 //! Guarantee: [`verify`] returns nothing but the bytes that [`crate::hash::Hash::of`] was made from.
 //!
@@ -16,13 +15,13 @@ use blake3::hazmat::{
 };
 use std::ops::Range;
 
-/// Bytes of data that travel at least; blocks that are no longer have no slices.
+/// The leaf size, which is the smallest unit of data in a slice. Blocks of at most this size have no slices.
 pub const LEAF: usize = 4 << 10;
 const VALUE: usize = blake3::OUT_LEN;
-/// Levels of the tree of the longest block that could be: each costs a slice two chaining values at most.
+/// The tree depth of the largest possible block. Each level adds at most two chaining values to a slice.
 const LEVELS: usize = 52;
 
-/// The slice proves nothing: damaged, of another block, or of another range.
+/// The slice failed verification: it is corrupt, or belongs to another block or range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the slice does not match the block's hash")]
 pub struct NotOfBlock;

@@ -1,9 +1,8 @@
 //! Order of writes: a hybrid logical timestamp, then a random writer number
 //! (`common/docs/design.md`, "Consistency").
 //!
-//! A [`Stamp`] orders writes of one row. It need not be near real time: a replica that holds something
-//! newer answers `Outdated(stamp)` and the writer re-issues its write right above. So correctness never
-//! depends on clocks; they only make the first try succeed.
+//! A [`Stamp`] orders writes of one row. It need not be near real time: a replica that holds something newer answers `Outdated(stamp)` and the writer
+//! re-issues its write with a higher stamp. So correctness never depends on clocks; they only make the first attempt succeed.
 
 use crate::env::Env;
 use parking_lot::Mutex;
@@ -14,7 +13,7 @@ use std::sync::Arc;
 /// stamp ever accepted, however wrong the clock that made it.
 pub const MAX_MICROS: u64 = u64::MAX / 4;
 
-/// The place of a write in the total order of writes.
+/// The position of a write in the total order of writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Stamp {
     /// Hybrid logical time: microseconds since the Unix epoch, moved up when needed.
@@ -28,7 +27,7 @@ impl Stamp {
     /// Below every stamp that a clock makes.
     pub const ZERO: Self = Self { micros: 0, writer: 0 };
 
-    /// Right below this one.
+    /// The stamp immediately below this one.
     #[must_use]
     pub fn before(self) -> Self {
         match self.writer.checked_sub(1) {
@@ -37,8 +36,8 @@ impl Stamp {
         }
     }
 
-    /// That of a plain write right above this one, so that whatever else is above this is above that, too. (Clocks only give stamps of
-    /// a later microsecond.)
+    /// The next higher stamp that a plain write can have, so that any other write above this stamp is also above the result. (Clocks only issue
+    /// stamps with a later microsecond.)
     pub fn right_above(self) -> Option<Self> {
         (self.writer | 1).checked_add(1).map(|writer| Self { writer, ..self })
     }
@@ -51,8 +50,8 @@ impl Stamp {
 
 /// A node's hybrid clock: strictly increasing within the process, close to the wall clock.
 ///
-/// It does not follow the stamps of others: one gateway ten years ahead must not carry all others with
-/// it. A write that has to go above a given stamp says so ([`HybridClock::above`]).
+/// It does not advance to other nodes' stamps, so that one gateway whose clock is ten years ahead cannot drag the others along. A write that must
+/// exceed a given stamp uses [`HybridClock::above`].
 #[derive(Clone)]
 pub struct HybridClock {
     env: Env,

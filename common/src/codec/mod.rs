@@ -14,23 +14,23 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::cell::Cell;
 
-/// A thread keeps the buffer in which it encoded up to so many bytes.
+/// The largest encoding buffer that a thread keeps for reuse, in bytes.
 const SHORT: usize = 16 << 10;
 
-/// A type with a stored form.
+/// A type with a versioned encoding.
 pub trait Format: Serialize + DeserializeOwned {
-    /// What people call it, for errors.
+    /// The human-readable name, for error messages.
     const NAME: &'static str;
-    /// The version written today; never reused for another form.
+    /// The version that this release writes. Never reuse a number for a different format.
     const VERSION: u8 = 1;
 
-    /// Reads an older form. `body` is the msgpack behind the format byte.
+    /// Decodes an older format. `body` is the msgpack after the format byte.
     fn upgrade(version: u8, _body: &[u8]) -> Result<Self, CodecError> {
         Err(CodecError::UnknownFormat { what: Self::NAME, found: version, known: Self::VERSION })
     }
 }
 
-/// Why bytes could not be read back.
+/// A decoding error.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CodecError {
     #[error(
@@ -48,14 +48,14 @@ pub fn encode<T: Format>(value: &T) -> Vec<u8> {
     msgpack(&[T::VERSION], value)
 }
 
-/// `value` as msgpack, behind `prefix`.
+/// Returns `prefix` followed by `value` as msgpack.
 pub fn msgpack<T: Serialize>(prefix: &[u8], value: &T) -> Vec<u8> {
     // Copying a short value once is cheaper than growing its buffer, and leaves no unused capacity.
     thread_local!(static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) });
     let mut bytes = SCRATCH.take();
     bytes.clear();
     bytes.extend_from_slice(prefix);
-    // Writing to memory fails only for types msgpack has no form for, which tests would show at once.
+    // Writing to memory fails only for types that msgpack cannot represent, which tests would show at once.
     #[expect(clippy::expect_used, reason = "in-memory encoding of our own plain types cannot fail")]
     rmp_serde::encode::write(&mut bytes, value).expect("our types have a msgpack form");
     if bytes.len() > SHORT {

@@ -1,8 +1,7 @@
 //! Reads msgpack in the form that `rmp-serde` writes: structs as arrays of their fields, variants by their names.
 //!
-//! `rmp-serde` parses every byte; only the way through arrays, maps and variants is found here. By itself it can't pass over
-//! fields that a later release appended. And it compiles, for each type anew, a reader of every form that msgpack has, which
-//! would be half of all the code of a storage node.
+//! `rmp-serde` parses every byte; this module only traverses arrays, maps and variants. On its own, `rmp-serde` cannot skip fields that a later
+//! release appended. It also instantiates a decoder for every msgpack type for each Rust type, which would make up half of a storage node's code.
 
 use rmp_serde::decode::{Error, ReadRefReader};
 use serde::de::value::BorrowedStrDeserializer;
@@ -19,7 +18,7 @@ const MAX_DEPTH: u8 = 100;
 pub struct Reader<'de> {
     parser: rmp_serde::Deserializer<ReadRefReader<'de, [u8]>>,
     heads: Heads,
-    /// The structs of which nothing is passed over; `None` for all.
+    /// The structs in which unknown fields must not be skipped. `None` means all structs.
     kept: Option<&'static [&'static str]>,
     container: Container,
 }
@@ -29,18 +28,18 @@ pub struct Reader<'de> {
 struct Container {
     left: usize,
     depth: u8,
-    /// The kept struct in which it lies.
+    /// The enclosing struct that is listed in `kept`, if any.
     within: Option<&'static str>,
 }
 
 impl<'de> Reader<'de> {
-    /// One that refuses fields that it does not know.
+    /// A reader that rejects unknown fields.
     pub fn strict(bytes: &'de [u8]) -> Self {
         let parser = rmp_serde::Deserializer::from_read_ref(bytes);
         Self { parser, heads: Heads { most: bytes.len() }, kept: None, container: Container::default() }
     }
 
-    /// One that passes over fields at the end of a struct, except in the structs named by `kept` and all that they hold.
+    /// A reader that skips unknown trailing fields, except in the structs named by `kept` and in anything nested in them.
     pub fn lenient(bytes: &'de [u8], kept: &'static [&'static str]) -> Self {
         Self { kept: Some(kept), ..Self::strict(bytes) }
     }
@@ -49,7 +48,7 @@ impl<'de> Reader<'de> {
         T::deserialize(&mut self).map_err(|error| self.explain(error))
     }
 
-    /// A failure leaves [`Self::container`] where it happened.
+    /// Adds context to an error. After a failure, [`Self::container`] is still the container in which it occurred.
     fn explain(&self, error: Error) -> Error {
         let Some(name) = self.container.within else { return error };
         Error::custom(format!("{name}: {error}; if a later release wrote it, upgrade this program"))
@@ -59,7 +58,7 @@ impl<'de> Reader<'de> {
         self.parser.deserialize_any(self.heads)
     }
 
-    /// Goes into something of so many parts; gives the place to come back to.
+    /// Enters a container with `left` elements. Returns the outer container, to be restored afterwards.
     fn enter(&mut self, left: usize) -> Result<Container, Error> {
         let outer = self.container;
         if outer.depth == MAX_DEPTH {
@@ -97,14 +96,14 @@ impl<'de> Reader<'de> {
         Ok((name, self.enter(parts)?))
     }
 
-    /// Whether the place has one more part, which must be read then.
+    /// Whether the current container has another element. If so, the caller must read it.
     fn advance(&mut self) -> bool {
         let Some(left) = self.container.left.checked_sub(1) else { return false };
         self.container.left = left;
         true
     }
 
-    /// To read a part that must be there.
+    /// Advances to a required element.
     fn part(&mut self) -> Result<&mut Self, Error> {
         if self.advance() { Ok(self) } else { Err(Error::custom("a variant or map key has no value")) }
     }
@@ -217,7 +216,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 }
 
-/// What is left of the reader's place.
+/// The remaining elements of the current container.
 struct Parts<'a, 'de>(&'a mut Reader<'de>);
 
 impl<'de> SeqAccess<'de> for Parts<'_, 'de> {
@@ -279,17 +278,17 @@ impl<'a, 'de> EnumAccess<'de> for Variant<'a, 'de> {
     }
 }
 
-/// How a value begins.
+/// The header of a msgpack value.
 enum Head<'de> {
     Array(usize),
     Map(usize),
     Name(&'de str),
 }
 
-/// Has the parser read a [`Head`], and stop before the first part.
+/// A visitor that reads a [`Head`] and stops before the first element.
 #[derive(Clone, Copy)]
 struct Heads {
-    /// The length of the input: nothing in it has more parts.
+    /// The input length, which is an upper bound on any element count.
     most: usize,
 }
 
@@ -323,7 +322,7 @@ impl<'de> Visitor<'de> for Heads {
     }
 }
 
-/// The parser insists that every part is asked for. This asks for one and takes none of its bytes.
+/// The parser requires every element to be visited. This visits one without consuming any bytes.
 struct Unread;
 
 impl<'de> Deserialize<'de> for Unread {

@@ -1,4 +1,4 @@
-//! The reader beside `rmp-serde` alone, on every shape that serde has.
+//! Compares the reader with plain `rmp-serde` on every type of serde's data model.
 
 use super::{Reader, msgpack};
 use proptest::collection::{btree_map, vec};
@@ -39,7 +39,7 @@ fn shapes() -> impl Strategy<Value = Shape> {
         (any::<bool>(), any::<(bool, Option<u128>)>(), vec(any::<u8>(), 0..4)).prop_map(fields),
         any::<(i64, char)>().prop_map(|(number, letter)| Shape::Tuple(number, letter.into(), ())),
     ];
-    // From 16 parts on, the length has bytes of its own.
+    // With 16 or more elements, msgpack encodes the length in separate bytes.
     leaves.prop_recursive(3, 200, 10, |inner| {
         prop_oneof![
             (prop::option::of(inner.clone()), prop::option::of(vec(inner.clone(), 0..20)))

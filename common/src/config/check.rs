@@ -11,7 +11,7 @@ use std::path::Path;
 use toml::Spanned;
 use toml::de::DeTable;
 
-/// What completing a file needs, and the problems it found.
+/// The context for validating a configuration, and the problems found so far.
 pub(super) struct Check<'a> {
     pub(super) origin: &'a Origin<'a>,
     pub(super) table: &'a Spanned<DeTable<'a>>,
@@ -23,13 +23,13 @@ pub(super) struct Check<'a> {
 }
 
 impl Check<'_> {
-    /// Notes a problem with the key at `path`.
+    /// Records a problem with the key at `path`.
     pub(super) fn fail(&mut self, path: &str, text: String) {
         let text = format!("`{path}`: {text}");
         self.problems.push(self.origin.problem(keys::find(self.table, path), text));
     }
 
-    /// A number within bounds, both allowed; `show` prints it.
+    /// Checks that a number is within inclusive bounds. `show` formats it for the error message.
     pub(super) fn range<T: PartialOrd + Copy>(
         &mut self,
         path: &str,
@@ -45,7 +45,7 @@ impl Check<'_> {
         }
     }
 
-    /// An address to listen on, which no other key may have.
+    /// Checks a listen address, which must not conflict with that of another key.
     pub(super) fn bind_addr(&mut self, path: &str, addr: &str) {
         let Ok(parsed) = addr.parse::<SocketAddr>() else {
             let text = format!(
@@ -75,7 +75,7 @@ impl Check<'_> {
         false
     }
 
-    /// Fetches a secret; problems are noted.
+    /// Resolves a secret, and records any problem.
     pub(super) fn secret(&mut self, path: &str, source: &Source<'_>) -> Option<String> {
         if source.file.is_some_and(|file| !self.path(&format!("{path}_file"), file)) {
             return None;
@@ -89,7 +89,7 @@ impl Check<'_> {
         }
     }
 
-    /// Fetches the RPC secret, which must be there unless a roster file is configured.
+    /// Resolves the RPC secret, which is required unless a roster file is configured.
     pub(super) fn rpc_secret(
         &mut self,
         inline: Option<&Secret>,

@@ -5,21 +5,21 @@ use super::secret::{Secret, Source};
 use serde::Deserialize;
 use std::path::PathBuf;
 
-/// The console: pages for browsers, on the admin port and wherever else this says.
+/// The web console. It is served on the admin port, and optionally on a dedicated port.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ConsoleConfig {
-    /// The address of a port for the console alone, with the S3 port's certificate.
+    /// The listen address of a dedicated console port, which uses the S3 port's certificate.
     pub bind_addr: Option<String>,
-    /// What browsers call it by, if a proxy in front changes that: `https://example.org/hayloft`.
+    /// The external URL of the console behind a reverse proxy, such as `https://example.org/hayloft`.
     pub public_url: Option<String>,
-    /// The address of an OpenID Connect provider, with which people may sign in.
+    /// The issuer URL of an OpenID Connect provider for user sign-in.
     pub oidc_issuer: Option<String>,
-    /// By what the provider knows this cluster.
+    /// This cluster's client ID at the provider.
     pub oidc_client_id: Option<String>,
-    /// What proves it.
+    /// The client secret.
     pub(super) oidc_client_secret: Option<Secret>,
-    /// A file that holds that.
+    /// A file that contains the client secret.
     oidc_client_secret_file: Option<PathBuf>,
     /// Users with full access: verified e-mail addresses, and `group:NAME`. Other users act as the access key whose name is
     /// their verified e-mail address.
@@ -31,7 +31,7 @@ pub struct ConsoleConfig {
 }
 
 impl ConsoleConfig {
-    /// The provider's address, the cluster's name there, and what proves it.
+    /// The OIDC issuer URL, client ID and client secret.
     pub fn provider(&self) -> Option<(&str, &str, &Secret)> {
         let (issuer, id) = (self.oidc_issuer.as_deref()?, self.oidc_client_id.as_deref()?);
         Some((issuer, id, self.resolved_client_secret.as_ref()?))

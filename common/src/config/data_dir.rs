@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 pub struct DataDir {
     /// The directory, on a disk of its own.
     pub path: PathBuf,
-    /// Bytes to use; weighs the disks of a node against each other. `None`: the size of its file system.
+    /// The capacity in bytes, which is also the disk's weight for placement within the node. `None` uses the size of the file system.
     #[serde(default, deserialize_with = "de_option_size")]
     pub capacity: Option<u64>,
-    /// Its blocks are read and moved away; nothing is written.
+    /// Drains the directory: its blocks are still read and are moved elsewhere, but no new ones are written.
     #[serde(default)]
     pub read_only: bool,
     /// Overrides `data_preallocate` for this directory.

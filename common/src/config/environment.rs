@@ -13,7 +13,7 @@ use std::ops::Range;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue, Deserializer, Error};
 
-/// Keys that the environment gives by other names.
+/// Keys whose environment variables do not follow the naming rule.
 const ELSEWHERE: [&str; 7] = [
     "rpc_secret",
     "rpc_secret_file",
@@ -24,19 +24,18 @@ const ELSEWHERE: [&str; 7] = [
     "allow_world_readable_secrets",
 ];
 
-/// One key that is set.
+/// A configuration key that is set by an environment variable.
 struct Variable {
     name: String,
-    /// Of the section, and of the key in it.
+    /// The section name, if any, followed by the key name.
     path: Vec<&'static str>,
     text: String,
 }
 
-/// All keys that are set.
+/// All keys that are set in the environment.
 pub(super) struct Variables(Vec<Variable>);
 
-/// Where the parts of a configuration come from. A place is an offset into the text; those after its end stand for the
-/// variables.
+/// Maps a position to its source, for error messages. A position is an offset into the file; offsets past its end identify environment variables.
 pub(super) struct Origin<'a> {
     text: &'a str,
     variables: &'a Variables,
@@ -56,7 +55,7 @@ impl<'a> Origin<'a> {
         place.checked_sub(self.text.len() + 1).filter(|variable| *variable < self.variables.0.len())
     }
 
-    /// What is wrong, and where.
+    /// Builds a problem that names the line or the variable at `place`.
     pub(super) fn problem(&self, place: Option<usize>, text: String) -> Problem {
         match place.map(|place| (place, self.variable(place))) {
             Some((_, Some(i))) => {
@@ -70,7 +69,7 @@ impl<'a> Origin<'a> {
 }
 
 impl Variables {
-    /// Looks for the variable of each key that is known.
+    /// Reads the environment variable of each known key.
     pub(super) fn read(known: &Known, env: EnvVars<'_>) -> Self {
         let mut found = Vec::new();
         look("HAYLOFT", &[], known, env, &mut found);
@@ -81,7 +80,7 @@ impl Variables {
         self.0.is_empty()
     }
 
-    /// The table of the file with every variable in it. `form` picks how each is read, of its [`forms`].
+    /// The file's table with all environment overrides applied. `form` selects one of the [`forms`] of each value.
     pub(super) fn over<'a>(
         &'a self,
         file: &Spanned<DeTable<'a>>,
@@ -97,8 +96,8 @@ impl Variables {
         table
     }
 
-    /// Reads the whole. What a text means depends on what its key takes, which only its type knows: so the next form is
-    /// tried where one does not fit.
+    /// Deserializes the configuration. Variables are untyped and only the target field knows its type, so after a mismatch the next interpretation of
+    /// that variable is tried.
     pub(super) fn deserialize<T: DeserializeOwned>(
         &self,
         file: &Spanned<DeTable<'_>>,
@@ -137,7 +136,7 @@ fn look(prefix: &str, path: &[&'static str], known: &Known, env: EnvVars<'_>, fo
     }
 }
 
-/// What the text of a variable may mean, the likeliest first.
+/// The possible TOML interpretations of a variable's value, most likely first.
 fn forms(text: &str) -> Vec<DeValue<'_>> {
     let text = text.trim();
     let plain = DeValue::String(text.into());
@@ -153,12 +152,12 @@ fn forms(text: &str) -> Vec<DeValue<'_>> {
     }
 }
 
-/// Sets the key at `path`, in place of what was there.
+/// Sets the key at `path`, replacing any existing value.
 fn set<'a>(table: &mut DeTable<'a>, path: &[&'static str], value: DeValue<'a>, span: &Range<usize>) {
     let Some((name, rest)) = path.split_first() else { return };
     let key = Spanned::new(span.clone(), Cow::Borrowed(*name));
     if rest.is_empty() {
-        // Removed first: the place of the old key would stay.
+        // Remove it first, because an insert would keep the old key's span.
         table.remove(&key);
         table.insert(key, placed(value, span));
         return;
@@ -170,7 +169,7 @@ fn set<'a>(table: &mut DeTable<'a>, path: &[&'static str], value: DeValue<'a>, s
     }
 }
 
-/// The value with this place for all its parts.
+/// Assigns `span` to the value and to everything nested in it.
 fn placed<'a>(value: DeValue<'a>, span: &Range<usize>) -> Spanned<DeValue<'a>> {
     let value = match value {
         DeValue::Array(items) => {

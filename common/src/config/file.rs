@@ -14,24 +14,23 @@ use toml::de::DeTable;
 
 /// A configuration file of one of the daemons.
 pub(super) trait File: DeserializeOwned + Send + Sync + 'static {
-    /// The file of a daemon that is told no other.
+    /// The default path of the file.
     const USUAL_FILE: &'static str;
     /// The keys that can change while the daemon runs.
     const LIVE: &'static [&'static str];
-    /// Its keys.
+    /// The valid keys.
     fn known() -> Known;
     /// Whether the file itself holds a secret, so that it must be private.
     fn holds_secret(&self) -> bool;
-    /// Its own wish about files that others can read.
+    /// Whether the file allows world-readable secrets.
     fn allow_world_readable(&self) -> bool;
-    /// How it logs.
     fn log(&self) -> &LogConfig;
-    /// Checks limits and fetches secrets.
+    /// Validates the values and resolves secrets.
     fn complete(&mut self, check: &mut Check<'_>);
 }
 
-/// Reads and completes the file at `path`; also the keys that were set. The file may be missing if it is the usual one,
-/// and the environment sets keys.
+/// Loads and validates the file at `path`, and also returns the keys that were set. The file may be missing if `path` is the default and the
+/// environment sets keys.
 pub(super) fn load<T: File>(path: &Path, env: EnvVars<'_>) -> Result<(T, Keys), ConfigError> {
     let fail = |problems| ConfigError { path: path.into(), problems };
     let text = match std::fs::read_to_string(path) {
@@ -60,12 +59,12 @@ pub(super) fn env_allows(env: EnvVars<'_>) -> bool {
     env("HAYLOFT_ALLOW_WORLD_READABLE_SECRETS").is_some_and(|value| value == "true" || value == "1")
 }
 
-/// Parses and completes the `text` of a file, with what the environment sets.
+/// Parses and validates `text`, with environment overrides applied.
 pub(super) fn parse<T: File>(text: &str, env: EnvVars<'_>) -> Result<T, Vec<Problem>> {
     parse_with_keys(text, env).map(|(config, _)| config)
 }
 
-/// The same, with the keys that were set.
+/// Like `parse`, but also returns the keys that were set.
 pub(super) fn parse_with_keys<T: File>(text: &str, env: EnvVars<'_>) -> Result<(T, Keys), Vec<Problem>> {
     let known = T::known();
     let variables = Variables::read(&known, env);
@@ -89,7 +88,7 @@ pub(super) fn parse_with_keys<T: File>(text: &str, env: EnvVars<'_>) -> Result<(
     if check.problems.is_empty() { Ok((config, keys::all_set(&table))) } else { Err(check.problems) }
 }
 
-/// The variables of this process.
+/// Reads an environment variable of this process.
 pub(super) fn process_env(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }

@@ -1,4 +1,4 @@
-//! The file of a gateway. Keys that Garage has too keep its names and meaning.
+//! The gateway's configuration file. Keys shared with Garage have the same names and meanings.
 
 use super::acme;
 use super::check::Check;
@@ -23,11 +23,11 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// What a gateway needs to know. It keeps no state: two gateways may have the same file.
+/// A gateway's configuration. Gateways are stateless, so two may use the same file.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GatewayConfig {
-    /// The zone (site) it stands in: copies there are preferred. None: the nearest by round trip.
+    /// The gateway's zone, whose replicas it prefers. If unset, it prefers those with the lowest round-trip time.
     #[serde(default)]
     pub zone: Option<String>,
     /// Storage nodes to dial at start; the rest is learned from them. At least one.
@@ -48,7 +48,7 @@ pub struct GatewayConfig {
     /// Bytes of a block of new objects, before compression: 64 KiB to 16 MiB.
     #[serde(default = "default_block_size", deserialize_with = "de_usize")]
     pub block_size: usize,
-    /// Objects up to this many bytes travel inside their metadata row: 0 to 256 KiB, at most a block.
+    /// Objects up to this many bytes are stored inline in their metadata row: 0 to 256 KiB, at most a block.
     #[serde(default = "default_inline_max", deserialize_with = "de_usize")]
     pub inline_max: usize,
     /// Compression of blocks of new objects.
@@ -58,10 +58,10 @@ pub struct GatewayConfig {
     /// At least 8 blocks.
     #[serde(default = "default_block_ram", deserialize_with = "de_usize")]
     pub block_ram_buffer_max: usize,
-    /// Whether storage nodes pass blocks on to one another.
+    /// Whether storage nodes relay blocks to one another.
     #[serde(default)]
     pub block_relay: BlockRelay,
-    /// How many copies must answer.
+    /// Determines the read and write quorums.
     #[serde(default)]
     pub consistency_mode: ConsistencyMode,
     /// Accept secrets in files that other users of this machine can read.
@@ -73,7 +73,7 @@ pub struct GatewayConfig {
     /// A file that gets one JSON line for each request, or `-` for standard output. None: no access log.
     #[serde(default)]
     pub access_log: Option<PathBuf>,
-    /// Where a copy of the recovery key may lie. The status warns for as long as it does.
+    /// A path at which a copy of the recovery key may exist. The cluster status warns while it does.
     #[serde(default)]
     pub recovery_key_file: Option<PathBuf>,
     /// The S3 port.
@@ -91,13 +91,12 @@ pub struct GatewayConfig {
     /// The console, which is on the admin port, too.
     #[serde(default)]
     pub console: ConsoleConfig,
-    /// Bounds on what clients can ask for, on every HTTP port.
+    /// Request limits, which apply to every HTTP port.
     #[serde(default)]
     pub limits: LimitsConfig,
     /// Caches.
     #[serde(default)]
     pub cache: CacheConfig,
-    /// Log lines.
     #[serde(default)]
     pub log: LogConfig,
     /// Export of traces.
@@ -107,15 +106,15 @@ pub struct GatewayConfig {
     resolved_rpc_secret: Option<RpcSecret>,
 }
 
-/// Which blocks cross the gateway's line only as often as a write quorum needs; storage nodes pass on the other copies.
+/// When to relay blocks: the gateway sends only the copies that a write quorum needs, and storage nodes forward the rest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BlockRelay {
-    /// Those of uploads that fill a line between sites.
+    /// For uploads that saturate a link between sites.
     #[default]
     Auto,
     Never,
-    /// All, wherever a copy lies in another zone.
+    /// For every block that has a replica in another zone.
     Always,
 }
 
@@ -123,9 +122,9 @@ pub enum BlockRelay {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct S3WebConfig {
-    /// The address; none: no such port.
+    /// The listen address. `None` disables the port.
     pub bind_addr: Option<String>,
-    /// `.web.example.org`: the host `BUCKET.web.example.org` shows a bucket's website. Any other host is a bucket's name itself.
+    /// With `.web.example.org`, the host `BUCKET.web.example.org` serves that bucket's website. Any other host name is used as the bucket name.
     pub root_domain: Option<String>,
 }
 
@@ -133,7 +132,7 @@ pub struct S3WebConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct K2vApiConfig {
-    /// The address; none: no such port.
+    /// The listen address. `None` disables the port.
     pub api_bind_addr: Option<String>,
     /// Largest value, in bytes: 1 byte to 2 MiB.
     #[serde(deserialize_with = "de_usize")]
@@ -164,15 +163,15 @@ impl Default for K2vApiConfig {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GatewayAdmin {
-    /// The address; none: no such port.
+    /// The listen address. `None` disables the port.
     pub api_bind_addr: Option<String>,
-    /// The master token: full rights. None: only tokens made through the interface work.
+    /// The master token, with full access. If unset, only tokens created through the admin API work.
     admin_token: Option<Secret>,
-    /// A file that holds it.
+    /// A file that contains the master token.
     admin_token_file: Option<PathBuf>,
     /// The bearer token for `/metrics`.
     metrics_token: Option<Secret>,
-    /// A file that holds it.
+    /// A file that contains the metrics token.
     metrics_token_file: Option<PathBuf>,
     /// Refuse `/metrics` when no token is set.
     pub metrics_require_token: bool,
@@ -209,7 +208,7 @@ impl GatewayAdmin {
     }
 }
 
-/// Bounds on what clients can ask for.
+/// Limits on client requests and connections.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsConfig {
@@ -219,15 +218,15 @@ pub struct LimitsConfig {
     /// From the first byte of a request (or the connection) to the end of its headers.
     #[serde(deserialize_with = "de_duration")]
     pub header_timeout: Duration,
-    /// Between two pieces of a request's body.
+    /// The longest wait between two chunks of a request body.
     #[serde(deserialize_with = "de_duration")]
     pub body_timeout: Duration,
-    /// An idle connection is closed.
+    /// An idle connection is closed after this long.
     #[serde(deserialize_with = "de_duration")]
     pub idle_timeout: Duration,
-    /// Requests under way at once; beyond it 503 SlowDown is answered.
+    /// Requests beyond this limit get 503 `SlowDown`.
     pub max_concurrent_requests: usize,
-    /// Connections open at once; beyond it new ones wait.
+    /// Connections beyond this limit wait to be accepted.
     pub max_connections: usize,
 }
 
@@ -248,10 +247,9 @@ impl Default for LimitsConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CacheConfig {
-    /// Keys, buckets and aliases kept.
+    /// The maximum number of cached access keys, buckets and aliases.
     pub control_entries: usize,
-    /// How old one may be before it is read again: up to 60 s, the bound on how long a revoked right can
-    /// still work when no word of the change comes through.
+    /// The time to live of an entry, at most 60 s. It bounds how long a revoked permission keeps working if the invalidation message is lost.
     #[serde(deserialize_with = "de_duration")]
     pub control_max_age: Duration,
 }
@@ -265,9 +263,9 @@ impl Default for CacheConfig {
 /// zstd's level for blocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Compression {
-    /// Blocks travel and rest as they are.
+    /// Blocks are sent and stored uncompressed.
     None,
-    /// −99 (fast) to 22 (small); 0 is zstd's own choice.
+    /// −99 (fast) to 22 (small); 0 is zstd's default.
     Level(i32),
 }
 
@@ -320,17 +318,17 @@ fn default_block_ram() -> usize {
 }
 
 impl GatewayConfig {
-    /// Reads, checks and completes the file at `path`, with the variables of this process.
+    /// Loads and validates the file at `path`, with this process's environment overrides.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         Loaded::read(path).map(|loaded| loaded.config)
     }
 
-    /// The same, to be read again while the daemon runs.
+    /// Like `load`, but the result can be reloaded while the daemon runs.
     pub fn open(path: &Path) -> Result<Loaded<Self>, ConfigError> {
         Loaded::read(path)
     }
 
-    /// The same from `text`, without a file and without the environment: for simulators and tests.
+    /// Parses and validates `text`, ignoring the environment. For simulators and tests.
     pub fn parse(text: &str) -> Result<Self, Vec<Problem>> {
         parse(text, &|_| None)
     }
@@ -373,7 +371,7 @@ impl GatewayConfig {
         self.resolved_rpc_secret.as_ref()
     }
 
-    /// Proxies that are believed.
+    /// The networks whose forwarding headers are trusted.
     pub fn trusted_proxies(&self) -> Vec<Network> {
         self.trusted_proxies.iter().filter_map(|text| Network::parse(text.trim())).collect()
     }

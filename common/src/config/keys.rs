@@ -1,7 +1,7 @@
-//! Finds keys of a configuration file that nobody would read, and says what was meant.
+//! Detects unknown keys in a configuration file, and suggests corrections.
 //!
-//! The known keys are those of the serde structs themselves (asked through `known.rs`), so there is no
-//! second list to keep. Refusing a typo at start beats ignoring `data_fync = true` for a year.
+//! The known keys are those of the serde structs themselves (see `known.rs`), so there is no second list to keep. Refusing a typo at start beats
+//! ignoring `data_fync = true` for a year.
 
 use super::environment::Origin;
 use super::known::Known;
@@ -62,7 +62,7 @@ pub(super) fn unknown(
                     unknown(table, inner, origin, &path, found);
                 }
             }
-            // A value of the wrong type is told by serde.
+            // serde reports values of the wrong type.
             _ => {}
         }
     }
@@ -73,7 +73,7 @@ fn describe(name: &str, path: &str, known: &Known) -> String {
     if let Some((_, hint)) = HINTS.iter().find(|(key, _)| *key == name) {
         return format!("{what}: {hint}");
     }
-    // The same name one section further down is a likelier meaning than a similar name here.
+    // The same name in a subsection is a better suggestion than a similar name in this section.
     if let Some((section, _)) = known.sections.iter().find(|(_, inner)| inner.keys.contains(&name)) {
         return format!("{what}: did you mean `{path}{section}.{name}`, in the section [{path}{section}]?");
     }
@@ -88,7 +88,7 @@ fn describe(name: &str, path: &str, known: &Known) -> String {
     }
 }
 
-/// Where the key at `path` (`s3_api.tls_cert`) stands; its section, if the key is not written.
+/// The offset of the key at `path` (`s3_api.tls_cert`), or of its section if the key is absent.
 pub(super) fn find(table: &Spanned<DeTable<'_>>, path: &str) -> Option<usize> {
     let mut table = table.get_ref();
     let mut place = None;
@@ -107,7 +107,7 @@ pub(super) type Keys = BTreeMap<String, Secret>;
 /// Every key that is set, with its section and the text of its value.
 pub(super) fn all_set(table: &Spanned<DeTable<'_>>) -> Keys {
     let mut found = Keys::new();
-    // What was read once can be read again as a plain table.
+    // The input has already been parsed, so converting it to a plain table succeeds.
     if let Ok(table) = toml::Table::deserialize(Deserializer::from(table.clone())) {
         flatten(&table, "", &mut found);
     }

@@ -11,7 +11,7 @@ pub struct Known {
 }
 
 impl Known {
-    /// A table without tables in it.
+    /// A table without nested tables.
     pub fn leaf<T: DeserializeOwned>() -> Self {
         Self { keys: fields::<T>(), sections: Vec::new() }
     }
@@ -43,7 +43,7 @@ pub fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
         }
     }
     let mut names: &'static [&'static str] = &[];
-    // The answer is always an error: the names are what we came for.
+    // This always fails. It is called only to capture the field names.
     let _ = T::deserialize(Ask(&mut names));
     names
 }

@@ -7,18 +7,16 @@ use serde::Deserialize;
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogConfig {
-    /// How lines look.
     pub format: LogFormat,
     /// A level (`error warn info debug trace`), or a filter by module such as `info,hayloft_proto=debug`.
     /// The variable `RUST_LOG` overrides it.
     pub level: String,
 }
 
-/// How log lines look.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
     /// One JSON object a line.
     Json,
@@ -36,7 +34,7 @@ impl Default for LogConfig {
 pub struct TraceConfig {
     /// The collector, such as `http://127.0.0.1:4318` (plain HTTP; `/v1/traces` is added). None: no export.
     pub otlp_endpoint: Option<String>,
-    /// The part of traces that are exported, from 0 to 1. A trace that a peer began follows the peer's choice.
+    /// The fraction of traces to export, from 0 to 1. A trace that a peer started follows the peer's sampling decision.
     pub sample_ratio: f64,
 }
 

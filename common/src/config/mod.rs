@@ -1,10 +1,9 @@
-//! The configuration of the daemons: one TOML file each, read once at start.
+//! The configuration of the daemons: one TOML file each, read at startup and on SIGHUP.
 //!
-//! [`StorageConfig::load`] and [`GatewayConfig::load`] read, check and complete a file: unknown keys are
-//! refused by name with the nearest known key and their line, limits are checked, secrets are fetched from
-//! where the file or the environment says. All problems of a file are reported at once. Every key can also come from the
-//! environment, which comes first. What must be equal on the whole cluster (replication factor, partitions) is not
-//! here: it belongs to the layout.
+//! [`StorageConfig::load`] and [`GatewayConfig::load`] read and validate a file: unknown keys are refused by name with the nearest known key and
+//! their line, limits are checked, secrets are fetched from where the file or the environment says. All problems of a file are reported at once.
+//! Every key can also come from the environment, which takes precedence. What must be equal on the whole cluster (replication factor, partitions) is
+//! not here: it belongs to the layout.
 //!
 //! `deploy/config/*.example.toml` documents every key; a test keeps it equal to the defaults here.
 

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 /// One thing wrong in a configuration file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// The line, from 1, if it stands on one.
+    /// The 1-based line number, if the problem has one.
     pub line: Option<usize>,
     /// What is wrong and what to do.
     pub text: String,
 }
 
-/// Why a daemon does not start with this file: every problem found, one a line.
+/// An invalid configuration file, with every problem found. They are displayed one per line.
 #[derive(Debug)]
 pub struct ConfigError {
     /// The file.

@@ -20,7 +20,7 @@ pub struct Loaded<T> {
     keys: Keys,
 }
 
-/// The keys that are not the same in both, except those that may change.
+/// The keys whose values differ, excluding the `live` keys, which need no restart.
 fn changed<'a>(old: &'a Keys, new: &'a Keys, live: &[&str]) -> Vec<&'a str> {
     let mut names: Vec<&str> = old.keys().chain(new.keys()).map(String::as_str).collect();
     names.sort_unstable();
@@ -36,7 +36,7 @@ impl<T: File> Loaded<T> {
         Ok(Self { config, path: path.into(), keys })
     }
 
-    /// The newest configuration from now on, read again at each SIGHUP. `log` takes over how it logs.
+    /// Reloads the file at each SIGHUP and publishes the latest configuration. `log` applies the new log settings.
     pub fn follow<E: std::error::Error + Send>(
         self,
         env: &Env,

@@ -8,7 +8,7 @@ use crate::id::ClusterId;
 use std::fmt;
 use std::str::FromStr;
 
-/// See the module's head. Never printed but by [`RpcSecret::to_text`].
+/// The cluster secret and its rotation state. Only [`RpcSecret::to_text`] prints it.
 #[derive(Clone)]
 pub struct RpcSecret {
     own: [u8; 32],
@@ -16,16 +16,16 @@ pub struct RpcSecret {
     cluster: ClusterId,
 }
 
-/// A second secret that is taken from others.
+/// A second secret that is accepted from peers during a rotation.
 #[derive(Clone, Copy)]
 enum Other {
-    /// It will take the place of the first.
+    /// The secret that will replace the current one.
     Next([u8; 32]),
-    /// It had that place before.
+    /// The previous secret.
     Old([u8; 32]),
 }
 
-/// Why a text is no secret of a cluster. It does not repeat the text.
+/// Why a cluster secret cannot be parsed. The message never includes the input.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum RpcSecretError {
     #[error(
@@ -45,7 +45,7 @@ fn digits<const N: usize>(text: &str) -> Result<[u8; N], RpcSecretError> {
     Ok(bytes)
 }
 
-/// The id of the cluster that begins with this secret.
+/// Derives the cluster ID from the cluster's original secret.
 fn first_cluster(secret: &[u8; 32]) -> ClusterId {
     let hash = blake3::keyed_hash(secret, b"hayloft cluster id");
     let mut id = ClusterId::default();
@@ -54,7 +54,7 @@ fn first_cluster(secret: &[u8; 32]) -> ClusterId {
 }
 
 impl RpcSecret {
-    /// The secret of a cluster that never had another one.
+    /// A secret that has never been rotated.
     pub fn new(own: [u8; 32]) -> Self {
         Self { own, other: None, cluster: first_cluster(&own) }
     }
@@ -64,19 +64,19 @@ impl RpcSecret {
         self.cluster
     }
 
-    /// What a node proves that it knows.
+    /// The secret with which this node authenticates.
     pub fn own(&self) -> &[u8; 32] {
         &self.own
     }
 
-    /// What it takes from others.
+    /// The secrets that this node accepts from peers.
     pub fn accepted(&self) -> impl Iterator<Item = &[u8; 32]> {
         let other = self.other.as_ref().map(|(Other::Next(secret) | Other::Old(secret))| secret);
         std::iter::once(&self.own).chain(other)
     }
 
-    /// The next of three steps towards another secret, and its number. Each has to be on all machines before the one after it
-    /// begins. `fresh` is the new secret, used by the first step.
+    /// Returns the next of the three rotation steps, and its number. Each step must reach all machines before the next begins. `fresh` is the new
+    /// secret, used by the first step.
     #[must_use]
     pub fn step(&self, fresh: [u8; 32]) -> (Self, u8) {
         let (own, other, step) = match self.other {
@@ -87,7 +87,7 @@ impl RpcSecret {
         (Self { own, other, cluster: self.cluster }, step)
     }
 
-    /// The text of its file.
+    /// The contents of the secret's file.
     pub fn to_text(&self) -> String {
         let mut text = hex::encode(self.own) + "\n";
         match &self.other {
@@ -120,7 +120,7 @@ impl FromStr for RpcSecret {
                 return Err(RpcSecretError::Words { words: text.split_whitespace().count() });
             }
         }
-        // Which of two secrets the cluster began with can't be told from them.
+        // With two secrets the cluster ID cannot be derived, because it is unknown which is the original.
         match (own, other, cluster) {
             (Some(own), None, None) => Ok(Self::new(own)),
             (Some(own), other, Some(cluster)) => Ok(Self { own, other, cluster }),
@@ -132,7 +132,7 @@ impl FromStr for RpcSecret {
 
 impl PartialEq for RpcSecret {
     fn eq(&self, other: &Self) -> bool {
-        // blake3's comparison takes the same time wherever they differ.
+        // blake3 hashes are compared in constant time.
         blake3::hash(self.to_text().as_bytes()) == blake3::hash(other.to_text().as_bytes())
     }
 }

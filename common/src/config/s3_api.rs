@@ -12,11 +12,11 @@ pub(super) const DEFAULT_ACME_STATE_DIR: &str = "/var/lib/hayloft-gateway/acme";
 pub struct S3ApiConfig {
     /// The address.
     pub api_bind_addr: String,
-    /// The region that answers name. Signatures may name any.
+    /// The region reported in responses. Signatures may use any region.
     pub s3_region: String,
-    /// Without effect, since signatures may name any region; taken so that files which have it stay valid.
+    /// Ignored, because signatures may use any region. It is accepted so that existing files stay valid.
     pub extra_regions: Vec<String>,
-    /// `.s3.example.org`: a host `BUCKET.s3.example.org` names a bucket. None: only paths name buckets.
+    /// With `.s3.example.org`, the host `BUCKET.s3.example.org` addresses a bucket. If unset, only path-style requests work.
     pub root_domain: Option<String>,
     /// PEM file of the certificate chain; the files are read again when they change. None: plain HTTP.
     pub tls_cert: Option<PathBuf>,
@@ -34,18 +34,17 @@ pub struct S3ApiConfig {
     pub acme_ca_file: Option<PathBuf>,
     /// Where the account key and the certificate are stored.
     pub acme_state_dir: PathBuf,
-    /// What clients call this port by, if a proxy in front changes that: `https://example.org/s3`. Signatures of such requests
-    /// hold, and links name it.
+    /// The external URL behind a reverse proxy, such as `https://example.org/s3`. Requests signed for it are accepted, and generated links use it.
     pub public_url: Option<String>,
     /// Accept signature version 2 in presigned URLs and headers. On by default, because boto3 presigns with it for `us-east-1`.
     pub signature_version_2: bool,
-    /// All disks of all storage nodes are encrypted: requests for encryption by the server (`AES256`) are taken.
+    /// Declares that all disks of all storage nodes are encrypted, so that requests for SSE-S3 (`AES256`) are accepted.
     pub disks_are_encrypted: bool,
-    /// What becomes of headers and parameters that mean nothing to the operation.
+    /// How to handle headers and query parameters that the operation does not recognize.
     pub unknown: UnknownNames,
 }
 
-/// What becomes of what nobody knows.
+/// The handling of unrecognized headers and query parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum UnknownNames {

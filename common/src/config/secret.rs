@@ -1,9 +1,8 @@
-//! Secrets of the configuration: where they come from, and that they do not leak.
+//! Loads secrets for the configuration, and keeps them from leaking.
 //!
-//! A secret comes from the environment (`NAME`, or a file named by `NAME_FILE`) or from the configuration
-//! file (`key`, or a file named by `key_file`), the environment first. A file that other users of the
-//! machine can read is refused, unless `allow_world_readable_secrets` says otherwise, or it lies where container platforms
-//! put secrets, with modes that nobody chose. Secrets never show in `Debug`, and are compared in constant time.
+//! A secret comes from the environment (`NAME`, or a file named by `NAME_FILE`) or from the configuration file (`key`, or a file named by
+//! `key_file`), the environment first. A file that other users of the machine can read is refused, unless `allow_world_readable_secrets` says
+//! otherwise, or a container platform mounted it and chose its mode. Secrets never show in `Debug`, and are compared in constant time.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -17,7 +16,6 @@ pub type EnvVars<'a> = &'a dyn Fn(&str) -> Option<String>;
 pub struct Secret(String);
 
 impl Secret {
-    /// Wraps `text`.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
@@ -27,7 +25,7 @@ impl Secret {
         &self.0
     }
 
-    /// Whether `text` is this secret, in a time that tells nothing of where they differ.
+    /// Compares `text` with the secret in constant time.
     pub fn matches(&self, text: &str) -> bool {
         // blake3's equality is constant-time, and hashing hides the length.
         blake3::hash(self.0.as_bytes()) == blake3::hash(text.as_bytes())
@@ -46,7 +44,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Why a secret could not be had.
+/// Why a secret could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     #[error("cannot read secret file {path}: {source}", path = path.display())]
@@ -74,8 +72,8 @@ pub(super) fn check_mode(path: &Path) -> Result<(), SecretError> {
     Ok(())
 }
 
-/// Whether a container platform put the file there: Docker below `/run/secrets`, Kubernetes on a read-only file system in
-/// memory. (Read-only alone says nothing: `/nix/store` is.)
+/// Whether a container platform put the file there: Docker below `/run/secrets`, Kubernetes on a read-only tmpfs. (Read-only alone is not enough:
+/// `/nix/store` is read-only too.)
 fn is_handed_out(path: &Path) -> bool {
     use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
     const TMPFS: i128 = 0x0102_1994;
@@ -84,7 +82,7 @@ fn is_handed_out(path: &Path) -> bool {
             && statfs(path).is_ok_and(|system| i128::from(system.f_type) == TMPFS)
 }
 
-/// The content of a secret's file, without spaces, line ends and the mark that some editors put before a text.
+/// Reads a secret's file, stripping surrounding whitespace and a byte order mark.
 pub fn read_file(path: &Path, allow_world_readable: bool) -> Result<String, SecretError> {
     if !allow_world_readable {
         check_mode(path)?;

@@ -1,4 +1,4 @@
-//! Sizes ("10G", "1MiB") and durations ("30s", "5m") as people write them.
+//! Parses and formats sizes ("10G", "1MiB") and durations ("30s", "5m").
 //!
 //! Sizes: `K M G T P` and `KB MB …` are powers of 1000, `KiB MiB …` (or `Ki Mi …`) powers of 1024; a bare
 //! number is bytes. Durations: `ms s m h d w` or their names, also combined ("1h30m"); a bare number is seconds. Both take a decimal fraction
@@ -71,7 +71,7 @@ const DURATION_UNITS: [(&str, u64); 18] = [
     ("weeks", 604_800_000),
 ];
 
-/// What an option counts in: the meaning of a number without a unit.
+/// The unit of a number that is written without one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeUnit {
     Seconds,
@@ -89,8 +89,8 @@ impl TimeUnit {
     }
 }
 
-/// `text` = digits, perhaps a fraction, perhaps a unit: the value in the smallest unit, exactly, or
-/// `None` if it does not parse, does not fit, or is not a whole number of the smallest unit.
+/// Parses a number with an optional fraction and unit into an exact count of the smallest unit. Returns `None` if it is malformed, overflows, or is
+/// not a whole number of that unit.
 fn parse_units(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let text = text.trim();
     let text = text.strip_prefix('+').unwrap_or(text);
@@ -115,12 +115,12 @@ fn parse_units(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     whole.checked_add(u64::try_from(part / scale).ok()?)
 }
 
-/// Bytes that `text` means.
+/// Parses a size into bytes.
 pub fn parse_size(text: &str) -> Result<u64, UnitError> {
     parse_units(text, &SIZE_UNITS).ok_or_else(|| UnitError { text: text.into(), what: SIZE })
 }
 
-/// The duration that `text` means, to the millisecond. `M` is minutes, which existing configurations and scripts rely on.
+/// Parses a duration, to the millisecond. `M` is minutes, which existing configurations and scripts rely on.
 pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     duration_in(text, TimeUnit::Seconds)
 }
@@ -189,7 +189,7 @@ pub fn format_duration(duration: Duration) -> String {
     format_units(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX), &UNITS)
 }
 
-/// `bytes` for people: three digits and a decimal unit ("10.7 GB"); not exact.
+/// A human-readable size, rounded to three digits with a decimal unit ("10.7 GB").
 pub fn human_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let mut value = bytes as f64;
@@ -201,7 +201,7 @@ pub fn human_size(bytes: u64) -> String {
     if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", UNITS[unit]) }
 }
 
-/// `duration` for people, rounded down to one unit ("3 h").
+/// A human-readable duration, rounded down to one unit ("3 h").
 pub fn human_duration(duration: Duration) -> String {
     const DAY: u64 = 86_400;
     match duration.as_secs() {
@@ -213,7 +213,7 @@ pub fn human_duration(duration: Duration) -> String {
     }
 }
 
-/// Text or a bare number.
+/// A serde visitor that accepts a string with a unit, or a bare number.
 struct Units(fn(&str) -> Result<u64, UnitError>, &'static str);
 
 impl de::Visitor<'_> for Units {

@@ -1,4 +1,4 @@
-//! The file of a storage node. Keys that Garage has too keep its names and meaning.
+//! The storage node's configuration file. Keys shared with Garage have the same names and meanings.
 
 use super::check::Check;
 use super::data_dir::{self, DataDir, Preallocate};
@@ -17,13 +17,13 @@ use serde::Deserialize;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// What a storage node needs to know. The capacity and zone of a node belong to the layout.
+/// A storage node's configuration. The capacity and zone of a node belong to the layout.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StorageConfig {
     /// The directory of the metadata engine, the node's identity and its copy of the layout.
     pub metadata_dir: PathBuf,
-    /// The directories of blocks, one for each disk; at least one can be written.
+    /// The directories of blocks, one for each disk; at least one must be writable.
     #[serde(deserialize_with = "data_dir::deserialize")]
     pub data_dir: Vec<DataDir>,
     /// Metadata writes are on stable storage before they are acknowledged. Off: a power cut may lose
@@ -55,8 +55,7 @@ pub struct StorageConfig {
     /// `host:port` at which others reach this node; may be a DNS name. None: the bind address.
     #[serde(default)]
     pub rpc_public_addr: Option<String>,
-    /// Processes of the same user on this machine reach the node by a socket that never leaves the kernel, without
-    /// encryption. Off: by its address, as all others.
+    /// Lets local processes of the same user connect through an unencrypted Unix socket. If off, they use TCP like remote peers.
     #[serde(default = "yes")]
     pub rpc_local_socket: bool,
     /// Whether this node carries connections between members that cannot reach each other.
@@ -77,7 +76,6 @@ pub struct StorageConfig {
     /// Where metadata snapshots go; `snapshots` under `metadata_dir` if not given.
     #[serde(default)]
     pub metadata_snapshots_dir: Option<PathBuf>,
-    /// Log lines.
     #[serde(default)]
     pub log: LogConfig,
     /// Export of traces.
@@ -92,11 +90,11 @@ pub struct StorageConfig {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct StorageAdmin {
-    /// The address; none: no such port.
+    /// The listen address. `None` disables the port.
     pub api_bind_addr: Option<String>,
     /// The bearer token for `/metrics`.
     metrics_token: Option<Secret>,
-    /// A file that holds it.
+    /// A file that contains the metrics token.
     metrics_token_file: Option<PathBuf>,
     /// Refuse `/metrics` when no token is set.
     pub metrics_require_token: bool,
@@ -136,17 +134,17 @@ fn default_rpc_bind() -> String {
 }
 
 impl StorageConfig {
-    /// Reads, checks and completes the file at `path`, with the variables of this process.
+    /// Loads and validates the file at `path`, with this process's environment overrides.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         Loaded::read(path).map(|loaded| loaded.config)
     }
 
-    /// The same, to be read again while the daemon runs.
+    /// Like `load`, but the result can be reloaded while the daemon runs.
     pub fn open(path: &Path) -> Result<Loaded<Self>, ConfigError> {
         Loaded::read(path)
     }
 
-    /// The same from `text`, without a file and without the environment: for simulators and tests.
+    /// Parses and validates `text`, ignoring the environment. For simulators and tests.
     pub fn parse(text: &str) -> Result<Self, Vec<Problem>> {
         parse(text, &|_| None)
     }

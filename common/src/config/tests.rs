@@ -1,4 +1,4 @@
-//! What loading a configuration promises, and that the example files tell the truth.
+//! Tests of configuration loading, and that the example files match the code.
 
 use super::file::{self, File, parse};
 use super::*;
@@ -339,7 +339,7 @@ fn the_commented_lines_of_the_examples_are_valid() {
             .filter(|line| !drop.iter().any(|start| line.starts_with(start)))
             .fold(String::new(), |text, line| text + line + "\n")
     };
-    // Alternatives exclude each other; the placeholders of secrets are no secrets.
+    // Alternative keys are mutually exclusive, and the placeholders are not valid secrets.
     let text = uncomment(STORAGE_EXAMPLE, &["data_dir = \"", "metrics_token_file"]);
     let text = text.replace("rpc_secret_file = ", "#").replace("<64 hexadecimal digits>", SECRET);
     let config = parse::<StorageConfig>(&text, &|_| None).unwrap();
@@ -376,7 +376,7 @@ fn every_kind_of_key_can_come_from_the_environment() {
         ("HAYLOFT_RPC_BIND_ADDR", "[::]:4901"),
         ("HAYLOFT_RPC_PUBLIC_ADDR", " "),
     ]);
-    // The variables come before the file, and an empty one counts for nothing.
+    // Environment variables override the file, and an empty one counts as unset.
     let text = "data_dir = '/file'\nrpc_public_addr = 'node:3901'\n[workers]\nresync_parallel = 2\n";
     let config: StorageConfig = parse(text, &env).unwrap();
     assert_eq!(config.metadata_dir, Path::new("/m"));

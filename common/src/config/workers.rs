@@ -6,54 +6,54 @@ use crate::times::{MIN_PROMISE_KEEP, MIN_TOMBSTONE_SETTLE, MIN_UNCOMMITTED_AGE};
 use serde::{Deserialize, Deserializer};
 use std::time::Duration;
 
-/// See the fields; the default is what a node uses unless configured otherwise.
+/// The settings of a storage node's background workers.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct WorkerSettings {
-    /// Between two comparisons of rows with the same peer.
+    /// The interval between anti-entropy rounds with the same peer.
     #[serde(deserialize_with = "de_duration")]
     pub anti_entropy_interval: Duration,
-    /// Before references of a superseded version are dropped.
+    /// The delay before the block references of a superseded version are dropped.
     #[serde(deserialize_with = "de_duration")]
     pub drop_delay: Duration,
-    /// What the second replica waits longer than the first before it does the first one's work (the third twice that).
+    /// How long the second replica waits before it takes over the first replica's work. The third waits twice as long.
     #[serde(deserialize_with = "de_duration")]
     pub takeover_delay: Duration,
     /// Without a live reference for this long, a block is released.
     #[serde(deserialize_with = "de_duration")]
     pub block_grace: Duration,
-    /// A tombstone younger than this (on the node that collects) is kept.
+    /// The minimum age of a tombstone before garbage collection, measured on the collecting node.
     #[serde(deserialize_with = "de_duration")]
     pub tombstone_delay: Duration,
     /// As `tombstone_delay`, for K2V items: a poller that was away for longer may be told to read its range anew.
     #[serde(deserialize_with = "de_duration")]
     pub k2v_tombstone_delay: Duration,
-    /// Between the two rounds in which all replicas must say that they hold a tombstone.
+    /// The interval between the two rounds in which all replicas must confirm that they hold a tombstone.
     #[serde(deserialize_with = "de_duration")]
     pub tombstone_settle: Duration,
-    /// What was promised to conditional writes is kept until it was seen unchanged twice, this far apart.
+    /// A Paxos promise is kept until two checks, this far apart, find it unchanged.
     #[serde(deserialize_with = "de_duration")]
     pub promise_keep: Duration,
-    /// A reference that was not renewed for this long is looked at: was its version committed?
+    /// If a reference has not been renewed for this long, the node checks whether its version was committed.
     #[serde(deserialize_with = "de_duration")]
     pub uncommitted_age: Duration,
-    /// A node not heard of for this long is down: layout changes go on without it where quorums allow.
+    /// A node that is silent for this long counts as down. Layout changes proceed without it where quorums allow.
     #[serde(deserialize_with = "de_duration")]
     pub down_after: Duration,
     /// All blocks are read and verified once in this time.
     #[serde(deserialize_with = "de_duration")]
     pub scrub_interval: Duration,
-    /// Blocks fetched at once from near nodes: 1 to 64. Over distance the window grows beyond it.
+    /// Concurrent block fetches from nearby nodes: 1 to 64. On high-latency links the window grows beyond this.
     pub resync_parallel: usize,
-    /// Bytes a second that fetching blocks may take; none: no limit.
+    /// The bandwidth limit for resync, in bytes per second. `None` is unlimited.
     #[serde(deserialize_with = "de_option_size")]
     pub resync_bandwidth: Option<u64>,
-    /// Share of dead bytes, in percent, from which on a segment is compacted: 10 to 95.
+    /// The percentage of dead bytes at which a segment is compacted: 10 to 95.
     pub compact_dead_percent: u8,
     /// Smallest segment that is worth compacting, in bytes.
     #[serde(deserialize_with = "de_size")]
     pub compact_min_size: u64,
-    /// Between two timed metadata snapshots; none: only on demand. The last two are kept.
+    /// The interval between automatic metadata snapshots; `None` disables them. The last two are kept.
     #[serde(deserialize_with = "de_option_duration")]
     pub snapshot_interval: Option<Duration>,
 }
@@ -82,7 +82,7 @@ impl Default for WorkerSettings {
 }
 
 impl WorkerSettings {
-    /// Checks the limits. On one machine alone (`is_trial`) messages are never late, and tests want short delays.
+    /// Validates the ranges. A loopback-only node (`is_trial`) may use shorter delays for tests, because its messages are never delayed.
     pub(super) fn check(&self, is_trial: bool, check: &mut Check<'_>) {
         for (name, value, least) in [
             ("tombstone_settle", self.tombstone_settle, MIN_TOMBSTONE_SETTLE),

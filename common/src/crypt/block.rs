@@ -29,7 +29,7 @@ pub fn encrypted_len(len: usize) -> usize {
     len + len.div_ceil(SEGMENT).max(1) * MAC_LEN
 }
 
-/// Every gateway reads both.
+/// The cipher of a block. Every gateway can decrypt both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlockCipher {
     Aes256Gcm,
@@ -73,7 +73,7 @@ pub struct EncryptedBlock {
 }
 
 impl EncryptedBlock {
-    /// Compresses `plain` if that pays, and encrypts it. `secret` must be random and never be used again.
+    /// Compresses `plain` if that saves space, and encrypts it. `secret` must be random and never be used again.
     #[expect(clippy::expect_used, clippy::missing_panics_doc, reason = "the cipher fails only beyond 64 GiB")]
     pub fn new(secret: [u8; 32], cipher: BlockCipher, plain: &[u8], level: Option<i32>) -> Self {
         let compressed = level.and_then(|level| block::compressed(plain, level));

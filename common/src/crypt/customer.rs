@@ -34,8 +34,8 @@ impl CustomerKey {
         verify_slices_are_equal(&self.check(check.salt).mac, &check.mac).is_ok()
     }
 
-    /// What stands in the `ETag` instead of an MD5 digest, which would let anybody confirm a guess of the content. It is the
-    /// digest encrypted as one AES block, so that a copy to another mode gets its MD5 back without reading the data.
+    /// The value used in the `ETag` instead of an MD5 digest, which would let anybody confirm a guess of the content. It is the digest encrypted as
+    /// one AES block, so that a copy to another mode gets its MD5 back without reading the data.
     #[expect(clippy::expect_used, reason = "16 bytes are one AES block")]
     pub fn conceal_md5(&self, check: &KeyCheck, md5: &[u8; 16]) -> [u8; 16] {
         let mut block = *md5;

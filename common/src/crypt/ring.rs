@@ -1,8 +1,8 @@
 //! The cluster's secret keys, of all generations.
 //!
-//! Each generation's secret is a hash of the next one's (key regression: Fu, Kamara and Kohno, NDSS 2006). A gateway therefore needs
-//! only the newest secret to read everything, and cannot compute a later one. The chain starts from the recovery key, which so opens
-//! all past and future generations.
+//! Each generation's secret is a hash of the next one's (key regression: Fu, Kamara and Kohno, NDSS 2006). A gateway therefore needs only the newest
+//! secret to read everything, and cannot compute a later one. The chain starts from the recovery key, which therefore unlocks all past and future
+//! generations.
 
 use super::sealed::{Generation, PLAINTEXT};
 use crate::hash::Hash;

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-/// Waits that double with each failure in a row.
+/// A delay that doubles with each consecutive failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackOff {
-    /// After the first failure.
+    /// The delay after the first failure.
     pub first: Duration,
     pub longest: Duration,
 }
 
 impl BackOff {
-    /// The wait after so many failures in a row, from 1 on.
+    /// The delay after `failures` consecutive failures, counted from 1.
     pub fn wait(self, failures: u32) -> Duration {
         self.first.saturating_mul(1 << failures.saturating_sub(1).min(20)).min(self.longest)
     }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Where a node gets its time from.
 pub trait Clock: Send + Sync + 'static {
-    /// Microseconds since the Unix epoch, as this node believes.
+    /// Microseconds since the Unix epoch, by this node's clock.
     fn wall_micros(&self) -> u64;
     /// A time that has certainly been reached, for deleting by age. `None` while that is unknown.
     fn confirmed_wall_micros(&self) -> Option<u64> {

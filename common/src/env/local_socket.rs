@@ -1,7 +1,7 @@
 //! Sockets between processes of one user on one machine: Unix sockets with abstract names (unix(7)).
 //!
-//! Guarantee: the kernel vouches that the other end runs as the same user; others are turned away on both sides. Such a name
-//! belongs to a network namespace, so containers with networks of their own don't see each other.
+//! Guarantee: the kernel reports the peer's user ID, and both sides reject other users. Such a name belongs to a network namespace, so containers
+//! with networks of their own don't see each other.
 
 use super::{Accepted, BoxStream, Listener};
 use async_trait::async_trait;
@@ -9,13 +9,12 @@ use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use std::io;
 use tokio::net::{UnixListener, UnixStream};
 
-/// Bytes that may be on their way in one direction. The kernel caps it at net.core.wmem_max; its default of 208 KiB wakes the
-/// reader of a block more often.
+/// The socket buffer size in each direction. The kernel caps it at net.core.wmem_max; its default of 208 KiB wakes the reader of a block more often.
 const BUFFER: usize = 1 << 20;
 /// Connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
 
-/// `\0` in front makes a name abstract: no file, gone with its process.
+/// A leading `\0` makes the name abstract: it has no file, and disappears with its process.
 fn address(name: &str) -> io::Result<SockAddr> {
     SockAddr::unix(format!("\0{name}"))
 }
@@ -24,7 +23,7 @@ fn address(name: &str) -> io::Result<SockAddr> {
 pub(super) fn dial(name: &str) -> Option<BoxStream> {
     let connect = || {
         let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
-        // It is connected at once, or not at all: "would block" says that too many wait there.
+        // The connect succeeds or fails immediately. "Would block" means that the listener's backlog is full.
         socket.connect(&address(name)?)?;
         ours(UnixStream::from_std(socket.into())?)
     };
@@ -39,7 +38,7 @@ pub(super) fn dial(name: &str) -> Option<BoxStream> {
     }
 }
 
-/// Lets nobody but this user through.
+/// Rejects a peer that runs as another user.
 fn ours(stream: UnixStream) -> io::Result<UnixStream> {
     let (us, them) = (rustix::process::geteuid().as_raw(), stream.peer_cred()?.uid());
     if us != them {

@@ -61,12 +61,12 @@ impl Env {
         Self { clock: Arc::new(RealClock::new(offset_ms)), ..Self::real() }
     }
 
-    /// Microseconds since the Unix epoch, as this node believes; may be wrong by years and may jump.
+    /// Microseconds since the Unix epoch, by this node's clock; may be wrong by years and may jump.
     pub fn wall_micros(&self) -> u64 {
         self.clock.wall_micros()
     }
 
-    /// Milliseconds since the Unix epoch, as this node believes.
+    /// Milliseconds since the Unix epoch, by this node's clock.
     pub fn wall_millis(&self) -> u64 {
         self.clock.wall_micros() / 1000
     }
@@ -98,7 +98,7 @@ impl Env {
         bytes
     }
 
-    /// Starts a task that belongs to this node and dies with it. `name` is for people.
+    /// Starts a task that belongs to this node and dies with it. `name` is for diagnostics.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> TaskHandle {
         self.tasks.spawn(name, Box::pin(task))
     }
@@ -110,18 +110,18 @@ impl Env {
     ) -> Result<T, Dropped> {
         let (tx, rx) = tokio::sync::oneshot::channel();
         self.tasks.run_blocking(Box::new(move || {
-            // The caller may have given up: then nobody wants the result.
+            // The caller may have been cancelled, in which case the result is discarded.
             let _ = tx.send(work());
         }));
         rx.await.map_err(|_| Dropped)
     }
 }
 
-/// Ready at SIGTERM or Ctrl-C.
+/// Completes on SIGTERM or Ctrl-C.
 pub async fn stop_signal() {
     use tokio::signal::unix::{SignalKind, signal};
     let Ok(mut term) = signal(SignalKind::terminate()) else { return std::future::pending().await };
-    // Biased: both mean the same.
+    // The bias is harmless, because both signals have the same effect.
     tokio::select! { biased;
         _ = tokio::signal::ctrl_c() => {}
         _ = term.recv() => {}

@@ -12,7 +12,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 /// Any byte stream.
 pub type BoxStream = Box<dyn ByteStream>;
 
-/// How a node reaches others and is reached.
+/// Opens outgoing connections and listens for incoming ones.
 #[async_trait]
 pub trait Net: Send + Sync + 'static {
     /// Connects to `host:port` (a name or an address; names are resolved at every call).
@@ -21,24 +21,24 @@ pub trait Net: Send + Sync + 'static {
     async fn dial_socket(&self, addr: &str) -> io::Result<(BoxStream, Socket)> {
         Ok((self.dial(addr).await?, Socket::default()))
     }
-    /// Listens on `addr:port`; port 0 draws a free one.
+    /// Listens on `addr:port`; port 0 picks a free one.
     async fn listen(&self, addr: &str) -> io::Result<Box<dyn Listener>>;
     /// Connects to what listens under `name` on this machine ([`Net::listen_local`]); `None` if nothing does.
     fn dial_local(&self, _name: &str) -> Option<BoxStream> {
         None
     }
-    /// Listens for other processes of the same user on this machine: what passes there never leaves the kernel, which
-    /// also vouches for the user at the other end. `None` where there are no such sockets.
+    /// Listens for local processes of the same user. The traffic never leaves the kernel, which also authenticates the peer's user. Returns `None` if
+    /// such sockets are unsupported.
     fn listen_local(&self, _name: &str) -> io::Result<Option<Box<dyn Listener>>> {
         Ok(None)
     }
-    /// Whether a connection that paused has to find its speed again.
+    /// Whether TCP returns to slow start after a connection has been idle.
     fn restarts_after_idle(&self) -> bool {
         false
     }
 }
 
-/// A connection that somebody else began.
+/// An incoming connection.
 pub struct Accepted {
     pub stream: BoxStream,
     /// The peer's address, for logs.
@@ -47,7 +47,7 @@ pub struct Accepted {
 }
 
 impl Accepted {
-    /// One that has no socket options.
+    /// A connection without socket options.
     pub fn new(stream: BoxStream, from: String) -> Self {
         Self { stream, from, socket: Socket::default() }
     }

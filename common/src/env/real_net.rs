@@ -9,12 +9,12 @@ use std::io;
 /// The operating system's network.
 pub struct RealNet;
 
-/// Connections that wait to be taken in; the kernel may allow fewer (`net.core.somaxconn`).
+/// The accept backlog. The kernel may cap it (`net.core.somaxconn`).
 const BACKLOG: i32 = 4096;
 
 struct TcpListen(tokio::net::TcpListener, String);
 
-/// Says once, at the start of a daemon, what the operator of distant sites can gain.
+/// Logs TCP tuning advice for high-latency links, once at daemon startup.
 pub fn advise_on_tcp(net: &dyn Net) {
     if net.restarts_after_idle() {
         tracing::info!(
@@ -37,7 +37,7 @@ impl Net for RealNet {
 
     async fn listen(&self, addr: &str) -> io::Result<Box<dyn Listener>> {
         let listener = tokio::net::TcpListener::bind(addr).await?;
-        // Once more, for the length of its queue: where that is full, clients wait a second before they try again.
+        // Call `listen` again to enlarge the backlog. When it is full, clients wait a second before they retry.
         socket2::SockRef::from(&listener).listen(BACKLOG)?;
         let local = listener.local_addr()?.to_string();
         Ok(Box::new(TcpListen(listener, local)))

@@ -45,8 +45,8 @@ impl Socket {
         });
     }
 
-    /// Lets the peer send about `bytes` before they are read, as far as `net.ipv4.tcp_rmem` allows. `SO_RCVBUF` has a much lower cap, but
-    /// the kernel also makes room for a low-water mark, and keeps it when the mark is removed.
+    /// Lets the peer send about `bytes` before they are read, as far as `net.ipv4.tcp_rmem` allows. `SO_RCVBUF` has a much lower cap, but the kernel
+    /// also grows the buffer to fit a low-water mark, and keeps that size when the mark is removed.
     pub fn enlarge_receive_buffer(&self, bytes: i32) {
         self.limit_receive_buffer(None);
         self.set("the low-water mark", |socket| {

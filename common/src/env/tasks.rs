@@ -24,13 +24,13 @@ impl TaskHandle {
     }
 }
 
-/// How a node runs things side by side.
+/// Spawns a node's concurrent tasks and blocking work.
 pub trait Tasks: Send + Sync + 'static {
     /// Starts a task.
     fn spawn(&self, name: &'static str, task: TaskFuture) -> TaskHandle;
     /// Starts blocking work.
     fn run_blocking(&self, job: BlockingJob);
-    /// Whether a task may do what hardly ever blocks itself. The simulator says no: so it can put others in between.
+    /// Whether a task may run work that rarely blocks inline. False in the simulator, so that it can interleave other tasks.
     fn may_block_briefly(&self) -> bool {
         true
     }

@@ -1,7 +1,7 @@
-//! What a client has seen of an item, and its wire form: the causality token.
+//! The causal context of an item, and its encoding as a causality token.
 //!
-//! Wire form: base64url without padding of 8 bytes of checksum (all following 8-byte words, XORed) and pairs of writer and
-//! time, 8 bytes each, big-endian, in ascending order of writers. Clients must not look inside.
+//! Encoding: base64url without padding of 8 bytes of checksum (all following 8-byte words, XORed) and pairs of writer and time, 8 bytes each,
+//! big-endian, in ascending order of writers. Clients must treat it as opaque.
 
 use super::{MAX_TIME, WriterId};
 use crate::limits::MAX_K2V_WRITERS;
@@ -10,7 +10,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A version vector: of each writer everything up to a time.
+/// A version vector: for each writer, the time up to which all its writes have been seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Context(pub(super) BTreeMap<WriterId, u64>);
 
@@ -34,7 +34,7 @@ fn checksum(words: impl Iterator<Item = u64>) -> u64 {
 }
 
 impl Context {
-    /// Nothing seen.
+    /// An empty context.
     pub fn new() -> Self {
         Self::default()
     }
@@ -48,12 +48,12 @@ impl Context {
         self.0.len()
     }
 
-    /// What was seen of a writer: everything up to this time (0: nothing).
+    /// The time up to which the writes of `writer` have been seen, or 0 if none have.
     pub fn get(&self, writer: WriterId) -> u64 {
         self.0.get(&writer).copied().unwrap_or(0)
     }
 
-    /// Takes in that everything of `writer` up to `time` was seen.
+    /// Records that all writes of `writer` up to `time` have been seen.
     pub fn see(&mut self, writer: WriterId, time: u64) {
         if time > 0 {
             let seen = self.0.entry(writer).or_default();
@@ -61,14 +61,14 @@ impl Context {
         }
     }
 
-    /// Takes in what `other` has seen.
+    /// Merges `other`, keeping the later time for each writer.
     pub fn merge(&mut self, other: &Self) {
         for (writer, time) in other.iter() {
             self.see(writer, time);
         }
     }
 
-    /// Whether all that `other` has seen was seen here.
+    /// Whether this context includes every write that `other` includes.
     pub fn covers(&self, other: &Self) -> bool {
         other.iter().all(|(writer, time)| self.get(writer) >= time)
     }
@@ -78,7 +78,7 @@ impl Context {
         self.0.iter().map(|(writer, time)| (*writer, *time))
     }
 
-    /// Whether no honest server made it: too many writers, times that are out of range.
+    /// Whether the number of writers and all times are within their limits.
     pub fn is_valid(&self) -> bool {
         self.0.len() <= MAX_K2V_WRITERS && self.0.values().all(|time| (1..=MAX_TIME).contains(time))
     }
@@ -96,7 +96,7 @@ impl Context {
 
     /// Reads a token.
     pub fn from_token(token: &str) -> Result<Self, TokenError> {
-        // Bounds what is decoded: a token of the most writers, in base64.
+        // Before decoding, reject input that is longer than the base64 of the largest valid token.
         if token.len() > (WORD * (1 + 2 * MAX_K2V_WRITERS)).div_ceil(3) * 4 {
             return Err(TokenError::Length(token.len() / 4 * 3));
         }

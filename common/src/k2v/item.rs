@@ -1,11 +1,11 @@
 //! A dotted version vector set: the concurrent values of one key, and what is known to be superseded.
 //!
-//! Of each writer: everything up to a time is superseded ([`WriterState::up_to`]), and the values above it are there, each
-//! with its dot's time. A reader that sees a dot of a writer sees all earlier ones of that writer that are still there (how that
-//! is ensured: `proto::quorum::k2v::dots`), so a context needs one time per writer.
+//! For each writer, everything up to a time is superseded ([`WriterState::up_to`]), and the values above it are live, each with its dot's time. A
+//! reader that sees a dot of a writer sees all earlier ones of that writer that are still live (ensured by `proto::quorum::k2v::dots`), so a context
+//! needs one time per writer.
 //!
-//! Writers that have no value left are remembered so that what was superseded stays so wherever it turns up, up to
-//! [`K2V_WRITERS`] in all. What that costs: `common/docs/k2v-causality.md`, "A writer is one run of a gateway".
+//! Writers that have no value left are remembered so that a stale replica cannot resurrect superseded values, up to [`K2V_WRITERS`] in all. For the
+//! cost, see `common/docs/k2v-causality.md`, "A writer is one run of a gateway".
 
 use super::{Context, MAX_TIME, WriterId, sealed_value};
 use crate::limits::{K2V_WRITERS, MAX_K2V_WRITERS};
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 pub struct WriterState {
     /// Values at or below it were superseded.
     pub up_to: u64,
-    /// The others, in ascending order of time, all above `up_to`; `None` is a deletion.
+    /// The live values, in ascending order of time, all above `up_to`; `None` is a deletion.
     pub values: Vec<(u64, Option<Bytes>)>,
 }
 
@@ -39,7 +39,7 @@ impl WriterState {
         self.discard(other.up_to);
         for (time, value) in other.values.iter().filter(|(time, _)| *time > self.up_to) {
             match self.values.binary_search_by_key(time, |(time, _)| *time) {
-                // One dot has one value, whose form under the newest key wins.
+                // A dot identifies one value. If its ciphertexts differ, the newest key generation wins.
                 Ok(at) => {
                     let rank = |value: &Option<Bytes>| {
                         (value.as_deref().map(sealed_value::generation), value.clone())
@@ -65,7 +65,7 @@ impl Item {
         Self::default()
     }
 
-    /// What one writer made of it, and nothing else.
+    /// An item with the state of a single writer.
     pub fn of_writer(writer: WriterId, state: WriterState) -> Self {
         Self { writers: [(writer, state)].into() }
     }
@@ -79,7 +79,7 @@ impl Item {
         &self.writers
     }
 
-    /// All that can be seen here: what a client's token says that it has seen.
+    /// The causal context that covers the whole item. Clients receive it as the causality token.
     pub fn context(&self) -> Context {
         self.writers.iter().map(|(writer, state)| (*writer, state.latest())).collect()
     }
@@ -89,7 +89,7 @@ impl Item {
         self.writers.get(&writer).map_or(0, WriterState::latest)
     }
 
-    /// The concurrent values, equal ones once, in order of their dots; `None` is a deletion.
+    /// The distinct concurrent values, in dot order. `None` is a deletion.
     pub fn values(&self) -> Vec<Option<&Bytes>> {
         let mut out: Vec<Option<&Bytes>> = Vec::new();
         for value in self.dots().map(|(_, _, value)| value) {
@@ -100,7 +100,7 @@ impl Item {
         out
     }
 
-    /// The dots with their values, equal ones as often as they were written.
+    /// The dots with their values, including duplicate values.
     pub fn dots(&self) -> impl Iterator<Item = (WriterId, u64, Option<&Bytes>)> {
         self.writers.iter().flat_map(|(writer, state)| {
             state.values.iter().map(|(time, value)| (*writer, *time, value.as_ref()))
@@ -122,13 +122,12 @@ impl Item {
         self.values().len() > 1
     }
 
-    /// Whether it holds a value that `seen` has not.
+    /// Whether the item has a value that `seen` does not cover.
     pub fn is_newer_than(&self, seen: &Context) -> bool {
         self.dots().any(|(writer, time, _)| time > seen.get(writer))
     }
 
-    /// Takes in what `other`, another replica's state of the same key, knows. Associative, commutative, idempotent (as long
-    /// as no writer is forgotten).
+    /// Merges another replica's state of the same key. Associative, commutative, idempotent (as long as no writer is forgotten).
     pub fn merge(&mut self, other: &Self) {
         for (writer, state) in &other.writers {
             self.writers.entry(*writer).or_default().merge(state);
@@ -136,7 +135,7 @@ impl Item {
         self.forget_writers();
     }
 
-    /// Forgets writers without a value that are too many: all replicas the same ones.
+    /// Evicts the oldest writers without a value while there are too many writers. The choice is deterministic, so replicas agree.
     fn forget_writers(&mut self) {
         let surplus = self.writers.len().saturating_sub(K2V_WRITERS);
         if surplus == 0 {
@@ -157,9 +156,8 @@ impl Item {
         }
     }
 
-    /// Writes a value with the dot (`writer`, `time`): what `seen` covers is superseded, everything else stays beside it.
-    /// False, and nothing done, unless `time` is above all that is known of the writer, by the item or by `seen`, and
-    /// not above [`MAX_TIME`].
+    /// Writes a value with the dot (`writer`, `time`). Values that `seen` covers are superseded; the others remain as siblings. Returns false and
+    /// changes nothing unless `time` exceeds the writer's latest time in both the item and `seen`, and is at most [`MAX_TIME`].
     pub fn insert(&mut self, writer: WriterId, time: u64, seen: &Context, value: Option<Bytes>) -> bool {
         if time <= self.latest(writer).max(seen.get(writer)) || time > MAX_TIME {
             return false;
@@ -170,19 +168,19 @@ impl Item {
         true
     }
 
-    /// Bytes of all values, equal ones as often as they are stored.
+    /// The total size of all stored values, including duplicates.
     pub fn value_bytes(&self) -> usize {
         self.dots().filter_map(|(_, _, value)| value).map(|value| sealed_value::plain_len(value)).sum()
     }
 
-    /// What an item counts for: the number of its distinct values, deletions left out, and their bytes.
+    /// The item's contribution to counters: the number and total bytes of its distinct values, excluding deletions.
     pub fn size(&self) -> (u64, u64) {
         let values = self.values().into_iter().flatten();
         values
             .fold((0, 0), |(count, bytes), value| (count + 1, bytes + sealed_value::plain_len(value) as u64))
     }
 
-    /// Whether no honest node made it: times out of order or range, more writers than are taken.
+    /// Whether the item is well-formed: times are ascending and in range, and the number of writers is within the limit.
     pub fn is_valid(&self) -> bool {
         let state_is_valid = |state: &WriterState| {
             let times = || state.values.iter().map(|(time, _)| *time);

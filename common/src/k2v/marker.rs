@@ -1,13 +1,12 @@
-//! What a poller has seen of a range of items (PollRange's `seenMarker`): opaque text that outlives gateways.
+//! What a poller has seen of a range of items (PollRange's `seenMarker`): an opaque token that stays valid across gateways and restarts.
 //!
-//! Every storage node numbers the changes of items that it commits, in one ascending row (its *log*; numbers never go back,
-//! and a node that lost its memory begins another log). A marker says of some logs: everything of the range up to this
-//! position was delivered. So a poller that asks any read quorum misses nothing that was acknowledged: the write is at some
-//! position of a log of that quorum; if the marker is not past it, it is delivered now.
-//! The exceptions say which of the latest items were delivered although some of these logs had not got them yet, so that
-//! they are not delivered twice. They may be dropped at any time: then they are.
+//! Every storage node assigns ascending sequence numbers to the item changes that it commits (its *log*). Numbers never decrease; a node that loses
+//! its state starts a new log. For some logs, a marker records the position up to which all changes in the range were delivered. A poller that
+//! queries any read quorum therefore misses no acknowledged write: the write is in a log of that quorum, and is delivered now unless the marker is
+//! past it. To avoid duplicates, the marker also lists recent items that were delivered before they reached all these logs. Such entries may be
+//! dropped at any time, which only causes a repeated delivery.
 //!
-//! Wire form: base64url without padding of a checksum (8 bytes of blake3) and a zstd frame of the encoded marker.
+//! Encoding: base64url without padding of a checksum (8 bytes of blake3) and a zstd frame of the encoded marker.
 
 use super::{Context, KeyRange};
 use crate::codec::{self, Format};
@@ -22,7 +21,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LogId(pub u64);
 
-/// What was delivered of an item although not all logs of the marker had got that far.
+/// An item that was delivered before it had reached all of the marker's logs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeliveredItem {
     #[serde(with = "serde_bytes")]
@@ -30,15 +29,15 @@ pub struct DeliveredItem {
     pub context: Context,
 }
 
-/// See the module's head.
+/// A poller's position in a range of items. See the module documentation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marker {
-    /// Which partition key it is of: the first bytes of the hash of its place.
+    /// Identifies the partition key by the first bytes of its placement hash.
     pub place: u64,
     pub range: KeyRange,
     /// Delivered up to these positions; at most [`MAX_MARKER_LOGS`].
     pub logs: BTreeMap<LogId, u64>,
-    /// In the order in which they came; at most [`MAX_MARKER_SEEN`].
+    /// In delivery order; at most [`MAX_MARKER_SEEN`].
     pub seen: Vec<DeliveredItem>,
 }
 
@@ -62,12 +61,12 @@ pub enum MarkerError {
 const CHECKSUM: usize = 8;
 
 impl Marker {
-    /// Nothing delivered yet of the range of the partition key with this place.
+    /// An empty marker for a range of the partition key whose placement hash is `place`.
     pub fn new(place: Hash, range: KeyRange) -> Self {
         Self { place: place.top64(), range, logs: BTreeMap::new(), seen: Vec::new() }
     }
 
-    /// About the memory that it takes, in bytes.
+    /// The approximate memory usage, in bytes.
     pub fn weight(&self) -> usize {
         let seen = |seen: &DeliveredItem| seen.sort_key.len() + 64 + 32 * seen.context.len();
         32 * self.logs.len() + self.seen.iter().map(seen).sum::<usize>()
@@ -79,12 +78,12 @@ impl Marker {
         if fits { Ok(()) } else { Err(MarkerError::OtherRange) }
     }
 
-    /// What is known to have been delivered of an item besides what logs say.
+    /// The context already delivered for an item, beyond what the log positions cover.
     pub fn seen_of(&self, sort_key: &[u8]) -> Option<&Context> {
         self.seen.iter().find(|seen| seen.sort_key == sort_key).map(|seen| &seen.context)
     }
 
-    /// Notes that an item was delivered, as the latest; drops the eldest if there are too many.
+    /// Records an item as the most recently delivered, and evicts the oldest if there are too many.
     pub fn note(&mut self, sort_key: &[u8], context: Context) {
         let old = self.seen.iter().position(|seen| seen.sort_key == sort_key);
         let mut context = context;
@@ -101,7 +100,7 @@ impl Marker {
         let mut cut = self.clone();
         loop {
             let packed = pack(&cut);
-            // Four characters for three bytes.
+            // Base64 encodes three bytes as four characters.
             if packed.len().div_ceil(3) * 4 <= MAX_MARKER_BYTES || cut.seen.is_empty() {
                 return URL_SAFE_NO_PAD.encode(packed);
             }

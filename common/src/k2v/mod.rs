@@ -39,5 +39,5 @@ impl fmt::Debug for WriterId {
     }
 }
 
-/// The largest time of a dot, and in a token. What a clock gives is cut to half of it.
+/// The largest time of a dot, and in a token. Clock readings are capped at half of it.
 pub const MAX_TIME: u64 = u64::MAX / 4;

@@ -1,6 +1,6 @@
 //! `prefix`, `start` and `end` of an API call as one interval of keys.
 
-/// Keys from `from` (included) up to `to` (excluded; `None`: no end), by bytes. In reverse they are given from the end.
+/// Keys from `from` (included) up to `to` (excluded; `None`: no end), by bytes. In reverse they are returned in descending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct KeyRange {
     #[serde(with = "serde_bytes")]
@@ -9,7 +9,7 @@ pub struct KeyRange {
     pub reverse: bool,
 }
 
-/// `start` and `end` that make no range.
+/// An invalid combination of `start` and `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
     #[error("`end` must sort after `start`")]
@@ -24,14 +24,14 @@ fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     Some([head, &[last.saturating_add(1)]].concat())
 }
 
-/// The key right behind `key`.
+/// The immediate successor of `key`.
 fn behind(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
 impl KeyRange {
-    /// The keys that begin with `prefix`, from `start` (included) to `end` (excluded). In reverse `start` is the highest
-    /// key, `end` is below all. Empty texts for `start` and `end` are keys like any other.
+    /// The keys that begin with `prefix`, from `start` (included) to `end` (excluded). In reverse `start` is the highest key, and `end` the lower
+    /// bound. Empty strings for `start` and `end` are keys like any other.
     pub fn new(
         prefix: Option<&str>,
         start: Option<&str>,
@@ -86,7 +86,7 @@ impl KeyRange {
         other.is_empty() || (self.from <= other.from && ends_before)
     }
 
-    /// What is left of the range when it has been read up to `key`: from it on (in reverse: down from it), included.
+    /// The rest of the range from `key` (inclusive), in the direction of iteration.
     #[must_use]
     pub fn on_from(&self, key: &[u8]) -> Self {
         if !self.reverse {

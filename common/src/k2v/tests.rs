@@ -30,7 +30,7 @@ fn bytes(value: Option<u8>) -> Option<Bytes> {
 
 type Dot = (WriterId, u64);
 
-/// What a replica knows, spelt out: every dot that it ever heard of, and those that were superseded.
+/// An explicit model of a replica: every dot that it has received, and those that were superseded.
 #[derive(Clone, Default)]
 struct Model {
     known: BTreeMap<Dot, Option<u8>>,
@@ -43,7 +43,7 @@ impl Model {
     }
 }
 
-/// Runs the steps on items and on models; what each replica ends with.
+/// Applies the steps to both items and models, and returns each replica's final state.
 fn run(steps: &[Step]) -> Vec<(Item, Model)> {
     let mut replicas = vec![(Item::new(), Model::default()); REPLICAS];
     for (now, step) in (1u64..).zip(steps) {
@@ -84,7 +84,7 @@ fn merged(a: &Item, b: &Item) -> Item {
     out
 }
 
-/// Any item, also such as no history leads to.
+/// An arbitrary item, including states that no real history produces.
 fn any_item() -> impl Strategy<Value = Item> {
     let write =
         (1u64..4, 1u64..9, proptest::collection::vec((1u64..4, 1u64..9), 0..3), any::<Option<bool>>());
@@ -225,12 +225,12 @@ fn a_dot_is_never_made_below_what_is_known() {
     assert!(item.is_valid());
 }
 
-/// Item rewritten by so many writers in turn, each having seen all.
+/// An item overwritten by each writer in turn, each having seen all earlier writes.
 fn rewritten(by: std::ops::Range<u64>) -> Item {
     let mut item = Item::new();
     for n in by {
         let seen = item.context();
-        // Ids are random, and say nothing of who came first.
+        // Writer IDs are random, so their order is unrelated to write order.
         let writer = WriterId(n.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         assert!(item.insert(writer, n + 1, &seen, Some(n.to_string().into())));
         assert!(item.values().len() == 1 && item.writers().len() <= K2V_WRITERS && item.is_valid());
@@ -244,19 +244,19 @@ fn an_item_forgets_writers_of_long_ago_but_no_value() {
     let item = rewritten(0..3 * most);
     assert_eq!(item.writers().len(), K2V_WRITERS);
     assert!(item.writers().values().all(|state| state.latest() > 2 * most), "the latest are remembered");
-    // A replica that lags by less than that many adds nothing, in whatever order they meet.
+    // Merging a replica that lags by less than the writer limit changes nothing, in either order.
     let late = rewritten(0..2 * most + 1);
     for (a, b) in [(&item, &late), (&late, &item)] {
         let mut merged = a.clone();
         merged.merge(b);
         assert_eq!(merged, item);
     }
-    // One that lags by more brings its old value back, beside the new one: nothing is lost.
+    // A replica that lags further resurrects its old value as a sibling of the new one. No data is lost.
     let mut merged = item.clone();
     merged.merge(&rewritten(0..1));
     assert_eq!(merged.values().len(), 2);
     assert!(merged.is_newer_than(&item.context()));
-    // Values are never forgotten, however many there are; a write that has seen them all ends it.
+    // Values are never evicted, however many there are. A write that has seen them all resolves the conflict.
     let mut item = item;
     for n in 0..2 * most {
         assert!(item.insert(WriterId(n), 1, &Context::new(), Some(n.to_string().into())));
@@ -284,7 +284,7 @@ fn markers_read_back_on_their_range_and_damage_is_found() {
         let mut damaged = text.clone().into_bytes();
         damaged[at] = if damaged[at] == b'A' { b'B' } else { b'A' };
         let damaged = String::from_utf8(damaged).unwrap();
-        // The last character has bits that mean nothing, which the decoder insists to be 0.
+        // The last character has padding bits, which the decoder requires to be 0.
         assert_eq!(Marker::from_text(&damaged), Err(MarkerError::Damaged), "at {at}");
     }
     let place = crate::hash::Hash::of(b"pk");

@@ -1,13 +1,11 @@
-//! The epochs: which layout is read and which are written while one follows another
-//! (`common/docs/design.md`, "Layout").
+//! Epochs: which layouts serve reads and writes during a layout change (`common/docs/design.md`, "Layout").
 //!
-//! stable v → introduced v+1 → synced v+1 → stable v+1, each a higher epoch. A write needs a quorum in
-//! every write set, a read a quorum of the read set: so at any two neighbouring epochs each read quorum
-//! meets a quorum of every acknowledged write. Senders of different epochs never mix: a node refuses an
-//! epoch below its own. When a phase may end: [`super::progress`].
+//! stable v → introduced v+1 → synced v+1 → stable v+1, each a higher epoch. A write needs a quorum in every write set, a read a quorum of the read
+//! set: so at any two neighbouring epochs each read quorum intersects a quorum of every acknowledged write. Senders of different epochs never mix: a
+//! node refuses an epoch below its own. When a phase may end: [`super::progress`].
 //!
-//! Layouts applied while a change is under way queue up; each follows the one before it. Queueing one, and
-//! giving up waiting for nodes, are epochs too: so everybody sees them in one order.
+//! Layouts applied during a change are queued, each building on the previous one. Queueing a layout and skipping nodes also start new epochs, so all
+//! members see these events in the same order.
 
 use super::assignment::Layout;
 use super::error::{InvalidLayout, LookupError};
@@ -22,9 +20,9 @@ use crate::schema::StorageClass;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Most layouts that may wait behind the one being moved to.
+/// The maximum number of layouts queued behind the change in progress.
 pub const MAX_QUEUED: usize = 8;
-/// Largest encoded state with its queue, in bytes: it travels in one head of a request.
+/// Largest encoded state with its queue, in bytes: it must fit in one request header.
 const MAX_ENCODED: usize = 3 << 20;
 
 /// How far the change to the current layout has come.
@@ -47,15 +45,15 @@ pub struct ActiveLayout {
     /// Rises by one with every change of layout, phase, queue or skipped nodes; 0 while no layout is applied.
     pub epoch: u64,
     pub phase: Phase,
-    /// The layout being left; none when stable.
+    /// The previous layout during a change; `None` when stable.
     pub old: Option<Layout>,
     pub current: Layout,
-    /// Applied while a change was under way: each follows the one before, the first the current one.
+    /// Layouts applied during a change. Each builds on the previous one, and the first on the current layout.
     pub queued: Vec<Layout>,
     /// Nodes that the operator gave up waiting for in the change under way; empty when stable.
     pub skipped: BTreeSet<NodeId>,
-    /// For each partition the version in which its set of nodes last changed: so a node that missed versions
-    /// knows whether it was out of the set in between.
+    /// For each partition, the version in which its replica set last changed. A node that missed versions uses it to tell whether it may have left
+    /// the set in between.
     pub set_since: Vec<u64>,
 }
 
@@ -88,7 +86,6 @@ impl ActiveLayout {
         }
     }
 
-    /// The epoch.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -98,7 +95,7 @@ impl ActiveLayout {
         self.current.is_empty()
     }
 
-    /// Whether a change is under way or waits: somebody has to bring it forward.
+    /// Whether a change is in progress or queued, so that the phase still needs to be advanced.
     pub fn is_changing(&self) -> bool {
         self.phase != Phase::Stable || !self.queued.is_empty()
     }
@@ -135,7 +132,7 @@ impl ActiveLayout {
         }
     }
 
-    /// The partition of what is named by `hash`; the same in every live layout.
+    /// The partition that `hash` maps to; the same in every live layout.
     pub fn partition_of(&self, hash: &Hash) -> Partition {
         self.current.partition_of(hash)
     }
@@ -202,15 +199,15 @@ impl ActiveLayout {
         self.set_since.get(usize::from(partition.0)).copied().unwrap_or(self.current.version)
     }
 
-    /// The next epoch with `next` in force at once, no copy being waited for: only for the first layout of a
-    /// cluster. [`ActiveLayout::introduce`] otherwise.
+    /// The next epoch with `next` active immediately, without waiting for data to move: only for the first layout of a cluster.
+    /// [`ActiveLayout::introduce`] otherwise.
     pub fn replace(&self, next: Layout) -> Result<Self, InvalidLayout> {
         let set_since = self.sets_since(&next);
         Self { epoch: self.next_epoch(), set_since, current: next, ..self.stable() }.following(self)
     }
 
-    /// The next epoch, in which `next` is being moved to; only from stable with an empty queue. From version 0
-    /// there is nothing to move: it is in force at once.
+    /// The next epoch, which starts the change to `next`; only from stable with an empty queue. From version 0 there is nothing to move: it is in
+    /// force at once.
     pub fn introduce(&self, next: Layout) -> Result<Self, InvalidLayout> {
         if self.is_empty() {
             return self.replace(next);
@@ -375,8 +372,7 @@ impl ActiveLayout {
             && self.skipped.is_superset(&before.skipped)
     }
 
-    /// Whether what `earlier` decided is part of this state: it was this epoch, or came before it. False also
-    /// when too much has happened since to tell.
+    /// Whether this state equals `earlier` or descends from it. Also false if too much has changed since to tell.
     pub fn includes(&self, earlier: &Self) -> bool {
         if self.epoch <= earlier.epoch {
             return self == earlier;
@@ -393,9 +389,8 @@ impl ActiveLayout {
             && (over || self.skipped.is_superset(&earlier.skipped))
     }
 
-    /// Where a copy of `partition` that may lack rows gets them from: a set of nodes, and from how many of them.
-    /// That many have seen between them every write that was acknowledged before this epoch. Fewer than a read
-    /// quorum only if the operator gave up waiting for the others.
+    /// The nodes from which an incomplete replica of `partition` pulls rows, and how many of them it must pull from. That many nodes together hold
+    /// every write acknowledged before this epoch. The number is below a read quorum only if the operator has skipped the others.
     pub fn sources(&self, partition: Partition) -> Result<(Vec<NodeId>, usize), LookupError> {
         let nodes = self.old.as_ref().unwrap_or(&self.current).nodes_of(partition)?;
         let quorum = read_quorum(ConsistencyMode::Consistent, nodes.len());
@@ -403,7 +398,7 @@ impl ActiveLayout {
         Ok((nodes, quorum.min(waited_for)))
     }
 
-    /// Names this state: two with one digest are equal.
+    /// A hash that identifies this state.
     pub fn digest(&self) -> Hash {
         Hash::of(&encode(self))
     }
@@ -453,7 +448,7 @@ impl TryFrom<Wire> for ActiveLayout {
     fn try_from(wire: Wire) -> Result<Self, InvalidLayout> {
         let Wire { epoch, phase, old, current, queued, skipped, mut set_since } = wire;
         if set_since.is_empty() && !current.is_empty() {
-            // Written before sets were followed: any of them may have changed up to now.
+            // The encoding predates `set_since`, so assume that every set changed in the current version.
             set_since = vec![current.version; current.partitions()];
         }
         let active = Self { epoch, phase, old, current, queued, skipped, set_since };

@@ -1,9 +1,7 @@
 //! One version of the layout: partition → nodes.
 //!
-//! A value read back or received is checked before anyone sees it: every partition has exactly
-//! `replication_factor` different nodes, all of which have a role, in as many zones as asked for, and
-//! its shares survive the loss of any one of them.
-//! The encoded form holds each node id once and one or two bytes a copy.
+//! A layout is validated when it is decoded: every partition has exactly `replication_factor` different nodes, all of which have a role, in as many
+//! zones as asked for, and its shares survive the loss of any one of them. The encoded form holds each node id once and one or two bytes a copy.
 
 use super::error::{InvalidLayout, LookupError};
 use super::partition::{Partition, partition_of, partition_of_key};
@@ -68,7 +66,7 @@ impl Layout {
         1 << self.bits.min(MAX_PARTITION_BITS)
     }
 
-    /// The partition of what is named by `hash`.
+    /// The partition that `hash` maps to.
     pub fn partition_of(&self, hash: &Hash) -> Partition {
         partition_of(hash, self.bits)
     }
@@ -159,7 +157,7 @@ impl Layout {
         self.roles.get(&node).map(|role| role.zone.as_str())
     }
 
-    /// Names this layout: two layouts with one digest are equal.
+    /// A hash that identifies this layout.
     pub fn digest(&self) -> Hash {
         Hash::of(&encode(self))
     }

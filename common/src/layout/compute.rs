@@ -1,10 +1,8 @@
-//! From roles and parameters to the next layout version. Deterministic: the same input gives the same
-//! layout on every machine.
+//! Computes the next layout version from roles and parameters. Deterministic: the same input gives the same layout on every machine.
 //!
-//! In this order: the largest partition size that the zone redundancy allows; among the assignments of
-//! that size, the fewest copies that move from the previous version; among those, moves spread over the
-//! nodes by capacity (the last by local search, so good and not always best). See [`super::solve`]. Shares are chosen last, for
-//! these sets: see [`super::shapes`].
+//! The objectives, by priority: the largest partition size that the zone redundancy allows; among the assignments of that size, the fewest copies
+//! that move from the previous version; among those, moves spread over the nodes by capacity (the last by local search, so not always optimal). See
+//! [`super::solve`]. Shares are chosen last, for these sets: see [`super::shapes`].
 
 use super::assignment::Layout;
 use super::error::{InvalidLayout, LayoutError};
@@ -60,7 +58,7 @@ pub fn compute(
     Ok((layout, explanation))
 }
 
-/// For each partition the numbers, in the new order of nodes, of those that hold it now.
+/// For each partition, its current holders as indexes into the new node list.
 fn held_before(previous: Option<&Layout>, nodes: &[NodeId], partitions: usize) -> Vec<Vec<u16>> {
     let Some(previous) = previous else { return vec![Vec::new(); partitions] };
     let renumbered: Vec<Option<u16>> =

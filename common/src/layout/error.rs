@@ -1,4 +1,4 @@
-//! Why a layout cannot be computed, read or asked, and what to do about it.
+//! Errors in computing, decoding and querying a layout.
 
 /// Why no layout can be computed from the roles and parameters given.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -87,7 +87,7 @@ pub enum LayoutError {
 #[error("invalid layout: {0}")]
 pub struct InvalidLayout(pub(super) String);
 
-/// Why the layout cannot say where something is.
+/// Why a placement lookup failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LookupError {
     #[error("no layout applied: assign roles to the storage nodes (`layout assign`), then `layout apply`")]

@@ -1,5 +1,4 @@
-//! What a computed layout means for people: sizes per node and zone, what moves, and why some capacity
-//! stays unused.
+//! Explains a computed layout to the operator: sizes per node and zone, what moves, and why some capacity stays unused.
 
 use super::assignment::Layout;
 use super::partition::Partition;
@@ -15,12 +14,11 @@ const LOW_PARTITION_SIZE: u64 = 100_000_000;
 /// Below this share of the total capacity, in percent, too much of it is wasted.
 const LOW_USABLE_PERCENT: u128 = 80;
 
-/// A layout explained.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Explanation {
     pub statistics: Statistics,
-    /// Text for people, one line each.
+    /// Human-readable lines.
     pub lines: Vec<String>,
 }
 
@@ -411,7 +409,7 @@ fn share(part: u64, whole: u64) -> String {
     format!("{}.{} %", permille / 10, permille % 10)
 }
 
-/// A size for people, in decimal units as disks are sold.
+/// A human-readable size, in decimal units as disks are sold.
 fn bytes(size: u64) -> String {
     let (mut whole, mut rest, mut unit) = (size, 0, 0);
     while whole >= 1000 && unit < 5 {

@@ -14,7 +14,7 @@ const BEYOND_CUT: i32 = 1 << 24;
 
 struct Arc {
     to: u32,
-    /// What may still be pushed.
+    /// The remaining capacity.
     residual: u32,
     cost: i32,
 }
@@ -37,7 +37,7 @@ impl Network {
         self.vertices - 1
     }
 
-    /// Adds an arc and returns its name for [`Network::flow`].
+    /// Adds an arc and returns its index for [`Network::flow`].
     pub(super) fn add(&mut self, from: usize, to: usize, capacity: u32, cost: u8) -> usize {
         self.arcs.push(Arc { to: to as u32, residual: capacity, cost: i32::from(cost) });
         self.arcs.push(Arc { to: from as u32, residual: 0, cost: -i32::from(cost) });

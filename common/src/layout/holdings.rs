@@ -1,19 +1,18 @@
-//! What a storage node holds of each partition, across layouts: pure; the node stores it with the layout it
-//! follows from, in one write.
+//! Tracks a storage node's state for each partition across layouts. It does no I/O; the node persists the state atomically with the layout that it
+//! derives from.
 //!
 //! ```text
 //! none ──given──► member ──taken──► leftover ──rows dropped──► none, or member if it was given again
 //!                   └──this node went back in time──► lost ──dropped and filled again──► member
 //! ```
 //!
-//! - *Leftover*: rows from an earlier membership. They may lack deletions whose tombstones the others have
-//!   collected since, so they are never served, never pushed, never counted; they stay until others have all.
-//! - *Lost*: this node may lack what it acknowledged. Its answers could make up a quorum that misses a write,
-//!   so it gives none until it has dropped what it has and pulled everything from [`ActiveLayout::sources`],
-//!   itself left out.
+//! - *Leftover*: rows from an earlier membership. They may lack deletions whose tombstones have since been garbage collected, so they are never
+//!   served, pushed or counted. They are kept until the current replicas are fully synced.
+//! - *Lost*: this node was rolled back, and may lack writes that it acknowledged. Its replies could form a quorum that misses a write, so it does not
+//!   reply until it has dropped its rows and pulled everything from the other nodes in [`ActiveLayout::sources`].
 //!
-//! A node that was out of the set of a partition and is in it again, without having seen either, knows from
-//! [`ActiveLayout::set_since`]: an unchanged set had no gap.
+//! A node may leave and rejoin a replica set without seeing either layout. It detects this from [`ActiveLayout::set_since`]: if the set is unchanged,
+//! its membership was continuous.
 
 use super::active::{ActiveLayout, Phase};
 use super::partition::Partition;
@@ -26,7 +25,7 @@ use serde::{Deserialize, Serialize};
 pub enum PartitionState {
     /// Nothing.
     None,
-    /// It takes writes, and answers reads.
+    /// The node accepts writes and serves reads.
     Member,
     /// Rows to be dropped.
     Leftover,
@@ -44,7 +43,7 @@ impl PartitionState {
         }
     }
 
-    /// Anything unknown counts as lost: never trusted.
+    /// An unknown value decodes as lost, so that the data is not trusted.
     fn from_byte(byte: u8) -> Self {
         match byte {
             0 => Self::None,
@@ -55,7 +54,7 @@ impl PartitionState {
     }
 }
 
-/// Why a node may not say that it has everything of a version.
+/// Why a node cannot report a layout version as fully synced.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotSynced {
     #[error("version {asked} is not the current one, which is {current}")]
@@ -70,9 +69,9 @@ pub struct Holdings {
     /// One byte a partition; empty before the first layout.
     #[serde(with = "serde_bytes")]
     states: Vec<u8>,
-    /// The newest version of which this node has everything; 0 if of none.
+    /// The newest layout version that this node has fully synced, or 0.
     synced: u64,
-    /// This node went back in time and has not caught up: it can't tell what it held in between.
+    /// This node's state was rolled back and it has not caught up, so it cannot tell which partitions it held in between.
     forgetful: bool,
 }
 
@@ -81,7 +80,7 @@ impl Format for Holdings {
 }
 
 impl Holdings {
-    /// What a node has that kept `active` with a release which never moved data.
+    /// The holdings of a node that stored `active` under a release without rebalancing.
     pub fn before_moves(me: NodeId, active: &ActiveLayout) -> Self {
         let mut holdings = Self::default();
         if !active.is_empty() {
@@ -99,7 +98,7 @@ impl Holdings {
             .map_or(PartitionState::None, |b| PartitionState::from_byte(*b))
     }
 
-    /// The newest version of which this node has everything; 0 if of none.
+    /// The newest layout version that this node has fully synced, or 0.
     pub fn synced(&self) -> u64 {
         self.synced
     }
@@ -116,8 +115,8 @@ impl Holdings {
         }
     }
 
-    /// Follows the step from layout `before` to `after`, both as kept by this node. `remembers`: it is sure that it
-    /// never kept another one (its register shows that it took part in agreeing on the first).
+    /// Updates the states when this node's stored layout changes from `before` to `after`. `remembers` means that the node certainly never stored
+    /// another layout: its register shows that it took part in agreeing on the first.
     pub fn learn(&mut self, me: NodeId, before: &ActiveLayout, after: &ActiveLayout, remembers: bool) {
         use PartitionState::{Leftover, Lost, Member, None};
         let first = before.is_empty();
@@ -141,7 +140,7 @@ impl Holdings {
         }
     }
 
-    /// Others know a later state of this node than it has itself: whatever it holds may lack what it acknowledged.
+    /// Handles a rollback: peers know a later state of this node than it has, so any partition may lack acknowledged writes.
     pub fn outlive(&mut self, me: NodeId, active: &ActiveLayout) {
         self.forgetful = true;
         self.synced = 0;
@@ -154,7 +153,7 @@ impl Holdings {
         }
     }
 
-    /// The rows of a leftover are gone, durably. Nothing happens to a partition in another state.
+    /// Records that a leftover partition's rows are durably deleted. Does nothing in any other state.
     pub fn dropped(&mut self, me: NodeId, active: &ActiveLayout, partition: Partition) {
         if self.state(partition) == PartitionState::Leftover {
             let held = active.holds(me, partition);
@@ -162,14 +161,14 @@ impl Holdings {
         }
     }
 
-    /// What was lost was dropped and pulled again. Nothing happens to a partition in another state.
+    /// Records that a lost partition was dropped and pulled again. Does nothing in any other state.
     pub fn refilled(&mut self, partition: Partition) {
         if self.state(partition) == PartitionState::Lost {
             self.set(partition, PartitionState::Member);
         }
     }
 
-    /// This node has everything that it is to hold in `version`: rows and blocks.
+    /// Records that this node has all rows and blocks that `version` assigns to it.
     pub fn set_synced(&mut self, me: NodeId, active: &ActiveLayout, version: u64) -> Result<(), NotSynced> {
         let current = active.current.version;
         if version != current {
@@ -185,8 +184,8 @@ impl Holdings {
         Ok(())
     }
 
-    /// The partitions that this node has to pull before it has everything of the current version: those whose sets
-    /// or shares changed, if it had everything before; else all that it is to hold.
+    /// The partitions that this node must pull to sync the current version. If it was fully synced before, these are the ones whose sets or shares
+    /// changed; otherwise all that are assigned to it.
     pub fn to_sync(&self, me: NodeId, active: &ActiveLayout) -> Vec<Partition> {
         let version = active.current.version;
         if self.synced >= version {
@@ -212,7 +211,7 @@ fn counts_on(active: &ActiveLayout, node: NodeId, partition: Partition) -> bool 
 
 /// Whether `me` may have been outside all sets of the partition at some time after `before` and up to `after`.
 fn was_away(before: &ActiveLayout, after: &ActiveLayout, me: NodeId, partition: Partition) -> bool {
-    // Each version was, or will be, the only one for a while; these have been.
+    // Every version is eventually the only live one for a time. Find the versions that have been so already.
     let first = before.current.version;
     let last = match after.phase {
         Phase::Stable => after.current.version,
@@ -267,7 +266,7 @@ mod tests {
         all
     }
 
-    /// The state of the partition on node 1 after it kept those of the states, by epoch.
+    /// The state of the partition on node 1 after it has stored the layouts of the epochs in `kept`.
     fn after(all: &[ActiveLayout], kept: &[usize]) -> (Holdings, PartitionState) {
         let (mut holdings, mut before) = (Holdings::default(), &all[0]);
         for epoch in kept {
@@ -320,7 +319,7 @@ mod tests {
         assert_eq!(after(&stays, &[1, 10]).1, Member);
         let leaves = states(&[1, 2, 1, 1]);
         assert_eq!(after(&leaves, &[1, 10]).1, Leftover);
-        // It was away and can't know: two versions are missing.
+        // The node missed two versions, so it cannot tell whether it stayed a member.
         assert_eq!(leaves[10].set_since(P), 3);
         // The set has not changed since version 3, which it knows.
         assert_eq!(after(&leaves, &[5, 10]).1, Member);
@@ -347,9 +346,9 @@ mod tests {
             holdings.learn(node(1), &all[0], &all[epoch], false);
             (holdings.state(P), holdings.synced())
         };
-        // Without a trace of having agreed on it, the first layout can't be the first it knew.
+        // Without a record of having agreed on the first layout, the node must assume that it has lost its state.
         assert_eq!([forgot(1), forgot(2), forgot(7)], [(Lost, 0); 3]);
-        // New to the partition, or not in it: nobody counts on it yet.
+        // The node is new to the partition or not a member, so no read relies on it yet.
         assert_eq!([forgot(5), forgot(4)], [(Member, 0), (None, 0)]);
     }
 
@@ -360,7 +359,7 @@ mod tests {
         let (mut holdings, _) = after(&all, &[1]);
         holdings.outlive(node(1), &all[1]);
         assert_eq!((holdings.state(P), holdings.synced()), (None, 0));
-        // It can't know that it never held this.
+        // The node cannot know that it never held this partition.
         holdings.learn(node(1), &all[1], &all[4], true);
         assert_eq!(holdings.state(P), Lost);
         holdings.dropped(node(1), &all[4], P);
@@ -373,7 +372,7 @@ mod tests {
         holdings.refilled(P);
         holdings.set_synced(node(1), &all[4], 2).unwrap();
         assert_eq!(holdings.state(P), Member);
-        // It has caught up: what comes now is new to it.
+        // The node has caught up, so a partition assigned from now on is known to be new.
         holdings.learn(node(1), &all[4], &all[7], true);
         holdings.dropped(node(1), &all[7], P);
         holdings.learn(node(1), &all[7], &all[8], true);

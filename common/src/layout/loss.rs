@@ -1,4 +1,4 @@
-//! What is lost if some nodes never return. Every command that gives up on a node asks here (`common/docs/data-safety.md`).
+//! What is lost if some nodes never return. Every command that gives up on a node uses this (`common/docs/data-safety.md`).
 
 use super::assignment::Layout;
 use super::partition::Partition;
@@ -10,7 +10,7 @@ use crate::schema::StorageClass;
 /// What a replica still contributes to a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Remains {
-    /// It is given up.
+    /// The operator has abandoned the node.
     Abandoned,
     /// It is down, or has lost its rows.
     Nothing,

@@ -1,4 +1,4 @@
-//! From a hash to its partition: the top bits.
+//! Maps a hash to its partition by its top bits.
 
 use crate::hash::Hash;
 use crate::limits::{DEFAULT_PARTITION_BITS, MAX_CHOSEN_PARTITION_BITS, PARTITIONS_PER_NODE};
@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Partition(pub u16);
 
-/// The partition of what is named by `hash`, among `2^bits` (`bits` up to
-/// [`crate::limits::MAX_PARTITION_BITS`]; more count as that many).
+/// The partition that `hash` maps to, among `2^bits` (`bits` up to [`crate::limits::MAX_PARTITION_BITS`]; larger values are clamped).
 pub fn partition_of(hash: &Hash, bits: u8) -> Partition {
     let bits = u32::from(bits.min(16));
     Partition((u32::from(hash.top16()) >> (16 - bits)) as u16)

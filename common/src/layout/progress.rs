@@ -1,12 +1,11 @@
-//! How far each node has come with a change of layout, and when a phase may end
-//! (`common/docs/layout-phases.md`, "Which nodes are waited for").
+//! Each node's progress in a layout change, and when a phase may end (`common/docs/layout-phases.md`, "Which nodes are waited for").
 //!
 //! Pure. The rules, for a change from `old` to `current`:
 //!
 //! - *introduced → synced* (reads move to `current`): every read quorum of every changed set must hold a node
 //!   that has all of the partition. So fewer than a read quorum of the set may lack it.
-//! - *synced → stable* (writes leave `old`): nobody may still read `old` without noticing. So fewer than a read
-//!   quorum of each changed old set may be below this epoch.
+//! - *synced → stable* (writes leave `old`): every read of `old` must discover the new epoch. So fewer than a read quorum of each changed old set may
+//!   be below this epoch.
 //! - In a changed partition with shares, *introduced* also waits for every node of the new set: each has a part of a block that the
 //!   others lack.
 //!
@@ -21,17 +20,17 @@ use crate::id::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a storage node says of itself; passed on by gossip.
+/// The progress that a storage node reports. It is spread by gossip.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Progress {
-    /// The node's incarnation when it said so.
+    /// The node's incarnation at the time of the report.
     pub incarnation: u64,
     /// Rises with every change within the incarnation.
     pub seq: u64,
     /// The epoch below which it refuses every request.
     pub epoch: u64,
-    /// The newest version of which it has everything that it is to hold: rows and blocks; 0 if of none.
+    /// The newest layout version for which the node has all its rows and blocks, or 0.
     pub synced: u64,
     /// Partitions it still has to pull rows of, and blocks it still has to fetch, for the current version.
     pub partitions_left: u32,
@@ -39,13 +38,13 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Whether this was said after `other`, by the same node.
+    /// Whether this report is later than `other`, from the same node.
     pub fn is_newer_than(&self, other: &Self) -> bool {
         (self.incarnation, self.seq) > (other.incarnation, other.seq)
     }
 }
 
-/// The newest that is known of each storage node.
+/// The latest known progress of each storage node.
 pub type Acks = BTreeMap<NodeId, Progress>;
 
 /// A node that a phase waits for.
@@ -55,12 +54,12 @@ pub struct Wait {
     pub reason: WaitReason,
 }
 
-/// What it waits for.
+/// Why a phase waits for a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitReason {
     /// The node is not known to have adopted this epoch; the newest it is known to have is `at` (0: none).
     Epoch { at: u64 },
-    /// It has copies to complete.
+    /// The node is still syncing data.
     Copies { partitions_left: u32, blocks_left: u64 },
 }
 
@@ -99,10 +98,10 @@ pub fn waits_for(active: &ActiveLayout, acks: &Acks) -> Vec<Wait> {
         .collect()
 }
 
-/// Whether the next phase may begin ([`ActiveLayout::next_phase`]); when stable, whether a layout waits. `down`:
-/// nodes not heard of for so long that they are not waited for, as long as no quorum can notice.
+/// Whether the next phase may begin ([`ActiveLayout::next_phase`]); when stable, whether a layout is queued. `down`: nodes that have been silent for
+/// too long. They are not waited for, provided that the quorum bounds hold.
 ///
-/// Old news is safe: what a node has done stays done.
+/// Stale reports are safe, because progress is monotonic.
 pub fn may_advance(active: &ActiveLayout, acks: &Acks, down: &BTreeSet<NodeId>) -> bool {
     let waited_for = |wait: &Wait| !down.contains(&wait.node);
     match (active.phase, &active.old) {
@@ -140,7 +139,7 @@ fn shares_are_complete(active: &ActiveLayout, lacks: impl Fn(NodeId) -> bool) ->
     changed.all(|partition| active.current.nodes_of(partition).iter().flatten().all(is_ready))
 }
 
-/// So many nodes of a set may answer a read alone.
+/// The smallest number of nodes in a set that can serve a read by themselves.
 fn least_to_notice(set: usize) -> usize {
     read_quorum(ConsistencyMode::Consistent, set)
 }
@@ -155,7 +154,7 @@ pub fn risk(active: &ActiveLayout, acks: &Acks, nodes: &BTreeSet<NodeId>) -> usi
             let set = layout.nodes_of(*partition).unwrap_or_default();
             set.iter().filter(|node| gone(node) && lacks(**node)).count() >= least_to_notice(set.len())
         };
-        // Before the copies are made, the old nodes are needed for that as well.
+        // Until the new replicas are synced, the old nodes are also needed as their sources.
         let unread = lost(old, &|node| introduced || !knows(acks, node, active.epoch));
         let incomplete =
             introduced && lost(&active.current, &|node| !has_all(acks, node, active.current.version));
@@ -164,8 +163,8 @@ pub fn risk(active: &ActiveLayout, acks: &Acks, nodes: &BTreeSet<NodeId>) -> usi
     active.changed_partitions().iter().filter(|partition| at_risk(partition)).count()
 }
 
-/// Whether `node` may drop the rows of `partition` that it keeps from an earlier membership: at once if it is to
-/// hold the partition anew (the rows may lack deletions), else when all who hold it now have everything.
+/// Whether `node` may drop the rows of `partition` that it keeps from an earlier membership: at once if it is to hold the partition anew (the rows
+/// may lack deletions), else when all current replicas are fully synced.
 pub fn may_drop(active: &ActiveLayout, acks: &Acks, node: NodeId, partition: Partition) -> bool {
     if active.holds(node, partition) {
         return true;
@@ -232,7 +231,7 @@ mod tests {
     fn down_nodes_are_not_waited_for_while_no_quorum_can_notice() {
         let active = introduced();
         let down = nodes(&[2, 3, 4, 5]);
-        // One copy in three may be missing, and any number of the old that made it.
+        // One of the three new replicas may be down, as may any number of the old nodes.
         let one_missing = acks(&[(1, 2, 2), (4, 2, 2)]);
         assert!(may_advance(&active, &one_missing, &down));
         assert!(!may_advance(&active, &one_missing, &nodes(&[5])), "nodes 2 and 3 live and do not know");

@@ -4,8 +4,8 @@
 //! ```text
 //! prepare to all acceptors → quorum of promises → accept to all → quorum of accepts → committed: tell all
 //! ```
-//! A value that some acceptor had accepted already is carried on instead of the own one: then the own
-//! layout is in conflict with it ([`Step::Done`] says so), and is to be computed again.
+//! If an acceptor has already accepted a value, the proposer adopts it instead of its own. The wanted layout
+//! then conflicts with it (as [`Step::Done`] reports) and must be recomputed.
 //!
 //! The acceptors of an epoch are the storage nodes of the epoch before, which committed layouts name in
 //! the same way to everyone; a majority decides. Before the first layout there are none: there all nodes
@@ -49,7 +49,7 @@ pub enum Step {
     Teach(NodeId),
     /// Send *accept* with [`Proposer::ballot`] and [`Proposer::value`] to all [`Proposer::nodes`].
     Accept,
-    /// Wait a random while, call [`Proposer::restart`], and send *prepare* to all [`Proposer::nodes`].
+    /// Back off for a random time, call [`Proposer::restart`], and send *prepare* to all [`Proposer::nodes`].
     Restart,
     /// This layout is committed: send *learn* with it to every node. `won` tells whether it is the
     /// layout that was wanted; if not, someone else changed the layout at the same time.
@@ -68,15 +68,15 @@ enum Stage {
     Over,
 }
 
-/// One attempt (with its restarts) to bring a layout into force.
+/// One proposal to commit a layout, including its retries.
 #[derive(Clone, Debug)]
 pub struct Proposer {
     committed: ActiveLayout,
     wanted: ActiveLayout,
-    /// What this round is about: the wanted layout, or the one found accepted.
+    /// The value proposed in this round: the wanted layout, or one that an acceptor had already accepted.
     value: ActiveLayout,
     ballot: Ballot,
-    /// The highest ballot that stood against us.
+    /// The highest competing ballot seen.
     outbid: Ballot,
     /// The highest accepted value that the promises of this round report.
     found: Option<(Ballot, ActiveLayout)>,
@@ -133,7 +133,7 @@ impl Proposer {
         &self.acceptors.nodes
     }
 
-    /// Starts the next round, above everything heard of. `random` as in [`Proposer::new`].
+    /// Starts the next round, above every ballot seen. `random` as in [`Proposer::new`].
     pub fn restart(&mut self, random: u64) {
         self.ballot = self.ballot.max(self.outbid).next(random);
         self.found = None;
@@ -149,7 +149,7 @@ impl Proposer {
         self.tracker = tracker(&self.acceptors);
     }
 
-    /// Takes the answer of `node` to the *prepare* that carried `ballot`.
+    /// Handles the reply of `node` to the *prepare* that carried `ballot`.
     pub fn on_prepare(&mut self, node: NodeId, ballot: Ballot, reply: PrepareReply) -> Step {
         if let PrepareReply::Decided(layout) = reply {
             return self.decided(layout);
@@ -183,7 +183,7 @@ impl Proposer {
         {
             self.value = found;
             if self.committed.is_empty() {
-                // The first layout is decided by its own nodes, which this round did not all ask.
+                // The acceptors of a first layout are its own nodes, and this round did not contact all of them.
                 self.stage = Stage::Over;
                 return Step::Restart;
             }
@@ -193,7 +193,7 @@ impl Proposer {
         Step::Accept
     }
 
-    /// Takes the answer of `node` to the *accept* that carried `ballot`.
+    /// Handles the reply of `node` to the *accept* that carried `ballot`.
     pub fn on_accept(&mut self, node: NodeId, ballot: Ballot, reply: AcceptReply) -> Step {
         if let AcceptReply::Decided(layout) = reply {
             return self.decided(layout);
@@ -219,7 +219,7 @@ impl Proposer {
         }
     }
 
-    /// Notes that `node` did not answer the request of this round.
+    /// Records that `node` did not answer the request of this round.
     pub fn fail(&mut self, node: NodeId) -> Step {
         if self.stage == Stage::Over {
             return Step::Wait;

@@ -1,7 +1,6 @@
-//! How many answers are enough, and when to stop asking. Pure: the calling is done elsewhere.
+//! Quorum sizes, and the tracking of replies against them. This module does no I/O.
 //!
-//! In the consistent mode `read + write > replication factor`: every read quorum meets every write
-//! quorum of the same set.
+//! In the consistent mode `read + write > replication factor`: every read quorum intersects every write quorum of the same set.
 
 use crate::id::NodeId;
 use serde::{Deserialize, Serialize};
@@ -19,7 +18,7 @@ pub enum ConsistencyMode {
     Dangerous,
 }
 
-/// Answers that make a read of one set of `replication_factor` nodes: half of them, rounded up.
+/// The read quorum of a set of `replication_factor` nodes. In consistent mode it is half of them, rounded up.
 pub fn read_quorum(mode: ConsistencyMode, replication_factor: usize) -> usize {
     match mode {
         ConsistencyMode::Consistent => replication_factor.div_ceil(2).max(1),
@@ -27,8 +26,7 @@ pub fn read_quorum(mode: ConsistencyMode, replication_factor: usize) -> usize {
     }
 }
 
-/// Answers that make a write to one set of `replication_factor` nodes: the fewest that meet every
-/// consistent read.
+/// The write quorum of a set of `replication_factor` nodes. Except in dangerous mode, it is the smallest that intersects every consistent read.
 pub fn write_quorum(mode: ConsistencyMode, replication_factor: usize) -> usize {
     match mode {
         ConsistencyMode::Consistent | ConsistencyMode::Degraded => (replication_factor + 1)
@@ -37,14 +35,14 @@ pub fn write_quorum(mode: ConsistencyMode, replication_factor: usize) -> usize {
     }
 }
 
-/// How an operation over one or several sets stands.
+/// The quorum state of an operation over one or more replica sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuorumState {
     /// Not yet decided: answers are outstanding.
     Pending,
-    /// Every set gave its quorum.
+    /// Every set has reached its quorum.
     Reached,
-    /// Some set can no longer give its quorum, unless a failed node answers after all.
+    /// Some set can no longer reach its quorum, unless a failed node answers after all.
     Impossible,
 }
 
@@ -55,16 +53,15 @@ enum Answer {
     Failed,
 }
 
-/// A set of nodes as indexes into all of them, and how many of it must answer well.
+/// A replica set, as indexes into the node list, and the number of successful replies that it needs.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Set {
     members: Vec<usize>,
     quorum: usize,
 }
 
-/// Follows the answers of the nodes of one or several sets, each of which must give its own quorum: sets
-/// of different size, as when the replication factor changes, want different numbers.
-/// A node in two sets counts in both.
+/// Tracks replies from one or more replica sets, each of which must reach its own quorum. Quorums differ if the sets differ in size, as when the
+/// replication factor changes. A node in two sets counts in both.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Tracker {
     /// All nodes, in the order first seen, with their answers.
@@ -112,13 +109,13 @@ impl Tracker {
         Self { nodes, sets: self.sets.clone() }
     }
 
-    /// Notes that `node` did what was asked. Wins over an earlier failure (a retry that worked). False
-    /// if the node is in no set: the answer does not count.
+    /// Records that `node` succeeded. This overrides an earlier failure (a retry that worked). False if the node is in no set: the answer does not
+    /// count.
     pub fn ok(&mut self, node: NodeId) -> bool {
         self.note(node, Answer::Ok)
     }
 
-    /// Notes that `node` failed; ignored if it had already done it. False if the node is in no set.
+    /// Records that `node` failed; ignored if it had already succeeded. False if the node is in no set.
     pub fn fail(&mut self, node: NodeId) -> bool {
         self.note(node, Answer::Failed)
     }
@@ -135,7 +132,6 @@ impl Tracker {
         set.members.iter().filter(|&&index| self.nodes[index].1 == answer).count()
     }
 
-    /// How things stand.
     pub fn state(&self) -> QuorumState {
         if self.sets.is_empty() {
             return QuorumState::Impossible;
@@ -176,7 +172,7 @@ impl Tracker {
         self.nodes.iter().map(|(node, _)| *node)
     }
 
-    /// The nodes that did what was asked.
+    /// The nodes that succeeded.
     pub fn done(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.nodes.iter().filter(|(_, answer)| *answer == Answer::Ok).map(|(node, _)| *node)
     }
@@ -186,7 +182,7 @@ impl Tracker {
         self.nodes.iter().filter(|(_, answer)| *answer == Answer::Failed).map(|(node, _)| *node)
     }
 
-    /// The most answers that one of the sets must give.
+    /// The largest quorum among the sets.
     pub fn wanted(&self) -> usize {
         self.sets.iter().map(|set| set.quorum).max().unwrap_or(0)
     }
@@ -243,7 +239,7 @@ mod tests {
             events in prop::collection::vec((0u8..6, any::<bool>()), 0..12),
         ) {
             let ids: Vec<Vec<NodeId>> = sets.iter().map(|s| s.iter().map(|&i| node(i)).collect()).collect();
-            // By the size of the set, as everywhere.
+            // The quorum depends on the size of the set, as it does in production.
             let mut tracker = Tracker::new(&ids, |size| quorums[size]);
             let (mut ok, mut failed) = (std::collections::BTreeSet::new(), std::collections::BTreeSet::new());
             for (who, good) in events {

@@ -1,5 +1,5 @@
-//! How one layout follows another without two operators splitting the cluster: a single-decree Paxos
-//! (Lamport, "Paxos Made Simple", 2001) per epoch, as the pure state of one storage node.
+//! Consensus on the next layout, so that concurrent changes cannot split the cluster: a single-decree Paxos (Lamport, "Paxos Made Simple", 2001) per
+//! epoch, as the pure state of one storage node.
 //!
 //! Guarantees, as long as the caller makes the register durable before it answers and never loses it:
 //! at most one layout is committed for an epoch (each epoch's acceptors follow from the one before, see
@@ -11,8 +11,7 @@ use super::error::InvalidLayout;
 use crate::codec::Format;
 use serde::{Deserialize, Serialize};
 
-/// The place of an attempt in the order of attempts. No two attempts share one: `proposer` is random per
-/// attempt.
+/// A Paxos ballot. Ballots are unique, because `proposer` is random for each attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Ballot {
     pub round: u64,
@@ -33,7 +32,7 @@ impl Ballot {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayoutRegister {
     committed: ActiveLayout,
-    /// For the epoch after the committed one: no ballot below is answered any more.
+    /// For the epoch after the committed one: lower ballots are refused.
     promised: Ballot,
     /// For the epoch after the committed one: what was accepted last.
     accepted: Option<(Ballot, ActiveLayout)>,
@@ -42,13 +41,13 @@ pub struct LayoutRegister {
 /// The answer to *prepare*.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PrepareReply {
-    /// No lower ballot will be accepted; this was accepted before. Asked twice, it is promised twice.
+    /// No lower ballot will be accepted. Carries the last accepted value, if any. A duplicate request is promised again.
     Promise { accepted: Option<(Ballot, ActiveLayout)> },
     /// A higher ballot was promised already: try again above it.
     Outbid { promised: Ballot },
-    /// The epoch is over, this one is in force.
+    /// The epoch is already decided. Carries the committed layout.
     Decided(ActiveLayout),
-    /// The node has not learned the epochs before; it knows only up to this one. Tell it and ask again.
+    /// The node knows the layouts only up to `epoch`. Send it the committed layout, then retry.
     Behind { epoch: u64 },
 }
 
@@ -60,7 +59,7 @@ pub enum AcceptReply {
     Accepted,
     /// A higher ballot was promised: try again above it.
     Outbid { promised: Ballot },
-    /// The epoch is over, this one is in force.
+    /// The epoch is already decided. Carries the committed layout.
     Decided(ActiveLayout),
     /// As for *prepare*.
     Behind { epoch: u64 },
@@ -68,7 +67,7 @@ pub enum AcceptReply {
     Invalid { why: String },
 }
 
-/// Why a committed layout that was heard of cannot be adopted.
+/// Why a committed layout from a peer cannot be adopted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LearnError {
     #[error(
@@ -143,14 +142,13 @@ impl LayoutRegister {
         AcceptReply::Accepted
     }
 
-    /// Takes in a layout that was committed, as a peer or a proposer says. True if it is new here; the
-    /// register is then to be made durable.
+    /// Adopts a layout that a peer or proposer reports as committed. Returns true if it is new, in which case the caller must persist the register.
     pub fn learn(&mut self, layout: &ActiveLayout) -> Result<bool, LearnError> {
         let ours = &self.committed;
         if layout.epoch < ours.epoch || layout == ours {
             return Ok(false);
         }
-        // Epoch 0 says only how this program was configured.
+        // Epoch 0 only reflects local configuration, and was never agreed on.
         if layout.epoch == 0 {
             return Ok(false);
         }

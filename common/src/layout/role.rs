@@ -1,16 +1,15 @@
-//! What an operator says about the cluster: the role of each storage node and the parameters of the
-//! layout. Gateways have no role.
+//! The operator's input to a layout: the role of each storage node and the parameters of the layout. Gateways have no role.
 
 use serde::{Deserialize, Serialize};
 
 /// The role of a storage node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {
-    /// The site the node stands at: nodes of one zone may fail together. Not empty.
+    /// The node's site: nodes of one zone may fail together. Not empty.
     pub zone: String,
     /// Bytes the node offers for data, above zero. For a witness, the size of its spool.
     pub capacity: u64,
-    /// Free text for people.
+    /// Free-form labels for operators.
     pub tags: Vec<String>,
     /// The node stores all rows, but blocks only until both other zones have them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -27,7 +26,7 @@ pub enum ZoneRedundancy {
     AtLeast(usize),
 }
 
-/// What holds for the whole layout.
+/// Settings that apply to the whole layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Parameters {

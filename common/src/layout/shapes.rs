@@ -22,7 +22,7 @@ const MAX_PASSES: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shape {
     Halves,
-    /// The seat that stores nothing.
+    /// Holds the seat (position in the replica set) that stores nothing.
     Pair(usize),
 }
 

@@ -24,14 +24,14 @@ pub(super) struct Problem {
     /// Different zones each partition must touch.
     pub(super) redundancy: usize,
     pub(super) zones: Vec<String>,
-    /// For each node its capacity in bytes and the number of its zone. A witness has room for every partition.
+    /// For each node its capacity in bytes and the number of its zone. A witness can hold every partition.
     pub(super) capacity: Vec<u64>,
     pub(super) zone: Vec<usize>,
     /// For each zone its nodes.
     members: Vec<Vec<usize>>,
     /// For each zone, the least partition size with which the slots of its nodes are counted.
     least_size: Vec<u64>,
-    /// What the order of preference is drawn from, for each node and zone.
+    /// The seeds of the pseudorandom preference order, for each node and zone.
     node_key: Vec<u64>,
     zone_key: Vec<u64>,
 }
@@ -72,9 +72,9 @@ impl Problem {
         }
     }
 
-    /// Makes the nodes of a zone with room to spare take partitions in proportion to their capacities, even if that moves
-    /// copies. Coded data can use that room, but only on nodes that hold partitions. Only for one copy in each zone: every zone
-    /// then still takes as many partitions as it can use, so the largest size does not change.
+    /// Makes the nodes of a zone with spare capacity take partitions in proportion to their capacities, even if that moves copies. Coded data can use
+    /// that space, but only on nodes that hold partitions. Only for one copy in each zone: every zone then still takes as many partitions as it can
+    /// use, so the largest size does not change.
     pub(super) fn fill_zones_evenly(&mut self) {
         let all = self.partitions as u64;
         let size_of = |nodes: &Vec<usize>| {
@@ -93,8 +93,8 @@ impl Problem {
         (0..self.capacity.len()).map(|node| self.slots(node, size)).collect()
     }
 
-    /// The place of `node` in an order of preference that is drawn for `partition`. It spreads the partitions of a node over
-    /// all others, so that many nodes help when it is lost; and a new node does not change the order of others.
+    /// The rank of `node` in a pseudorandom preference order for `partition`. It spreads the partitions of a node over all others, so that many nodes
+    /// help when it is lost; and a new node does not change the order of others.
     pub(super) fn node_rank(&self, node: usize, partition: usize) -> u64 {
         mix(self.node_key[node] ^ mix(partition as u64))
     }
@@ -114,7 +114,7 @@ impl Problem {
         (self.partitions * (self.copies - self.redundancy + 1)) as u64
     }
 
-    /// What stands against partitions of `size` bytes; none if an assignment exists.
+    /// Why partitions of `size` bytes do not fit; `None` if an assignment exists.
     pub(super) fn shortfall(&self, size: u64) -> Option<Shortfall> {
         let slots = self.zone_slots(size);
         let all = self.partitions as u64;

@@ -1,7 +1,7 @@
 //! Changes an operator prepares before applying them: a CRDT, so that every gateway can stage.
 //!
-//! Clearing writes "nothing" over each change that was seen, so a change staged at the same time
-//! elsewhere survives it. A stamp must lie above [`StagedChanges::floor`] to be sure to win.
+//! Clearing writes "nothing" over each change that was seen, so a change staged at the same time elsewhere survives it. A stamp must exceed
+//! [`StagedChanges::floor`] to be sure to win.
 
 use super::assignment::Layout;
 use super::partition::partition_bits_for;

@@ -10,15 +10,15 @@ use std::arch::x86_64::{
     _mm256_unpacklo_epi64, _mm256_xor_si256 as xor,
 };
 
-/// Those that this processor has.
+/// The implementations that this CPU supports.
 pub(super) fn ways() -> Vec<Compress> {
     let mut ways: Vec<Compress> = Vec::new();
     if has!("avx2") {
-        // SAFETY: the processor has what the function needs.
+        // SAFETY: the CPU supports the function's target features.
         ways.push(|states, blocks| unsafe { with_avx2(states, blocks) });
     }
     if has!("avx512f") && has!("avx512vl") {
-        // SAFETY: the same.
+        // SAFETY: the CPU supports the function's target features.
         ways.push(|states, blocks| unsafe { with_avx512(states, blocks) });
     }
     ways
@@ -39,7 +39,7 @@ fn with_avx512(states: &mut States, blocks: &Blocks<'_>) {
 #[inline]
 #[target_feature(enable = "avx2")]
 fn load(words: &[u32; LANES]) -> Register {
-    // SAFETY: a register holds just as much, and needs no alignment.
+    // SAFETY: `words` is exactly the size of a register, and the load needs no alignment.
     unsafe { _mm256_loadu_si256(words.as_ptr().cast()) }
 }
 

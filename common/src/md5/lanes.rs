@@ -16,8 +16,8 @@ fn ways() -> Vec<Compress> {
     Vec::new()
 }
 
-/// The quickest way, if any is quicker than one stream after the other. Measured once: a build that is hardly optimised calls functions
-/// where the instructions should stand, and is slower with them than without.
+/// The fastest implementation, if any beats hashing the streams sequentially. It is benchmarked once, because a barely optimised build does not
+/// inline the intrinsics, which makes SIMD slower than scalar code.
 static QUICKEST: LazyLock<Option<Compress>> = LazyLock::new(|| {
     let (plain, expected) = trial(one_by_one);
     let timed = ways().into_iter().filter_map(|way| {
@@ -32,12 +32,12 @@ static QUICKEST: LazyLock<Option<Compress>> = LazyLock::new(|| {
     timed.min_by_key(|(took, _)| *took).map(|(_, way)| way)
 });
 
-/// Streams that it pays to hash together.
+/// The number of streams worth hashing in one batch.
 pub(super) fn count() -> usize {
     if QUICKEST.is_some() { LANES } else { 1 }
 }
 
-/// Takes blocks into the states.
+/// Runs the MD5 compression function on each lane's blocks.
 pub(super) fn compress(states: &mut States, blocks: &Blocks<'_>) {
     QUICKEST.unwrap_or(one_by_one)(states, blocks);
 }
@@ -52,7 +52,7 @@ fn one_by_one(states: &mut States, blocks: &Blocks<'_>) {
     }
 }
 
-/// How long a way takes at best for streams that all differ, and what it makes of them.
+/// Benchmarks an implementation on distinct streams. Returns its best time and the resulting states.
 #[expect(clippy::disallowed_methods, reason = "how quick a processor is, only the real clock tells")]
 fn trial(way: Compress) -> (Duration, States) {
     let data: [[u8; 64]; 64 + LANES] = from_fn(|block| from_fn(|byte| ((block * 64 + byte) % 251) as u8));

@@ -1,4 +1,4 @@
-//! MD5 of eight streams in pairs of NEON's registers: while one waits for a result, the other goes on.
+//! MD5 of eight streams in pairs of NEON registers, interleaved to hide instruction latency.
 #![expect(unsafe_code, reason = "instructions that not every processor has, and loads by pointer")]
 
 use super::steps::{Blocks, Compress, LANES, ROUNDS, SINES, States, compress};
@@ -9,12 +9,12 @@ use std::arch::aarch64::{
 
 type Register = [uint32x4_t; 2];
 
-/// Those that this processor has.
+/// The implementations that this CPU supports.
 pub(super) fn ways() -> Vec<Compress> {
     if !std::arch::is_aarch64_feature_detected!("neon") {
         return Vec::new();
     }
-    // SAFETY: the processor has what the function needs.
+    // SAFETY: the CPU supports the function's target features.
     vec![|states, blocks| unsafe { with_neon(states, blocks) }]
 }
 
@@ -37,7 +37,7 @@ for_both!(add: vaddq_u32, and: vandq_u32, or: vorrq_u32, xor: veorq_u32);
 #[inline]
 #[target_feature(enable = "neon")]
 fn load(words: &[u32; LANES]) -> Register {
-    // SAFETY: each register holds half of them.
+    // SAFETY: each register holds half of `words`.
     unsafe { [vld1q_u32(words.as_ptr()), vld1q_u32(words[4..].as_ptr())] }
 }
 

@@ -5,9 +5,9 @@ pub(super) const LANES: usize = 8;
 
 /// The four words of each stream's state: the same word of all streams side by side.
 pub(super) type States = [[u32; LANES]; 4];
-/// What comes next in each stream, of each equally much.
+/// The next blocks of each stream. All slices have the same length.
 pub(super) type Blocks<'a> = [&'a [[u8; 64]]; LANES];
-/// Takes blocks into the states.
+/// An implementation of the MD5 compression function for all lanes.
 pub(super) type Compress = fn(&mut States, &Blocks<'_>);
 
 /// For each round: the first word, the distance to the next, and the rotations.
@@ -27,8 +27,8 @@ pub(super) const SINES: [u32; 64] = [
     0x6fa8_7e4f, 0xfe2c_e6e0, 0xa301_4314, 0x4e08_11a1, 0xf753_7e82, 0xbd3a_f235, 0x2ad7_d2bb, 0xeb86_d391,
 ];
 
-/// The body of a [`Compress`], made of the functions `load`, `store`, `splat`, `words`, `add`, `and`, `or`, `xor` and `rotate` of the
-/// module in which it stands. A macro, since distances of rotations must be constants, and instructions are allowed function by function.
+/// The body of a [`Compress`], made of the functions `load`, `store`, `splat`, `words`, `add`, `and`, `or`, `xor` and `rotate` of the calling module.
+/// A macro, since rotation counts must be constants, and target features are enabled per function.
 macro_rules! compress {
     ($states:ident, $blocks:ident) => {
         let mut state = [load(&$states[0]), load(&$states[1]), load(&$states[2]), load(&$states[3])];
@@ -54,7 +54,7 @@ macro_rules! compress {
         const WORD: usize = (ROUND.0 + ROUND.1 * $step) % 16;
         const LEFT: i32 = ROUND.2[$step % 4];
         let [a, b, c, d] = $state;
-        // Hidden from the compiler, which would add the constant last, when the next step is waiting.
+        // Without `black_box` the compiler would add the constant last, on the critical path to the next step.
         let ahead = std::hint::black_box(add($words[WORD], splat(SINES[16 * $round + $step])));
         let sum = add(add(a, ahead), $mix(b, c, d));
         $state = [d, add(rotate::<LEFT, { 32 - LEFT }>(sum), b), b, c];

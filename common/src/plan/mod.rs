@@ -99,7 +99,7 @@ const CAVEATS: [&str; 2] = [
     "Operator mistakes, bugs and attacks are not counted. Keep a backup.",
 ];
 
-/// Says which gateways and bridges the figures count.
+/// Says which gateways and bridges the estimates include.
 fn network_caveat(PlanRequest { sites, off_site, .. }: &PlanRequest) -> String {
     let (gateways, open) = (
         sites.iter().filter(|site| !site.no_gateway).count(),

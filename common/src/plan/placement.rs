@@ -34,7 +34,7 @@ pub(super) struct Providers {
 
 pub(super) struct Node {
     pub site: usize,
-    /// The part of the node's blocks on each disk. Blocks are spread over disks regardless of their partition.
+    /// The fraction of the node's blocks on each disk. Blocks are spread over disks regardless of their partition.
     pub disks: Vec<f64>,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Member {
 /// The partitions that have the same nodes and shares.
 pub(super) struct Group {
     pub members: Vec<Member>,
-    /// Their part of all data.
+    /// Their fraction of all data.
     pub fraction: f64,
     /// For each set of members, whether blocks are lost without it.
     fatal: Vec<bool>,
@@ -123,7 +123,7 @@ impl Placement {
         })
     }
 
-    /// The part of the data that is stored as two whole copies on three nodes.
+    /// The fraction of the data that is stored as two whole copies on three nodes.
     pub(super) fn paired_fraction(&self) -> f64 {
         let is_pair = |group: &&Group| group.members.iter().any(|member| member.share == Share::Nothing);
         self.groups.iter().filter(is_pair).map(|group| group.fraction).sum()

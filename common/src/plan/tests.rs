@@ -1,4 +1,4 @@
-//! The closed form against figures worked out by hand, and against the Monte Carlo run.
+//! Compares the closed form with worked examples, and with the Monte Carlo run.
 
 use super::year::DAY_SECS;
 use super::*;

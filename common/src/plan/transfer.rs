@@ -130,7 +130,7 @@ pub(super) fn download_rate(placement: &Placement) -> Option<f64> {
         let mut members = placement.groups.iter().flat_map(|group| &group.members);
         members.any(|member| member.site == *site && member.share != Share::Nothing)
     };
-    // Downloads start at a gateway. If none is beside data, the figure is for one that would be.
+    // Downloads start at a gateway. If no site with data has one, the estimate assumes that it does.
     let gateways = &placement.gateways.sites;
     let has_local_gateway = gateways.iter().any(stores);
     let sites = (0..placement.uplinks.len())

@@ -1,8 +1,8 @@
-//! The actions that policies may name, and what each concerns.
+//! The actions that policies may name, and the resource type of each.
 
 use super::pattern::Pattern;
 
-/// What an action, or a resource, concerns.
+/// The type of resource that an action applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
     Bucket,
@@ -116,7 +116,7 @@ const OF_K2V: &[(&str, &str)] = &[
     ("k2v:ReadIndex", "s3:ListBucket"),
     ("k2v:ReadItem", "s3:GetObject"),
 ];
-/// What K2V's actions begin with.
+/// The prefix of K2V actions.
 pub(super) const K2V: &str = "k2v:";
 
 /// The S3 action that is nearest to an action of K2V. `None` for any other action.
@@ -124,7 +124,7 @@ pub(super) fn nearest_in_s3(action: &str) -> Option<&'static str> {
     OF_K2V.iter().find(|(name, _)| *name == action).map(|(_, nearest)| *nearest)
 }
 
-/// What the actions that a pattern names concern: nothing if it names none.
+/// The levels of the actions that a pattern matches. Empty if it matches none.
 pub(super) fn levels(pattern: &Pattern) -> Vec<Level> {
     if pattern.starts_with(K2V) {
         let is_known = OF_K2V.iter().any(|(action, _)| is_named(pattern, action));
@@ -133,7 +133,7 @@ pub(super) fn levels(pattern: &Pattern) -> Vec<Level> {
     s3_levels(pattern, &[])
 }
 
-/// The same for S3's actions alone, but for those in `except`.
+/// Like `levels`, but only for S3 actions that are not in `except`.
 pub(super) fn s3_levels(pattern: &Pattern, except: &[&str]) -> Vec<Level> {
     let is_match = |action: &&str| !except.contains(action) && is_named(pattern, &["s3:", action].concat());
     let names = |actions: &[&str]| actions.iter().any(is_match);
@@ -141,7 +141,7 @@ pub(super) fn s3_levels(pattern: &Pattern, except: &[&str]) -> Vec<Level> {
     tables.into_iter().filter(|(_, actions)| names(actions)).map(|(level, _)| level).collect()
 }
 
-/// Actions are the same in any case.
+/// Action names are case-insensitive.
 pub(super) fn is_named(pattern: &Pattern, action: &str) -> bool {
     pattern.matches_any_case(action)
 }

@@ -54,12 +54,12 @@ enum Test {
     Missing(bool),
 }
 
-/// One line of a `Condition`.
+/// One operator and key of a `Condition` element, with its values.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Condition {
     fact: Fact,
     test: Test,
-    /// `Not…`: none of the values may be met.
+    /// `Not…`: none of the values may match.
     negated: bool,
     /// `ForAnyValue:` and `ForAllValues:`.
     of: Option<Of>,
@@ -107,7 +107,7 @@ impl Condition {
             return self.if_exists || self.of == Some(Of::All) || (self.negated && self.of.is_none());
         }
         let mut found = found.iter().map(|value| self.test.is_met(value, facts) != self.negated);
-        // Without a word on it, "not" means: not one of them.
+        // Without a set operator, a negated condition requires that no value matches.
         let of = self.of.unwrap_or(if self.negated { Of::All } else { Of::Any });
         match of {
             Of::Any => found.any(|met| met),
@@ -133,12 +133,12 @@ impl Condition {
         (self.fact == Fact::Prefix).then(|| (self.patterns(), self.negated))
     }
 
-    /// Whether it concerns the tags that an object has.
+    /// Whether the condition tests an existing object's tags.
     pub(super) fn asks_for_tags(&self) -> bool {
         matches!(self.fact, Fact::ExistingObjectTag(_))
     }
 
-    /// Whether it lets through only callers that somebody chose, as S3 judges it.
+    /// Whether the condition restricts access to specific callers, so that S3 would not consider the statement public.
     pub(super) fn is_narrow(&self) -> bool {
         if self.negated || self.if_exists || self.of == Some(Of::All) {
             return false;
@@ -157,7 +157,8 @@ impl Condition {
     }
 }
 
-/// What an operator asks, and whether it denies it; or the value that it can't take, and what it takes. `None`: there is no such operator.
+/// Parses an operator into its test and whether it is negated. The error holds the invalid value and what was expected. Returns `None` for an unknown
+/// operator.
 fn test(name: &str, values: &[String]) -> Option<Result<(Test, bool), (String, String)>> {
     fn all<T>(
         values: &[String],
@@ -205,7 +206,7 @@ fn test(name: &str, values: &[String]) -> Option<Result<(Test, bool), (String, S
     Some(test.map(|test| (test, name.contains("Not"))))
 }
 
-/// A moment in milliseconds since the epoch, from a date, a date with a time, or seconds.
+/// Parses a date, a date and time, or epoch seconds into milliseconds since the epoch.
 fn moment(text: &str) -> Option<i64> {
     if let Ok(seconds) = text.parse::<i64>() {
         return seconds.checked_mul(1000);

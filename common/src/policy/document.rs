@@ -10,10 +10,10 @@ use super::{ACCOUNT, Facts, PolicyError, PolicyQuery, Verdict};
 const VERSION: &str = "2012-10-17";
 const ARN: &str = "arn:aws:s3:::";
 
-/// A policy that was understood whole.
+/// A fully parsed and validated policy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
-    /// The name by which the bucket was called when the policy was put: its resources say it.
+    /// The bucket's name when the policy was set, which its resources refer to.
     bucket: String,
     pub statements: Vec<Statement>,
 }
@@ -34,7 +34,7 @@ pub enum Principals {
     NotKeys(Vec<String>),
 }
 
-/// What is listed, or all but that.
+/// A list of patterns, or its negation (`NotAction`, `NotResource`).
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Listed {
     pub(super) patterns: Vec<Pattern>,
@@ -54,7 +54,7 @@ pub struct Statement {
 }
 
 impl Policy {
-    /// Reads a policy that is put on the bucket of this name.
+    /// Parses a bucket policy for the bucket with this name.
     pub fn parse(text: &[u8], bucket: &str) -> Result<Self, PolicyError> {
         Self::read(text, Some(bucket))
     }
@@ -79,7 +79,7 @@ impl Policy {
         }
         match fields.take("Version").map(|version| one_text(version, "Version")).transpose()? {
             Some(version) if version == VERSION => {}
-            // Texts of the older one with `${` mean something else.
+            // The older version has no variables, so `${` would have a different meaning in it.
             Some(version) if version == "2008-10-17" && !contains(text, b"${") => {}
             Some(version) => {
                 return Err(PolicyError::new(
@@ -104,12 +104,12 @@ impl Policy {
         Ok(Self { bucket: bucket.unwrap_or_default().to_owned(), statements })
     }
 
-    /// What it says to a wish. A denial counts more than any permission.
+    /// Evaluates a request against the policy. An explicit deny overrides any allow.
     pub fn judge(&self, query: &PolicyQuery<'_>, facts: &dyn Facts) -> Verdict {
         self.judge_in(&self.bucket, query, facts)
     }
 
-    /// The same for a session policy, whose caller uses this name for the bucket.
+    /// Evaluates a request against a session policy. `bucket` is the name that the caller used.
     pub fn judge_in(&self, bucket: &str, query: &PolicyQuery<'_>, facts: &dyn Facts) -> Verdict {
         self.evaluate(bucket, query, &Evaluation::new(facts, MAX_STEPS))
     }
@@ -186,7 +186,7 @@ impl Policy {
         }
     }
 
-    /// Whether it opens the bucket to people that nobody chose, by S3's rule.
+    /// Whether the policy is public by S3's definition.
     pub fn is_public(&self) -> bool {
         self.statements.iter().any(|statement| {
             statement.effect == Effect::Allow
@@ -195,7 +195,7 @@ impl Policy {
         })
     }
 
-    /// Whether what it says depends on the tags that an object has.
+    /// Whether the result depends on an existing object's tags.
     pub fn asks_for_tags(&self) -> bool {
         self.statements.iter().flat_map(|statement| &statement.conditions).any(Condition::asks_for_tags)
     }
@@ -377,7 +377,7 @@ impl Statement {
         self.actions.but || self.resources.but || self.resources.patterns.iter().any(is_of_level)
     }
 
-    /// Refuses actions that none of the resources can be meant by: `s3:GetObject` on a bucket without `/*` does nothing.
+    /// Rejects actions that apply to none of the resources: `s3:GetObject` on a bucket without `/*` does nothing.
     fn check_levels(&self, at: &str, bucket: &str) -> Result<(), PolicyError> {
         for action in &self.actions.patterns {
             if !actions::levels(action).into_iter().any(|level| self.accepts_level(level, bucket)) {
@@ -396,7 +396,7 @@ fn resource(text: &str, at: &str, bucket: Option<&str>) -> Result<Pattern, Polic
         return Ok(Pattern::plain(text));
     }
     let Some(bucket) = bucket else {
-        // Of another service, it is the name of nothing here.
+        // An ARN of another service matches nothing here.
         return Pattern::parse(text.strip_prefix(ARN).unwrap_or(text), true).map_err(wrong);
     };
     let Some(name) = text.strip_prefix(ARN) else {
@@ -429,7 +429,7 @@ fn map(json: Json, at: &str) -> Result<Vec<(String, Json)>, PolicyError> {
     }
 }
 
-/// One text or a list of them.
+/// Parses a string or a list of strings.
 fn texts(json: Json, at: &str) -> Result<Vec<String>, PolicyError> {
     match json {
         Json::List(list) => list.into_iter().map(|json| one_text(json, at)).collect(),
@@ -444,7 +444,7 @@ fn one_text(json: Json, at: &str) -> Result<String, PolicyError> {
     }
 }
 
-/// The fields of an object, taken one by one.
+/// The fields of a JSON object, which are removed as they are parsed.
 struct Fields {
     at: String,
     left: Vec<(String, Json)>,
@@ -460,7 +460,7 @@ impl Fields {
         Some(self.left.swap_remove(at).1)
     }
 
-    /// Refuses what is left over.
+    /// Fails if any unparsed field remains.
     fn is_all(&self) -> Result<(), PolicyError> {
         match self.left.first() {
             None => Ok(()),

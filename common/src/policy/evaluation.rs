@@ -23,7 +23,7 @@ pub struct Evaluation<'a> {
 /// How conditions on unknown values turn out for the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Assumption {
-    /// Those of permissions hold, those of denials don't.
+    /// Conditions hold in `Allow` statements and fail in `Deny` statements.
     BestCase,
     /// The reverse.
     WorstCase,

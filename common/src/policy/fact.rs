@@ -4,7 +4,7 @@ use std::fmt;
 
 macro_rules! facts {
     ($($(#[$about:meta])* $variant:ident $name:literal,)*) => {
-        /// What a condition asks of a request.
+        /// A condition key.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Fact {
             $($(#[$about])* $variant,)*
@@ -28,7 +28,7 @@ facts! {
     Referer "aws:Referer",
     UserAgent "aws:UserAgent",
     CurrentTime "aws:CurrentTime",
-    /// The same in seconds.
+    /// The current time in seconds since the epoch.
     EpochTime "aws:EpochTime",
     /// The access key's name.
     Username "aws:username",
@@ -45,7 +45,7 @@ facts! {
     /// `REST-HEADER`, `REST-QUERY-STRING` or `POST`.
     AuthType "s3:authType",
     SignatureVersion "s3:signatureversion",
-    /// Milliseconds since a link was signed.
+    /// Milliseconds since a presigned URL was signed.
     SignatureAge "s3:signatureAge",
     Prefix "s3:prefix",
     Delimiter "s3:delimiter",
@@ -60,7 +60,7 @@ facts! {
     LockLegalHold "s3:object-lock-legal-hold",
 }
 
-/// Headers that have a condition's key, `s3:` and their name.
+/// Headers that have a condition key, which is `s3:` followed by the header name.
 const HEADERS: &[&str] = &[
     "if-match",
     "if-none-match",
@@ -82,7 +82,7 @@ const HEADERS: &[&str] = &[
 ];
 
 impl Fact {
-    /// Finds a key by its name, in any case. (A tag's own key keeps its case.)
+    /// Looks up a condition key by name, ignoring case. A tag key within the name stays case-sensitive.
     pub(super) fn find(name: &str) -> Option<Self> {
         if let Some((family, tag)) = name.split_once('/') {
             return match family.to_ascii_lowercase().as_str() {

@@ -27,7 +27,7 @@ pub const MAX_POLICY: usize = 20 << 10;
 /// The account that all access keys and buckets belong to.
 pub const ACCOUNT: &str = "000000000000";
 
-/// Why a document is no policy.
+/// Why a policy document is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{at}: {what}")]
 pub struct PolicyError {
@@ -42,12 +42,12 @@ impl PolicyError {
     }
 }
 
-/// What is known of a request.
+/// The request context, which supplies the values of condition keys.
 pub trait Facts {
-    /// The values that the request has for a condition's key; none: it has no such thing.
+    /// The request's values for a condition key. Empty if the key is absent.
     fn values(&self, fact: &Fact) -> Vec<String>;
 
-    /// Whether the values of a key are open, in a request that is only imagined. Asked by [`Evaluation::assuming`].
+    /// Whether the values of a key are unknown in a hypothetical request. Used by [`Evaluation::assuming`].
     fn is_unknown(&self, _: &Fact) -> bool {
         false
     }
@@ -66,7 +66,7 @@ pub struct PolicyQuery<'a> {
     pub key: Option<&'a str>,
     /// Such as `s3:GetObject`.
     pub action: &'a str,
-    /// `None` for what concerns the bucket.
+    /// `None` for bucket-level actions.
     pub object: Option<&'a str>,
 }
 
@@ -74,9 +74,9 @@ pub struct PolicyQuery<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Allowed,
-    /// Whatever else allows it.
+    /// An explicit deny, which overrides every allow.
     Denied,
-    /// The policy does not speak of it.
+    /// No statement applies.
     Silent,
 }
 

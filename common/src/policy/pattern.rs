@@ -1,4 +1,4 @@
-//! Texts of a policy with wildcards and variables: `home/${aws:username}/*`.
+//! Policy patterns with wildcards and variables: `home/${aws:username}/*`.
 
 use super::evaluation::Evaluation;
 use super::fact::Fact;
@@ -9,7 +9,6 @@ const MAX_RESOLVED: usize = super::MAX_POLICY;
 /// Replaces wildcards in sample keys. It is a noncharacter, so no sensible policy spells it out.
 pub(super) const WILDCARD_SAMPLE: char = '\u{fdd0}';
 
-/// A text to compare with.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Pattern(Vec<Piece>);
 
@@ -20,12 +19,12 @@ enum Piece {
     One,
     /// `*`
     Any,
-    /// `${…}`, and what stands for it in requests that lack it.
+    /// `${…}`, with the default value for requests that lack the key.
     Variable(Fact, Option<String>),
 }
 
 impl Pattern {
-    /// A text with wildcards and without variables.
+    /// A pattern with wildcards and without variables.
     pub(super) fn plain(text: &str) -> Self {
         let piece = |c| match c {
             '?' => Piece::One,
@@ -35,12 +34,12 @@ impl Pattern {
         Self(text.chars().map(piece).collect())
     }
 
-    /// A text without either.
+    /// A literal pattern, without wildcards or variables.
     pub(super) fn exact(text: &str) -> Self {
         Self(text.chars().map(Piece::Char).collect())
     }
 
-    /// A text with variables, and with wildcards if `wildcards`. The error says what is wrong.
+    /// Parses a pattern with variables, and with wildcards if `wildcards`. The error says what is wrong.
     pub(super) fn parse(text: &str, wildcards: bool) -> Result<Self, String> {
         let of = |text| if wildcards { Self::plain(text) } else { Self::exact(text) };
         let (mut pieces, mut rest) = (Vec::new(), text);
@@ -55,13 +54,13 @@ impl Pattern {
         Ok(Self(pieces))
     }
 
-    /// Whether `text` is as the pattern says, for this request.
+    /// Whether `text` matches, with variables resolved from the request.
     pub(super) fn matches(&self, text: &str, request: &Evaluation<'_>) -> bool {
         self.resolved(request)
             .is_some_and(|pieces| matches(&pieces, text, |a, b| a == b, || request.spend(1)))
     }
 
-    /// The same with `A` and `a` alike.
+    /// Like `matches`, but case-insensitive.
     pub(super) fn matches_in_any_case(&self, text: &str, request: &Evaluation<'_>) -> bool {
         let same = |a: char, b: char| a == b || a.to_lowercase().eq(b.to_lowercase());
         self.resolved(request).is_some_and(|pieces| matches(&pieces, text, same, || request.spend(1)))
@@ -72,7 +71,7 @@ impl Pattern {
         matches(&self.0, text, |a, b| a.eq_ignore_ascii_case(&b), || true)
     }
 
-    /// Whether it begins with `start` literally, in any case.
+    /// Whether it begins with `start` literally, ignoring case.
     pub(super) fn starts_with(&self, start: &str) -> bool {
         let mut pieces = self.0.iter();
         start.chars().all(|c| matches!(pieces.next(), Some(Piece::Char(own)) if own.eq_ignore_ascii_case(&c)))
@@ -85,7 +84,7 @@ impl Pattern {
         for piece in &self.0 {
             match piece {
                 _ if seen == folder.len() => return true,
-                // What they stand for may hold all that is left.
+                // A wildcard or variable could match the entire remainder.
                 Piece::Any | Piece::Variable(..) => return true,
                 Piece::One => seen += 1,
                 Piece::Char(c) if *c == folder[seen] => seen += 1,
@@ -95,7 +94,7 @@ impl Pattern {
         false
     }
 
-    /// Whether it is fulfilled by anything at all.
+    /// Whether the pattern matches every string.
     pub(super) fn is_everything(&self) -> bool {
         self.0.iter().all(|piece| *piece == Piece::Any)
     }
@@ -138,7 +137,7 @@ impl Pattern {
         self.0.iter().map(both).unzip()
     }
 
-    /// With the request's own texts in place of the variables. `None` if it lacks one: then nothing matches.
+    /// Substitutes the request's values for the variables. Returns `None` if one is missing, in which case nothing matches.
     fn resolved(&self, request: &Evaluation<'_>) -> Option<std::borrow::Cow<'_, [Piece]>> {
         if !self.0.iter().any(|piece| matches!(piece, Piece::Variable(..))) {
             return Some((&self.0[..]).into());
@@ -152,7 +151,7 @@ impl Pattern {
                         request.spend(usize::MAX);
                         return None;
                     }
-                    // A `*` in a name is just that.
+                    // A `*` in a substituted value is literal.
                     pieces.extend(value.chars().map(Piece::Char));
                 }
                 other => pieces.push(other.clone()),
@@ -179,8 +178,7 @@ fn variable(inside: &str) -> Result<Piece, String> {
     Ok(Piece::Variable(fact, instead))
 }
 
-/// The last `*` is tried at ever later places; going back to earlier ones could not help. `step` ends the search when it
-/// returns `false`.
+/// Backtracks only to the last `*`, because retrying earlier ones cannot help. `step` ends the search when it returns `false`.
 fn matches(
     pattern: &[Piece],
     text: &str,

@@ -3,15 +3,15 @@
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// Marks the statements of `hayloft bucket publish`.
+/// The `Sid` of the statements of `hayloft bucket publish`.
 pub const PUBLISHED: &str = "HayloftPublish";
-/// Marks those of a website that was switched on in the admin interface.
+/// The `Sid` of the statements for a website that was enabled through the admin API.
 pub const WEBSITE: &str = "HayloftWebsite";
-/// Marks those of `hayloft bucket allow --create`, before the key's id.
+/// The `Sid` prefix for `hayloft bucket allow --create`. The key's ID follows it.
 const CREATE: &str = "HayloftCreate";
 
-/// A bucket's policy setting in which everybody may read what lies below `prefix`, and list it. `old`: the one it has; what others
-/// put there stays. `sid`: marks the statements of this kind. `None`: nothing is published any more, and there is no other statement.
+/// Updates the policy setting `old` to allow public reads under a prefix, and optionally listing. If `publish` is `None`, it revokes that access.
+/// Only the statements with this `sid` are replaced. Returns `None` if no statement remains.
 pub fn publish(
     sid: &str,
     old: Option<&Value>,
@@ -35,7 +35,7 @@ pub fn publish(
     })
 }
 
-/// A bucket's policy setting in which this key may write objects, but none over another; or in which it no longer may.
+/// Updates a policy setting to grant or revoke a key's permission to create objects without overwriting existing ones.
 pub fn let_create(
     key: &str,
     old: Option<&Value>,
@@ -65,7 +65,7 @@ pub fn let_create(
     })
 }
 
-/// The keys that may write new names, by [`let_create`].
+/// The keys that have create-only access through [`let_create`].
 pub fn creators(policy: &Value) -> BTreeSet<String> {
     let document: Value =
         policy["Policy"].as_str().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
@@ -73,14 +73,14 @@ pub fn creators(policy: &Value) -> BTreeSet<String> {
     sids.filter_map(|sid| sid.strip_prefix(CREATE)).map(str::to_owned).collect()
 }
 
-/// A policy setting with other statements that are marked by `sid`. They are made for the bucket's ARN.
+/// Replaces the statements marked by `sid` in a policy setting. The new ones are built from the bucket's ARN.
 fn with_statements(
     sid: &str,
     old: Option<&Value>,
     name: &str,
     make: impl FnOnce(&str) -> Vec<Value>,
 ) -> Result<Option<Value>, serde_json::Error> {
-    // The resources of a policy say the name by which the bucket was called when it was put.
+    // A policy's resources use the name that the bucket had when the policy was set.
     let name = old.and_then(|old| old["Bucket"].as_str()).unwrap_or(name);
     let mut document = match old.and_then(|old| old["Policy"].as_str()) {
         Some(text) => serde_json::from_str(text)?,
@@ -99,7 +99,7 @@ fn with_statements(
     Ok(Some(json!({"Bucket": name, "Policy": serde_json::to_string_pretty(&document)?})))
 }
 
-/// A text in which nothing is a wildcard.
+/// Escapes `text` so that it matches literally.
 fn escaped(text: &str) -> String {
     text.replace('$', "${$}").replace('*', "${*}").replace('?', "${?}")
 }
@@ -110,7 +110,7 @@ mod tests {
     use crate::policy::{Fact, Facts, PolicyQuery, Verdict};
     use crate::schema::setting::{BucketPolicy, Setting as _};
 
-    /// A request of which this is known.
+    /// A request with these condition values.
     struct Told(&'static [(Fact, &'static str)]);
 
     impl Facts for Told {

@@ -1,4 +1,4 @@
-//! Policies as people write them, and what becomes of requests.
+//! Tests of parsing and evaluating realistic policies.
 
 use super::*;
 
@@ -167,7 +167,7 @@ fn files_as_people_save_them() {
     assert!(Policy::parse(text.as_bytes(), "photos").unwrap().is_public());
 }
 
-/// What a catalogue of tables hands out with the keys for one of them.
+/// The session policy that a table catalog issues with the credentials for one table.
 #[test]
 fn a_policy_of_a_caller_narrows_what_he_may() {
     let text = br#"{"Version": "2012-10-17", "Statement": [

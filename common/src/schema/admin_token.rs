@@ -8,7 +8,7 @@ use crate::hash::Hash;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// Most endpoints that a token names, and longest name.
+/// The maximum number of endpoints in a token's scope, and the maximum length of a name.
 const MAX_SCOPE: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
     use crate::codec;
 
-    /// As encoded before `monotonic_reads` was there, before `quotas` were, and since.
+    /// The encodings from before `monotonic_reads` was added, from before `quotas` was added, and the current one.
     const OLDEST: &str =
         "01 95 c4 10 01 01 01 01 01 01 01 01 01 01 01 01 01 01 01 01 07 04 c2 81 a1 6e 92 92 05 06 c3";
     const OLD: &str = "01 96 c4 10 01 01 01 01 01 01 01 01 01 01 01 01 01 01 01 01 07 04 c2 81 a1 6e 92 92 05 06 c3 92 92 08 09 c3";

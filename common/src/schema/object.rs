@@ -58,7 +58,7 @@ pub struct ObjectVersion {
     pub modified_ms: u64,
     /// Bytes of the whole object.
     pub size: u64,
-    /// Without quotes: 32 hex digits, with `-N` behind for N parts.
+    /// Without quotes: 32 hex digits, followed by `-N` for N parts.
     pub etag: String,
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
     /// `None` in rows read without it.
@@ -163,7 +163,7 @@ pub struct BlockEntry {
     pub hash: Hash,
     /// Plain bytes in the block.
     pub len: u32,
-    /// Set if the block is encrypted. Sealed rows keep it out of the nodes' sight.
+    /// Set if the block is encrypted. Sealed rows hide it from storage nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<BlockKey>,
 }

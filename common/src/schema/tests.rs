@@ -1,4 +1,4 @@
-//! The laws of merging for every row kind, and that stored forms read back.
+//! Tests of the merge laws and of encoding round trips, for every row type.
 
 use super::*;
 use crate::codec;
@@ -28,7 +28,7 @@ fn law<R: Row + std::fmt::Debug>(a: &R, b: &R, c: &R) {
 }
 
 fn stamp() -> impl Strategy<Value = Stamp> {
-    // Few values, so that equal stamps with different contents are met too.
+    // Few values, so that equal stamps with different contents occur too.
     (0u64..4, 0u64..3).prop_map(|(micros, writer)| Stamp { micros, writer })
 }
 
@@ -66,7 +66,7 @@ fn object() -> impl Strategy<Value = ObjectRow> {
 }
 
 fn manifest() -> impl Strategy<Value = ManifestRow> {
-    // One honest content per row: what differs is how much of it arrived, and deletion.
+    // A row has only one valid content. Replicas differ in how much of it has arrived, and in whether it is deleted.
     (0usize..4, any::<bool>()).prop_map(|(n, deleted)| ManifestRow {
         version: VersionId([1; 16]),
         chunk: 0,

@@ -6,8 +6,8 @@ use tracing_log::{AsLog as _, LogTracer, log};
 
 static LISTENER: OnceLock<fn(&str)> = OnceLock::new();
 
-/// Has `listener` called with the module of whatever a library says at the level `trace`, on the thread that says it, whether it is
-/// logged or not. A process has one listener: the first.
+/// Calls `listener` with the module of every `trace` record from a library, on the emitting thread, even if the record is filtered out. Only the
+/// first listener of a process is installed.
 pub fn listen(listener: fn(&str)) {
     LISTENER.get_or_init(|| listener);
     connect();
@@ -15,7 +15,7 @@ pub fn listen(listener: fn(&str)) {
 
 /// To be called whenever the log level has changed.
 pub(super) fn connect() {
-    // Refused from the second time on.
+    // Fails harmlessly after the first call.
     let _ = log::set_boxed_logger(Box::new(Bridge(LogTracer::new())));
     let level = if LISTENER.get().is_some() { LevelFilter::TRACE } else { LevelFilter::current() };
     log::set_max_level(level.as_log());

@@ -1,8 +1,8 @@
-//! The metrics of a node, in Prometheus' text form: every name and label stands in this file, `bandwidth.rs`, `feed.rs` or `shares.rs`.
+//! The metrics of a node, in Prometheus' text format: every name and label is defined in this file, `bandwidth.rs`, `feed.rs` or `shares.rs`.
 //!
-//! Names and labels are those that dashboards of this field already read (`api_s3_…`, `block_…`, `rpc_…`,
-//! `table_…`, `cluster_…`). Where those carry the prefix `garage_`, ours is `hayloft_` and the same series is
-//! given under the old name too. A registry belongs to one node. Recording never fails and never blocks.
+//! Names and labels are those that Garage dashboards already read (`api_s3_…`, `block_…`, `rpc_…`, `table_…`, `cluster_…`). Where those carry the
+//! prefix `garage_`, ours is `hayloft_` and the same series is exported under the old name too. A registry belongs to one node. Recording never fails
+//! and never blocks.
 
 use super::feed::FeedMetrics;
 use super::process;
@@ -61,7 +61,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// An empty registry that tells only the version of this build.
+    /// A new registry with only the build version and the process metrics.
     pub fn new(version: &str) -> Result<Self, MetricError> {
         let metrics = Self {
             registry: Registry::new(),
@@ -77,7 +77,7 @@ impl Metrics {
         Ok(metrics)
     }
 
-    /// What this process needs, under the names that all programs use.
+    /// Exports this process's resource usage under the standard Prometheus names.
     fn sample_process(&self) -> Result<(), MetricError> {
         let memory = self.int_gauge("process_resident_memory_bytes", "Resident memory in bytes")?;
         let files = self.int_gauge("process_open_fds", "Open file descriptors, including connections")?;
@@ -155,9 +155,9 @@ impl Metrics {
 pub struct ApiMetrics {
     /// Requests, by `api_endpoint`.
     pub requests: IntCounterVec,
-    /// Those answered with 400 or more, by `api_endpoint` and `status_code`.
+    /// Responses with status 400 or more, by `api_endpoint` and `status_code`.
     pub errors: IntCounterVec,
-    /// Seconds to the end of the answer's headers, by `api_endpoint`.
+    /// Seconds to the end of the response headers, by `api_endpoint`.
     pub duration: HistogramVec,
     /// Bytes of bodies, by `direction`: `received`, `sent`.
     pub bytes: IntCounterVec,
@@ -188,13 +188,13 @@ impl ApiMetrics {
         })
     }
 
-    /// Notes the bytes of a request's body and of its answer's.
+    /// Records the sizes of a request body and its response body.
     pub fn observe_bytes(&self, received: u64, sent: u64) {
         self.bytes.with_label_values(&["received"]).inc_by(received);
         self.bytes.with_label_values(&["sent"]).inc_by(sent);
     }
 
-    /// Notes one request that was answered with `status` after `seconds`.
+    /// Records one request that was answered with `status` after `seconds`.
     pub fn observe(&self, endpoint: &str, status: u16, seconds: f64) {
         self.requests.with_label_values(&[endpoint]).inc();
         self.duration.with_label_values(&[endpoint]).observe(seconds);
@@ -220,7 +220,7 @@ pub struct CallMetrics {
     pub requests: IntCounter,
     /// Calls that failed to reach the peer or to come back.
     pub errors: IntCounter,
-    /// Calls given up at their deadline.
+    /// Calls that timed out.
     pub timeouts: IntCounter,
     /// Seconds from the call to its answer.
     pub duration: Histogram,
@@ -273,7 +273,7 @@ impl BlockMetrics {
     }
 }
 
-/// A counter that something else counts: it is brought up to date before a scrape.
+/// A counter that mirrors a value maintained elsewhere. It is updated before each scrape.
 #[derive(Clone, Debug)]
 pub struct Counted(IntCounter);
 
@@ -283,13 +283,13 @@ impl Counted {
     }
 }
 
-/// Blocks of a storage node, as they stand: `block_…`.
+/// The current state of a storage node's blocks: `block_…`.
 #[derive(Clone, Debug)]
 pub struct BlockState {
     /// Blocks in the index.
     pub rc_size: IntGauge,
     pub resync_queue_length: IntGauge,
-    /// Blocks that could not be fetched; must fall back to 0: the alert to have.
+    /// Blocks that could not be fetched. Operators should alert if it does not return to 0.
     pub resync_errored_blocks: IntGauge,
     pub resync_counter: Counted,
     /// Copies found damaged on disk.
@@ -519,9 +519,9 @@ pub fn peer_rtt(m: &Metrics) -> Result<GaugeVec, MetricError> {
 /// Group commits of a storage node: `hayloft_commit_…`.
 #[derive(Clone, Debug)]
 pub struct CommitMetrics {
-    /// Writes answered, well or not.
+    /// Completed writes, including failed ones.
     pub writes: Counted,
-    /// Batches written: writes for each batch are the gain of group commit.
+    /// Batches written. The ratio of writes to batches shows the gain from group commit.
     pub batches: Counted,
     /// Writes that failed.
     pub failed: Counted,
@@ -539,7 +539,7 @@ impl CommitMetrics {
     }
 }
 
-/// What clients said and nothing here understands, by `name` of the header or query parameter.
+/// Unrecognized headers and query parameters from clients, by `name`.
 #[derive(Clone, Debug)]
 pub struct IgnoredMetrics {
     pub ignored: IntCounterVec,
@@ -553,7 +553,7 @@ impl IgnoredMetrics {
     }
 }
 
-/// The certificate of the ports for clients: `hayloft_certificate_end_seconds`, a time since 1970.
+/// The expiry of the client-facing TLS certificate, as Unix time: `hayloft_certificate_end_seconds`.
 pub fn certificate_end(m: &Metrics) -> Result<IntGauge, MetricError> {
     m.int_gauge(
         "hayloft_certificate_end_seconds",

@@ -48,7 +48,7 @@ pub enum TelemetryError {
     Twice(#[from] SetGlobalDefaultError),
 }
 
-/// Keeps the export of traces going; [`Telemetry::shutdown`] sends what is left.
+/// Keeps the export of traces going; [`Telemetry::shutdown`] flushes the remaining spans.
 #[must_use = "call `shutdown` at the end, or the last spans are lost"]
 #[derive(Debug)]
 pub struct Telemetry {
@@ -56,12 +56,12 @@ pub struct Telemetry {
     lines: LogLines,
 }
 
-/// The log lines of this process, whose filter can change.
+/// A handle for changing this process's log filter.
 #[derive(Debug, Clone)]
 pub struct LogLines(reload::Handle<EnvFilter, Registry>);
 
 impl LogLines {
-    /// Takes over another level. `RUST_LOG` still comes first.
+    /// Applies a new log level. `RUST_LOG` still takes precedence.
     pub fn change(&self, log: &LogConfig) -> Result<(), TelemetryError> {
         self.0.reload(log_filter(log, std::env::var("RUST_LOG").ok())?)?;
         libraries::connect();
@@ -75,7 +75,7 @@ impl Telemetry {
         self.lines.clone()
     }
 
-    /// Sends the spans that wait, for at most five seconds. Failures are logged: there is nobody to tell.
+    /// Flushes pending spans, for at most five seconds. Failures are only logged, because the process is exiting.
     pub async fn shutdown(self, env: &Env) {
         let Some(provider) = self.provider else { return };
         // Blocks until the exporter's task, which runs on this runtime, is done.
@@ -127,7 +127,7 @@ pub fn init(log: &LogConfig, trace: &TraceConfig, service: &str) -> Result<Telem
     Ok(Telemetry { provider, lines: LogLines(handle) })
 }
 
-/// Spans in batches, over HTTP, from a task of this runtime.
+/// Exports spans in batches over HTTP, from a task on this runtime.
 fn exporter(endpoint: &str, ratio: f64, service: &str) -> Result<SdkTracerProvider, TelemetryError> {
     let url = format!("{}/v1/traces", endpoint.trim_end_matches('/'));
     let exporter = SpanExporter::builder()

@@ -38,8 +38,8 @@ pub fn current_traceparent() -> Option<String> {
     parent.0
 }
 
-/// Makes `span` a child of the peer's span that a request named. Must come before the span is entered.
-/// A text that is no `traceparent` is ignored: a peer must not be able to break a request with it.
+/// Makes `span` a child of the peer's span that a request named. Must come before the span is entered. An invalid `traceparent` is ignored: a peer
+/// must not be able to break a request with it.
 pub fn set_parent(span: &Span, traceparent: &str) {
     let parent = Parent(Some(traceparent.to_owned()));
     let context = opentelemetry::global::get_text_map_propagator(|propagator| propagator.extract(&parent));

@@ -36,7 +36,7 @@ async fn collect_one(listener: tokio::net::TcpListener) -> Vec<u8> {
     request
 }
 
-/// The only test that may call `init`: it is once a process.
+/// The only test that may call `init`, which works only once per process.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn spans_reach_the_collector_and_follow_the_peers_trace() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

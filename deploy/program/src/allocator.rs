@@ -1,5 +1,5 @@
-//! jemalloc as the allocator, and its defaults: few arenas, since each keeps memory of its own, and what is free goes back
-//! to the system within a second. The variable `MALLOC_CONF` overrides them when a program starts.
+//! jemalloc as the allocator, and its defaults: few arenas, since each keeps memory of its own, and freed memory is returned to the system within a
+//! second. The variable `MALLOC_CONF` overrides them when a program starts.
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

@@ -1,5 +1,5 @@
-//! A daemon's own name as a program: becomes `hayloft`, which stands beside it, called by that name. So the names that
-//! service files and scripts know stay, and only one program is built and installed.
+//! A launcher that executes `hayloft` from the same directory, with the daemon's name as `argv[0]`. Service files and scripts can keep using these
+//! names, while only one full program is built and installed.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
@@ -8,7 +8,7 @@ use std::process::{Command, ExitCode};
 pub(crate) fn run() -> ExitCode {
     let name = env!("CARGO_BIN_NAME");
     let program = match std::env::current_exe() {
-        // It would start itself for ever.
+        // The launcher would execute itself in an endless loop.
         Ok(own) if own.ends_with("hayloft") => {
             eprintln!("{name}: this stands where `hayloft` belongs ({}): install that anew", own.display());
             return ExitCode::FAILURE;

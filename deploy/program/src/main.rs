@@ -1,7 +1,6 @@
 //! The program `hayloft`: runs a storage node or a gateway, operates a cluster, or runs a whole one on this machine.
 //!
-//! Called by the name of a daemon (`hayloft-storage`, `hayloft-gateway`: a link, or `by_name.rs`) it is that daemon, with
-//! its options.
+//! When invoked under the name of a daemon (`hayloft-storage`, `hayloft-gateway`: a link, or `by_name.rs`) it runs as that daemon, with its options.
 
 #[cfg(feature = "jemalloc")]
 mod allocator;
@@ -255,10 +254,10 @@ fn report(connection: &ctl::Connection, report: ctl::Report) -> anyhow::Result<(
     } else {
         report.text
     };
-    // A closed pipe (`| head`) is no failure of ours.
+    // A closed pipe (`| head`) is not an error.
     let _ = std::io::stdout().write_all(text.as_bytes());
     match report.refusal {
-        // The exit code says it all.
+        // There is no message to print, only an exit code.
         Some(reason) if reason.is_empty() => std::process::exit(1),
         Some(reason) => Err(anyhow::anyhow!(reason)),
         None => Ok(()),

@@ -1,4 +1,4 @@
-//! What packages install beside the program: completions for shells, and man pages, both from the commands themselves.
+//! Generates shell completions and man pages for packages, from the command definitions.
 
 use crate::Cli;
 use anyhow::Context as _;

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 const SCRAPE_LIMITS: Limits = Limits { timeout: Duration::from_secs(5), max_response_bytes: 64 << 20 };
 
-/// The configured daemons, and the one file that they follow.
+/// The configured daemons, and the bandwidth file that they share.
 pub(super) struct Machine {
     pub(super) file: PathBuf,
     pub(super) daemons: Vec<Daemon>,
@@ -147,7 +147,7 @@ impl Usage {
         })
     }
 
-    /// Whether the daemon has the limits that are due.
+    /// Whether the daemon has applied the limits that the schedule sets for `now`.
     pub(super) fn follows(&self, schedule: &Schedule, now: TimeOfDay) -> bool {
         let (upload, download) = schedule.at(now);
         self.is_file_valid

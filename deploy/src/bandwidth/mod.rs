@@ -1,7 +1,7 @@
 //! `hayloft bandwidth`: shows and changes this machine's limits for traffic to other zones.
 //!
-//! It needs no gateway and no admin token, so that the host of a storage node can use it. It writes the file that the daemons
-//! follow, and reads from their metrics what they have applied.
+//! It needs no gateway and no admin token, so that the host of a storage node can use it. It writes the file that the daemons watch, and reads from
+//! their metrics what they have applied.
 
 mod daemon;
 mod show;
@@ -112,7 +112,7 @@ fn change(file: &Path, options: &Options) -> anyhow::Result<Schedule> {
         };
         anyhow!("cannot write {}: {error}{advice}", file.display())
     };
-    // A link stays a link, so that several daemons can share one file.
+    // Symbolic links are preserved, so that several daemons can share one file.
     let target = file.canonicalize().or_else(|_| std::path::absolute(file)).map_err(failed)?;
     let dir = target.parent().with_context(|| format!("{} is not a file", file.display()))?;
     // Held until the file is replaced, so that concurrent commands lose no change.

@@ -1,9 +1,8 @@
 //! `hayloft dev`: a whole cluster on this machine, as separate processes on loopback ports.
 //!
-//! Everything is kept in one directory: secrets, configuration, data, logs, and `cluster.json`, which says how
-//! to reach the cluster. A second start on the same directory finds its data and its ports again. A daemon
-//! that ends is reported, never restarted: tests kill daemons and start them again from their configuration.
-//! Ctrl-C, SIGTERM or SIGHUP stop everything. If this process itself is killed with SIGKILL the daemons go on;
+//! Everything is kept in one directory: secrets, configuration, data, logs, and `cluster.json`, which says how to reach the cluster. A second start
+//! on the same directory finds its data and its ports again. A daemon that exits is reported, never restarted: tests kill daemons and start them
+//! again from their configuration. Ctrl-C, SIGTERM or SIGHUP stop everything. If this process itself is killed with SIGKILL the daemons keep running;
 //! the next start on the directory stops them first.
 
 mod files;
@@ -47,7 +46,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     }
     let mut stop = Stop::new(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
     let mut fleet = Fleet::new(&env, Some(dir.join("pids.json")));
-    // Biased: a signal comes first; `serve` is dropped, which leaves the daemons to `stop`.
+    // Biased so that a signal takes priority. `serve` is then dropped, and `stop` shuts the daemons down.
     let outcome = tokio::select! {
         biased;
         () = stop.wait() => Ok(()),
@@ -61,7 +60,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     outcome.and(stopped)
 }
 
-/// Starts everything, makes it usable, and then reports daemons that end. Returns only on failure.
+/// Starts and provisions the cluster, then reports daemons that exit. Returns only on failure.
 async fn serve(
     env: &Env,
     fleet: &mut Fleet,
@@ -91,7 +90,7 @@ async fn serve(
     }
 }
 
-/// Says where something must listen for the storage nodes, if they have fronts.
+/// Announces the addresses on which proxies must listen, if the storage nodes are behind proxies (fronts).
 fn announce_fronts(state: &State, dir: &Path) -> anyhow::Result<()> {
     let fronts: Vec<Front> = state
         .storage()

@@ -1,7 +1,7 @@
 //! What a dev cluster consists of: decided once for a directory, kept in `state.json`, and written out as
 //! configuration files and secrets.
 //!
-//! Configuration files are written only if they are missing: what a person changes in one stays.
+//! Configuration files are written only if they are missing, so manual edits are preserved.
 
 use super::files::write_if_missing;
 use super::options::Options;
@@ -20,11 +20,11 @@ const FORMAT_SECRET: u32 = 1;
 const FORMAT_ENCRYPTED: u32 = 2;
 /// The region of a dev cluster.
 const REGION: &str = "hayloft";
-/// The bucket that is made.
+/// The bucket that is created at the first start.
 const BUCKET: &str = "dev";
 /// What each storage node offers, in bytes.
 pub(super) const CAPACITY: u64 = 10 << 30;
-/// Ports are drawn from here: below those that systems give to outgoing connections.
+/// The range from which ports are picked. It is below the ephemeral port range.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 
 /// The two kinds of daemon.
@@ -58,13 +58,13 @@ pub(super) struct Node {
     pub(super) role: Role,
     pub(super) name: String,
     pub(super) zone: String,
-    /// Storage: for peers. Gateway: for S3.
+    /// The RPC port of a storage node, or the S3 port of a gateway.
     pub(super) port: u16,
     pub(super) admin_port: u16,
     /// Gateway: for K2V. Directories made by earlier versions have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) k2v_port: Option<u16>,
-    /// Storage: where others are told to reach it. Something else must listen there and pass everything on.
+    /// The port that a storage node advertises instead of its own. An external proxy must listen there and forward the traffic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) front: Option<u16>,
     /// Storage: it runs, but has no role in the first layout.
@@ -91,20 +91,20 @@ impl Node {
         dir.join(&self.name).join("key.pem")
     }
 
-    /// Where others reach it.
+    /// The port that peers connect to.
     pub(super) fn public_port(&self) -> u16 {
         self.front.unwrap_or(self.port)
     }
 }
 
-/// The key that was made.
+/// The generated access key.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Key {
     pub(super) id: String,
     pub(super) secret: String,
 }
 
-/// Everything that a second start must find again.
+/// The state that persists between starts.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct State {
     format: u32,
@@ -133,7 +133,7 @@ fn one() -> usize {
 }
 
 impl State {
-    /// The state of `dir`, made if it is new; configuration and secrets are written, ports checked.
+    /// Loads or creates the state of `dir`, writes the configuration and secrets, and checks the ports.
     pub(super) fn open(dir: &Path, options: &Options, env: &Env) -> anyhow::Result<Self> {
         let path = dir.join("state.json");
         let mut state = match std::fs::read(&path) {
@@ -266,7 +266,7 @@ impl State {
         self.nodes.iter().filter(|node| node.role == Role::Gateway)
     }
 
-    /// Refuses options that say something else than the directory.
+    /// Rejects options that conflict with the directory's saved state.
     fn check_options(&self, options: &Options) -> anyhow::Result<()> {
         let s3_port = self.gateways().next().map_or(0, |node| usize::from(node.port));
         for (name, asked, made) in [
@@ -339,7 +339,7 @@ impl State {
                 let _ = writeln!(text, "rpc_public_addr = \"127.0.0.1:{}\"", node.public_port());
                 let _ = writeln!(text, "bootstrap_peers = [{peers}]");
                 if node.front.is_some() {
-                    // Nobody may pass by the fronts.
+                    // A local socket would bypass the proxies.
                     let _ = writeln!(text, "rpc_local_socket = false");
                 }
                 let _ = writeln!(text, "\n[admin]\napi_bind_addr = \"127.0.0.1:{}\"", node.admin_port);
@@ -383,17 +383,17 @@ impl State {
     }
 }
 
-/// A path as a TOML text.
+/// A path as a TOML string.
 fn quote(path: &Path) -> anyhow::Result<String> {
     let text =
         path.to_str().with_context(|| format!("{} is not UTF-8: choose another --dir", path.display()))?;
     Ok(toml::Value::String(text.to_owned()).to_string())
 }
 
-/// Draws free ports. They stay bound until all are drawn, so that none is drawn twice.
+/// Allocates free ports. They stay bound until all are allocated, so that none is picked twice.
 ///
-/// Until its daemon listens, a cluster that starts at the same time would find a port free too. So each is claimed, by the UDP port of the
-/// same number, for as long as this process lives.
+/// Until a daemon listens on its port, another cluster that is starting could pick it too. Each port is therefore reserved by binding the UDP port of
+/// the same number for the lifetime of this process.
 struct Ports {
     held: Vec<TcpListener>,
     next: u64,

@@ -1,6 +1,6 @@
 //! Makes a started cluster usable: waits for its daemons, applies the first layout, makes a key and a bucket.
 //!
-//! Every step looks first at what is there, so that a start that was interrupted is continued by the next.
+//! Every step checks the current state first, so that the next start resumes an interrupted one.
 
 use super::plan::{CAPACITY, Key, Node, State};
 use super::process::daemon;
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// How long each step may take, for every ten daemons: they share the cores of one machine.
 const STEP_TIMEOUT: Duration = Duration::from_mins(1);
-/// Between two looks.
+/// The poll interval.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The name of the key.
 const KEY_NAME: &str = "dev";
@@ -46,7 +46,7 @@ pub(super) async fn node_ids(state: &State, dir: &Path) -> anyhow::Result<Vec<St
     Ok(ids)
 }
 
-/// Brings the cluster to where clients can use it, and notes key and bucket in the state.
+/// Makes the cluster ready for clients, and records the key and the bucket in the state.
 pub(super) async fn make_ready(
     fleet: &mut Fleet,
     state: &mut State,
@@ -109,7 +109,7 @@ fn admin_url(node: &Node) -> String {
     format!("http://127.0.0.1:{}", node.admin_port)
 }
 
-/// Tries `step` until it succeeds; fails if a daemon ends, or in the end with the step's last error.
+/// Retries `step` until it succeeds. Fails if a daemon exits, or with the last error after the timeout.
 async fn wait(
     fleet: &mut Fleet,
     what: &str,
@@ -169,7 +169,7 @@ async fn apply_layout(client: &Client, state: &State, ids: &[String]) -> anyhow:
     client.post(Endpoint::UpdateClusterLayout, &[], &update).await?;
     match client.post(Endpoint::ApplyClusterLayout, &[], &ApplyClusterLayout { version: 1 }).await {
         Ok(_) => Ok(()),
-        // An earlier attempt went through without our hearing of it.
+        // An earlier attempt succeeded, but its response was lost.
         Err(error) if error.is_conflict() && all_up(client, ids).await? > 0 => Ok(()),
         Err(error) => Err(error.into()),
     }

@@ -13,9 +13,9 @@ pub(super) struct Page {
     pub(super) before: Vec<Sample>,
     pub(super) away: Vec<Sample>,
     pub(super) after: Vec<Sample>,
-    /// How long it took until the cluster said that something is wrong.
+    /// The time until the cluster reported the failure.
     pub(super) noticed: Option<Duration>,
-    /// How long it took until everything had all its copies again.
+    /// The time until full redundancy was restored.
     pub(super) whole: Option<Duration>,
 }
 
@@ -30,7 +30,7 @@ impl Page {
         all.into_iter().flatten().filter(|sample| sample.failure.is_some()).count()
     }
 
-    /// The same for programs.
+    /// The report as JSON.
     pub(super) fn json(&self) -> Value {
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs());
         let of = |samples: &[Sample]| {

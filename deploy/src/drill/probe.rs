@@ -52,7 +52,7 @@ impl Probe {
         Self { samples, tasks }
     }
 
-    /// What was measured since the last time.
+    /// Takes the samples collected since the previous call.
     pub(super) fn take(&self) -> Vec<Sample> {
         self.samples.lock().map(|mut samples| std::mem::take(&mut *samples)).unwrap_or_default()
     }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// A secret with fewer bytes gets a warning.
 const SHORT_SECRET: usize = 8;
-/// The variables of a key's ID and secret. The first pair of which one is set counts.
+/// The variables of a key's ID and secret. The first pair with either variable set is used.
 pub(super) const KEY_VARIABLES: [(&str, &str); 3] = [
     ("HAYLOFT_ACCESS_KEY", "HAYLOFT_SECRET_KEY"),
     ("MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"),

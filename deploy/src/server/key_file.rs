@@ -6,7 +6,7 @@ use clap::Subcommand;
 use hayloft_proto::roster::RecoveryKey;
 use std::io::{IsTerminal as _, Read as _};
 
-/// Bytes that are read of standard input.
+/// The maximum number of bytes read from standard input.
 const MAX_INPUT: u64 = 4096;
 
 #[derive(Subcommand, Debug)]

@@ -112,7 +112,7 @@ impl Members {
         Ok(Secret::new(token.to_text()))
     }
 
-    /// Succeeds once the members are in the layout. On the founder, it does what is due for that.
+    /// Succeeds once the members are in the layout. On the founder, it also performs the steps that add them.
     pub(super) async fn assemble(&self, client: &Client, settings: &Settings) -> anyhow::Result<()> {
         if !self.is_founder() {
             let status: ClusterStatus =

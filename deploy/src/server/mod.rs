@@ -39,7 +39,7 @@ const RETRY: BackOff = BackOff { first: Duration::from_millis(10), longest: Dura
 const REPORT_EVERY: u32 = 20;
 /// How long a later start keeps the S3 port closed. A site that is cut off cannot create anything, but can serve offline reads.
 const MAX_HOLD: Duration = Duration::from_secs(10);
-/// A daemon that ends sooner than this after its start ends the server, so that the container shows the failure.
+/// If a daemon exits within this time of its start, the server exits too, so that the container reports the failure.
 const MIN_UPTIME: Duration = Duration::from_secs(10);
 
 struct Server<'a> {
@@ -85,7 +85,7 @@ fn is_permanent(error: &anyhow::Error) -> bool {
         }
 }
 
-/// Repeats `attempt` until it succeeds, or fails for good.
+/// Repeats `attempt` until it succeeds, or fails permanently.
 async fn retry<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let mut failures = 0;
     loop {

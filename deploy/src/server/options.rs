@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const S3_PORT: u16 = 3900;
 const MINIO_PORT: u16 = 9000;
 const ALLOW_WORLD_READABLE: &str = "HAYLOFT_ALLOW_WORLD_READABLE_SECRETS";
-/// The variables that are not configuration keys, written like those.
+/// The variables that are not configuration keys, spelled in the same style as keys.
 const OTHER_VARIABLES: &[&str] = &[
     "access_key",
     "secret_key",

@@ -68,7 +68,7 @@ impl Gateway {
         self.config.identity_file.clone().unwrap_or_else(|| self.paths.key(Kind::Gateway))
     }
 
-    /// The storage node on this machine, if its files can be read. It only lends the gateway its name.
+    /// The storage node on this machine, if its files can be read. It is used only to name the gateway.
     fn local_node(&self) -> Option<NodeId> {
         let config = StorageConfig::load(&self.paths.config(Kind::Storage)).ok()?;
         Some(Identity::load(&config.metadata_dir.join(NODE_KEY)).ok()?.id())
@@ -326,7 +326,7 @@ pub(super) async fn finish(options: &InitOptions, connection: &Connection) -> an
     Ok(outcome)
 }
 
-/// Who would be cut off, each with what to do.
+/// The members that would be disconnected, each with a remedy.
 async fn obstacles(gateway: &Gateway, roster: &Roster) -> anyhow::Result<Vec<String>> {
     let mut obstacles = Vec::new();
     for user in &gateway.info.using_secret {

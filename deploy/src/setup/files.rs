@@ -1,4 +1,4 @@
-//! Writes a machine's files: whole or not at all, durably, and with the owner that the services need.
+//! Writes a machine's files: atomically, durably, and with the owner that the services need.
 //!
 //! Only one command at a time can change a machine. What a command has created is removed again if it fails before
 //! [`Files::keep`], so that a refused token leaves nothing behind.
@@ -73,7 +73,7 @@ pub(super) enum Access {
 }
 
 pub(super) struct Files {
-    /// `None` if there is no such user, or if this process cannot give files away.
+    /// `None` if there is no such user, or if this process cannot change file ownership.
     service_user: Option<User>,
     config_dir: PathBuf,
     /// The open configuration directory. It is locked as soon as it exists.
@@ -118,7 +118,7 @@ impl Files {
         chown(&dir, None, self.service_user.map(|user| user.gid)).map_err(failed("set the group of", &dir))
     }
 
-    /// Creates a directory for the services, or gives them an existing one.
+    /// Creates a directory for the services, or makes them the owner of an existing one.
     pub(super) fn state_dir(&mut self, dir: &Path) -> Result<(), FileError> {
         if !exists(dir)? {
             self.create_parents(dir)?;
@@ -207,7 +207,7 @@ pub(super) fn remove(path: &Path) -> Result<(), FileError> {
     }
 }
 
-/// The owner is set before the file gets its name, so that no crash leaves a file that the services cannot read.
+/// The owner is set before the file is renamed into place, so that no crash leaves a file that the services cannot read.
 fn replace(path: &Path, content: &[u8], mode: u32, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
     replace_with(path, content, |file| {
         fchown(file, uid, gid)?;

@@ -204,7 +204,7 @@ impl FirstLayout {
     }
 }
 
-/// Starts the daemons if it may, and applies the layout if they run. False if the layout is still pending.
+/// Starts the daemons if allowed, and applies the layout if they run. False if the layout is still pending.
 async fn start_with_layout(
     options: &InitOptions,
     installer: &mut Installer<'_>,

@@ -165,7 +165,7 @@ impl<'a> Installer<'a> {
         Ok(())
     }
 
-    /// Starts the daemons if it may, and records who this machine is.
+    /// Starts the daemons if allowed, and records this machine's identity.
     pub(super) async fn start(&mut self) -> anyhow::Result<Started> {
         self.warn_of_ignored_options()?;
         let Machine { paths, node, gateway, roster } = &self.machine;

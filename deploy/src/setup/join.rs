@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const TOKEN_VARIABLE: &str = "HAYLOFT_JOIN_TOKEN";
-/// Bytes that are read of a token's file.
+/// The maximum number of bytes read from a token file.
 const MAX_TOKEN_FILE: u64 = 16 << 10;
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -127,7 +127,7 @@ async fn admit(
         ),
         None => None,
     };
-    // A full spool must leave room for the metadata, which usually shares a witness's only disk.
+    // A full spool must leave free space for the metadata, which usually shares a witness's only disk.
     let is_halved = grant.witness && options.machine.capacity.is_none();
     let capacity =
         plan.capacity().filter(|_| grant.storage).map(|free| if is_halved { free / 2 } else { free });
@@ -180,7 +180,7 @@ fn daemons(options: &JoinOptions, offer: &Offer, machine: &Machine) -> anyhow::R
     Ok(Daemons { node: !options.no_storage, gateway })
 }
 
-/// Adds the way forward to refusals that are caused by this machine's old keys.
+/// Adds recovery advice to refusals that are caused by this machine's old keys.
 fn explain(error: JoinError, options: &JoinOptions, machine: &Machine) -> anyhow::Error {
     match error {
         JoinError::Refused(JoinRefusal::Removed) => {

@@ -11,7 +11,7 @@ use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-/// A smaller capacity is a number without its unit.
+/// A smaller capacity most likely means that the unit was forgotten.
 const MIN_CAPACITY: u64 = 10_000_000;
 
 /// What `init`, `join` and `recover` need to know about this machine.

@@ -38,7 +38,7 @@ pub(super) struct Outcome {
     text: String,
 }
 
-/// A path as one word of a command line.
+/// A path as a single shell argument.
 pub(super) fn word(path: &Path) -> String {
     let text = path.to_string_lossy();
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
@@ -46,7 +46,7 @@ pub(super) fn word(path: &Path) -> String {
 }
 
 impl Outcome {
-    /// Records who this machine is.
+    /// Records this machine's identity.
     pub(super) fn identify(&mut self, roster: &Roster, node: Option<NodeId>, gateway: Option<NodeId>) {
         if let Some(member) = node.into_iter().chain(gateway).find_map(|id| roster.member(id)) {
             (self.name, self.zone) = (member.name.clone(), member.zone.clone());

@@ -169,7 +169,7 @@ fn lacks_key(machine: &Machine) -> bool {
     })
 }
 
-/// Says what the nodes have told of the encryption. False if none has answered yet.
+/// Reports the encryption state learned from the nodes. Returns false if none has replied yet.
 fn describe_encryption(machine: &Machine, outcome: &mut Outcome) -> bool {
     let Some(roster) = machine.roster.as_ref().filter(|roster| is_from_nodes(roster)) else {
         outcome.encryption = None;

@@ -86,7 +86,7 @@ impl Settings {
         })
     }
 
-    /// Creates a cluster, or continues to.
+    /// Creates a cluster, or resumes an interrupted creation.
     pub(crate) fn init(&self) -> anyhow::Result<()> {
         let options = self.init_options();
         let mut installer = Installer::open(&options.machine)?;

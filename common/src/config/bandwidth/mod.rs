@@ -1,6 +1,6 @@
 //! The file `bandwidth.toml`: a machine's limits for traffic to other zones, by time of day.
 //!
-//! `hayloft bandwidth` writes it, and both daemons follow it while they run. A missing file means no limits.
+//! `hayloft bandwidth` writes it, and both daemons reload it while they run. A missing file means no limits.
 
 mod rate;
 mod time_range;

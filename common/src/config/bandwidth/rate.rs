@@ -1,4 +1,4 @@
-//! Rates as people write them. The unit must say bits or bytes, because a wrong guess is off by a factor of eight.
+//! Parses and formats rates. The unit must say bits or bytes, because a wrong guess is off by a factor of eight.
 
 use serde::{Deserialize, Deserializer, de};
 use std::fmt;
@@ -119,7 +119,7 @@ fn in_bits(bytes_per_sec: u64) -> (f64, &'static str) {
     }
 }
 
-/// A rate for people, in bits as internet providers give it ("3.9 Mbit/s"); not exact.
+/// A rounded, human-readable rate in bits per second, as internet providers quote it ("3.9 Mbit/s").
 pub fn human_rate(bytes_per_sec: u64) -> String {
     let (value, unit) = in_bits(bytes_per_sec);
     let scale = if value < 10.0 { 100.0 } else { 10.0 };

@@ -1,4 +1,4 @@
-//! Rates, times and files as people write them.
+//! Tests of parsing rates, time ranges and schedule files.
 
 use super::*;
 use jiff::tz::TimeZone;

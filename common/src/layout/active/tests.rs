@@ -1,4 +1,4 @@
-//! Which phases follow, and which nodes take part in each.
+//! Tests of phase transitions, and of the read and write sets in each phase.
 
 use super::super::compute::compute;
 use super::super::role::{Role, ZoneRedundancy};

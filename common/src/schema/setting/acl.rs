@@ -63,13 +63,13 @@ impl Grantee {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
-    /// Of a bucket: to list it.
+    /// On a bucket, allows listing it.
     Read,
-    /// Of a bucket: to write and delete what is in it.
+    /// On a bucket, allows writing and deleting its objects.
     Write,
-    /// To read the list itself.
+    /// Allows reading the ACL.
     ReadAcp,
-    /// To change it.
+    /// Allows changing the ACL.
     WriteAcp,
     FullControl,
 }
@@ -108,7 +108,7 @@ impl Grant {
 impl CannedAcl {
     const ALL: [Self; 4] = [Self::Private, Self::PublicRead, Self::PublicReadWrite, Self::AuthenticatedRead];
 
-    /// The list of that name.
+    /// The canned ACL with this name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|acl| acl.name() == name)
     }

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 pub trait Setting: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Identifies it in storage. Allocated in [`number`](super::number).
     const NUMBER: u16;
-    /// Its query parameter in S3, its field in JSON and its word on the command line.
+    /// Its query parameter in S3, its field in JSON and its name on the command line.
     const NAME: &'static str;
     /// The root element of its XML.
     const ELEMENT: &'static str;

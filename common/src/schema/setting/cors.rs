@@ -45,8 +45,7 @@ impl Setting for Cors {
 }
 
 impl Cors {
-    /// The first rule that lets a page of this origin send such a request. `headers`: those that it wants to send, in a
-    /// preflight.
+    /// The first rule that allows this origin and method. `headers` are the request headers that a preflight announces.
     pub fn rule_for(&self, origin: &str, method: &str, headers: &[&str]) -> Option<&CorsRule> {
         self.rules.iter().find(|rule| {
             rule.origins.iter().any(|allowed| matches(allowed, origin))

@@ -25,7 +25,7 @@ pub struct EncryptionRule {
     pub blocked: Option<BlockedTypes>,
 }
 
-/// What a write gets that asks for no encryption.
+/// The encryption applied to writes that do not request any.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DefaultEncryption {
@@ -42,7 +42,7 @@ pub enum SseAlgorithm {
     Aes256,
     #[serde(rename = "aws:kms")]
     Kms,
-    /// Two layers of encryption. It is parsed only to be refused by name.
+    /// Two layers of encryption. It is parsed only so that the error can name it.
     #[serde(rename = "aws:kms:dsse")]
     KmsDualLayer,
 }

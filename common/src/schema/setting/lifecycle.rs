@@ -120,7 +120,7 @@ pub struct Aged<'a> {
     pub size: u64,
     /// `None` if the tags have not been read. Tag filters then match.
     pub tags: Option<&'a [Tag]>,
-    /// When it was written or, for an old version, replaced; for an upload, begun.
+    /// When the object was written, the noncurrent version was replaced, or the upload was initiated.
     pub since_ms: u64,
 }
 
@@ -393,7 +393,7 @@ impl Lifecycle {
         self.rules.iter().any(|rule| rule.abort_incomplete_multipart_upload.is_some())
     }
 
-    /// Whether any rule asks for tags.
+    /// Whether any rule filters by tags.
     pub fn has_tags(&self) -> bool {
         self.rules.iter().any(|rule| rule.of(Filter::has_tags))
     }
@@ -454,7 +454,7 @@ fn is_old_enough_to_transition(aged: &Aged<'_>, days: u32, now_ms: u64) -> bool 
     days == 0 || after_days(aged.since_ms, days) <= now_ms
 }
 
-/// A moment that is a midnight UTC, in milliseconds since the epoch.
+/// Parses a date that must be at midnight UTC into milliseconds since the epoch.
 fn midnight(date: &str) -> Option<u64> {
     read_iso(date).filter(|ms| ms % DAY_MS == 0)
 }

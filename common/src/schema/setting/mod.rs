@@ -95,7 +95,7 @@ settings! {
     replication::Replication,
 }
 
-/// The stored form of a setting, checked.
+/// Validates a setting and encodes it for storage.
 pub fn encode<S: Setting>(setting: &S) -> Result<Vec<u8>, Refusal> {
     setting.check()?;
     let json = serde_json::to_vec(setting).map_err(|e| Refusal::Malformed(e.to_string()))?;
@@ -109,7 +109,7 @@ pub fn requirement(number: u16, document: &[u8]) -> Option<Requirement> {
     (kind.requirement)(document)
 }
 
-/// A setting of whatever type.
+/// A type-erased descriptor of a setting.
 pub struct Kind {
     pub number: u16,
     pub name: &'static str,
@@ -134,7 +134,7 @@ impl Kind {
         SETTINGS.iter().find(|kind| kind.name == name)
     }
 
-    /// The stored form of a document, in whatever form it is given, checked.
+    /// Validates a document from any deserializer, and encodes it for storage.
     pub fn encode(&self, document: &mut dyn Deserializer<'_>) -> Result<Vec<u8>, Refusal> {
         (self.read)(document)
     }

@@ -21,7 +21,7 @@ pub struct Notification {
     pub topics: Vec<NotificationConfiguration>,
     #[serde(rename = "CloudFunctionConfiguration", default, skip_serializing_if = "Vec::is_empty")]
     pub functions: Vec<NotificationConfiguration>,
-    /// Parsed only to be refused by name.
+    /// Parsed only so that the error can name it.
     #[serde(rename = "EventBridgeConfiguration", default, skip_serializing_if = "Option::is_none")]
     event_bridge: Option<serde_json::Value>,
 }
@@ -66,7 +66,7 @@ struct FilterRule {
     value: String,
 }
 
-/// Whose records a consumer expects. The form of the configuration's ARN decides it.
+/// The event record format that a consumer expects. The form of the configuration's ARN decides it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
     Aws,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 pub struct BucketPolicy {
-    /// The name by which the bucket was called when the policy was put: the resources in it say that name.
+    /// The bucket's name when the policy was set, which its resources refer to.
     pub bucket: String,
     /// As it was put, byte for byte.
     pub policy: String,

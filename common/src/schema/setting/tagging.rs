@@ -90,7 +90,7 @@ impl TagSet {
     }
 }
 
-/// Letters, numbers and spaces of any script, and some signs.
+/// Letters, numbers and spaces of any script, and some punctuation.
 fn is_allowed(c: char) -> bool {
     c.is_alphanumeric() || (c.is_whitespace() && !c.is_control()) || "+-=._:/@".contains(c)
 }

@@ -1,4 +1,4 @@
-//! The name `hayloft-gateway`: see `by_name.rs`.
+//! The `hayloft-gateway` launcher: see `by_name.rs`.
 
 #[path = "../by_name.rs"]
 mod by_name;

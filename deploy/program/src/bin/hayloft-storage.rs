@@ -1,4 +1,4 @@
-//! The name `hayloft-storage`: see `by_name.rs`.
+//! The `hayloft-storage` launcher: see `by_name.rs`.
 
 #[path = "../by_name.rs"]
 mod by_name;
