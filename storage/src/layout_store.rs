@@ -70,7 +70,7 @@ pub struct ForcedLoss {
 
 /// Why `force-new-cluster` failed.
 #[derive(Debug, thiserror::Error)]
-pub enum AloneError {
+pub enum ForceError {
     #[error("this node has no role in the cluster's layout, so it has no data to continue with")]
     NoRole,
     #[error("cannot change the layout: {0}")]
@@ -309,10 +309,10 @@ impl LayoutStore {
 
     /// Forces a layout with only this node, bypassing consensus because the others are permanently lost. The node must be stopped. Returns the layout
     /// version. Partitions that it did not hold start empty.
-    pub async fn go_on_alone(&self, planted: PlantedBugs) -> Result<u64, AloneError> {
-        let invalid = |e: &dyn std::fmt::Display| AloneError::Layout(e.to_string());
+    pub async fn go_on_alone(&self, planted: PlantedBugs) -> Result<u64, ForceError> {
+        let invalid = |e: &dyn std::fmt::Display| ForceError::Layout(e.to_string());
         let (before, _) = self.kept().await;
-        let role = before.current.roles.get(&self.me).cloned().ok_or(AloneError::NoRole)?;
+        let role = before.current.roles.get(&self.me).cloned().ok_or(ForceError::NoRole)?;
         let parameters =
             Parameters { replication_factor: 1, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
         let roles = [(self.me, Role { witness: false, ..role })].into();

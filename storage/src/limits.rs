@@ -19,7 +19,7 @@ pub const MAX_PACK_BATCH: usize = 32 << 20;
 /// A disk with less free space than this takes no new blocks, by default.
 pub const DEFAULT_DISK_RESERVE: u64 = 1 << 30;
 /// The maximum total size of the blocks that a node relays to others at one time.
-pub const PASSED_ON: usize = 32 << 20;
+pub const MAX_RELAY_BYTES: usize = 32 << 20;
 /// The maximum total size of K2V rows in flight to unresponsive replicas.
 pub const K2V_LATE_BYTES: usize = 16 << 20;
 /// The default limit on concurrent reads per disk.
@@ -35,7 +35,7 @@ pub const OPEN_SEGMENTS_PER_DISK: usize = 128;
 /// Read errors in a row after which a disk is taken offline.
 pub const MAX_READ_ERRORS: u32 = 16;
 /// A disk becomes read-only after this many consecutive write failures that cannot be attributed to it.
-pub const MAX_ODD_WRITES: u32 = 16;
+pub const MAX_UNEXPLAINED_WRITE_ERRORS: u32 = 16;
 /// A disk counts as hanging after this many consecutive health checks were due while an earlier one had not returned.
 pub const MAX_MISSED_CHECKS: u32 = 8;
 /// Blocks up to this uncompressed size are verified inline, larger ones on a blocking thread.
@@ -51,4 +51,4 @@ const _: () = assert!(DEFAULT_SEGMENT_SIZE <= MAX_SEGMENT_SIZE);
 // A segment may exceed its size by one batch, and one record may exceed a batch.
 const _: () = assert!(MAX_SEGMENT_SIZE + (MAX_PACK_BATCH + 2 * MAX_STORED_BLOCK) as u64 <= u32::MAX as u64);
 const _: () = assert!(MAX_STORED_BLOCK <= DEFAULT_WRITE_QUEUE);
-const _: () = assert!(MAX_STORED_BLOCK <= PASSED_ON);
+const _: () = assert!(MAX_STORED_BLOCK <= MAX_RELAY_BYTES);

@@ -141,7 +141,7 @@ impl Try {
 
     /// Whether the row may have reached a write quorum: of the sets at the time of the attempt, of the sets `now`, or of unknown sets in
     /// between.
-    fn may_have_stood(&self, now: &Sets) -> bool {
+    fn may_have_reached_quorum(&self, now: &Sets) -> bool {
         let may = |sets: &Sets| {
             let mut tracker = sets.tracker();
             for node in &self.maybe {
@@ -421,7 +421,7 @@ impl<V: Stamped> Proposer<V> {
         for tried in &self.tried {
             match self.lineage.fate(tried.stamp, self.row_stamp) {
                 Fate::Without => {}
-                Fate::Unseen => unknown |= tried.may_have_stood(&self.sets),
+                Fate::Unseen => unknown |= tried.may_have_reached_quorum(&self.sets),
                 Fate::Unknown => unknown = true,
                 Fate::TookEffect => return self.accepting(Accept::Earlier(tried.stamp)),
             }

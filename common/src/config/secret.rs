@@ -66,7 +66,7 @@ pub(super) fn check_mode(path: &Path) -> Result<(), SecretError> {
     let meta = std::fs::metadata(path).map_err(|source| SecretError::Read { path: path.into(), source })?;
     let mode = meta.permissions().mode() & 0o7777;
     // Group access stays allowed: container platforms hand secrets to a service's group.
-    if mode & 0o007 != 0 && !is_handed_out(path) {
+    if mode & 0o007 != 0 && !is_container_secret(path) {
         return Err(SecretError::WorldReadable { path: path.into(), mode });
     }
     Ok(())
@@ -74,7 +74,7 @@ pub(super) fn check_mode(path: &Path) -> Result<(), SecretError> {
 
 /// Whether a container platform put the file there: Docker below `/run/secrets`, Kubernetes on a read-only tmpfs. (Read-only alone is not enough:
 /// `/nix/store` is read-only too.)
-fn is_handed_out(path: &Path) -> bool {
+fn is_container_secret(path: &Path) -> bool {
     use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
     const TMPFS: i128 = 0x0102_1994;
     path.starts_with("/run/secrets")

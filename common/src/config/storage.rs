@@ -193,7 +193,7 @@ impl StorageConfig {
     }
 
     /// Whether no other machine can reach this node.
-    fn is_trial(&self) -> bool {
+    fn is_loopback_only(&self) -> bool {
         let is_here = |addr: &String| addr.parse().is_ok_and(|addr: SocketAddr| addr.ip().is_loopback());
         is_here(&self.rpc_bind_addr) && self.rpc_public_addr.as_ref().is_none_or(is_here)
     }
@@ -250,7 +250,7 @@ impl File for StorageConfig {
         if let Some(addr) = &self.admin.api_bind_addr {
             check.bind_addr("admin.api_bind_addr", addr);
         }
-        self.workers.check(self.is_trial(), check);
+        self.workers.check(self.is_loopback_only(), check);
         self.log.check(check);
         self.trace.check(check);
         self.resolved_rpc_secret = check.rpc_secret(

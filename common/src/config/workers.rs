@@ -82,14 +82,14 @@ impl Default for WorkerSettings {
 }
 
 impl WorkerSettings {
-    /// Validates the ranges. A loopback-only node (`is_trial`) may use shorter delays for tests, because its messages are never delayed.
-    pub(super) fn check(&self, is_trial: bool, check: &mut Check<'_>) {
+    /// Validates the ranges. A loopback-only node (`is_loopback_only`) may use shorter delays for tests, because its messages are never delayed.
+    pub(super) fn check(&self, is_loopback_only: bool, check: &mut Check<'_>) {
         for (name, value, least) in [
             ("tombstone_settle", self.tombstone_settle, MIN_TOMBSTONE_SETTLE),
             ("promise_keep", self.promise_keep, MIN_PROMISE_KEEP),
             ("uncommitted_age", self.uncommitted_age, MIN_UNCOMMITTED_AGE),
         ] {
-            if value < least && !is_trial {
+            if value < least && !is_loopback_only {
                 let (value, least) = (format_duration(value), format_duration(least));
                 let text = format!(
                     "{value} is dangerous: a delayed message could restore deleted data, or delete the blocks of a live \

@@ -128,7 +128,8 @@ fn bound_holds(active: &ActiveLayout, layout: &Layout, lacks: impl Fn(NodeId) ->
     active.changed_partitions().into_iter().all(|partition| {
         let set = layout.nodes_of(partition).unwrap_or_default();
         let missing: Vec<&NodeId> = set.iter().filter(|node| lacking.contains(node)).collect();
-        missing.len() < least_to_notice(set.len()) || missing.iter().all(|node| active.skipped.contains(node))
+        missing.len() < consistent_read_quorum(set.len())
+            || missing.iter().all(|node| active.skipped.contains(node))
     })
 }
 
@@ -140,7 +141,7 @@ fn shares_are_complete(active: &ActiveLayout, lacks: impl Fn(NodeId) -> bool) ->
 }
 
 /// The smallest number of nodes in a set that can serve a read by themselves.
-fn least_to_notice(set: usize) -> usize {
+fn consistent_read_quorum(set: usize) -> usize {
     read_quorum(ConsistencyMode::Consistent, set)
 }
 
@@ -152,7 +153,7 @@ pub fn risk(active: &ActiveLayout, acks: &Acks, nodes: &BTreeSet<NodeId>) -> usi
     let at_risk = |partition: &Partition| {
         let lost = |layout: &Layout, lacks: &dyn Fn(NodeId) -> bool| {
             let set = layout.nodes_of(*partition).unwrap_or_default();
-            set.iter().filter(|node| gone(node) && lacks(**node)).count() >= least_to_notice(set.len())
+            set.iter().filter(|node| gone(node) && lacks(**node)).count() >= consistent_read_quorum(set.len())
         };
         // Until the new replicas are synced, the old nodes are also needed as their sources.
         let unread = lost(old, &|node| introduced || !knows(acks, node, active.epoch));

@@ -106,11 +106,11 @@ impl Policy {
 
     /// Evaluates a request against the policy. An explicit deny overrides any allow.
     pub fn judge(&self, query: &PolicyQuery<'_>, facts: &dyn Facts) -> Verdict {
-        self.judge_in(&self.bucket, query, facts)
+        self.evaluate_session(&self.bucket, query, facts)
     }
 
     /// Evaluates a request against a session policy. `bucket` is the name that the caller used.
-    pub fn judge_in(&self, bucket: &str, query: &PolicyQuery<'_>, facts: &dyn Facts) -> Verdict {
+    pub fn evaluate_session(&self, bucket: &str, query: &PolicyQuery<'_>, facts: &dyn Facts) -> Verdict {
         self.evaluate(bucket, query, &Evaluation::new(facts, MAX_STEPS))
     }
 
@@ -119,7 +119,7 @@ impl Policy {
         &self.bucket
     }
 
-    /// As [`Policy::judge_in`], within a step limit that several evaluations share. Exceeding it is a denial.
+    /// As [`Policy::evaluate_session`], within a step limit that several evaluations share. Exceeding it is a denial.
     pub fn evaluate(&self, bucket: &str, query: &PolicyQuery<'_>, request: &Evaluation<'_>) -> Verdict {
         // K2V items are not objects: a statement covers them if it covers the bucket, or all of its objects.
         let resources = match query.object {

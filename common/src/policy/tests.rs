@@ -177,7 +177,7 @@ fn a_policy_of_a_caller_narrows_what_he_may() {
         {"Effect": "Allow", "Action": ["kms:Decrypt"], "Resource": "arn:aws:kms:eu-west-1:1:key/a"}]}"#;
     let policy = Policy::of_caller(text).unwrap();
     let evaluate = |bucket, action, object| {
-        policy.judge_in(bucket, &PolicyQuery { key: Some("k"), action, object }, &Asks)
+        policy.evaluate_session(bucket, &PolicyQuery { key: Some("k"), action, object }, &Asks)
     };
     assert_eq!(evaluate("lake", "s3:GetObject", Some("t1/a")), Verdict::Allowed);
     assert_eq!(evaluate("lake", "s3:ListBucket", None), Verdict::Allowed);

@@ -10,7 +10,7 @@ pub(crate) fn run() -> ExitCode {
     let program = match std::env::current_exe() {
         // The launcher would execute itself in an endless loop.
         Ok(own) if own.ends_with("hayloft") => {
-            eprintln!("{name}: this stands where `hayloft` belongs ({}): install that anew", own.display());
+            eprintln!("{name}: this launcher has replaced the program {}: reinstall Hayloft", own.display());
             return ExitCode::FAILURE;
         }
         Ok(own) => own.with_file_name("hayloft"),

@@ -16,7 +16,7 @@ use serde::Serialize;
 use std::fmt;
 use std::io;
 
-use crate::limits::{MAX_ODD_WRITES, MAX_READ_ERRORS};
+use crate::limits::{MAX_READ_ERRORS, MAX_UNEXPLAINED_WRITE_ERRORS};
 
 /// Why a disk takes no writes for the rest of this run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -199,7 +199,7 @@ impl Monitor {
                 }
                 _ => {
                     self.odd_writes += 1;
-                    if !is_of_the_disk(error) && self.odd_writes < MAX_ODD_WRITES {
+                    if !is_disk_error(error) && self.odd_writes < MAX_UNEXPLAINED_WRITE_ERRORS {
                         return None;
                     }
                     Health::ReadOnly { reason: ReadOnlyReason::WriteFailed(error.to_string()) }
@@ -216,7 +216,7 @@ impl Monitor {
 
 /// Whether a write error indicates a disk fault. Other errors come from the host (too many open files, out of memory) or have an unknown cause, and
 /// may be transient.
-fn is_of_the_disk(error: &io::Error) -> bool {
+fn is_disk_error(error: &io::Error) -> bool {
     use rustix::io::Errno;
     // An error without an errno comes from a test or a library, not from the operating system.
     let Some(number) = error.raw_os_error() else { return true };
@@ -252,15 +252,16 @@ mod tests {
         let too_many_files = io::Error::from_raw_os_error(rustix::io::Errno::MFILE.raw_os_error());
         let broken = io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error());
         let mut monitor = Monitor::new(false);
-        for _ in 1..MAX_ODD_WRITES {
+        for _ in 1..MAX_UNEXPLAINED_WRITE_ERRORS {
             assert_eq!(monitor.apply(Event::WriteFailed(&too_many_files)), None);
         }
         monitor.apply(Event::WriteWorked);
         assert_eq!(monitor.apply(Event::WriteFailed(&too_many_files)), None);
         assert_eq!(monitor.apply(Event::WriteFailed(&broken)).unwrap().word(), "read-only");
         let mut monitor = Monitor::new(false);
-        let last =
-            (0..MAX_ODD_WRITES).filter_map(|_| monitor.apply(Event::WriteFailed(&too_many_files))).last();
+        let last = (0..MAX_UNEXPLAINED_WRITE_ERRORS)
+            .filter_map(|_| monitor.apply(Event::WriteFailed(&too_many_files)))
+            .last();
         assert_eq!(last.unwrap().word(), "read-only");
     }
 

@@ -47,7 +47,7 @@ impl BlockError {
     }
 
     /// Whether another disk of this node may succeed where this one did not.
-    pub(super) fn is_of_the_disk(&self) -> bool {
+    pub(super) fn is_disk_error(&self) -> bool {
         matches!(self, Self::Io { .. } | Self::Busy { .. } | Self::DiskFailed { .. } | Self::NoSpace)
     }
 

@@ -95,7 +95,7 @@ impl BlockStore {
         let mut last = None;
         for volume in self.writable(&hash).await? {
             match self.put_on(&volume, purpose, hash, envelope.clone(), redo.clone()).await {
-                Err(error) if error.is_of_the_disk() => last = Some(error),
+                Err(error) if error.is_disk_error() => last = Some(error),
                 other => return other,
             }
         }

@@ -282,7 +282,7 @@ impl Volume {
             .map_err(|error| self.write_failed(&error))?;
         self.event(Event::WriteWorked);
         // If another writer's sync failed meanwhile, this write may not be durable either.
-        self.need_trust()?;
+        self.ensure_write_valid()?;
         Ok(location)
     }
 
@@ -321,7 +321,7 @@ impl Volume {
             .lock()
             .append(&*self.disk, &batch, self.config.data_fsync)
             .map_err(|error| self.write_failed(&error));
-        let written = written.and_then(|packed| self.need_trust().map(|()| packed));
+        let written = written.and_then(|packed| self.ensure_write_valid().map(|()| packed));
         match written {
             Ok(packed) => {
                 self.event(Event::WriteWorked);
@@ -341,7 +341,7 @@ impl Volume {
     }
 
     /// Fails if the disk was taken offline during a write. A disk that merely became full does not invalidate the write.
-    fn need_trust(&self) -> Result<(), BlockError> {
+    fn ensure_write_valid(&self) -> Result<(), BlockError> {
         match self.health() {
             Health::Healthy | Health::Full => Ok(()),
             other => Err(BlockError::DiskFailed { disk: self.name.clone(), reason: other.to_string() }),

@@ -53,7 +53,7 @@ async fn a_node_goes_on_alone_whatever_the_others_do() {
     assert!(layout.epoch > moving.epoch + 100 && store.state(P) == PartitionState::Member);
     assert_eq!(open(&engine).synced(), version);
     let outsider = LayoutStore::open(Env::real(), engine.clone(), NodeId([9; 32]), empty()).unwrap();
-    assert!(matches!(outsider.go_on_alone(PlantedBugs::default()).await, Err(AloneError::NoRole)));
+    assert!(matches!(outsider.go_on_alone(PlantedBugs::default()).await, Err(ForceError::NoRole)));
 }
 
 #[tokio::test]

@@ -24,7 +24,7 @@ mod table;
 mod undecided;
 
 use crate::leases::Leases;
-use crate::limits::{K2V_LATE_BYTES, MAX_WATCHERS, PASSED_ON};
+use crate::limits::{K2V_LATE_BYTES, MAX_RELAY_BYTES, MAX_WATCHERS};
 use crate::node::Node;
 use crate::workers::Background;
 use async_trait::async_trait;
@@ -207,7 +207,7 @@ impl Service {
             node: background.node.clone(),
             background,
             k2v_late: Arc::new(Stragglers::new(K2V_LATE_BYTES)),
-            passed_on: Arc::new(Semaphore::new(PASSED_ON)),
+            passed_on: Arc::new(Semaphore::new(MAX_RELAY_BYTES)),
             repairing_row: Arc::new(Semaphore::new(1)),
             gateways: Directory::default(),
             watch_slots: Semaphore::new(MAX_WATCHERS),

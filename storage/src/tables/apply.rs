@@ -143,7 +143,7 @@ impl Tables {
             }
             Some(Old { row: old, is_damaged, .. }) => {
                 if let (How::Put, Some(ours), Some(theirs)) = (how, old.stamp(), new.stamp())
-                    && (ours > theirs || old.brought_by().is_none() && new.displaces(old))
+                    && (ours > theirs || old.companion_source().is_none() && new.displaces(old))
                 {
                     return Ok((Done { outcome: RowOutcome::Outdated(ours), live: None }, partition_key));
                 }

@@ -149,7 +149,7 @@ impl Tables {
     ) -> Result<Option<Stamp>, TablesError> {
         let [_, RowBytes { table: TableId::Object, bytes }] = rows else { return Ok(None) };
         let marker = codec::decode::<ObjectRow>(bytes).map_err(RowError::from)?;
-        let Some(object) = marker.brought_by() else { return Ok(None) };
+        let Some(object) = marker.companion_source() else { return Ok(None) };
         let key = self.key(&marker.partition_key(), &object);
         if let Some(head) = stored::load_old::<ObjectRow>(overlay, key.as_bytes())?
             && marker.displaces(&head.row)

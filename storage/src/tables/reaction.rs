@@ -101,11 +101,11 @@ pub trait React: Row {
     }
 
     /// The sort key of the row whose [`React::companion`] this one may be.
-    fn brought_by(&self) -> Option<Vec<u8>> {
+    fn companion_source(&self) -> Option<Vec<u8>> {
         None
     }
 
-    /// Whether a plain write of this row would destroy a version that must be kept. `head` is stored at its key or at [`React::brought_by`].
+    /// Whether a plain write of this row would destroy a version that must be kept. `head` is stored at its key or at [`React::companion_source`].
     fn displaces(&self, _head: &Self) -> bool {
         false
     }
@@ -140,7 +140,7 @@ impl React for ObjectRow {
         self.kept()
     }
 
-    fn brought_by(&self) -> Option<Vec<u8>> {
+    fn companion_source(&self) -> Option<Vec<u8>> {
         (!self.is_current()).then(|| Self::current_key(&self.key))
     }
 

@@ -133,7 +133,7 @@ impl Tables {
         row: &R,
     ) -> Result<Option<u128>, TablesError> {
         let key = self.key(&row.partition_key(), &row.sort_key());
-        if let Some(sort_key) = row.brought_by() {
+        if let Some(sort_key) = row.companion_source() {
             let other = self.key(&row.partition_key(), &sort_key);
             let other = super::stored::load::<R>(overlay, other.as_bytes())?;
             let brings = |other: &R| other.companion().is_some_and(|c| c.sort_key() == row.sort_key());

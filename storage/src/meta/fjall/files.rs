@@ -60,7 +60,7 @@ impl HeldFiles {
             if snapshots.get_seqno_safe_to_gc() >= now {
                 for path in replaced {
                     let handle = self.0.lock().remove(&path);
-                    let_go(&path, handle);
+                    drop_and_truncate(&path, handle);
                 }
                 break;
             }
@@ -84,7 +84,7 @@ impl HeldFiles {
 }
 
 /// Drops a file handle. If that unlinks the file, it is truncated in steps, because syncs stall while the file system frees and discards space.
-fn let_go(path: &Path, handle: impl Sized) {
+fn drop_and_truncate(path: &Path, handle: impl Sized) {
     let file = OpenOptions::new().write(true).open(path);
     drop(handle);
     let shrunk = file.and_then(|file| {

@@ -13,8 +13,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// fjall rewrites a quarter of the files with dead values at a time, the oldest first.
 const MAX_ROUNDS: u32 = 20;
-/// Dead values are tolerated up to 1/`LET_BE` of the keyspace's size.
-const LET_BE: u64 = 16;
+/// Dead values are tolerated up to 1/`TOLERATED_DEAD_DIVISOR` of the keyspace's size.
+const TOLERATED_DEAD_DIVISOR: u64 = 16;
 /// fjall holds up writes from 20 tables in the top level on, and can't merge them while it compacts everything.
 const FEW_TABLES: usize = 4;
 /// The limit on output tables. Beyond it, the tables get larger instead.
@@ -110,7 +110,7 @@ pub(super) fn compact(
         release()?;
         // One round finds the dead values by their deletion markers, and the next reclaims them.
         let dead = keyspace.fragmented_blob_bytes();
-        if (round > 0 && dead >= before) || dead <= keyspace.disk_space() / LET_BE {
+        if (round > 0 && dead >= before) || dead <= keyspace.disk_space() / TOLERATED_DEAD_DIVISOR {
             break;
         }
     }

@@ -69,7 +69,7 @@ impl Worker<Background> for CheckRefs {
         // Runs even while no timestamp can be trusted yet, so that future timestamps are corrected now, not `age` later.
         let mut reader = self.0.lock().await;
         let ripe = reader.next(node, report, turn, STEP, |_| true).await?;
-        if background.clock_watch.even_for(&node.env) >= age {
+        if background.clock_watch.time_since_jump(&node.env) >= age {
             check(background, report, ripe.entries).await?;
         }
         Ok(if ripe.is_last { Next::After(turn.look()) } else { Next::Again })

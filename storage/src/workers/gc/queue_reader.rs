@@ -138,7 +138,7 @@ fn look(
 
 /// Due entries, and whether the pass is over.
 #[derive(Debug, Default)]
-pub(super) struct Ripe {
+pub(super) struct DueEntries {
     pub(super) entries: Vec<(Bytes, Entry)>,
     pub(super) is_last: bool,
 }
@@ -159,7 +159,7 @@ impl QueueReader {
     }
 
     /// The next due entries of this node's partitions that `choose` accepts. They stay queued. The next call continues after them, or starts
-    /// over after [`Ripe::is_last`].
+    /// over after [`DueEntries::is_last`].
     pub(super) async fn next(
         &mut self,
         node: &Arc<Node>,
@@ -167,7 +167,7 @@ impl QueueReader {
         turn: Turn,
         most: Most,
         choose: impl Fn(Partition) -> bool + Send + 'static,
-    ) -> Result<Ripe, WorkerError> {
+    ) -> Result<DueEntries, WorkerError> {
         let (kind, from, manifest_delay) = (self.kind, self.next.take(), self.manifest_delay);
         let now_ms = node.env.wall_millis();
         let seen = pull::reading(node, move |node| {
@@ -186,7 +186,7 @@ impl QueueReader {
         }
         self.next = seen.next;
         set_right(node, seen.ahead, seen.damaged, now_ms).await?;
-        Ok(Ripe { entries: seen.ripe, is_last: self.next.is_none() })
+        Ok(DueEntries { entries: seen.ripe, is_last: self.next.is_none() })
     }
 }
 

@@ -260,7 +260,7 @@ impl Scrub {
         // A zeroed record looks like a hole, so only the count of live blocks reveals it.
         let lacks = live.filter(|live| live.blocks < live.before.live_blocks);
         found.damaged.extend(lacks.map(|live| live.segment));
-        let faults = self.see_to(background, disk, &found).await?;
+        let faults = self.handle_findings(background, disk, &found).await?;
         report.count(found.blocks, found.bytes);
         cursor.disks.insert(disk, Position { bytes: position.bytes + found.bytes, ..found.position });
         let encoded = codec::encode(&cursor);
@@ -286,7 +286,7 @@ impl Scrub {
     }
 
     /// Discards corrupt copies and removes unindexed files. Returns the number of corrupt copies.
-    async fn see_to(
+    async fn handle_findings(
         &self,
         background: &Arc<Background>,
         disk: DiskId,

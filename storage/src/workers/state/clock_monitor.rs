@@ -23,13 +23,13 @@ struct Watched {
 
 impl ClockWatch {
     /// Reads both clocks, and returns for how long no jump has been seen.
-    pub fn even_for(&self, env: &Env) -> Duration {
+    pub fn time_since_jump(&self, env: &Env) -> Duration {
         self.look(env.now(), env.wall_millis())
     }
 
     /// The age of a date by the wall clock, as far as it can be trusted.
     pub fn age(&self, env: &Env, date_ms: u64) -> Duration {
-        let even = self.even_for(env);
+        let even = self.time_since_jump(env);
         Duration::from_millis(env.wall_millis().saturating_sub(date_ms)).min(even)
     }
 
