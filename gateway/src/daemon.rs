@@ -378,14 +378,14 @@ fn start_background_work(
     worker::start(gateway, snapshots::ScheduledSnapshots);
     worker::start(gateway, migration::Migration::new(&instance));
     worker::start(gateway, event_log::EventLog);
-    let alerts = worker::run(gateway.clone(), Alerts::new(env.clone(), gateway.clone(), monitor, instance));
+    let alerts = worker::run(gateway.clone(), Alerts::new(gateway.clone(), monitor, instance));
     let stop = ports.stop.clone();
     env.spawn("health alerts", async move {
         stop.run_until_cancelled(alerts).await;
     });
     let options =
         delivery::Options { region: config.s3_api.s3_region.clone(), ..delivery::Options::default() };
-    delivery::start(&core.gateway, env, options)
+    delivery::start(gateway, options)
 }
 
 fn trust(config: &GatewayConfig, identity: &Identity, env: &Env) -> anyhow::Result<Arc<Trust>> {

@@ -8,10 +8,10 @@ use hayloft_common::schema::setting::{
     self, Destination, RemoteStore, Replication, Setting as _, TagSet, Target,
 };
 use hayloft_gateway::data::{BodyChecks, CompleteUpload, CreateUpload, NamedPart, UploadRef};
-use hayloft_gateway::jobs::delivery::replicate::{self, ReplicationStatus};
+use hayloft_gateway::jobs::delivery::replicate;
 use hayloft_gateway::jobs::delivery::{self, Delivery, Options};
 use hayloft_gateway::remote::migration::export;
-use hayloft_proto::admin::{ExportObjects, ReplicaComparison};
+use hayloft_proto::admin::{ExportObjects, ReplicaComparison, ReplicationProgress};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -39,7 +39,7 @@ impl World {
     }
 
     fn deliver(&self, gateway: usize) -> Delivery {
-        delivery::start(&self.gateways[gateway], &self.env, Options::default())
+        delivery::start(&self.gateways[gateway], Options::default())
     }
 
     async fn replicate(&self, with_deletions: bool) -> Delivery {
@@ -61,8 +61,8 @@ impl World {
         self.other.objects().into_keys().collect()
     }
 
-    async fn replication_status(&self) -> ReplicationStatus {
-        replicate::status(&self.gateways[0].control.read_settings(self.bucket.id()).await.unwrap())
+    async fn replication_status(&self) -> ReplicationProgress {
+        replicate::status(&self.gateways[0].control.read_settings(self.bucket.id()).await.unwrap(), "")
     }
 
     async fn verify_replica(&self, is_deep: bool) -> ReplicaComparison {
@@ -101,7 +101,10 @@ async fn a_replica_catches_up_after_an_outage_and_a_change_of_gateway() {
     sleep(SETTLE).await;
     assert_eq!(world.verify_replica(true).await, all_equal(20));
     let status = world.replication_status().await;
-    assert_eq!((status.comparison, status.compared_ms.is_some(), status.failed), (None, true, 0));
+    assert_eq!(
+        (status.compared_objects, status.compared_at.is_some(), status.failed_objects),
+        (None, true, 0)
+    );
     assert_eq!(world.other.state.lock().unmarked_writes, 0);
 }
 
@@ -116,12 +119,12 @@ async fn refused_objects_are_reported_and_retried_while_others_continue() {
     world.write("welcome", b"yes").await;
     sleep(Duration::from_secs(10)).await;
     let status = world.replication_status().await;
-    assert_eq!((world.replica_keys(), status.failed), (vec!["welcome".to_owned()], 30));
+    assert_eq!((world.replica_keys(), status.failed_objects), (vec!["welcome".to_owned()], 30));
     assert!(status.failures[0].contains("AccessDenied"), "{status:?}");
     world.other.state.lock().denied_prefix = None;
     sleep(Duration::from_mins(5)).await;
     assert_eq!(
-        (world.verify_replica(true).await, world.replication_status().await.failed),
+        (world.verify_replica(true).await, world.replication_status().await.failed_objects),
         (all_equal(31), 0)
     );
 }
@@ -138,7 +141,7 @@ async fn deletions_follow_only_if_asked_for_and_spare_what_was_there_before() {
     world.set_rules(true).await;
     sleep(SETTLE).await;
     assert_eq!(world.replica_keys(), ["a", "b", "backup"]);
-    assert_eq!(world.replication_status().await.extra, 2);
+    assert_eq!(world.replication_status().await.extra_objects, 2);
     world.remove("b").await;
     sleep(SETTLE).await;
     assert_eq!(world.replica_keys(), ["a", "backup"]);
@@ -167,14 +170,14 @@ async fn keys_that_the_store_cannot_hold_are_set_aside_until_they_are_deleted() 
             world.write(key, b"other").await;
         }
         sleep(Duration::from_mins(2)).await;
-        assert_eq!(world.replication_status().await.failed, 2);
+        assert_eq!(world.replication_status().await.failed_objects, 2);
         let found = world.verify_replica(true).await;
         assert_eq!((found.same, found.missing, found.different.len()), (1, vec!["a//b".to_owned()], 1));
         for key in ["a//b", "/lead"] {
             world.remove(key).await;
         }
         sleep(SETTLE).await;
-        assert_eq!(world.replication_status().await.failed, 0);
+        assert_eq!(world.replication_status().await.failed_objects, 0);
         assert_eq!(world.other.objects(), [("lead".to_owned(), b"real".to_vec())].into());
     }
 }
@@ -199,14 +202,14 @@ async fn a_destination_that_was_lost_gets_all_objects_again() {
         }
         sleep(if is_running && lacks_bucket { Duration::from_secs(10) } else { Duration::from_mins(3) })
             .await;
-        assert_eq!(world.replication_status().await.compared_ms.is_none(), lacks_bucket);
+        assert_eq!(world.replication_status().await.compared_at.is_none(), lacks_bucket);
         {
             let state = &mut *world.other.state.lock();
             (state.lacks_bucket, state.is_down) = (false, false);
         }
         sleep(Duration::from_mins(3)).await;
         assert_eq!(world.verify_replica(true).await, all_equal(1 + u64::from(is_running)));
-        assert!(world.replication_status().await.compared_ms.is_some());
+        assert!(world.replication_status().await.compared_at.is_some());
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! Only fields that are named here reach the log, so no secret can.
 
-use super::health::bucket_name;
 use super::{Admin, Call};
+use crate::data::bucket_name;
 use crate::http::body::ResponseBody;
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::BucketId;

@@ -1,7 +1,7 @@
 //! The endpoints of change feeds: their subscribers, their limits, and skipping events.
 
 use super::buckets::bucket_id;
-use super::health::{all_feeds, bucket_feed, feed_record};
+use super::health::{all_feeds, bucket_feed};
 use super::{Admin, AdminError, Call};
 use crate::data::DomainError;
 use crate::http::date;
@@ -63,7 +63,7 @@ impl Admin {
         }
         control.require(Capability::ChangeFeed)?;
         control.bucket_row(id).await?;
-        let mut record = feed_record(&control.read_settings(id).await?.row)?;
+        let mut record = control.read_settings(id).await?.feed_record()?.unwrap_or_default();
         record.keep_seconds = keep_secs.or(record.keep_seconds);
         record.max_events = max_events.or(record.max_events);
         control.set_record(id, FEED, &record).await?;

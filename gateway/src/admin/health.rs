@@ -46,6 +46,6 @@ pub(super) use {
     removal::{removal_ends_majority, removal_risks},
     routes::{bridged_routes, has_open_port},
     spool::{nearly_full_spool, suggest_witness},
-    survey::{all_feeds, bucket_feed, bucket_name, feed_record},
+    survey::{all_feeds, bucket_feed},
     warnings::layout_warnings,
 };

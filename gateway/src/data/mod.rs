@@ -25,7 +25,6 @@ pub use blocks::checksum::{Checksum, ChecksumAlgorithm};
 pub(crate) use blocks::digest::{combines, digest};
 pub use control::Control;
 pub use control::encryption::NotEncrypted;
-pub(crate) use control::lease::{Lease, LeaseRecord};
 pub use control::offline_reads::OfflineReads;
 pub use control::storage_class::ClassConversion;
 pub use control::subscribers::SubscriberKind;
@@ -34,8 +33,8 @@ pub use control::types::*;
 pub use error::DomainError;
 pub use events::Events;
 pub use feed::{
-    Backlog, Batch, Cause, Change, ChangeKind, Cursor, Event, Feed, Gap, LEASE_RENEWAL, LEASE_TTL,
-    MAX_LEASE_STATUS, Reader, Retention, Shard, Trimmed, caused_by,
+    Backlog, Batch, Cause, Change, ChangeKind, Cursor, Event, Feed, Gap, Reader, Retention, Shard, Trimmed,
+    caused_by,
 };
 pub use items::Items;
 pub use items::answer::Claimed;

@@ -55,12 +55,8 @@ pub(super) async fn for_each<F: Future<Output = Result<Work, DomainError>>>(
             Ok(Work::Pending) => work = Work::Pending,
             Ok(Work::Done) | Err(DomainError::NoSuchBucket { .. }) => {}
             Err(error) => {
-                let name =
-                    gateway.control.bucket_row(id).await.ok().and_then(|row| row.names().into_iter().next());
-                failures.push(JobError {
-                    subject: format!("bucket {}", name.unwrap_or_else(|| id.to_string())),
-                    error,
-                });
+                let subject = format!("bucket {}", gateway.control.bucket_name(id).await);
+                failures.push(JobError { subject, error });
             }
         }
     }

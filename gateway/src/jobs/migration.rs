@@ -6,18 +6,18 @@
 use crate::data::overlay::history::{History, histories, is_complete, sole_version};
 use crate::data::overlay::local::versions_of;
 use crate::data::overlay::remote::{Tokens, unexpected};
-use crate::data::{
-    Bucket, DomainError, Fetched, Gateway, Lease, LeaseRecord as _, ListStart, Origin, VersioningMode,
-};
+use crate::data::{Bucket, DomainError, Fetched, Gateway, ListStart, Origin, VersioningMode, bucket_name};
 use crate::jobs::buckets::{self, JobError, Work};
+use crate::jobs::lease::{Lease, LeaseRecord};
 use crate::remote::migration::origin;
 use crate::remote::migration::progress::{self, Progress};
 use futures::stream::{self, StreamExt as _};
-use hayloft_common::env::{BackOff, Env};
+use hayloft_common::env::BackOff;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::SettingsRow;
+use hayloft_common::schema::setting::number::{MIGRATION_FINDINGS, MIGRATION_LEASES};
 use hayloft_common::schema::setting::{self, Setting as _};
 use hayloft_common::worker::{Host as _, Next, Report, Worker};
 use parking_lot::Mutex;
@@ -36,6 +36,34 @@ const CONCURRENT_FETCHES: usize = 32;
 /// The limit on failures listed in the progress.
 const NAMED_FAILURES: usize = 20;
 
+/// When a gateway's lease expires, its keys are reassigned to the others.
+impl LeaseRecord for Progress {
+    const TTL: Duration = Duration::from_mins(1);
+    const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+
+    fn renewed_ms(&self) -> u64 {
+        self.seen_ms
+    }
+
+    fn set_renewed_ms(&mut self, now_ms: u64) {
+        self.seen_ms = now_ms;
+    }
+}
+
+/// The number of a gateway's [`Progress`]. Two gateways with the same number duplicate each other's work.
+fn number_of(gateway_name: &str) -> u16 {
+    let hash = Hash::of(gateway_name.as_bytes());
+    MIGRATION_LEASES.start
+        + u16::from_be_bytes([hash.as_bytes()[0], hash.as_bytes()[1]])
+            % (MIGRATION_LEASES.end - MIGRATION_LEASES.start)
+}
+
+/// The progress of the gateways whose leases are live.
+fn live_progress(settings: &SettingsRow, now_ms: u64) -> BTreeMap<u16, Progress> {
+    let live = Lease::read_all(settings, MIGRATION_LEASES).filter(|lease| lease.is_live(now_ms));
+    live.map(|lease| (lease.number, lease.record)).collect()
+}
+
 /// When a bucket whose rounds only fail is tried again.
 struct Backoff {
     /// Any change to these ends the backoff: it may be the operator's fix.
@@ -50,7 +78,7 @@ fn relevant(settings: &SettingsRow) -> Vec<Option<Vec<u8>>> {
         setting::Origin::NUMBER,
         setting::Versioning::NUMBER,
         setting::ObjectLock::NUMBER,
-        progress::FINDINGS,
+        MIGRATION_FINDINGS,
     ];
     numbers.iter().map(|number| settings.document(*number).map(<[u8]>::to_vec)).collect()
 }
@@ -97,7 +125,7 @@ impl Worker<Gateway> for Migration {
 impl Migration {
     /// `name` is stable across restarts, so that a restarted gateway keeps its assigned keys.
     pub fn new(name: &str) -> Self {
-        Self { me: progress::number_of(name), backoffs: Mutex::default() }
+        Self { me: number_of(name), backoffs: Mutex::default() }
     }
 
     async fn visit(&self, gateway: &Gateway, report: &Report, id: BucketId) -> Result<Work, DomainError> {
@@ -125,7 +153,7 @@ impl Migration {
         let progress = progress::of_gateways(&settings.row).remove(&self.me).unwrap_or_default();
         let state = Mutex::new(State { progress, ..State::default() });
         let is_versioned = settings.versioning_mode()? == VersioningMode::Enabled;
-        let round = Round { gateway, env, report, bucket, origin, setting, is_versioned, me: self.me, state };
+        let round = Round { gateway, report, bucket, origin, setting, is_versioned, me: self.me, state };
         match round.run().await? {
             Outcome::Done => Ok(Work::Done),
             Outcome::Continues => Ok(Work::Pending),
@@ -163,7 +191,6 @@ struct State {
 
 struct Round<'a> {
     gateway: &'a Gateway,
-    env: &'a Env,
     report: &'a Report,
     bucket: Arc<Bucket>,
     origin: Origin,
@@ -198,7 +225,7 @@ impl Round<'_> {
         if alive.values().all(|done| done.idle_with.as_ref().is_some_and(|with| with.iter().eq(alive.keys())))
         {
             let filled = setting::Origin { is_filled: true, ..self.setting.clone() };
-            progress::write(self.gateway, self.bucket.id(), setting::Origin::NUMBER, &filled).await?;
+            self.gateway.control.set_record(self.bucket.id(), setting::Origin::NUMBER, &filled).await?;
             tracing::info!(bucket = %self.bucket.id(), "all objects have been copied from the origin");
             return Ok(Outcome::Done);
         }
@@ -231,11 +258,10 @@ impl Round<'_> {
         if current().await?.is_none() {
             return Ok(None);
         }
-        let now_ms = self.env.wall_millis();
         let mut mine = Lease::new(self.bucket.id(), self.me, self.state.lock().progress.clone());
-        mine.renew(&self.gateway.control, now_ms).await?;
+        mine.renew(self.gateway).await?;
         let Some(settings) = current().await? else { return Ok(None) };
-        let mut alive = progress::of_live_gateways(&settings.row, now_ms);
+        let mut alive = live_progress(&settings.row, mine.record.seen_ms);
         alive.insert(self.me, mine.record);
         let state = &mut *self.state.lock();
         state.members_changed |= !state.members.iter().eq(alive.keys());
@@ -321,8 +347,8 @@ impl Round<'_> {
     }
 
     fn fail(&self, what: &str, error: &DomainError) {
-        let name = self.bucket.row.names().into_iter().next().unwrap_or_else(|| self.bucket.name.clone());
-        self.report.error(self.env.now(), &format!("bucket {name}: {error}"));
+        let name = bucket_name(&self.bucket.row);
+        self.report.error(self.gateway.env().now(), &format!("bucket {name}: {error}"));
         let state = &mut *self.state.lock();
         state.unfinished += 1;
         state.progress.idle_with = None;
@@ -330,5 +356,24 @@ impl Round<'_> {
             state.failures.push(format!("{what}: {error}"));
             state.progress.failures.clone_from(&state.failures);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lease_of_a_release_0_2_gateway_is_respected() {
+        let json = r#"{"seen_ms":1000,"objects":2,"bytes":3,"failures":[],"idle_with":[20007]}"#;
+        let mut settings = SettingsRow::default();
+        settings.documents.entry(20_007).or_default().value = Some(json.as_bytes().to_vec().into());
+        assert_eq!(serde_json::to_string(&live_progress(&settings, 60_999)[&20_007]).unwrap(), json);
+        assert!(live_progress(&settings, 61_000).is_empty());
+        assert_eq!(
+            progress::of_gateways(&settings).len(),
+            1,
+            "the progress of an expired lease is still reported"
+        );
     }
 }

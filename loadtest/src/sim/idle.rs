@@ -97,7 +97,7 @@ fn start_jobs(site: &Site) -> Arc<Monitor> {
     let env = &front.env;
     env.spawn("announce", Announcer::new(env.clone(), front.membership.clone(), None, String::new()).run());
     worker::start(&front.gateway, Migration::new(""));
-    delivery::start(&front.gateway, env, delivery::Options::default());
+    delivery::start(&front.gateway, delivery::Options::default());
     let monitor = Monitor::new(front.membership.clone(), front.gateway.clone(), None, None);
     let polled = monitor.clone();
     env.spawn("health", async move {

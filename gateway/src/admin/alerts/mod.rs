@@ -10,12 +10,13 @@ mod state;
 mod tests;
 
 use super::health::{Monitor, assess, feed_problems, unrecovered};
-use crate::data::{DomainError, Gateway, LEASE_RENEWAL, LEASE_TTL, Shard};
+use crate::data::{DomainError, Gateway, Shard};
 use crate::jobs::delivery::WebhookClient;
-use hayloft_common::env::{BackOff, Env};
+use crate::jobs::lease::NodeLease;
+use hayloft_common::env::BackOff;
 use hayloft_common::schema::setting::number::ALERTS;
 use hayloft_common::schema::setting::{Destination, Targets, Webhook};
-use hayloft_common::worker::{Next, Report, Worker};
+use hayloft_common::worker::{Host as _, Next, Report, Worker};
 use hayloft_proto::admin::ClusterHealth;
 use message::Message;
 use parking_lot::Mutex;
@@ -40,7 +41,6 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY: BackOff = BackOff { first: Duration::from_secs(5), longest: Duration::from_mins(2) };
 
 pub struct Alerts {
-    env: Env,
     gateway: Arc<Gateway>,
     monitor: Arc<Monitor>,
     /// Identifies this gateway in the record, across restarts.
@@ -87,17 +87,13 @@ impl Worker<Gateway> for Alerts {
 }
 
 impl Alerts {
-    pub fn new(env: Env, gateway: Arc<Gateway>, monitor: Arc<Monitor>, instance: String) -> Self {
+    pub fn new(gateway: Arc<Gateway>, monitor: Arc<Monitor>, instance: String) -> Self {
         let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        Self {
-            env,
-            gateway,
-            monitor,
-            instance,
-            hostname,
-            duty: Mutex::new(Duty::Own),
-            retries: Mutex::default(),
-        }
+        Self { gateway, monitor, instance, hostname, duty: Mutex::new(Duty::Own), retries: Mutex::default() }
+    }
+
+    fn now(&self) -> Duration {
+        self.gateway.env().now()
     }
 
     fn receivers(&self) -> BTreeMap<String, Webhook> {
@@ -105,26 +101,26 @@ impl Alerts {
     }
 
     async fn keep_lease(&self) {
-        let mut answered_at = self.env.now();
+        let lease = NodeLease { gateway: &self.gateway, shard: LEASE_SHARD, name: LEASE };
+        let mut answered_at = self.now();
         loop {
             let answer = if self.is_cut_off() {
                 // Lets the lease expire, so that it passes to a gateway that may reach the receivers.
                 Some(false)
             } else {
-                let asked = timeout(LEASE_TTL, self.gateway.feed.take_lease(LEASE_SHARD, LEASE, Vec::new()));
-                asked.await.ok().and_then(Result::ok)
+                timeout(NodeLease::TTL, lease.take()).await.ok().and_then(Result::ok)
             };
             match answer {
                 Some(is_holder) => {
-                    answered_at = self.env.now();
+                    answered_at = self.now();
                     *self.duty.lock() = if is_holder { Duty::Cluster } else { Duty::Own };
                 }
-                None if self.env.now().saturating_sub(answered_at) >= LEASE_TTL => {
+                None if self.now().saturating_sub(answered_at) >= NodeLease::TTL => {
                     *self.duty.lock() = Duty::Cluster;
                 }
                 None => {}
             }
-            sleep(LEASE_RENEWAL).await;
+            sleep(NodeLease::RENEW_INTERVAL).await;
         }
     }
 
@@ -135,28 +131,25 @@ impl Alerts {
 
     /// A delivery that is no longer retried does not count.
     fn failed_retries(&self) -> u32 {
-        let is_current = |retry: &&Retry| self.env.now() < retry.at + RETRY.longest;
+        let is_current = |retry: &&Retry| self.now() < retry.at + RETRY.longest;
         self.retries.lock().values().filter(is_current).map(|retry| retry.failures).max().unwrap_or(0)
     }
 
     fn is_paused(&self, target: &str) -> bool {
-        self.retries.lock().get(target).is_some_and(|retry| self.env.now() < retry.at)
+        self.retries.lock().get(target).is_some_and(|retry| self.now() < retry.at)
     }
 
     /// Returns when no target receives alerts any more.
     async fn watch(&self, report: &Report) {
-        let mut tracker = Tracker::new(self.instance.clone(), self.env.now());
+        let mut tracker = Tracker::new(self.instance.clone(), self.now());
         let mut refresh_at = Duration::ZERO;
         loop {
             let health = self.observe(&mut tracker).await;
             let is_over = self.receivers().is_empty();
-            if is_over
-                || self.env.now() >= refresh_at
-                || tracker.has_unsaved()
-                || !self.due(&tracker).is_empty()
+            if is_over || self.now() >= refresh_at || tracker.has_unsaved() || !self.due(&tracker).is_empty()
             {
                 self.synchronize(&mut tracker).await;
-                refresh_at = self.env.now() + REFRESH_INTERVAL;
+                refresh_at = self.now() + REFRESH_INTERVAL;
             }
             if is_over {
                 report.failed_retries(0);
@@ -188,7 +181,7 @@ impl Alerts {
         observation.lingering = failures
             .map(|problem| Trouble { what: problem.what, advice: problem.advice, gateway: None })
             .collect();
-        tracker.observe(self.env.now(), observation);
+        tracker.observe(self.now(), observation);
         health
     }
 
@@ -239,7 +232,7 @@ impl Alerts {
     ) -> bool {
         let message = Message::new(alert, health, &self.hostname);
         let posted = async {
-            let client = WebhookClient::new(&self.env, webhook)?;
+            let client = WebhookClient::new(self.gateway.env(), webhook)?;
             client.post_with(&message, &message.text, message.headers(webhook.format)).await
         };
         let Err(error) = posted.await else {
@@ -249,10 +242,10 @@ impl Alerts {
             return true;
         };
         tracing::warn!(receiver = name, %error, "cannot send a health alert; will retry");
-        report.error(self.env.now(), &format!("target {name}: {error}"));
+        report.error(self.now(), &format!("target {name}: {error}"));
         let mut retries = self.retries.lock();
         let failures = retries.get(name).map_or(1, |retry| retry.failures.saturating_add(1));
-        retries.insert(name.to_owned(), Retry { at: self.env.now() + RETRY.wait(failures), failures });
+        retries.insert(name.to_owned(), Retry { at: self.now() + RETRY.wait(failures), failures });
         false
     }
 }

@@ -2,17 +2,14 @@
 //!
 //! A survey only reads, and runs only while something asks for its result.
 
-use crate::data::{Control, DomainError, Gateway};
-use crate::http::date;
-use crate::jobs::delivery::{self, SubscriberKind, SubscriberState, replicate};
+use crate::data::rows::all;
+use crate::data::{Control, DomainError, Gateway, bucket_name};
+use crate::jobs::delivery::{replicate, subscriber_state};
 use crate::limits::FAN_OUT;
 use hayloft_common::env::Env;
 use hayloft_common::id::BucketId;
-use hayloft_common::schema::BucketRow;
-use hayloft_common::schema::SettingsRow;
-use hayloft_common::schema::setting::number::FEED;
-use hayloft_common::schema::setting::{FeedRecord, Replication, Targets};
-use hayloft_proto::admin::{self as api, BucketFeed, FeedSubscriber, ReplicationProgress};
+use hayloft_common::schema::setting::{Replication, Targets};
+use hayloft_proto::admin::{BucketFeed, SubscriberKind};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,18 +17,6 @@ use tokio::sync::oneshot;
 
 /// After a survey, the next one waits at least this many times as long as it took.
 const PAUSE_FACTOR: u32 = 10;
-
-/// A bucket's first global alias, or else its id.
-pub(crate) fn bucket_name(row: &BucketRow) -> String {
-    row.names().into_iter().next().unwrap_or_else(|| row.id.to_string())
-}
-
-pub(crate) fn feed_record(settings: &SettingsRow) -> Result<FeedRecord, DomainError> {
-    let damaged = |e| DomainError::Damaged { detail: format!("the limits of the bucket's feed: {e}") };
-    settings
-        .document(FEED)
-        .map_or_else(|| Ok(FeedRecord::default()), |json| serde_json::from_slice(json).map_err(damaged))
-}
 
 /// The feed of one bucket. `now_ms` is the cluster's time.
 pub(crate) async fn bucket_feed(
@@ -43,60 +28,23 @@ pub(crate) async fn bucket_feed(
     let row = gateway.control.bucket_row(id).await?;
     // Reading the row has just refreshed them.
     let settings = gateway.control.settings(id).await?;
-    let retention = feed_record(&settings.row)?.retention();
-    let replication = settings.get::<Replication>()?.map(|setting| {
-        let status = replicate::status(&settings);
-        ReplicationProgress {
-            remote_bucket: setting.destination().to_owned(),
-            comparing: status.comparison.is_some(),
-            compared_objects: status.comparison.map(|comparison| comparison.objects),
-            compared_at: status.compared_ms.map(date::iso),
-            failed_objects: status.failed,
-            failures: status.failures,
-            skipped_encrypted: status.skipped_encrypted,
-            skipped_versions: status.skipped_versions,
-            extra_objects: status.extra,
-        }
-    });
-    let states = delivery::subscriber_states(gateway, &row, &settings.row, targets).await?;
+    let retention = settings.feed_record()?.unwrap_or_default().retention();
+    let rules = settings.get::<Replication>()?;
+    let mut states = Vec::new();
+    for subscriber in Control::subscribers_of(&settings.row)? {
+        states.push(subscriber_state(gateway, &row, subscriber, targets, now_ms));
+    }
+    let mut subscribers = all(states).await?;
+    if let Some(replica) = subscribers.iter_mut().find(|one| one.kind == SubscriberKind::Replication) {
+        replica.replication = rules.map(|rules| replicate::status(&settings, rules.destination()));
+    }
     Ok(BucketFeed {
         bucket_id: id,
         bucket: bucket_name(&row),
         keep_secs: retention.keep_unread.as_secs(),
         max_events: retention.max_events,
-        subscribers: states
-            .into_iter()
-            .map(|state| subscriber(state, replication.as_ref(), now_ms))
-            .collect(),
+        subscribers,
     })
-}
-
-fn subscriber(
-    state: SubscriberState,
-    replication: Option<&ReplicationProgress>,
-    now_ms: u64,
-) -> FeedSubscriber {
-    let age = |ms: u64| now_ms.saturating_sub(ms) / 1000;
-    let (kind, replication) = match state.subscriber.kind {
-        SubscriberKind::Notification => (api::SubscriberKind::Notification, None),
-        SubscriberKind::Replication => (api::SubscriberKind::Replication, replication.cloned()),
-    };
-    let oldest_secs = state.oldest_ms.map(age);
-    // Without its target, a subscriber has no worker to report when the failure began.
-    let failing_secs =
-        if state.is_allowed { state.failing_since_ms.map(age) } else { oldest_secs.or(Some(0)) };
-    FeedSubscriber {
-        kind,
-        target: state.subscriber.target,
-        backlog: state.backlog,
-        backlog_capped: state.is_capped,
-        oldest_secs,
-        failing_secs,
-        failing_event: None,
-        last_error: state.error,
-        lost_events: state.is_lost,
-        replication,
-    }
 }
 
 /// The feeds that have subscribers, by the name of their bucket.

@@ -2,9 +2,8 @@
 
 mod settings;
 
-use super::health::bucket_name;
 use super::{Admin, AdminError, Call};
-use crate::data::{Control, DomainError};
+use crate::data::{Control, DomainError, bucket_name};
 use crate::http::date;
 use crate::jobs::delivery::{WebhookClient, replicate};
 use hayloft_common::id::BucketId;

@@ -8,7 +8,9 @@
 //! so it starts in `objects::bucket`.
 
 use super::shards::{check_count, default_count, spreading_id};
-use super::types::{Bucket, BucketCounters, BucketEntry, BucketInfo, BucketKey, CallerAccess, NewBucket};
+use super::types::{
+    Bucket, BucketCounters, BucketEntry, BucketInfo, BucketKey, CallerAccess, NewBucket, bucket_name,
+};
 use super::usage::count_objects;
 use super::{Control, Source};
 use crate::data::error::DomainError;
@@ -108,6 +110,11 @@ impl Control {
                 Err(no_such_bucket(id))
             }
         }
+    }
+
+    /// A bucket's name for messages. The id stands in if it has no global alias or cannot be read.
+    pub(crate) async fn bucket_name(&self, id: BucketId) -> String {
+        self.bucket_row(id).await.map_or_else(|_| id.to_string(), |row| bucket_name(&row))
     }
 
     /// The buckets on which `key` has any permission, under the names it sees, sorted by name.

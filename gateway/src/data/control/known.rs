@@ -4,8 +4,11 @@ use crate::data::access::Rules;
 use crate::data::control::types::VersioningMode;
 use crate::data::error::DomainError;
 use hayloft_common::schema::SettingsRow;
-use hayloft_common::schema::setting::number::NO_NULL;
-use hayloft_common::schema::setting::{ObjectLock, Origin, Setting, Snapshots, Versioning, VersioningStatus};
+use hayloft_common::schema::setting::number::{FEED, NO_NULL};
+use hayloft_common::schema::setting::{
+    FeedRecord, ObjectLock, Origin, Setting, Snapshots, Versioning, VersioningStatus,
+};
+use serde::de::DeserializeOwned;
 use std::sync::{Arc, OnceLock};
 
 /// A settings row, and the values parsed from it.
@@ -98,10 +101,21 @@ impl Settings {
         Ok(())
     }
 
+    /// The limits of the bucket's change feed, if that was ever opened.
+    pub(crate) fn feed_record(&self) -> Result<Option<FeedRecord>, DomainError> {
+        let damaged = |e| DomainError::Damaged { detail: format!("the limits of the bucket's feed: {e}") };
+        self.row.document(FEED).map(serde_json::from_slice).transpose().map_err(damaged)
+    }
+
     /// Parses one setting, if it is set.
     pub fn get<S: Setting>(&self) -> Result<Option<S>, DomainError> {
         let Some(json) = self.row.document(S::NUMBER) else { return Ok(None) };
         let damaged = |e| DomainError::Damaged { detail: format!("the bucket's setting `{}`: {e}", S::NAME) };
         serde_json::from_slice(json).map(Some).map_err(damaged)
     }
+}
+
+/// The record of a background job. An unreadable one counts as absent, so that it cannot block the work forever.
+pub(crate) fn read_record<R: DeserializeOwned>(settings: &SettingsRow, number: u16) -> Option<R> {
+    serde_json::from_slice(settings.document(number)?).ok()
 }

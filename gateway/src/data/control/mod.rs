@@ -6,7 +6,6 @@ pub(crate) mod encryption;
 mod feed;
 mod keys;
 pub(crate) mod known;
-pub(crate) mod lease;
 mod names;
 pub(crate) mod offline_reads;
 mod quota;

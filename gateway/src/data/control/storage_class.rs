@@ -1,8 +1,7 @@
 //! Which storage class a new object gets, a bucket's default class, and the record of converting its existing objects.
 
 use super::Control;
-use super::known::Settings;
-use super::lease::{Lease, LeaseRecord};
+use super::known::{Settings, read_record};
 use crate::data::error::DomainError;
 use crate::limits::CONTROL_TOLD;
 use hayloft_common::id::BucketId;
@@ -10,7 +9,6 @@ use hayloft_common::schema::StorageClass;
 use hayloft_common::schema::setting::number::CLASS_CONVERSION;
 use hayloft_common::schema::setting::{DefaultClass, Setting as _};
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
 
 /// The progress of converting a bucket's existing versions to the coded class, and the lease of the gateway that does it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,19 +31,6 @@ pub struct ClassConversion {
     pub is_done: bool,
 }
 
-impl LeaseRecord for ClassConversion {
-    const TTL: Duration = Duration::from_mins(1);
-    const RENEW_INTERVAL: Duration = Duration::from_secs(5);
-
-    fn renewed_ms(&self) -> u64 {
-        self.renewed_ms
-    }
-
-    fn set_renewed_ms(&mut self, now_ms: u64) {
-        self.renewed_ms = now_ms;
-    }
-}
-
 impl Settings {
     /// The class that the bucket is set to. It applies only while erasure coding is on.
     pub fn default_class(&self) -> Result<StorageClass, DomainError> {
@@ -57,7 +42,7 @@ impl Settings {
         let Some(until_ms) = self.get::<DefaultClass>()?.and_then(|setting| setting.convert_until_ms) else {
             return Ok(None);
         };
-        let stored = Lease::<ClassConversion>::read(&self.row, CLASS_CONVERSION).map(|lease| lease.record);
+        let stored = read_record::<ClassConversion>(&self.row, CLASS_CONVERSION);
         let stored = stored.filter(|record| record.until_ms == until_ms);
         Ok(Some(stored.unwrap_or_else(|| ClassConversion { until_ms, ..ClassConversion::default() })))
     }

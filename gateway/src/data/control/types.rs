@@ -59,6 +59,11 @@ impl Bucket {
     }
 }
 
+/// A bucket's first global alias, or else its id.
+pub fn bucket_name(row: &BucketRow) -> String {
+    row.names().into_iter().next().unwrap_or_else(|| row.id.to_string())
+}
+
 /// A bucket, with everything that decides one caller's access to it.
 #[derive(Clone, Debug)]
 pub struct CallerAccess {

@@ -18,8 +18,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// How often the holder of a lease renews it.
-pub const LEASE_RENEWAL: Duration = Duration::from_secs(3);
 /// How long a reader waits before it fences a date that it has seen. A write that travels for longer needs a second round trip.
 const FENCE_DELAY: Duration = Duration::from_secs(1);
 
@@ -116,28 +114,8 @@ impl Feed {
         Ok(())
     }
 
-    /// Takes or renews a lease for [`LEASE_TTL`](hayloft_proto::message::feed::LEASE_TTL), unless another gateway has it. A storage node sees `status`, so it must hold no secret.
-    /// An empty one leaves the previous status.
-    pub async fn take_lease(&self, shard: Shard, name: &str, status: Vec<u8>) -> Result<bool, DomainError> {
-        Ok(self.use_lease(shard, name, LeaseAction::Take { status: status.into() }).await?.is_yours)
-    }
-
-    pub async fn release_lease(&self, shard: Shard, name: &str) {
-        if let Err(error) = self.use_lease(shard, name, LeaseAction::Release).await {
-            tracing::debug!(%error, name, "cannot release a lease; it will expire");
-        }
-    }
-
-    /// The last status that any holder of the lease has given.
-    pub async fn lease_status(&self, shard: Shard, name: &str) -> Result<Option<Vec<u8>>, DomainError> {
-        Ok(self
-            .use_lease(shard, name, LeaseAction::Inspect)
-            .await?
-            .status
-            .map(serde_bytes::ByteBuf::into_vec))
-    }
-
-    async fn use_lease(
+    /// Sends a request about a lease to the storage node that keeps it. Jobs use `jobs::lease`.
+    pub(crate) async fn use_lease(
         &self,
         shard: Shard,
         name: &str,

@@ -10,11 +10,11 @@ mod page;
 mod reader;
 mod trim;
 
+pub use client::Feed;
 pub(crate) use client::read_object;
-pub use client::{Feed, LEASE_RENEWAL};
 pub use hayloft_common::schema::feed::{Cause, Change, ChangeKind, Cursor, Event};
 pub use hayloft_common::schema::setting::Retention;
-pub use hayloft_proto::message::feed::{LEASE_TTL, MAX_LEASE_STATUS, Shard};
+pub use hayloft_proto::message::feed::Shard;
 pub(crate) use outbox::Outbox;
 pub use outbox::caused_by;
 pub use reader::{Batch, Gap, Reader};

@@ -10,9 +10,8 @@ use crate::data::rows::all;
 use crate::data::{Bucket, Control, DomainError, Gateway};
 use crate::jobs::buckets::unless_unavailable;
 use futures::FutureExt as _;
-use hayloft_common::env::Env;
 use hayloft_common::schema::{BucketRow, KeyRow};
-use hayloft_common::worker::{Next, Report, Worker, run};
+use hayloft_common::worker::{Host as _, Next, Report, Worker, run};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,14 +25,13 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The running delivery of one gateway. Dropping it stops nothing.
 #[derive(Clone)]
 pub struct Delivery {
-    env: Env,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
 
 /// Starts delivering and trimming. The tasks keep the gateway alive until [`Delivery::stop`].
-pub fn start(gateway: &Arc<Gateway>, env: &Env, options: Options) -> Delivery {
-    let delivery = Delivery { env: env.clone(), stop: CancellationToken::new(), tasks: TaskTracker::new() };
+pub fn start(gateway: &Arc<Gateway>, options: Options) -> Delivery {
+    let delivery = Delivery { stop: CancellationToken::new(), tasks: TaskTracker::new() };
     let options = Arc::new(options);
     delivery.start_worker(
         gateway,
@@ -55,11 +53,11 @@ impl Delivery {
 
     fn start_worker(&self, gateway: &Arc<Gateway>, worker: impl Worker<Gateway>) {
         let (name, stop) = (worker.name(), self.stop.clone());
-        self.spawn(name, stop.run_until_cancelled_owned(run(gateway.clone(), worker)).map(drop));
+        self.spawn(gateway, name, stop.run_until_cancelled_owned(run(gateway.clone(), worker)).map(drop));
     }
 
-    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.env.spawn(name, self.tasks.track_future(task));
+    fn spawn(&self, gateway: &Gateway, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        gateway.env().spawn(name, self.tasks.track_future(task));
     }
 }
 
@@ -92,9 +90,7 @@ impl Worker<Gateway> for Manager {
 
     /// While settings cannot be read, the known subscriptions continue.
     async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, DomainError> {
-        if let Some(wanted) =
-            unless_unavailable(report, find(gateway, &self.delivery.env, &self.options).await)?
-        {
+        if let Some(wanted) = unless_unavailable(report, find(gateway, &self.options).await)? {
             reconcile(&self.delivery, &mut self.running.lock(), wanted);
         }
         Ok(Next::After(self.options.poll_interval))
@@ -129,7 +125,7 @@ fn supervise(delivery: &Delivery, subscription: Subscription, replaced: Option<R
     let subscription = Arc::new(subscription);
     let (stop, ended) = (delivery.stop.child_token(), CancellationToken::new());
     let running = Running { subscription: subscription.clone(), stop: stop.clone(), ended: ended.clone() };
-    delivery.spawn("deliver events", async move {
+    delivery.spawn(&running.subscription.gateway, "deliver events", async move {
         let _ended = ended.drop_guard();
         if let Some(replaced) = replaced {
             // Its last cursor is where this one starts.
@@ -142,11 +138,7 @@ fn supervise(delivery: &Delivery, subscription: Subscription, replaced: Option<R
 }
 
 /// The subscriptions whose targets allow them.
-async fn find(
-    gateway: &Arc<Gateway>,
-    env: &Env,
-    options: &Arc<Options>,
-) -> Result<Vec<Subscription>, DomainError> {
+async fn find(gateway: &Arc<Gateway>, options: &Arc<Options>) -> Result<Vec<Subscription>, DomainError> {
     let (control, mut found) = (&gateway.control, Vec::new());
     let targets = control.targets().await?;
     if targets.0.is_empty() {
@@ -154,7 +146,7 @@ async fn find(
     }
     let mut reads = Vec::new();
     for row in control.all_settings().await? {
-        // A damaged setting must not stop other buckets. `subscriber_states` reports it to the operator.
+        // A damaged setting must not stop other buckets. The survey of the feeds reports it to the operator.
         let subscribers = Control::subscribers_of(&row).unwrap_or_default();
         if !subscribers.is_empty() {
             reads.push(async move {
@@ -174,7 +166,7 @@ async fn find(
             let Ok(target) = subscriber.resolve(&targets, bucket.id()) else { continue };
             found.extend(leases(&bucket.row, subscriber.kind).into_iter().map(|shards| Subscription {
                 gateway: gateway.clone(),
-                env: env.clone(),
+                env: gateway.env().clone(),
                 options: options.clone(),
                 bucket: bucket.clone(),
                 shards,

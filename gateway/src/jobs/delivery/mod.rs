@@ -20,5 +20,5 @@ mod webhook;
 pub use crate::data::control::subscribers::{Subscriber, SubscriberKind};
 pub use manager::{Delivery, start};
 pub use options::Options;
-pub use state::{BACKLOG_LIMIT, Skip, Skipped, SubscriberState, failing_event, skip, subscriber_states};
+pub use state::{Skip, Skipped, failing_event, skip, subscriber_state};
 pub use webhook::{WebhookClient, WebhookError};

@@ -6,33 +6,18 @@ use crate::data::control::subscribers::{Subscriber, SubscriberKind};
 use crate::data::feed::Shard;
 use crate::data::rows::all;
 use crate::data::{Control, DomainError, Gateway};
+use crate::jobs::lease::NodeLease;
+use hayloft_common::schema::BucketRow;
 use hayloft_common::schema::feed::{Cursor, Event};
 use hayloft_common::schema::setting::{EventName, Targets};
-use hayloft_common::schema::{BucketRow, SettingsRow};
+use hayloft_proto::admin::{self as api, FeedSubscriber};
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// A backlog is counted up to this many events in each shard, because counting reads them.
-pub const BACKLOG_LIMIT: u64 = 100_000;
+const BACKLOG_LIMIT: u64 = 100_000;
 /// A reader waits for new events if the one that it looks for has just been trimmed.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SubscriberState {
-    pub subscriber: Subscriber,
-    /// Events after the cursor. Includes those that the filters will exclude, and those that have passed a failing event.
-    pub backlog: u64,
-    /// The backlog is larger than was counted.
-    pub is_capped: bool,
-    /// When the oldest event of the backlog happened.
-    pub oldest_ms: Option<u64>,
-    /// Events were trimmed before delivery, and the gap has not been handled yet.
-    pub is_lost: bool,
-    /// Whether the target exists and allows the bucket. If not, nothing is delivered and `error` says why.
-    pub is_allowed: bool,
-    pub error: Option<String>,
-    pub failing_since_ms: Option<u64>,
-}
 
 /// Which events [`skip`] drops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,35 +37,23 @@ pub struct Skipped {
     pub event: Option<Event>,
 }
 
-/// The state of each subscriber that a bucket's settings define.
-pub async fn subscriber_states(
-    gateway: &Gateway,
-    bucket: &BucketRow,
-    settings: &SettingsRow,
-    targets: &Targets,
-) -> Result<Vec<SubscriberState>, DomainError> {
-    let mut states = Vec::new();
-    for subscriber in Control::subscribers_of(settings)? {
-        states.push(state_of(gateway, bucket, subscriber, targets));
-    }
-    all(states).await
-}
-
 async fn stored_cursor(gateway: &Gateway, shard: Shard, name: &str) -> Result<Cursor, DomainError> {
     Ok(gateway.feed.cursor(shard, name).await?.unwrap_or_default())
 }
 
-async fn state_of(
+/// A subscriber's backlog and failure at `now_ms`, without its failing event and the progress of replication.
+pub async fn subscriber_state(
     gateway: &Gateway,
     bucket: &BucketRow,
     subscriber: Subscriber,
     targets: &Targets,
-) -> Result<SubscriberState, DomainError> {
+    now_ms: u64,
+) -> Result<FeedSubscriber, DomainError> {
     let name = subscriber.name();
     let (mut backlogs, mut statuses) = (Vec::new(), Vec::new());
     for shards in leases(bucket, subscriber.kind) {
         let name = name.as_str();
-        statuses.push(Status::read(gateway, shards[0], name));
+        statuses.push(NodeLease { gateway, shard: shards[0], name }.status::<Status>());
         for shard in shards {
             backlogs.push(async move {
                 gateway.feed.backlog(shard, stored_cursor(gateway, shard, name).await?, BACKLOG_LIMIT).await
@@ -94,15 +67,26 @@ async fn state_of(
         && backlogs.iter().all(|backlog| backlog.events == 0 && !backlog.is_lost);
     let failing = failing.filter(|_| !has_nothing_to_send);
     let refusal = subscriber.resolve(targets, bucket.id).err();
-    Ok(SubscriberState {
+    let age = |ms: u64| now_ms.saturating_sub(ms) / 1000;
+    let oldest_secs = backlogs.iter().filter_map(|backlog| backlog.oldest_ms).min().map(age);
+    Ok(FeedSubscriber {
+        kind: match subscriber.kind {
+            SubscriberKind::Notification => api::SubscriberKind::Notification,
+            SubscriberKind::Replication => api::SubscriberKind::Replication,
+        },
+        target: subscriber.target,
         backlog: backlogs.iter().map(|backlog| backlog.events).sum(),
-        is_capped: backlogs.iter().any(|backlog| backlog.events >= BACKLOG_LIMIT),
-        oldest_ms: backlogs.iter().filter_map(|backlog| backlog.oldest_ms).min(),
-        is_lost: backlogs.iter().any(|backlog| backlog.is_lost),
-        is_allowed: refusal.is_none(),
-        error: refusal.map(|error| error.to_string()).or_else(|| failing?.error.clone()),
-        failing_since_ms: failing.and_then(|status| status.failing_since_ms),
-        subscriber,
+        backlog_capped: backlogs.iter().any(|backlog| backlog.events >= BACKLOG_LIMIT),
+        oldest_secs,
+        failing_secs: match refusal {
+            // Without its target, a subscriber has no worker to report when the failure began.
+            Some(_) => oldest_secs.or(Some(0)),
+            None => failing.and_then(|status| status.failing_since_ms).map(age),
+        },
+        last_error: refusal.map(|error| error.to_string()).or_else(|| failing?.error.clone()),
+        failing_event: None,
+        lost_events: backlogs.iter().any(|backlog| backlog.is_lost),
+        replication: None,
     })
 }
 
@@ -114,8 +98,9 @@ async fn oldest_failure(
 ) -> Result<Option<(Shard, Cursor)>, DomainError> {
     let mut failing = Vec::new();
     for shard in Shard::all(bucket) {
+        let status: Status = NodeLease { gateway, shard, name }.status().await?;
         // The status lags: it can still name an event that was delivered or skipped since.
-        if let Some(cursor) = Status::read(gateway, shard, name).await?.skip_to
+        if let Some(cursor) = status.skip_to
             && cursor > stored_cursor(gateway, shard, name).await?
         {
             failing.push((shard, cursor));
@@ -124,10 +109,11 @@ async fn oldest_failure(
     Ok(failing.into_iter().min_by_key(|(_, cursor)| cursor.date))
 }
 
-/// The event at `position`. It is read from the feed, because a lease's status is neither encrypted nor authenticated.
+/// The event of an [`oldest_failure`]. It is read from the feed, because a lease's status is neither encrypted nor authenticated.
 ///
 /// `None` for a gap, and for an event that cannot be read: it must still be possible to skip that one.
-async fn event_at(gateway: &Gateway, (shard, position): (Shard, Cursor)) -> Option<Event> {
+async fn event_at(gateway: &Gateway, failure: Option<(Shard, Cursor)>) -> Option<Event> {
+    let (shard, position) = failure?;
     let mut reader = gateway.feed.reader(shard, Cursor { date: position.date.saturating_sub(1), ..position });
     let batch = timeout(LOOKUP_TIMEOUT, Box::pin(reader.next())).await.ok()?;
     let batch = batch.inspect_err(|error| tracing::warn!(%error, "cannot read a failing event")).ok()?;
@@ -141,10 +127,7 @@ pub async fn failing_event(
     target: &str,
 ) -> Result<Option<Event>, DomainError> {
     let name = Subscriber { kind: SubscriberKind::Notification, target: target.to_owned() }.name();
-    Ok(match oldest_failure(gateway, bucket, &name).await? {
-        Some(failure) => event_at(gateway, failure).await,
-        None => None,
-    })
+    Ok(event_at(gateway, oldest_failure(gateway, bucket, &name).await?).await)
 }
 
 /// Drops events that wait for a webhook, by raising the stored cursor. The worker notices that within seconds.
@@ -165,12 +148,9 @@ pub async fn skip(
     }
     let name = subscriber.name();
     let failure = oldest_failure(gateway, bucket, &name).await?;
-    let event = match failure {
-        Some(failure) => event_at(gateway, failure).await,
-        None => None,
-    };
+    let event = event_at(gateway, failure).await;
     if what == Skip::All {
-        let count = state_of(gateway, bucket, subscriber, &Targets::default()).await?.backlog;
+        let count = subscriber_state(gateway, bucket, subscriber, &Targets::default(), 0).await?.backlog;
         gateway.control.start_at_end(bucket.id, &[name]).await?;
         return Ok(Skipped { count, event });
     }

@@ -41,14 +41,6 @@ pub(super) struct Status {
     pub(super) skip_to: Option<Cursor>,
 }
 
-impl Status {
-    /// The last status that a holder of the lease published. An unreadable one counts as none, because it is only advisory.
-    pub(super) async fn read(gateway: &Gateway, shard: Shard, name: &str) -> Result<Self, DomainError> {
-        let json = gateway.feed.lease_status(shard, name).await?;
-        Ok(json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default())
-    }
-}
-
 /// What the worker has reported.
 #[derive(Default)]
 pub(super) struct Progress {

@@ -8,18 +8,18 @@ use super::pace::{Answered, Pace};
 use super::transition::{can_transition, transition_all};
 use crate::data::control::known::Settings;
 use crate::data::{
-    Bucket, ClassConversion, DomainError, Gateway, Lease, LeaseRecord as _, ListVersions, Transition,
-    VersionEntry, VersionName, VersionStart,
+    Bucket, ClassConversion, DomainError, Gateway, ListVersions, Transition, VersionEntry, VersionName,
+    VersionStart,
 };
 use crate::jobs::buckets::{self, JobError, Work};
+use crate::jobs::lease::{Lease, LeaseRecord};
 use crate::limits::CONTROL_TOLD;
 use hayloft_common::env::Env;
-use hayloft_common::id::BucketId;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::CLASS_CONVERSION;
 use hayloft_common::schema::setting::{DefaultClass, Setting as _};
-use hayloft_common::worker::{Next, Report, Worker};
+use hayloft_common::worker::{Host as _, Next, Report, Worker};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,9 +30,21 @@ const BATCH_SIZE: usize = 50;
 /// A scan that skipped versions is repeated, up to this many scans in all.
 const MAX_SCANS: u32 = 3;
 
+impl LeaseRecord for ClassConversion {
+    const TTL: Duration = Duration::from_mins(1);
+    const RENEW_INTERVAL: Duration = Duration::from_secs(5);
+
+    fn renewed_ms(&self) -> u64 {
+        self.renewed_ms
+    }
+
+    fn set_renewed_ms(&mut self, now_ms: u64) {
+        self.renewed_ms = now_ms;
+    }
+}
+
 /// One gateway's worker.
 pub struct Converter {
-    env: Env,
     id: u64,
     answered: Answered,
 }
@@ -54,11 +66,7 @@ impl Worker<Gateway> for Converter {
 
     /// Gives a turn to each unfinished conversion that no other worker holds.
     async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, JobError> {
-        let visit = |row: SettingsRow| async move {
-            let bucket = row.bucket;
-            let Some(lease) = self.available(&Settings::from(row))? else { return Ok(Work::Done) };
-            self.take_turn(gateway, bucket, lease).await.map(|()| Work::Pending)
-        };
+        let visit = |row: SettingsRow| self.take_turn(gateway, row.into());
         let is_pending = gateway.control.has_coding()
             && buckets::for_each(gateway, report, DefaultClass::NUMBER, visit).await? == Work::Pending;
         Ok(if is_pending { Next::Again } else { Next::After(POLL_INTERVAL) })
@@ -67,29 +75,23 @@ impl Worker<Gateway> for Converter {
 
 impl Converter {
     pub fn new(env: &Env, answered: &Answered) -> Self {
-        Self { env: env.clone(), id: env.random_u64(), answered: answered.clone() }
+        Self { id: env.random_u64(), answered: answered.clone() }
     }
 
-    /// The lease of the bucket's conversion, if this worker may continue it.
-    fn available(&self, settings: &Settings) -> Result<Option<Lease<ClassConversion>>, DomainError> {
-        let unfinished = settings.class_conversion()?.filter(|record| !record.is_done);
-        let lease = unfinished.map(|record| Lease::new(settings.row.bucket, CLASS_CONVERSION, record));
-        let now_ms = self.env.wall_millis();
-        Ok(lease.filter(|lease| {
-            lease.record.holder.is_none_or(|holder| holder == self.id) || !lease.is_live(now_ms)
-        }))
-    }
-
-    async fn take_turn(
-        &self,
-        gateway: &Gateway,
-        bucket: BucketId,
-        mut lease: Lease<ClassConversion>,
-    ) -> Result<(), DomainError> {
+    /// Continues the bucket's conversion, unless it is done or another worker holds its lease.
+    async fn take_turn(&self, gateway: &Gateway, settings: Settings) -> Result<Work, DomainError> {
+        let Some(record) = settings.class_conversion()?.filter(|record| !record.is_done) else {
+            return Ok(Work::Done);
+        };
+        let (bucket, now_ms) = (settings.row.bucket, gateway.env().wall_millis());
+        let mut lease = Lease::new(bucket, CLASS_CONVERSION, record);
+        if lease.record.holder.is_some_and(|holder| holder != self.id) && lease.is_live(now_ms) {
+            return Ok(Work::Done);
+        }
         let bucket = Bucket { name: bucket.to_string(), row: gateway.control.bucket_row(bucket).await? };
         let previous = lease.record.holder.replace(self.id);
         if previous != Some(self.id) {
-            lease.renew(&gateway.control, self.env.wall_millis()).await?;
+            lease.renew(gateway).await?;
         }
         if previous.is_none() {
             // Other gateways may write standard objects until they have seen the new default.
@@ -97,25 +99,23 @@ impl Converter {
         }
         let mut turn = Turn {
             gateway,
-            env: &self.env,
             bucket: &bucket,
-            pace: Pace::new(&self.env, &self.answered),
-            ends: self.env.now() + ClassConversion::RENEW_INTERVAL,
+            pace: Pace::new(gateway.env(), &self.answered),
+            ends: gateway.env().now() + ClassConversion::RENEW_INTERVAL,
             progress: &mut lease.record,
         };
         let worked = turn.run().await;
-        lease.renew(&gateway.control, self.env.wall_millis()).await?;
+        lease.renew(gateway).await?;
         if let ClassConversion { is_done: true, converted, failed, .. } = lease.record {
             tracing::info!(bucket = %bucket.id(), converted, failed, "existing objects converted to the coded class");
         }
-        worked
+        worked.map(|()| Work::Pending)
     }
 }
 
 /// A few seconds of work on one bucket.
 struct Turn<'a> {
     gateway: &'a Gateway,
-    env: &'a Env,
     bucket: &'a Bucket,
     pace: Pace,
     /// By `Env::now`.
@@ -125,7 +125,7 @@ struct Turn<'a> {
 
 impl Turn<'_> {
     async fn run(&mut self) -> Result<(), DomainError> {
-        while !self.progress.is_done && self.env.now() < self.ends {
+        while !self.progress.is_done && self.gateway.env().now() < self.ends {
             self.convert_page().await?;
         }
         Ok(())
@@ -150,7 +150,7 @@ impl Turn<'_> {
             self.convert(batch).await?;
             self.progress.after = batch.last().map(position);
             self.pace.rest().await;
-            if self.env.now() >= self.ends {
+            if self.gateway.env().now() >= self.ends {
                 return Ok(());
             }
         }

@@ -1,7 +1,7 @@
 //! Applies lifecycle rules: expires objects, noncurrent versions, delete markers and incomplete uploads, and moves versions to the coded
 //! class. Also converts buckets to the coded class on request (`conversion`).
 //!
-//! Once a day, and when the rules change, one gateway scans each bucket that has rules, under a lease (`data::control::lease`).
+//! Once a day, and when the rules change, one gateway scans each bucket that has rules, under a lease (`jobs::lease`).
 //! Concurrent scans only waste effort: every removal is conditional on the version being unchanged, and object locks apply as
 //! for any client. The scan is throttled while clients are active.
 
@@ -15,10 +15,11 @@ pub use pace::Answered;
 pub(crate) use pace::Pace;
 
 use crate::data::{
-    Bucket, Cause, DomainError, Gateway, Lease, LeaseRecord, ListUploads, ListVersions, Listed, Transition,
-    UploadEntry, UploadRef, UploadStart, VersionEntry, VersionKind, VersionStart, caused_by,
+    Bucket, Cause, DomainError, Gateway, ListUploads, ListVersions, Listed, Transition, UploadEntry,
+    UploadRef, UploadStart, VersionEntry, VersionKind, VersionStart, caused_by,
 };
 use crate::jobs::buckets::{self, JobError, Work};
+use crate::jobs::lease::{Lease, LeaseRecord};
 use ages::{Ages, Position};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::env::{BackOff, Env};
@@ -173,7 +174,7 @@ async fn run(
     let mut round = Round { gateway, env, bucket, rules, lease, pace, totals: Totals::default() };
     let result = round.run().await;
     if result.is_err()
-        && let Err(error) = round.lease.release(&gateway.control).await
+        && let Err(error) = round.lease.release(gateway).await
     {
         tracing::debug!(%error, "cannot release the lease of a failed lifecycle round; it will expire");
     }
@@ -182,22 +183,21 @@ async fn run(
 
 impl Round<'_> {
     async fn run(&mut self) -> Result<(), DomainError> {
-        self.renew_lease().await?;
+        self.lease.renew(self.gateway).await?;
         caused_by(Cause { operation: Cause::LIFECYCLE.into(), ..Cause::default() }, self.versions()).await?;
         if self.rules.has_uploads() {
             self.uploads().await?;
         }
         self.lease.record.done = true;
-        self.renew_lease().await
-    }
-
-    async fn renew_lease(&mut self) -> Result<(), DomainError> {
-        self.lease.renew(&self.gateway.control, self.env.wall_millis()).await
+        self.lease.renew(self.gateway).await
     }
 
     async fn rest(&mut self) -> Result<(), DomainError> {
         self.pace.rest().await;
-        if self.lease.needs_renewal(self.env.wall_millis()) { self.renew_lease().await } else { Ok(()) }
+        if self.lease.needs_renewal(self.env.wall_millis()) {
+            self.lease.renew(self.gateway).await?;
+        }
+        Ok(())
     }
 
     async fn versions(&mut self) -> Result<(), DomainError> {
@@ -216,7 +216,7 @@ impl Round<'_> {
             if next.is_none() {
                 seen.extend(ages.end());
             }
-            self.judge(seen).await?;
+            self.apply_due(seen).await?;
             match next {
                 Some((key, name)) => start = VersionStart::After(key, name),
                 None => return Ok(()),
@@ -225,7 +225,7 @@ impl Round<'_> {
         }
     }
 
-    async fn judge(&mut self, seen: Vec<Candidate>) -> Result<(), DomainError> {
+    async fn apply_due(&mut self, seen: Vec<Candidate>) -> Result<(), DomainError> {
         let now_ms = self.env.expiry_millis();
         let mut due = seen;
         due.retain(|(entry, position)| self.due(entry, *position, None, now_ms) != Due::default());

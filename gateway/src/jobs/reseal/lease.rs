@@ -1,12 +1,13 @@
 //! Lets one gateway work on a stage while the others follow its progress, and take over when it stops.
 //!
-//! The lease is advisory (`data::control::lease`): two gateways that work at once only duplicate effort. Its record also remembers that the
+//! The lease is advisory (`jobs::lease`): two gateways that work at once only duplicate effort. Its record also remembers that the
 //! blocks of a conversion are done. Each stage has its own record, so a rotation does not erase that.
 
 use super::job::Job;
 use super::progress::{Progress, Stage, Wait};
 use super::worker::{Next, Worker};
-use crate::data::{DomainError, Lease, LeaseRecord};
+use crate::data::DomainError;
+use crate::jobs::lease::{Lease, LeaseRecord};
 use hayloft_common::crypt::Generation;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::number::{CONVERSION_LEASE, RESEAL_LEASE};
@@ -160,7 +161,7 @@ impl Holder<'_> {
         let (generation, pause_ms) = (self.job.goal.generation, pause.as_millis() as u64);
         let record = Record { holder: self.id, generation, seen_ms: 0, pause_ms, progress };
         let mut lease = Lease::new(BUCKET, self.number, record);
-        if let Err(error) = lease.renew(&self.job.gateway.control, self.job.env.wall_millis()).await {
+        if let Err(error) = lease.renew(self.job.gateway).await {
             tracing::debug!(%error, "cannot publish the progress of the encryption");
         }
     }

@@ -10,7 +10,7 @@ use crate::data::rows::moment::Moment;
 use crate::data::{Conversion, DomainError};
 use crate::jobs::lifecycle::Pace;
 use futures::future::join_all;
-use hayloft_common::id::{BucketId, NodeId, UploadId, VersionId};
+use hayloft_common::id::{NodeId, UploadId, VersionId};
 use hayloft_common::layout::ActiveLayout;
 use hayloft_common::schema::{ObjectRow, PartRow, TableId};
 use hayloft_common::times::CALL_DEADLINE;
@@ -216,7 +216,8 @@ impl Round<'_> {
                 last_upload = Some(row.upload);
                 is_open = objects.is_upload_open(&row).await?;
                 if is_open && self.found.uploads.len() < MAX_EXAMPLES {
-                    let (upload, bucket, key) = (row.upload, self.bucket_name(row.bucket).await, &row.key);
+                    let bucket = self.job.gateway.control.bucket_name(row.bucket).await;
+                    let (upload, key) = (row.upload, &row.key);
                     let name = shortened(&format!("{upload} in bucket {bucket}, key {key:?}"));
                     self.found.uploads.insert(upload, name);
                 }
@@ -226,12 +227,6 @@ impl Round<'_> {
             }
         }
         Ok(())
-    }
-
-    /// The ID stands in if the bucket has no global name or cannot be read.
-    async fn bucket_name(&self, id: BucketId) -> String {
-        let row = self.job.gateway.control.bucket_row(id).await;
-        row.ok().and_then(|row| row.names().into_iter().next()).unwrap_or_else(|| id.to_string())
     }
 
     async fn count_version(
@@ -247,7 +242,8 @@ impl Round<'_> {
             Ok(Conversion::NotNeeded) => {}
             Err(error) if error.is_retryable() => self.fail(&error),
             Err(error) => {
-                let (bucket, key, id) = (self.bucket_name(row.bucket).await, &row.key, version.id);
+                let bucket = self.job.gateway.control.bucket_name(row.bucket).await;
+                let (key, id) = (&row.key, version.id);
                 tracing::warn!(%bucket, ?key, version = %id, %error, "cannot encrypt a version; restore or delete it");
                 self.remember(id);
                 self.found.failed.add(amount);

@@ -3,16 +3,11 @@
 //! Both sides are read again. The fill's own results are not trusted.
 
 use super::probe::ACL_DENIED;
-use crate::api::s3::headers::DEFAULT_TYPE;
-use crate::data::{Bucket, Content, DomainError, Gateway, Origin, VersionEntry};
-use crate::remote::s3_client::SOURCE;
-use futures::TryStreamExt as _;
+use crate::data::{Bucket, DomainError, Gateway, Origin, VersionEntry};
+use crate::remote::copier::{CONTENTS_DIFFER, are_equal, tags, user_headers};
 use hayloft_common::schema::ObjectMetadata;
 use parking_lot::Mutex;
-use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
-
-pub(super) const CONTENTS_DIFFER: &str = "the contents differ";
 
 /// How much of each version is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,15 +37,6 @@ pub(super) struct Comparer<'a> {
     pub(super) warnings: Mutex<BTreeSet<String>>,
 }
 
-/// The headers that clients get back with an object.
-pub(super) fn user_headers(metadata: &ObjectMetadata) -> BTreeSet<(&str, &str)> {
-    metadata.headers().filter(|pair| pair.0 != SOURCE && *pair != ("content-type", DEFAULT_TYPE)).collect()
-}
-
-pub(super) fn tags(metadata: &ObjectMetadata) -> BTreeSet<(String, String)> {
-    metadata.tags().tags.into_iter().map(|tag| (tag.key, tag.value)).collect()
-}
-
 /// What differs. A lock here may be stronger, because the bucket's default retention applies to imported versions.
 fn differences(ours: &ObjectMetadata, theirs: &ObjectMetadata, now_ms: u64) -> Vec<String> {
     let (here, there) = (user_headers(ours), user_headers(theirs));
@@ -71,14 +57,6 @@ fn differences(ours: &ObjectMetadata, theirs: &ObjectMetadata, now_ms: u64) -> V
         found.push(format!("its ACL is {here} here and {there} there"));
     }
     found
-}
-
-pub(super) async fn digest(mut content: Content) -> Result<[u8; 32], DomainError> {
-    let mut hash = Sha256::new();
-    while let Some(piece) = content.try_next().await? {
-        hash.update(&piece);
-    }
-    Ok(hash.finalize().into())
 }
 
 impl Comparer<'_> {
@@ -162,8 +140,7 @@ impl Comparer<'_> {
             Err(error) => return Err(error),
         };
         let Some(there) = self.origin.remote.open(&ours.key, version, None).await? else { return Ok(false) };
-        let (here, there) = tokio::try_join!(digest(here.read(0..u64::MAX)), digest(there.body))?;
-        Ok(here == there)
+        are_equal(here.read(0..u64::MAX), there.body).await
     }
 }
 

@@ -1,6 +1,6 @@
 //! The position of a verification or an export between two calls: the `next` and `after` fields of the admin API.
 
-use crate::data::{DomainError, ListStart};
+use crate::data::DomainError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -23,14 +23,5 @@ impl<S: Default + Serialize + DeserializeOwned> Cursor<S> {
     pub(super) fn write(from: String, state: Option<S>) -> Result<Option<String>, DomainError> {
         let text = state.map(|state| serde_json::to_string(&Self { from, state }));
         text.transpose().map_err(|e| DomainError::Internal(e.to_string()))
-    }
-}
-
-/// Where a listing continues: at its token, or else after a key.
-pub(super) fn start(token: Option<String>, after: &str) -> ListStart {
-    match token {
-        Some(token) => ListStart::Token(token),
-        None if after.is_empty() => ListStart::Beginning,
-        None => ListStart::After(after.to_owned()),
     }
 }

@@ -1,24 +1,21 @@
 //! Makes a bucket of another store equal to one here: first uploads what differs, then deletes what was deleted here.
 //!
-//! Each phase follows one side's listing and looks the keys up on the other side, so key order does not matter. After such a
-//! round, `--follow` exports only the keys that the change feed names.
+//! After such a round, `--follow` exports only the keys that the change feed names.
 
-use super::copier::{Copier, Update, is_unchanged};
-use super::cursor::{Cursor, start};
+use super::cursor::Cursor;
 use super::follow;
 use super::origin::setting_of;
-use crate::data::overlay::local::{current, versions_of};
 use crate::data::overlay::remote::unexpected;
-use crate::data::{
-    Bucket, DomainError, Gateway, ListRequest, ListStart, ObjectEntry, ObjectHead, VersioningMode,
-};
+use crate::data::{Bucket, DomainError, Gateway, ObjectEntry, ObjectHead, VersioningMode};
 use crate::limits::FAN_OUT;
+use crate::remote::copier::{Copier, Update, is_unchanged};
+use crate::remote::scan::Scan;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::schema::{ObjectVersion, setting};
 use hayloft_proto::admin::{ExportObjects, ExportedObjects, SentObject};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Objects that one call handles.
@@ -76,14 +73,37 @@ impl Failures {
     }
 }
 
-enum Outcome {
-    Same,
-    /// It was uploaded, or would be, or changed during the upload. Another round must follow.
-    Different {
-        bytes: u64,
-    },
-    /// It was deleted here after it was listed.
-    Gone,
+/// What was done for a key, or would be in a dry run. `None`: it is not counted, because it was deleted or written here after it was
+/// listed. An object that changed during its upload counts as sent, because another round must follow.
+type Outcome = Result<Option<Update>, DomainError>;
+
+/// Runs the work for each key and counts the outcomes. Also returns the first key, in byte order, that was sent.
+async fn run_all<'a>(
+    work: Vec<impl Future<Output = (&'a String, Outcome)>>,
+    failures: &mut Failures,
+    max_failures_in_a_row: usize,
+) -> Result<(ExportedObjects, Option<&'a String>), DomainError> {
+    let (mut done, mut first_sent, mut in_a_row) = (ExportedObjects::default(), None, 0);
+    let mut work = stream::iter(work).buffer_unordered(FAN_OUT);
+    while let Some((key, outcome)) = work.next().await {
+        in_a_row =
+            if matches!(outcome, Ok(_) | Err(DomainError::CustomerKeyMissing)) { 0 } else { in_a_row + 1 };
+        match outcome {
+            Ok(Some(Update::Sent { bytes })) => {
+                done.copied += 1;
+                done.bytes += bytes;
+                first_sent = Some(key.min(first_sent.unwrap_or(key)));
+            }
+            Ok(Some(Update::Deleted)) => done.deleted += 1,
+            Ok(Some(Update::Nothing)) => done.same += 1,
+            Ok(None) => {}
+            Err(error) => failures.add(key, &error),
+        }
+        if in_a_row == max_failures_in_a_row {
+            return Err(failures.error("The export was stopped"));
+        }
+    }
+    Ok((done, first_sent))
 }
 
 /// Exports one page. `request.after` is the `next` of the previous page.
@@ -130,21 +150,20 @@ struct Export<'a> {
 impl Export<'_> {
     async fn page(&self, cursor: Cursor<State>) -> Result<ExportedObjects, DomainError> {
         let Cursor { from, state: State { phase, mut failures } } = cursor;
-        let mut done = ExportedObjects::default();
-        let next = match phase {
-            Phase::Upload { after } => {
-                match self
-                    .upload_page(start(None, after.as_ref().unwrap_or(&from)), &mut done, &mut failures)
-                    .await?
-                {
-                    None => self.delete.then_some(Phase::Delete { token: None }),
-                    after => Some(Phase::Upload { after }),
-                }
-            }
+        let scan = Scan { from: &from, ..self.copier.scan(PAGE) };
+        let (done, next) = match phase {
+            Phase::Upload { after } => match self.upload_page(scan, after.as_deref(), &mut failures).await? {
+                (done, None) => (done, self.delete.then_some(Phase::Delete { token: None })),
+                (done, after) => (done, Some(Phase::Upload { after })),
+            },
             Phase::Delete { token } => {
-                let page = self.copier.other.page("", &start(token, &from), PAGE).await?;
-                done.deleted = self.delete_page(page.items().collect(), &mut failures).await?;
-                page.next.map(|token| Phase::Delete { token: Some(token) })
+                let (there, token) = scan.only_remote(token).await?;
+                let mut work = Vec::new();
+                for theirs in &there {
+                    work.push(async move { (&theirs.key, self.delete_key(theirs).await) });
+                }
+                let (done, _) = run_all(work, &mut failures, usize::MAX).await?;
+                (done, token.is_some().then_some(Phase::Delete { token }))
             }
         };
         if next.is_none() && failures.count > 0 {
@@ -158,30 +177,14 @@ impl Export<'_> {
 
     /// Exports the keys that have changed after a position in the feed. After a gap, it returns no position.
     async fn changes(&self, position: &str) -> Result<ExportedObjects, DomainError> {
-        let (mut done, mut failures, mut in_a_row) = (ExportedObjects::default(), Failures::default(), 0);
         let Some(changes) = follow::changes(self.gateway, self.bucket, position).await? else {
-            return Ok(done);
+            return Ok(ExportedObjects::default());
         };
-        let mut work = Vec::new();
+        let (mut work, mut failures) = (Vec::new(), Failures::default());
         for key in &changes.keys {
-            work.push(async move { (key, self.export_change(key).await) });
+            work.push(async move { (key, self.export_change(key).await.map(Some)) });
         }
-        let mut work = stream::iter(work).buffer_unordered(FAN_OUT);
-        while let Some((key, update)) = work.next().await {
-            in_a_row = if is_store_well(&update) { 0 } else { in_a_row + 1 };
-            match update {
-                Ok(Update::Sent { bytes }) => {
-                    done.copied += 1;
-                    done.bytes += bytes;
-                }
-                Ok(Update::Deleted) => done.deleted += 1,
-                Ok(Update::Nothing) => done.same += 1,
-                Err(error) => failures.add(key, &error),
-            }
-            if in_a_row == MAX_FAILURES_IN_A_ROW {
-                break;
-            }
-        }
+        let (done, _) = run_all(work, &mut failures, MAX_FAILURES_IN_A_ROW).await?;
         if failures.count > 0 {
             return Err(failures.error("The export was stopped"));
         }
@@ -201,81 +204,53 @@ impl Export<'_> {
         update
     }
 
-    /// Returns the last key of the page if there are more.
+    /// Also returns the last key of the page if there are more.
     async fn upload_page(
         &self,
-        start: ListStart,
-        done: &mut ExportedObjects,
+        scan: Scan<'_>,
+        after: Option<&str>,
         failures: &mut Failures,
-    ) -> Result<Option<String>, DomainError> {
+    ) -> Result<(ExportedObjects, Option<String>), DomainError> {
         let origin = self.gateway.control.read_settings(self.bucket.id()).await?.get::<setting::Origin>()?;
-        let list = ListRequest { start: start.clone(), max: PAGE, ..ListRequest::default() };
-        // Include objects that are not migrated yet.
-        let mut here = if origin.is_some_and(|origin| !origin.is_filled) {
-            self.gateway.overlay.list(self.bucket, list).await?
-        } else {
-            self.gateway.objects.list(self.bucket, list).await?
-        };
+        let overlay = origin.is_some_and(|origin| !origin.is_filled).then_some(&self.gateway.overlay);
+        let (mut here, mut next) = Scan { overlay, ..scan }.local(after).await?;
         let mut bytes = 0;
-        let last = here.items().position(|entry| {
+        let last = here.iter().position(|entry| {
             bytes += entry.version.size;
             bytes >= PAGE_BYTES
         });
-        let listed = here.entries.len();
-        here.entries.truncate(last.map_or(listed, |last| last + 1));
-        let next =
-            here.last_name(|entry| &entry.key).filter(|_| here.next.is_some() || here.entries.len() < listed);
-        // This page usually holds the same keys and saves their lookups. It proves a key absent only if it is the whole listing.
-        let there = self.copier.other.page("", &start, PAGE).await?;
-        let is_complete = start == ListStart::Beginning && there.next.is_none();
-        let mut there: BTreeMap<_, _> =
-            there.items().map(|entry| (entry.key.clone(), entry.version.clone())).collect();
+        if let Some(last) = last.filter(|last| last + 1 < here.len()) {
+            here.truncate(last + 1);
+            next = Some(here[last].key.clone());
+        }
+        let (mut there, more_there) = scan.counterparts(after).await?;
+        let is_complete = after.unwrap_or(scan.from).is_empty() && more_there.is_none();
         let mut work = Vec::new();
-        for entry in here.items().cloned() {
-            let theirs = there.remove(&entry.key);
-            work.push(async move {
-                let sent = SentObject { key: entry.key.clone(), etag: entry.version.etag.clone() };
-                (sent, self.update(entry, theirs, is_complete).await)
-            });
+        for ours in &here {
+            let theirs = there.remove(&ours.key);
+            work.push(async move { (&ours.key, self.update(ours, theirs, is_complete).await) });
         }
-        let (mut work, mut in_a_row) = (stream::iter(work).buffer_unordered(FAN_OUT), 0);
-        while let Some((object, outcome)) = work.next().await {
-            in_a_row = if is_store_well(&outcome) { 0 } else { in_a_row + 1 };
-            match outcome {
-                Ok(Outcome::Different { bytes }) => {
-                    done.copied += 1;
-                    done.bytes += bytes;
-                    done.first_sent = done.first_sent.take().into_iter().chain([object]).min();
-                }
-                Ok(Outcome::Same) => done.same += 1,
-                Ok(Outcome::Gone) => {}
-                Err(error) => failures.add(&object.key, &error),
-            }
-            if in_a_row == MAX_FAILURES_IN_A_ROW {
-                return Err(failures.error("The export was stopped"));
-            }
-        }
-        Ok(next)
+        let (mut done, first_sent) = run_all(work, failures, MAX_FAILURES_IN_A_ROW).await?;
+        let first_sent = here.iter().find(|ours| Some(&ours.key) == first_sent).cloned();
+        done.first_sent = first_sent.map(|ours| SentObject { key: ours.key, etag: ours.version.etag });
+        Ok((done, next))
     }
 
     /// Uploads an object unless the other store has the same content.
-    async fn update(
-        &self,
-        ours: ObjectEntry,
-        theirs: Option<ObjectVersion>,
-        is_complete: bool,
-    ) -> Result<Outcome, DomainError> {
+    async fn update(&self, ours: &ObjectEntry, theirs: Option<ObjectVersion>, is_complete: bool) -> Outcome {
         let theirs = match theirs {
-            None if !is_complete => self.look_up(&ours.key).await?,
+            None if !is_complete => {
+                self.copier.scan(PAGE).find(Some(&ours.key), LOOKUP_PAGES).await?.map(|found| found.version)
+            }
             theirs => theirs,
         };
         let update = async {
             if let Some(theirs) = &theirs
                 && self.copier.is_same(&ours.key, &ours.version, theirs).await?
             {
-                return Ok(Outcome::Same);
+                return Ok(Some(Update::Nothing));
             }
-            let Some(head) = self.head(&ours.key).await? else { return Ok(Outcome::Gone) };
+            let Some(head) = self.head(&ours.key).await? else { return Ok(None) };
             // The gateway does not have the key of an SSE-C object. A dry run must report that too.
             head.verified_key()?;
             if theirs.is_some() {
@@ -285,30 +260,16 @@ impl Export<'_> {
             if !self.dry_run {
                 self.copier.send(&ours.key, &head).await?;
             }
-            Ok(Outcome::Different { bytes: ours.version.size })
+            Ok(Some(Update::Sent { bytes: ours.version.size }))
         };
-        let done: Result<Outcome, DomainError> = update.await;
+        let done: Outcome = update.await;
         let Err(error) = done else { return done };
         // A client's concurrent write or deletion is not an export failure.
         match self.head(&ours.key).await? {
-            None => Ok(Outcome::Gone),
-            Some(head) if head.version.etag != ours.version.etag => Ok(Outcome::Different { bytes: 0 }),
+            None => Ok(None),
+            Some(head) if head.version.etag != ours.version.etag => Ok(Some(Update::Sent { bytes: 0 })),
             Some(_) => Err(error),
         }
-    }
-
-    /// Finds a key by listing, which needs no right to read objects.
-    async fn look_up(&self, key: &str) -> Result<Option<ObjectVersion>, DomainError> {
-        let mut start = ListStart::Beginning;
-        for _ in 0..LOOKUP_PAGES {
-            let page = self.copier.other.page(key, &start, PAGE).await?;
-            if let Some(entry) = page.items().find(|entry| entry.key == key) {
-                return Ok(Some(entry.version.clone()));
-            }
-            let Some(token) = page.next else { break };
-            start = ListStart::Token(token);
-        }
-        Ok(None)
     }
 
     async fn head(&self, key: &str) -> Result<Option<ObjectHead>, DomainError> {
@@ -327,39 +288,11 @@ impl Export<'_> {
         }
     }
 
-    /// Returns how many of the other store's objects were deleted, or would be.
-    async fn delete_page(
-        &self,
-        there: Vec<&ObjectEntry>,
-        failures: &mut Failures,
-    ) -> Result<u64, DomainError> {
-        let keys = there.iter().map(|entry| entry.key.clone()).collect();
-        let local = versions_of(&self.gateway.objects, self.bucket, keys).await?;
-        let mut work = Vec::new();
-        for theirs in there {
-            if local.get(&theirs.key).and_then(|versions| current(versions)).is_none() {
-                work.push(async move { (theirs, self.delete_key(theirs).await) });
-            }
-        }
-        let (mut work, mut deleted) = (stream::iter(work).buffer_unordered(FAN_OUT), 0);
-        while let Some((theirs, done)) = work.next().await {
-            match done {
-                Ok(was_deleted) => deleted += u64::from(was_deleted),
-                Err(error) => failures.add(&theirs.key, &error),
-            }
-        }
-        Ok(deleted)
-    }
-
-    async fn delete_key(&self, theirs: &ObjectEntry) -> Result<bool, DomainError> {
+    async fn delete_key(&self, theirs: &ObjectEntry) -> Outcome {
         let is_deleted = self.copier.is_deleted(&theirs.key, &theirs.version).await?;
         if is_deleted && !self.dry_run {
             self.copier.other.delete(&theirs.key).await?;
         }
-        Ok(is_deleted)
+        Ok(is_deleted.then_some(Update::Deleted))
     }
-}
-
-fn is_store_well<T>(outcome: &Result<T, DomainError>) -> bool {
-    matches!(outcome, Ok(_) | Err(DomainError::CustomerKeyMissing))
 }

@@ -4,7 +4,6 @@
 //! [`verify`] compares both sides, and [`origin::remove`] detaches the store.
 
 mod compare;
-pub(crate) mod copier;
 mod cursor;
 mod error;
 pub mod export;

@@ -82,28 +82,19 @@ pub async fn set(
     let settings = gateway.control.read_settings(bucket.id()).await?;
     for (number, mut done) in progress::of_gateways(&settings.row) {
         (done.idle_with, done.failures) = (None, Vec::new());
-        progress::write(gateway, bucket.id(), number, &done).await?;
+        gateway.control.set_record(bucket.id(), number, &done).await?;
     }
-    progress::write(
-        gateway,
-        bucket.id(),
-        FINDINGS,
-        &Findings { warnings, verified_ms: None, ..progress::findings(&settings.row) },
-    )
-    .await?;
+    let findings = Findings { warnings, verified_ms: None, ..progress::findings(&settings.row) };
+    gateway.control.set_record(bucket.id(), FINDINGS, &findings).await?;
     publish(gateway, bucket.id(), &origin).await?;
     status(gateway, bucket.id()).await
 }
 
 /// Writes the setting, and waits until all gateways apply it.
 async fn publish(gateway: &Gateway, bucket: BucketId, origin: &Origin) -> Result<(), DomainError> {
-    progress::write(gateway, bucket, Origin::NUMBER, origin).await?;
+    gateway.control.set_record(bucket, Origin::NUMBER, origin).await?;
     tokio::time::sleep(CONTROL_TOLD).await;
     Ok(())
-}
-
-pub(super) async fn stored(gateway: &Gateway, bucket: BucketId) -> Result<Option<Origin>, DomainError> {
-    gateway.control.read_settings(bucket).await?.get()
 }
 
 pub async fn status(gateway: &Gateway, bucket: BucketId) -> Result<BucketOrigin, MigrationError> {
@@ -157,7 +148,8 @@ pub(crate) async fn clean_up(gateway: &Gateway, bucket: &Bucket) -> Result<(), D
     tokio::time::sleep(2 * CONTROL_TOLD).await;
     // The records are needed again if an origin was set meanwhile.
     let is_removed = async || {
-        Ok::<_, DomainError>(stored(gateway, bucket.id()).await?.is_some_and(|origin| origin.is_left))
+        let origin = gateway.control.setting::<Origin>(bucket).await?;
+        Ok::<_, DomainError>(origin.is_some_and(|origin| origin.is_left))
     };
     let mut start = Some(VersionStart::Beginning);
     while let Some(from) = start.take() {

@@ -1,6 +1,7 @@
 //! Finds out, from the bucket's settings and one sample object, what a migration will not be able to copy.
 
-use crate::data::{Bucket, DomainError, Gateway, ListStart, ObjectPermission, RemoteBucket, VersioningMode};
+use crate::data::{Bucket, DomainError, Gateway, ObjectPermission, RemoteBucket, VersioningMode};
+use crate::remote::scan::Scan;
 use hayloft_common::schema::setting::ObjectLock;
 
 /// Empty pages that are followed in search of a sample.
@@ -12,12 +13,12 @@ pub(super) async fn warnings(
     bucket: &Bucket,
     remote: &dyn RemoteBucket,
 ) -> Result<Vec<String>, DomainError> {
-    let sample = sample(remote).await?;
+    let sample = Scan::new(&gateway.objects, bucket, remote, 1).find(None, SAMPLE_PAGES).await?;
     let settings = gateway.control.read_settings(bucket.id()).await?;
     let (is_versioned, has_lock) =
         (settings.versioning_mode()? == VersioningMode::Enabled, settings.get::<ObjectLock>()?.is_some());
     let denies = async |permission| match &sample {
-        Some(key) => remote.denies(permission, key).await,
+        Some(sample) => remote.denies(permission, &sample.key).await,
         None => Ok(false),
     };
     let when_denied = async |permission, text: &'static str| Ok(denies(permission).await?.then_some(text));
@@ -65,16 +66,3 @@ pub(super) async fn warnings(
 }
 
 pub(super) const ACL_DENIED: &str = "Object ACLs, if there are any, are neither copied nor compared, so objects arrive private: the key needs s3:GetObjectAcl.";
-
-async fn sample(remote: &dyn RemoteBucket) -> Result<Option<String>, DomainError> {
-    let mut start = ListStart::Beginning;
-    for _ in 0..SAMPLE_PAGES {
-        let page = remote.page("", &start, 1).await?;
-        if let Some(entry) = page.items().next() {
-            return Ok(Some(entry.key.clone()));
-        }
-        let Some(token) = page.next else { break };
-        start = ListStart::Token(token);
-    }
-    Ok(None)
-}

@@ -3,8 +3,8 @@
 //! It follows the origin's listings and looks each key up, so key order does not matter. It runs one page for each call, and records its
 //! verdict after the last, for [`super::origin::remove`].
 
-use super::compare::{CONTENTS_DIFFER, Comparer, Depth, Verdict};
-use super::cursor::{Cursor, start};
+use super::compare::{Comparer, Depth, Verdict};
+use super::cursor::Cursor;
 use super::error::MigrationError;
 use super::probe;
 use super::progress::{self, FINDINGS, Findings};
@@ -12,12 +12,10 @@ use crate::data::overlay::history::{History, HistoryCursor, fits_as_noncurrent, 
 use crate::data::overlay::local::{current, versions_of};
 use crate::data::overlay::remote::Tokens;
 use crate::data::overlay::whiteouts::Fingerprint;
-use crate::data::{
-    Bucket, DomainError, Gateway, ListRequest, ListStart, ObjectEntry, RemoteVersion, VersionEntry,
-    VersioningMode,
-};
-use crate::limits::FAN_OUT;
-use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use crate::data::rows::all;
+use crate::data::{Bucket, DomainError, Gateway, ObjectEntry, RemoteVersion, VersionEntry, VersioningMode};
+use crate::remote::copier::CONTENTS_DIFFER;
+use crate::remote::scan::Scan;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::ObjectVersion;
 use hayloft_proto::admin::Comparison;
@@ -63,7 +61,7 @@ pub async fn step(
         comparer.warnings.lock().extend(warnings.clone());
         // A verification that is cut short by an error must not leave an earlier pass in force.
         recorded = Findings { warnings, verified_ms: None, ..recorded };
-        progress::write(gateway, bucket.id(), FINDINGS, &recorded).await?;
+        gateway.control.set_record(bucket.id(), FINDINGS, &recorded).await?;
     }
     let phase = phase.unwrap_or(Phase::Objects { token: None, shared: 0 });
     let page =
@@ -82,7 +80,7 @@ pub async fn step(
             verified_ms: has_passed.then(|| gateway.overlay.env.wall_millis()),
             contents_differed: contents_differ || (recorded.contents_differed && !has_passed),
         };
-        progress::write(gateway, bucket.id(), FINDINGS, &findings).await?;
+        gateway.control.set_record(bucket.id(), FINDINGS, &findings).await?;
     }
     found.next = Cursor::write(from, next.map(|phase| State { phase: Some(phase), has_failed, warnings }))?;
     Ok(found)
@@ -139,23 +137,35 @@ impl Page<'_> {
     /// Returns the phase of the next page.
     async fn run(&self, phase: Phase, found: &mut Comparison) -> Result<Option<Phase>, DomainError> {
         let Comparer { gateway, bucket, origin, .. } = &self.comparer;
+        let scan = Scan { from: self.from, ..Scan::new(&gateway.objects, bucket, &*origin.remote, PAGE) };
         Ok(match phase {
-            Phase::Objects { token, shared } => {
-                let page = origin.remote.page("", &start(token, self.from), PAGE).await?;
-                let shared = shared.saturating_add(self.objects(page.items().collect(), found).await?);
-                Some(match page.next {
+            Phase::Objects { token, mut shared } => {
+                let (pairs, next) = scan.remote(token).await?;
+                let mut work = Vec::new();
+                for (theirs, versions) in &pairs {
+                    shared = shared.saturating_add(u64::from(current(versions).is_some()));
+                    work.push(async move { unless_refused(self.object(theirs, versions).await) });
+                }
+                for ((theirs, _), verdict) in pairs.iter().zip(all(work).await?) {
+                    found.same += u64::from(verdict == Verdict::Same);
+                    found.newer += u64::from(verdict == Verdict::ChangedHere);
+                    note_failure(found, theirs.key.clone(), verdict);
+                }
+                Some(match next {
                     None => Phase::Local { after: None, shared },
                     token => Phase::Objects { token, shared },
                 })
             }
             Phase::Local { after, shared } => {
-                let start = start(None, after.as_deref().unwrap_or(self.from));
-                let list = ListRequest { start: start.clone(), max: MAX_LIST_PAGE, ..ListRequest::default() };
-                let page = gateway.objects.list(bucket, list).await?;
-                let count = page.entries.len() as u64;
+                let scan = Scan { page_size: MAX_LIST_PAGE, ..scan };
+                let (here, next) = scan.local(after.as_deref()).await?;
+                let (there, _) = scan.counterparts(after.as_deref()).await?;
+                let count = here.len() as u64;
                 found.only_here = count.saturating_sub(shared);
-                self.vanished(&start, page.items().map(|entry| entry.key.clone()).collect(), found).await?;
-                match page.last_name(|entry| &entry.key).filter(|_| page.next.is_some()) {
+                let unlisted =
+                    here.into_iter().map(|ours| ours.key).filter(|key| !there.contains_key(key)).collect();
+                found.different.extend(self.vanished(unlisted).await?);
+                match next {
                     None if self.is_versioned && origin.remote.keeps_versions().await? => {
                         Some(Phase::Versions { cursor: None })
                     }
@@ -171,7 +181,7 @@ impl Page<'_> {
                 for (key, history) in &page {
                     work.push(self.history(history, local.get(key).map_or(&[][..], Vec::as_slice)));
                 }
-                for (name, verdict) in stream::iter(work).buffered(FAN_OUT).try_concat().await? {
+                for (name, verdict) in all(work).await?.into_iter().flatten() {
                     note_failure(found, name, verdict);
                 }
                 cursor.is_some().then_some(Phase::Versions { cursor })
@@ -192,46 +202,22 @@ impl Page<'_> {
         Ok(history.iter().any(|theirs| has_content(ours, &theirs.version)))
     }
 
-    /// Compares current objects of the origin with their keys here. Returns how many of those keys have an object.
-    async fn objects(&self, there: Vec<&ObjectEntry>, found: &mut Comparison) -> Result<u64, DomainError> {
-        let keys = there.iter().map(|entry| entry.key.clone()).collect();
-        let local = versions_of(&self.comparer.gateway.objects, self.comparer.bucket, keys).await?;
-        let (mut shared, mut work) = (0, Vec::new());
-        for theirs in &there {
-            let versions = local.get(&theirs.key).map_or(&[][..], Vec::as_slice);
-            shared += u64::from(current(versions).is_some());
-            work.push(async move { unless_refused(self.object(theirs, versions).await) });
-        }
-        let verdicts: Vec<Verdict> = stream::iter(work).buffered(FAN_OUT).try_collect().await?;
-        for (theirs, verdict) in there.into_iter().zip(verdicts) {
-            found.same += u64::from(verdict == Verdict::Same);
-            found.newer += u64::from(verdict == Verdict::ChangedHere);
-            note_failure(found, theirs.key.clone(), verdict);
-        }
-        Ok(shared)
-    }
-
+    /// Compares a current object of the origin with the versions of its key here.
     async fn object(&self, entry: &ObjectEntry, versions: &[VersionEntry]) -> Result<Verdict, DomainError> {
         let (ObjectEntry { key, version: theirs }, comparer) = (entry, &self.comparer);
         if let Some(ours) = current(versions) {
-            if has_content(ours, theirs) {
-                return comparer.compare(ours, None).await;
-            }
-            let is_exported = ours.version.size == theirs.size
-                && comparer.origin.remote.is_copy_of(key, &ours.version.etag).await?;
-            if is_exported {
+            // An exported object may have another ETag there.
+            if has_content(ours, theirs)
+                || (ours.version.size == theirs.size
+                    && comparer.origin.remote.is_copy_of(key, &ours.version.etag).await?)
+            {
                 return comparer.compare(ours, None).await;
             }
             // With versioning nothing is lost by a local write, whichever side wrote last.
             let hides_theirs = !self.is_versioned && !comparer.is_later(ours, theirs.modified_ms);
             if hides_theirs || (comparer.is_imported(ours).await? && !self.is_uncovered(ours).await?) {
-                let (
-                    ObjectVersion { size, etag, .. },
-                    ObjectVersion { size: their_size, etag: their_etag, .. },
-                ) = (&ours.version, theirs);
-                let how = format!(
-                    "{size} bytes with ETag {etag} here, {their_size} bytes with ETag {their_etag} there"
-                );
+                let describe = |one: &ObjectVersion| format!("{} bytes with ETag {}", one.size, one.etag);
+                let how = format!("{} here, {} there", describe(&ours.version), describe(theirs));
                 return Ok(Verdict::Different(how));
             }
         }
@@ -274,17 +260,8 @@ impl Page<'_> {
     }
 
     /// Finds imported objects that the origin no longer has: something still writes there, or the store has lost data.
-    async fn vanished(
-        &self,
-        start: &ListStart,
-        mut keys: BTreeSet<String>,
-        found: &mut Comparison,
-    ) -> Result<(), DomainError> {
+    async fn vanished(&self, keys: BTreeSet<String>) -> Result<Vec<String>, DomainError> {
         let Comparer { gateway, bucket, origin, .. } = &self.comparer;
-        // This page usually holds the same keys, and saves their lookups.
-        for listed in origin.remote.page("", start, MAX_LIST_PAGE).await?.items() {
-            keys.remove(&listed.key);
-        }
         let local = versions_of(&gateway.objects, bucket, keys).await?;
         let mut work = Vec::new();
         for ours in local.values().filter_map(|versions| current(versions)) {
@@ -299,9 +276,7 @@ impl Page<'_> {
                 )
             });
         }
-        let gone: Vec<Option<String>> = stream::iter(work).buffered(FAN_OUT).try_collect().await?;
-        found.different.extend(gone.into_iter().flatten());
-        Ok(())
+        Ok(all(work).await?.into_iter().flatten().collect())
     }
 
     /// Compares the noncurrent versions and delete markers of a key. Each needs a copy of its own.

@@ -71,7 +71,7 @@ impl Targets {
             let retention = Some(trimming.retention());
             let options = delivery::Options { planted, retention, ..delivery::Options::default() };
             // The delivery ends with the gateway's tasks.
-            drop(delivery::start(&front.gateway, &front.env, options));
+            drop(delivery::start(&front.gateway, options));
         });
         let listening = targets.receiver.clone().listen().await?;
         let subscribing = shared.spawn("configure targets", targets.clone().subscribe());

@@ -2,14 +2,14 @@
 //!
 //! The feed is being read before a comparison begins, so a write that the listing misses has an event.
 
+use super::position::{PAGE, Position};
 use super::queue::Job;
-use super::scan::{self, PAGE, Page, Position};
 use super::state::{Comparison, Reason};
 use super::worker::{Activity, DRAIN_INTERVAL, Worker};
 use crate::data::DomainError;
 use crate::data::overlay::remote::Tokens;
 use hayloft_common::schema::setting::Replicated;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -92,27 +92,29 @@ impl Worker<'_> {
     }
 
     async fn queue_page(&self, pass: &mut Pass, position: &Position, number: u64) -> Result<(), DomainError> {
-        let (copier, rules) = (&self.replica.copier, &self.replica.rules);
-        let (page, next) = scan::page(copier, &rules.prefixes(), position).await?;
-        if let Some(Position::Replica { prefix, token: Some(token) }) = &next {
-            pass.tokens.follow((*prefix, token.clone()))?;
-        }
+        let (rules, prefixes) = (&self.replica.rules, self.replica.rules.prefixes());
+        let scan = position.scan(&self.replica.copier, &prefixes)?;
         let (before, mut jobs) = (pass.progress.clone(), Vec::new());
-        match page {
-            Page::OnlyInReplica(mut keys) => {
-                keys.retain(|key| rules.for_key(key) == Some(Replicated::WritesAndDeletions));
+        let next = match position {
+            Position::Replica { prefix, token } => {
+                let (mut extra, token) = scan.only_remote(token.clone()).await?;
+                if let Some(token) = &token {
+                    pass.tokens.follow((*prefix, token.clone()))?;
+                }
+                let next = position.advance(token, &prefixes);
+                extra.retain(|theirs| rules.for_key(&theirs.key) == Some(Replicated::WritesAndDeletions));
                 let state = &mut self.shared.lock().state;
                 if state.may_prune {
-                    jobs.extend(keys.into_iter().map(|key| (key, Job::default())));
+                    jobs.extend(extra.into_iter().map(|theirs| (theirs.key, Job::default())));
                 } else {
-                    pass.progress.extra += keys.len() as u64;
+                    pass.progress.extra += extra.len() as u64;
                     state.may_prune = next == Some(Position::LOCAL) && pass.progress.extra == 0;
                 }
+                next
             }
-            Page::Local { objects, prefix, start } => {
-                let there = copier.other.page(&prefix, &start, PAGE).await?;
-                let listed: BTreeMap<_, _> =
-                    there.items().map(|entry| (&entry.key, &entry.version)).collect();
+            Position::Local { after, .. } => {
+                let (objects, last) = scan.local(after.as_deref()).await?;
+                let (listed, more_there) = scan.counterparts(after.as_deref()).await?;
                 pass.progress.objects += objects.len() as u64;
                 for ours in objects {
                     let theirs = listed.get(&ours.key);
@@ -121,12 +123,13 @@ impl Worker<'_> {
                     });
                     // Listings show neither metadata nor tags. Only the weekly check can assume that no event was missed.
                     if !looks_equal || pass.progress.reason != Reason::Weekly {
-                        let is_new = theirs.is_none() && there.next.is_none();
+                        let is_new = theirs.is_none() && more_there.is_none();
                         jobs.push((ours.key, Job { is_new, ..Job::default() }));
                     }
                 }
+                position.advance(last, &prefixes)
             }
-        }
+        };
         let (queue, now) = (&mut self.shared.lock().queue, self.subscription.env.now());
         for (key, job) in jobs {
             queue.add(key, Job { page: Some(number), ..job }, now);

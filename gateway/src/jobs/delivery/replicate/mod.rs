@@ -6,20 +6,20 @@
 //! One worker serves all shards of a bucket, so that the record of `state` has one writer.
 
 mod compare;
+mod position;
 mod probe;
 mod queue;
-mod scan;
 mod send;
 mod state;
 mod verify;
 mod worker;
 
-pub use state::{ComparisonProgress, ReplicationStatus, status};
+pub use state::status;
 pub use verify::verify;
 
 use super::subscription::{Stop, Subscription};
 use crate::data::{DomainError, Gateway, ListStart};
-use crate::remote::migration::copier::Copier;
+use crate::remote::copier::Copier;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::number::REPLICATION_STATE;

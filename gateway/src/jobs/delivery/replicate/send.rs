@@ -6,7 +6,7 @@
 
 use super::queue::Job;
 use crate::data::{DomainError, ListStart, ObjectHead, RemoteBucket, VersionName};
-use crate::remote::migration::copier::{Copier, Update, is_unchanged};
+use crate::remote::copier::{Copier, Update, is_unchanged};
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::schema::setting::{Replicated, Replication};
 use std::time::Duration;

@@ -1,8 +1,10 @@
 //! The record `REPLICATION_STATE`: the progress of the full comparison, and the objects that could not be sent. Pure.
 
-use super::scan::Position;
-use crate::data::control::known::Settings;
+use super::position::Position;
+use crate::data::control::known::{Settings, read_record};
+use hayloft_common::date::write_iso;
 use hayloft_common::schema::setting::number::{REPLICATION, REPLICATION_STATE};
+use hayloft_proto::admin::ReplicationProgress;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -25,19 +27,6 @@ pub(super) enum Reason {
     /// More objects have failed than the record can name.
     Retry,
     Weekly,
-}
-
-impl Reason {
-    fn text(self) -> &'static str {
-        match self {
-            Self::FirstCopy => "first copy",
-            Self::RulesChanged => "rules changed",
-            Self::Gap => "gap",
-            Self::ReplicaLost => "replica lost",
-            Self::Retry => "retry",
-            Self::Weekly => "weekly check",
-        }
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,7 +62,7 @@ pub(super) struct State {
     extra: u64,
     /// The reason for each key.
     failed: BTreeMap<String, String>,
-    /// Failures that did not fit into `failed`.
+    /// Failures that did not fit into `failed`. An object may be counted more than once.
     unnamed: u64,
     /// Comparisons in a row that have ended with such failures.
     failed_runs: u32,
@@ -94,7 +83,7 @@ impl State {
 
     /// The stored state. An unreadable record counts as none, which leads to a full comparison.
     pub(super) fn stored(settings: &Settings) -> Option<Self> {
-        serde_json::from_slice(settings.row.document(REPLICATION_STATE)?).ok()
+        read_record(&settings.row, REPLICATION_STATE)
     }
 
     /// The stored state, if it belongs to the present rules.
@@ -163,51 +152,24 @@ impl State {
         self.failed.keys().cloned().collect()
     }
 
-    fn status(self) -> ReplicationStatus {
-        ReplicationStatus {
-            comparison: self.comparison.map(|Comparison { reason, started_ms, objects, .. }| {
-                ComparisonProgress { reason: reason.text(), started_ms, objects }
-            }),
-            compared_ms: self.compared_ms,
-            failed: self.failed.len() as u64 + self.unnamed,
+    fn status(self, remote_bucket: &str) -> ReplicationProgress {
+        ReplicationProgress {
+            remote_bucket: remote_bucket.to_owned(),
+            comparing: self.comparison.is_some(),
+            compared_objects: self.comparison.map(|comparison| comparison.objects),
+            compared_at: self.compared_ms.map(write_iso),
+            failed_objects: self.failed.len() as u64 + self.unnamed,
             failures: self.failed.iter().map(|(key, reason)| format!("{key}: {reason}")).collect(),
             skipped_versions: self.skipped_versions,
             skipped_encrypted: self.skipped_encrypted,
-            extra: self.extra,
+            extra_objects: self.extra,
         }
     }
 }
 
-/// A full comparison that is under way.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ComparisonProgress {
-    pub reason: &'static str,
-    pub started_ms: u64,
-    /// Compared so far.
-    pub objects: u64,
-}
-
-/// What the backlog of the change feed does not tell about a bucket's replication.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReplicationStatus {
-    pub comparison: Option<ComparisonProgress>,
-    /// When the last full comparison ended. `None` until the first copy under the present rules is complete.
-    pub compared_ms: Option<u64>,
-    /// Objects that could not be sent. Beyond those in `failures`, an object may be counted more than once.
-    pub failed: u64,
-    /// Some of them, as `KEY: reason`.
-    pub failures: Vec<String>,
-    /// Noncurrent versions that could not be sent, and are not retried.
-    pub skipped_versions: u64,
-    /// Times that an SSE-C object was skipped since the last comparison began.
-    pub skipped_encrypted: u64,
-    /// Objects that are only in the replica, and are not deleted although the rules replicate deletions.
-    pub extra: u64,
-}
-
 /// The status of a bucket's replication under its present rules.
-pub fn status(settings: &Settings) -> ReplicationStatus {
-    State::current(settings).unwrap_or_default().status()
+pub fn status(settings: &Settings, remote_bucket: &str) -> ReplicationProgress {
+    State::current(settings).unwrap_or_default().status(remote_bucket)
 }
 
 #[cfg(test)]
@@ -243,8 +205,8 @@ mod tests {
         state.add_failure("refused", "403");
         assert_eq!((state.due(0), state.due(MINUTE_MS)), (None, Some(Reason::Retry)));
         state.clear_failure("0");
-        let status = state.status();
-        assert_eq!((status.failed, status.failures.len()), (MAX_NAMED as u64, MAX_NAMED - 1));
+        let status = state.status("copy");
+        assert_eq!((status.failed_objects, status.failures.len()), (MAX_NAMED as u64, MAX_NAMED - 1));
     }
 
     #[test]

@@ -1,13 +1,12 @@
 //! Verifies a bucket against its replica, one page for each call. It reads both sides anew, and changes nothing.
 
+use super::position::Position;
 use super::probe::is_bucket_missing;
-use super::scan::{self, Page, Position};
 use super::send::{LEADING_SLASH, is_ambiguous};
 use super::state::State;
-use crate::data::{Bucket, DomainError, Gateway};
-use crate::limits::FAN_OUT;
-use crate::remote::migration::copier::{Copier, Difference, is_unchanged};
-use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use crate::data::rows::all;
+use crate::data::{Bucket, DomainError, Gateway, ObjectEntry};
+use crate::remote::copier::{CONTENTS_DIFFER, Copier, Difference, is_unchanged};
 use hayloft_common::schema::setting::{Destination, Replicated, Replication};
 use hayloft_proto::admin::ReplicaComparison;
 use std::sync::Arc;
@@ -74,22 +73,23 @@ struct Verifier {
 
 impl Verifier {
     async fn page(&self, position: &Position) -> Result<ReplicaComparison, DomainError> {
-        let (page, next) = scan::page(&self.copier, &self.rules.prefixes(), position).await?;
-        let (keys, is_local) = match page {
-            Page::OnlyInReplica(keys) => (keys, false),
-            Page::Local { objects, .. } => (objects.into_iter().map(|entry| entry.key).collect(), true),
+        let prefixes = self.rules.prefixes();
+        let scan = position.scan(&self.copier, &prefixes)?;
+        let ((objects, next), is_local) = match position {
+            Position::Replica { token, .. } => (scan.only_remote(token.clone()).await?, false),
+            Position::Local { after, .. } => (scan.local(after.as_deref()).await?, true),
         };
         let mut work = Vec::new();
-        for key in &keys {
+        for ObjectEntry { key, .. } in &objects {
             work.push(async move {
                 if is_local { self.object(key).await } else { self.only_in_replica(key).await }
             });
         }
-        let verdicts: Vec<Verdict> = stream::iter(work).buffered(FAN_OUT).try_collect().await?;
-        let next = next.as_ref().map(serde_json::to_string).transpose();
+        let verdicts = all(work).await?;
+        let next = position.advance(next, &prefixes).as_ref().map(serde_json::to_string).transpose();
         let next = next.map_err(|error| DomainError::Internal(error.to_string()))?;
         let mut found = ReplicaComparison { next, ..ReplicaComparison::default() };
-        for (key, verdict) in keys.into_iter().zip(verdicts) {
+        for (ObjectEntry { key, .. }, verdict) in objects.into_iter().zip(verdicts) {
             match verdict {
                 Verdict::Same => found.same += 1,
                 Verdict::Changed => found.changed += 1,
@@ -129,7 +129,7 @@ impl Verifier {
                 None | Some(Difference::NoRedirect)
                     if self.is_deep && !self.copier.has_same_bytes(key, &head.version).await? =>
                 {
-                    Verdict::Different("the contents differ".into())
+                    Verdict::Different(CONTENTS_DIFFER.into())
                 }
                 None => Verdict::Same,
                 Some(Difference::NoRedirect) => {

@@ -1,16 +1,21 @@
 //! Compares, uploads and deletes single objects in a bucket of another store. Used by export and replication.
 
-use super::compare::{digest, tags, user_headers};
-use crate::api::s3::headers::REDIRECT;
+use super::s3_client::SOURCE;
+use super::scan::Scan;
+use crate::api::s3::headers::{DEFAULT_TYPE, REDIRECT};
 use crate::data::{
     Bucket, Content, DomainError, Gateway, ObjectHead, Objects, Origin, Overlay, RemoteBucket, Upload,
     VersionName,
 };
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use hayloft_common::schema::{ObjectVersion, setting};
-use md5::{Digest as _, Md5};
+use hayloft_common::schema::{ObjectMetadata, ObjectVersion, setting};
+use md5::Md5;
+use sha2::{Digest, Sha256};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
+
+pub(crate) const CONTENTS_DIFFER: &str = "the contents differ";
 
 /// How an object in the other store differs from ours.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,8 +55,12 @@ impl Copier {
         Self { objects: gateway.objects.clone(), overlay: gateway.overlay.clone(), bucket, other, to }
     }
 
+    pub(crate) fn scan(&self, page_size: usize) -> Scan<'_> {
+        Scan::new(&self.objects, &self.bucket, &*self.other, page_size)
+    }
+
     /// The bucket's origin, if that is the other store. Later writes there are then the only copy, and must be kept.
-    pub(crate) async fn origin(&self) -> Result<Option<Origin>, DomainError> {
+    async fn origin(&self) -> Result<Option<Origin>, DomainError> {
         Ok(self.overlay.origin(&self.bucket).await?.filter(|origin| origin.is_at(&self.to)))
     }
 
@@ -147,17 +156,16 @@ impl Copier {
         if ours.size != theirs.size {
             return Ok(false);
         }
+        // The content is hashed, because the ETag of a multipart or migrated object is not its MD5.
         Ok(ours.etag == theirs.etag
             || self.other.is_copy_of(key, &ours.etag).await?
-            || hex::encode(self.md5(key, ours).await?) == theirs.etag)
+            || hex::encode(digest::<Md5>(self.content(key, ours, 0..u64::MAX)).await?) == theirs.etag)
     }
 
     /// Downloads both sides, and compares their bytes.
     pub(crate) async fn has_same_bytes(&self, key: &str, ours: &ObjectVersion) -> Result<bool, DomainError> {
         let Some(there) = self.other.open(key, None, None).await? else { return Ok(false) };
-        let (here, there) =
-            tokio::try_join!(digest(self.content(key, ours, 0..u64::MAX)), digest(there.body))?;
-        Ok(here == there)
+        are_equal(self.content(key, ours, 0..u64::MAX), there.body).await
     }
 
     /// Whether `theirs` may be deleted. Ask right before deleting it: a client may have written the key since a listing.
@@ -195,15 +203,28 @@ impl Copier {
         };
         stream::once(open).try_flatten().boxed()
     }
+}
 
-    /// Hashes the content, because the ETag of a multipart or migrated object is not its MD5.
-    async fn md5(&self, key: &str, version: &ObjectVersion) -> Result<[u8; 16], DomainError> {
-        let (mut content, mut md5) = (self.content(key, version, 0..u64::MAX), Md5::new());
-        while let Some(piece) = content.try_next().await? {
-            md5.update(&piece);
-        }
-        Ok(md5.finalize().into())
+/// The headers that clients get back with an object.
+pub(super) fn user_headers(metadata: &ObjectMetadata) -> BTreeSet<(&str, &str)> {
+    metadata.headers().filter(|pair| pair.0 != SOURCE && *pair != ("content-type", DEFAULT_TYPE)).collect()
+}
+
+pub(super) fn tags(metadata: &ObjectMetadata) -> BTreeSet<(String, String)> {
+    metadata.tags().tags.into_iter().map(|tag| (tag.key, tag.value)).collect()
+}
+
+async fn digest<D: Digest>(mut content: Content) -> Result<Vec<u8>, DomainError> {
+    let mut hash = D::new();
+    while let Some(piece) = content.try_next().await? {
+        hash.update(&piece);
     }
+    Ok(hash.finalize().to_vec())
+}
+
+pub(super) async fn are_equal(here: Content, there: Content) -> Result<bool, DomainError> {
+    let (here, there) = tokio::try_join!(digest::<Sha256>(here), digest::<Sha256>(there))?;
+    Ok(here == there)
 }
 
 /// Whether two reads of a key found nothing that a copy would show as a change.

@@ -1,0 +1,110 @@
+//! Compares the listings of a bucket here and a bucket of another store, page by page: for export, replication and both verifications.
+//!
+//! Each side's listing is followed in its own order, and its keys are looked up on the other side. So the key order of the other store
+//! does not matter. The caller keeps the position, and decides what a difference means.
+
+use crate::data::overlay::local::{current, versions_of};
+use crate::data::{
+    Bucket, DomainError, ListRequest, ListStart, ObjectEntry, Objects, Overlay, RemoteBucket, VersionEntry,
+};
+use hayloft_common::schema::ObjectVersion;
+use std::collections::BTreeMap;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Scan<'a> {
+    pub(crate) objects: &'a Objects,
+    pub(crate) bucket: &'a Bucket,
+    pub(crate) other: &'a dyn RemoteBucket,
+    pub(crate) page_size: usize,
+    pub(crate) prefix: &'a str,
+    /// Only keys after this one are listed.
+    pub(crate) from: &'a str,
+    /// If set, local pages include the objects that are not migrated yet.
+    pub(crate) overlay: Option<&'a Overlay>,
+}
+
+/// The entries of a page, and where the listing continues unless it has ended.
+pub(crate) type Page<T> = (T, Option<String>);
+
+impl<'a> Scan<'a> {
+    /// A scan of all keys.
+    pub(crate) fn new(
+        objects: &'a Objects,
+        bucket: &'a Bucket,
+        other: &'a dyn RemoteBucket,
+        page_size: usize,
+    ) -> Self {
+        Self { objects, bucket, other, page_size, prefix: "", from: "", overlay: None }
+    }
+
+    fn start(&self, after: Option<&str>) -> ListStart {
+        match after.unwrap_or(self.from) {
+            "" => ListStart::Beginning,
+            key => ListStart::After(key.to_owned()),
+        }
+    }
+
+    /// Objects of the other store, each with the local versions of its key. Continues at a token.
+    pub(crate) async fn remote(
+        &self,
+        token: Option<String>,
+    ) -> Result<Page<Vec<(ObjectEntry, Vec<VersionEntry>)>>, DomainError> {
+        let start = token.map_or_else(|| self.start(None), ListStart::Token);
+        let page = self.other.page(self.prefix, &start, self.page_size).await?;
+        let keys = page.items().map(|entry| entry.key.clone()).collect();
+        let local = versions_of(self.objects, self.bucket, keys).await?;
+        let pairs =
+            page.items().map(|theirs| (theirs.clone(), local.get(&theirs.key).cloned().unwrap_or_default()));
+        Ok((pairs.collect(), page.next))
+    }
+
+    /// As [`Scan::remote`], but only the keys that have no current object here.
+    pub(crate) async fn only_remote(
+        &self,
+        token: Option<String>,
+    ) -> Result<Page<Vec<ObjectEntry>>, DomainError> {
+        let (mut pairs, next) = self.remote(token).await?;
+        pairs.retain(|(_, versions)| current(versions).is_none());
+        Ok((pairs.into_iter().map(|(theirs, _)| theirs).collect(), next))
+    }
+
+    /// Local objects. Continues after a key.
+    pub(crate) async fn local(&self, after: Option<&str>) -> Result<Page<Vec<ObjectEntry>>, DomainError> {
+        let (prefix, start) = (self.prefix.to_owned(), self.start(after));
+        let list = ListRequest { prefix, delimiter: None, start, max: self.page_size };
+        let page = match self.overlay {
+            Some(overlay) => overlay.list(self.bucket, list).await?,
+            None => self.objects.list(self.bucket, list).await?,
+        };
+        let next = page.last_name(|entry| &entry.key).filter(|_| page.next.is_some());
+        Ok((page.items().cloned().collect(), next))
+    }
+
+    /// The other store's page after the same key as a [`Scan::local`] page. It usually holds the same keys, and saves their lookups.
+    /// It proves a key absent only if it is the whole listing.
+    pub(crate) async fn counterparts(
+        &self,
+        after: Option<&str>,
+    ) -> Result<Page<BTreeMap<String, ObjectVersion>>, DomainError> {
+        let page = self.other.page(self.prefix, &self.start(after), self.page_size).await?;
+        Ok((page.items().map(|entry| (entry.key.clone(), entry.version.clone())).collect(), page.next))
+    }
+
+    /// Searches the other store's first `max_pages` pages for `key`, or else for any object. This needs no right to read objects.
+    pub(crate) async fn find(
+        &self,
+        key: Option<&str>,
+        max_pages: usize,
+    ) -> Result<Option<ObjectEntry>, DomainError> {
+        let mut start = ListStart::Beginning;
+        for _ in 0..max_pages {
+            let page = self.other.page(key.unwrap_or(self.prefix), &start, self.page_size).await?;
+            if let Some(entry) = page.items().find(|entry| key.is_none_or(|key| entry.key == key)) {
+                return Ok(Some(entry.clone()));
+            }
+            let Some(token) = page.next else { break };
+            start = ListStart::Token(token);
+        }
+        Ok(None)
+    }
+}
