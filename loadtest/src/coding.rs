@@ -3,7 +3,7 @@
 //! Each part starts its own encrypted cluster of three zones.
 
 use crate::bench::{Group, Meter, Scope};
-use crate::client::{S3, Settings};
+use crate::client::S3;
 use crate::cluster::disk_usage;
 use crate::load::median;
 use crate::peer::wait;
@@ -106,28 +106,20 @@ async fn on_cluster(
     storage_toml: &str,
     measure: impl AsyncFnOnce(&Testbed, &CodingBenchArgs, [S3; 2]) -> Result<Table>,
 ) -> Result<Table> {
-    let program = |name: &str| args.bin.as_ref().map(|bin| bin.join(name));
-    let programs = Programs {
-        hayloft: program("hayloft"),
-        gateway: program("hayloft-gateway"),
-        storage: program("hayloft-storage"),
-    };
+    let programs = Programs::in_dir(args.bin.as_deref());
     let shape = Shape { storage_toml: storage_toml.into(), ..Shape::default() };
     let bed = Testbed::start(env, &programs, Some(dir), &shape, 0, TIMEOUT).await?;
     let table = async {
-        let applied = bed.operator.change_layout(&[&["layout", "config", "--coding", "on"]], TIMEOUT).await?;
+        let applied = bed.operator.change_layout(&["layout config --coding on".into()], TIMEOUT).await?;
         bed.operator.layout_settled(applied.version, TIMEOUT).await?;
         measure(&bed, args, [bucket(&bed, CLASSES[0]).await?, bucket(&bed, CLASSES[1]).await?]).await
     };
     let table = table.await;
-    bed.finish(table.is_ok()).await?;
-    table
+    bed.finish_with(table).await
 }
 
 async fn bucket(bed: &Testbed, class: &str) -> Result<S3> {
-    let settings = Settings { bucket: class.into(), ..bed.processes.cluster.settings(TIMEOUT) };
-    let s3 = S3::new(bed.env.clone(), &settings)?;
-    s3.create_bucket().await?;
+    let s3 = bed.create_bucket(class, TIMEOUT).await?;
     bed.operator.run(&["bucket", "set-class", class, class]).await?;
     Ok(s3)
 }

@@ -2,8 +2,8 @@
 //! endpoint, scripted and random faults on real clusters, and a deterministic simulation of the whole stack.
 //!
 //! Imports go downwards only: `client history` ← `check` ← `workload`; `client report workload` ← `load`;
-//! `cluster load` ← `bench`; `cluster workload` ← `testbed` ← `crash scenario chaos`;
-//! `testbed peer` ← `wan feed`; `bench testbed peer` ← `beside`; `bench wan` ← `coding`;
+//! `cluster load` ← `bench`; `cluster workload` ← `testbed` ← `faults` ← `crash scenario chaos race`;
+//! `faults peer` ← `wan feed`; `bench testbed peer` ← `beside`; `bench wan` ← `coding`;
 //! `client history check workload` ← `sim`.
 
 pub mod bench;
@@ -14,6 +14,7 @@ pub mod client;
 pub mod cluster;
 pub mod coding;
 pub mod crash;
+mod faults;
 pub mod feed;
 pub mod history;
 pub mod load;

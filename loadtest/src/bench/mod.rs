@@ -18,7 +18,7 @@ pub use scope::Scope;
 
 use crate::client::S3;
 use crate::load::SideBySide;
-use crate::report::{Machine, Report, Table, compare};
+use crate::report::{Machine, Report, Table, compare, save};
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use hayloft_common::env::Env;
@@ -78,11 +78,7 @@ pub async fn run(env: &Env, args: &BenchArgs) -> Result<()> {
         }
         println!("\n{table}");
     }
-    if let Some(path) = &args.json {
-        std::fs::write(path, serde_json::to_vec_pretty(&report)?)
-            .with_context(|| format!("cannot write {}", path.display()))?;
-        println!("written to {}", path.display());
-    }
+    save(args.json.as_deref(), &serde_json::to_string_pretty(&report)?)?;
     result?;
     let errors: u64 = report.cases.iter().map(|case| case.errors).sum();
     if errors > 0 {

@@ -6,13 +6,13 @@ mod store;
 
 use crate::bench::{Group, Meter, Scope, k2v};
 use crate::client::{K2v, S3};
-use crate::report::Machine;
+use crate::report::{Machine, save};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use hayloft_common::env::Env;
 use outcome::{DAEMONS, Measured, Outcome};
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use store::{Recipe, Store};
 
 /// Options of `beside`.
@@ -93,21 +93,14 @@ pub async fn run(env: &Env, args: &BesideArgs) -> Result<()> {
     for note in outcome.notes() {
         println!("{note}");
     }
-    write(args.json.as_deref(), &serde_json::to_string_pretty(&outcome)?)?;
-    write(args.markdown.as_deref(), &outcome.markdown())?;
+    save(args.json.as_deref(), &serde_json::to_string_pretty(&outcome)?)?;
+    save(args.markdown.as_deref(), &outcome.markdown())?;
     let cases = || outcome.stores.iter().flat_map(|store| &store.cases);
     ensure!(cases().next().is_some(), "no case was measured: look at --only");
     if cases().any(|case| case.errors > 0) || outcome.stores.iter().any(|store| !store.failures.is_empty()) {
         bail!("something failed, see above; data and logs stay in {}", dir.display());
     }
     std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))
-}
-
-fn write(path: Option<&Path>, text: &str) -> Result<()> {
-    let Some(path) = path else { return Ok(()) };
-    std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
-    println!("written to {}", path.display());
-    Ok(())
 }
 
 async fn measure(env: &Env, args: &BesideArgs, stores: &[Store]) -> Result<Outcome> {

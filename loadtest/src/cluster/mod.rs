@@ -60,6 +60,8 @@ pub struct Member {
     pub node_id: Option<String>,
     /// Storage: it was started without a role.
     pub spare: bool,
+    /// It was last started with a clock offset.
+    pub has_clock_skew: bool,
 }
 
 impl Member {
@@ -134,7 +136,18 @@ impl Cluster {
                 Role::Storage => &mut storage,
             };
             let log = dir.join("log");
-            list.push(Member { name, pid, config, log, addr, admin_addr, zone, node_id, spare });
+            list.push(Member {
+                name,
+                pid,
+                config,
+                log,
+                addr,
+                admin_addr,
+                zone,
+                node_id,
+                spare,
+                has_clock_skew: false,
+            });
         }
         ensure!(
             !gateways.is_empty() && gateways.len() == s3.endpoints.len(),

@@ -21,6 +21,16 @@ pub struct Daemon {
     pub index: usize,
 }
 
+impl Daemon {
+    pub const fn storage(index: usize) -> Self {
+        Self { role: Role::Storage, index }
+    }
+
+    pub const fn gateway(index: usize) -> Self {
+        Self { role: Role::Gateway, index }
+    }
+}
+
 /// A cluster and the means to kill and start its daemons.
 pub struct Processes {
     pub cluster: Cluster,
@@ -195,29 +205,33 @@ impl Processes {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// The daemon of that name.
-    pub fn named(&self, name: &str) -> Result<Daemon> {
-        let found = self.all().into_iter().find(|daemon| self.member(*daemon).is_ok_and(|m| m.name == name));
-        found.with_context(|| format!("the cluster has no daemon {name}"))
+    /// The daemons that match a condition.
+    pub fn select(&self, matches: impl Fn(&Member) -> bool) -> Vec<Daemon> {
+        self.all().into_iter().filter(|daemon| self.member(*daemon).is_ok_and(&matches)).collect()
     }
 
-    /// Starts a daemon from its configuration file, with more arguments, and notes its process id. Its output is
-    /// added to its log.
-    pub fn start(&mut self, daemon: Daemon, arguments: &[String]) -> Result<()> {
+    /// Starts a daemon from its configuration file, and records its process id. Its output is appended to its log.
+    pub fn start(&mut self, daemon: Daemon, clock_offset_ms: Option<i64>) -> Result<()> {
         let binary = match daemon.role {
             Role::Gateway => self.gateway_bin.clone(),
             Role::Storage => self.storage_bin.clone(),
         };
-        let child = spawn(&binary, self.member(daemon)?, arguments)?;
-        self.members_mut(daemon.role)[daemon.index].pid = child.id();
+        let child = spawn(&binary, self.member(daemon)?, clock_offset_ms)?;
+        let member = &mut self.members_mut(daemon.role)[daemon.index];
+        member.pid = child.id();
+        member.has_clock_skew = clock_offset_ms.is_some();
         self.children.push(child);
         write_pids(&self.file, &self.cluster)
     }
 
-    /// The first of the daemons that should run and does not, if any: something crashed that nobody killed.
-    pub fn missing(&self) -> Option<&Member> {
-        let mut members = self.cluster.gateways.iter().chain(&self.cluster.storage);
-        members.find(|member| member.pid != 0 && !is_running(member.pid))
+    /// Fails if a daemon has exited that the test did not stop.
+    pub fn check_running(&self) -> Result<()> {
+        for Member { name, pid, log, .. } in self.cluster.gateways.iter().chain(&self.cluster.storage) {
+            if *pid != 0 && !is_running(*pid) {
+                bail!("{name} (process {pid}) is not running: it ended by itself; see {}", log.display());
+            }
+        }
+        Ok(())
     }
 }
 
@@ -241,7 +255,7 @@ pub fn beside(name: &str) -> PathBuf {
     here.filter(|path| path.exists()).unwrap_or_else(|| name.into())
 }
 
-fn spawn(binary: &Path, member: &Member, arguments: &[String]) -> Result<Child> {
+fn spawn(binary: &Path, member: &Member, clock_offset_ms: Option<i64>) -> Result<Child> {
     let log = OpenOptions::new()
         .create(true)
         .append(true)
@@ -251,7 +265,7 @@ fn spawn(binary: &Path, member: &Member, arguments: &[String]) -> Result<Child> 
     Command::new(binary)
         .arg("--config")
         .arg(&member.config)
-        .args(arguments)
+        .args(clock_offset_ms.map(|ms| format!("--clock-offset-ms={ms}")))
         .stdin(Stdio::null())
         .stdout(log)
         .stderr(errors)

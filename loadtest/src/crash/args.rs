@@ -1,5 +1,6 @@
 //! Options of `crash`.
 
+use crate::testbed::TestbedArgs;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 
@@ -24,23 +25,14 @@ pub enum Scenario {
 
 /// Options of `crash`.
 #[derive(Debug, Args)]
+#[command(mut_arg("dev_bin", |arg| arg.help("The `hayloft` binary: start a cluster with it, and stop that at the end")))]
+#[command(mut_arg("dir", |arg| arg.requires("dev_bin")))]
 pub struct CrashArgs {
     /// Cluster file of a running `hayloft dev --json FILE`; process ids in it are updated when daemons restart.
     #[arg(long, required_unless_present = "dev_bin", conflicts_with = "dev_bin")]
     pub(super) cluster: Option<PathBuf>,
-    /// The `hayloft` binary: start a cluster of our own with it, and stop that at the end.
-    #[arg(long)]
-    pub(super) dev_bin: Option<PathBuf>,
-    /// Directory of the cluster that we start; by default a fresh one among the temporary files, removed if all is
-    /// well.
-    #[arg(long, requires = "dev_bin")]
-    pub(super) dir: Option<PathBuf>,
-    /// The `hayloft-gateway` binary; by default the one beside this program, else the one in PATH.
-    #[arg(long)]
-    pub(super) gateway_bin: Option<PathBuf>,
-    /// The `hayloft-storage` binary; likewise.
-    #[arg(long)]
-    pub(super) storage_bin: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) testbed: TestbedArgs,
     /// What to do.
     #[arg(long, value_enum, default_value = "rounds")]
     pub(super) scenario: Scenario,
@@ -53,9 +45,6 @@ pub struct CrashArgs {
     /// Keys that the clients share.
     #[arg(long, default_value_t = 200)]
     pub(super) keys: u32,
-    /// Seed of everything that is drawn; drawn itself, and printed, if not given.
-    #[arg(long)]
-    pub(super) seed: Option<u64>,
     /// Seconds that a restarted cluster has to become healthy.
     #[arg(long, default_value_t = 120)]
     pub(super) recovery_limit: u64,

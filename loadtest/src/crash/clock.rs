@@ -4,26 +4,23 @@
 
 use super::args::CrashArgs;
 use crate::check;
-use crate::cluster::{Daemon, Role};
+use crate::cluster::Daemon;
+use crate::faults::{Fault, HOUR_MS, TEN_YEARS_MS};
 use crate::testbed::{Testbed, no_failures};
 use crate::workload::{Keys, Site, observe};
 use anyhow::{Context as _, Result, bail};
 use jiff::fmt::rfc2822::DateTimeParser;
 
 const MINUTE: i64 = 60_000;
-const HOUR: i64 = 3_600_000;
-const TEN_YEARS: i64 = 10 * 365 * 24 * HOUR;
 
 pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String> {
     setup.gateways(2).await?;
     let (site, prefix) = setup.site("clock");
     let keys = Keys::new(&prefix, args.keys.clamp(4, 40));
-    let wrong = Daemon { role: Role::Gateway, index: 1 };
     let right = site.through(setup.s3.pinned(0));
-    let offsets = [HOUR, -HOUR, TEN_YEARS, -TEN_YEARS, 0];
+    let offsets = [HOUR_MS, -HOUR_MS, TEN_YEARS_MS, -TEN_YEARS_MS, 0];
     for offset in offsets {
-        setup.processes.kill(&[wrong]).await?;
-        setup.restart(&[wrong], &[format!("--clock-offset-ms={offset}")])?;
+        Fault::ClockSkew(Daemon::gateway(1), offset).inject(setup).await?;
         let other = site.through(setup.s3.pinned(1));
         setup.healthy_through(&other.s3).await.with_context(|| format!("offset {offset} ms"))?;
         for (index, key) in keys.all().enumerate() {

@@ -3,10 +3,8 @@
 //! from the damaged node. (Their disks are put back afterwards.)
 
 use super::args::CrashArgs;
-use crate::cluster::{Daemon, Role};
-use crate::testbed::{
-    Testbed, collect_files, data_dirs, give_back_disks, no_failures, take_other_disks, verify,
-};
+use crate::cluster::Daemon;
+use crate::testbed::{Testbed, collect_files, data_dirs, no_failures, verify, verify_from_node};
 use crate::workload::{Keys, Mix, together};
 use anyhow::{Context as _, Result, bail};
 use rand::rngs::SmallRng;
@@ -37,7 +35,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     no_failures(&site)?;
     verify(setup, &site, &keys, args.monotonic).await.context("before the damage")?;
 
-    let node = setup.processes.member(Daemon { role: Role::Storage, index: 0 })?;
+    let node = setup.processes.member(Daemon::storage(0))?;
     let mut files = Vec::new();
     for dir in data_dirs(&node.config)? {
         collect_files(&dir, &mut files)?;
@@ -66,11 +64,8 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     }
     no_failures(&site)?;
     tokio::time::sleep(REPAIR_TIME).await;
-    let damaged = Daemon { role: Role::Storage, index: 0 };
-    let dirs = take_other_disks(setup, damaged).await?;
-    let proof = verify(setup, &site, &keys, args.monotonic).await.context("from the damaged node alone");
-    give_back_disks(setup, damaged, &dirs).await?;
-    let alone = proof?;
+    let alone = verify_from_node(setup, Daemon::storage(0), &site, &keys, args.monotonic).await;
+    let alone = alone.context("from the damaged node alone")?;
     no_failures(&site)?;
     verify(setup, &site, &keys, args.monotonic).await.context("with all disks again")?;
     Ok(format!(

@@ -3,7 +3,8 @@
 
 use super::args::CrashArgs;
 use crate::client::{Content, Payload};
-use crate::cluster::{Daemon, Role};
+use crate::cluster::Daemon;
+use crate::faults::{Fault, heal_until_serving};
 use crate::history::Outcome;
 use crate::report::duration_text;
 use crate::testbed::{Testbed, verify};
@@ -18,7 +19,6 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     let (site, prefix) = setup.site("kill-gateway");
     let keys = Keys::new(&prefix, 1);
     let key = keys.name(0);
-    let first = Daemon { role: Role::Gateway, index: 0 };
     let through_second = site.through(setup.s3.pinned(1));
     let (old, outcome) = through_second.write(&key, 5_000_000, None).await;
     if outcome != Outcome::Acked {
@@ -46,7 +46,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         while sent.load(Ordering::Relaxed) < size / 2 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        setup.processes.kill(&[first]).await
+        Fault::Kill(Daemon::gateway(0)).inject(setup).await
     };
     let (uploaded, killed) = futures::future::join(uploading, killing).await;
     killed?;
@@ -65,8 +65,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     if !failures.is_empty() {
         bail!("the second gateway failed: {failures:?}");
     }
-    setup.restart(&[first], &[])?;
-    setup.healthy().await?;
+    heal_until_serving(setup).await?;
     verify(setup, &site, &keys, args.monotonic).await?;
     Ok(format!("old object intact, read through the second gateway in {}", duration_text(took)))
 }

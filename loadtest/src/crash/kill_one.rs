@@ -4,9 +4,9 @@
 //! nothing works without the node that came back.
 
 use super::args::CrashArgs;
-use crate::cluster::{Daemon, Role};
-use crate::testbed::{Testbed, no_failures, verify};
-use crate::workload::{Keys, Mix, mixed, together};
+use crate::faults::{Fault, heal};
+use crate::testbed::{Load, Testbed, no_failures, verify};
+use crate::workload::{Keys, Mix, Site};
 use anyhow::{Context as _, Result, bail};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -23,20 +23,9 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     }
     let load = Duration::from_secs(args.load_seconds);
     let mix = Mix { max_size: 1 << 20, multipart: 0, ..Mix::default() };
-    let clients = {
-        let (site, keys, seed) = (site.clone(), keys.clone(), setup.seed);
-        async move { mixed(&site, &keys, mix, CLIENTS, seed).await }
-    };
-    let env = setup.env.clone();
-    let workload = together(&env, "workload", [clients]);
-    let faults = async {
-        let result = kill_each(setup, &site, nodes, load).await;
-        site.stop();
-        result
-    };
-    let (ended, result) = futures::future::join(workload, faults).await;
-    result?;
-    ended.into_iter().next().flatten().context("the workload panicked")?;
+    let clients = Load::start(&site, &keys, mix, CLIENTS, setup.seed);
+    let killed = kill_each(setup, &site, load).await;
+    killed.and(clients.stop().await)?;
     no_failures(&site)?;
     let verified = verify(setup, &site, &keys, args.monotonic).await?;
     Ok(format!(
@@ -46,22 +35,15 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     ))
 }
 
-async fn kill_each(
-    setup: &mut Testbed,
-    site: &crate::workload::Site,
-    nodes: usize,
-    load: Duration,
-) -> Result<()> {
-    for index in 0..nodes {
-        let daemon = Daemon { role: Role::Storage, index };
-        let name = setup.processes.member(daemon)?.name.clone();
+async fn kill_each(setup: &mut Testbed, site: &Site, load: Duration) -> Result<()> {
+    for daemon in setup.processes.storage() {
+        let name = setup.name(daemon)?;
         tokio::time::sleep(load).await;
         println!("  killing {name} after {} requests", site.done.load(Ordering::Relaxed));
-        setup.processes.kill(&[daemon]).await?;
+        Fault::Kill(daemon).inject(setup).await?;
         tokio::time::sleep(load).await;
         no_failures(site).with_context(|| format!("while {name} was down"))?;
-        setup.restart(&[daemon], &[])?;
-        setup.listening(daemon).await?;
+        heal(setup).await?;
         println!("  {name} is back after {} requests", site.done.load(Ordering::Relaxed));
     }
     tokio::time::sleep(load).await;

@@ -15,15 +15,16 @@ mod rounds;
 
 pub use args::{CrashArgs, Scenario};
 
-use crate::testbed::{Programs, Shape, Testbed};
-use anyhow::{Result, bail};
+use crate::faults::verdict;
+use crate::testbed::{Shape, Testbed, TestbedArgs};
+use anyhow::Result;
 use clap::ValueEnum as _;
 use hayloft_common::env::Env;
 use std::time::Duration;
 
 /// Runs the scenario and says in its last line whether everything held.
 pub async fn run(env: &Env, args: &CrashArgs) -> Result<()> {
-    let seed = args.seed.unwrap_or_else(|| env.random_u64() >> 16);
+    let seed = args.testbed.pick_seed(env);
     let mut setup = start(env, args, seed).await?;
     println!(
         "seed {seed}; {} gateways, {} storage nodes",
@@ -61,27 +62,18 @@ pub async fn run(env: &Env, args: &CrashArgs) -> Result<()> {
         }
     }
     setup.finish(failed.is_empty()).await?;
-    if failed.is_empty() {
-        println!("PASS: everything held (seed {seed})");
-        Ok(())
-    } else {
-        bail!("FAIL: {} (seed {seed})", failed.join(", "))
-    }
+    verdict::of_scenarios(&failed, seed)
 }
 
 /// Finds the cluster, or starts one, and waits until it serves.
 async fn start(env: &Env, args: &CrashArgs, seed: u64) -> Result<Testbed> {
-    let programs = Programs {
-        hayloft: args.dev_bin.clone(),
-        gateway: args.gateway_bin.clone(),
-        storage: args.storage_bin.clone(),
-    };
+    let TestbedArgs { programs, dir, .. } = &args.testbed;
     let limit = Duration::from_secs(args.recovery_limit);
     if let Some(file) = &args.cluster {
-        let setup = Testbed::adopt(env, file, &programs, seed, limit)?;
+        let setup = Testbed::adopt(env, file, programs, seed, limit)?;
         setup.healthy().await?;
         return Ok(setup);
     }
     let shape = Shape { gateways: 2, ..Shape::default() };
-    Testbed::start(env, &programs, args.dir.as_deref(), &shape, seed, limit).await
+    Testbed::start(env, programs, dir.as_deref(), &shape, seed, limit).await
 }

@@ -1,10 +1,11 @@
 //! Rounds of: write under load, kill every daemon at once, restart, verify everything.
 
 use super::args::CrashArgs;
+use crate::faults::{Fault, heal_until_serving};
 use crate::history::Outcome;
 use crate::report::duration_text;
-use crate::testbed::{Testbed, no_refusals, verify};
-use crate::workload::{Keys, Mix, mixed};
+use crate::testbed::{Load, Testbed, no_refusals, verify};
+use crate::workload::{Keys, Mix};
 use anyhow::{Context as _, Result};
 use indicatif::{ProgressBar, ProgressStyle};
 use rand::rngs::SmallRng;
@@ -24,25 +25,12 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     for round in 1..=args.rounds {
         let (begun, done_before) = (site.env.now(), site.done.load(Ordering::Relaxed));
         let load = Duration::from_millis(random.random_range(500..4_000));
-        let round_site = site.through(setup.s3.clone());
         let seed = setup.seed.wrapping_add(u64::from(round) << 32);
         bar.set_message("writing");
-        let clients = {
-            let (site, keys, clients) = (round_site.clone(), keys.clone(), args.clients);
-            async move { mixed(&site, &keys, Mix::default(), clients, seed).await }
-        };
-        let all = setup.processes.all();
-        let env = setup.env.clone();
-        let workload = crate::workload::together(&env, "workload", [clients]);
-        let killing = async {
-            tokio::time::sleep(load).await;
-            let killed = setup.processes.kill(&all).await;
-            round_site.stop();
-            killed
-        };
-        let (ended, killed) = futures::future::join(workload, killing).await;
-        killed?;
-        ended.into_iter().next().flatten().context("the workload panicked")?;
+        let clients = Load::start(&site, &keys, Mix::default(), args.clients, seed);
+        tokio::time::sleep(load).await;
+        let killed = Fault::KillAll.inject(setup).await;
+        killed.and(clients.stop().await)?;
         // Gateways die first: no answer can tell of the death of storage nodes.
         no_refusals(&site).with_context(|| format!("round {round}"))?;
         // Every process is dead: what was not acknowledged by now has happened, or never will.
@@ -53,8 +41,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
             writes.filter(|write| write.start >= begun && write.outcome == Outcome::Unknown).count();
 
         bar.set_message("restarting");
-        setup.restart(&all, &[])?;
-        let recovery = setup.healthy().await.with_context(|| format!("round {round}"))?;
+        let recovery = heal_until_serving(setup).await.with_context(|| format!("round {round}"))?;
         bar.set_message("verifying");
         let verified =
             verify(setup, &site, &keys, args.monotonic).await.with_context(|| format!("round {round}"))?;

@@ -1,7 +1,6 @@
 //! The change feed on a cluster of real processes: `feed` checks that no event is lost under faults, and `feed-bench` measures it.
 
 mod bench;
-mod faults;
 mod ledger;
 mod receiver;
 mod replica;

@@ -1,12 +1,12 @@
 //! `feed`: clients write while daemons are killed and the webhook receiver is down. Afterwards every acknowledged write must have an
 //! event, and the replica must equal the bucket.
 
-use super::faults::kill_in_turn;
 use super::ledger::{Ledger, Outcome};
 use super::receiver::Receiver;
 use super::replica::{Replica, verify_deep};
 use super::setup::{ClusterArgs, create_bucket, notify};
 use super::writers::Writers;
+use crate::faults::{Preset, Schedule, play};
 use crate::testbed::Testbed;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
@@ -49,8 +49,7 @@ pub async fn run(env: &Env, args: &FeedArgs) -> Result<()> {
     println!("feed, seed {seed}");
     let mut bed = args.cluster.start(env, seed).await?;
     let result = with_replica(&mut bed, args).await;
-    let stopped = bed.finish(result.is_ok()).await;
-    result.and(stopped).with_context(|| format!("FAIL: feed (seed {seed})"))?;
+    bed.finish_with(result).await.with_context(|| format!("FAIL: feed (seed {seed})"))?;
     println!("PASS: no event is missing, and the replica is equal (seed {seed})");
     Ok(())
 }
@@ -79,16 +78,15 @@ async fn write_and_check(bed: &mut Testbed, replica: &Replica, args: &FeedArgs) 
         is_over.store(true, Ordering::Relaxed);
         written
     };
-    let outage = async {
-        tokio::time::sleep(duration / 10).await;
-        receiver.set_down(true);
-        progress("the receiver is down".into());
-        tokio::time::sleep(Duration::from_secs(args.outage_seconds.into())).await;
-        receiver.set_down(false);
-        progress("the receiver is up".into());
+    let (down, length) = (duration / 10, Duration::from_secs(args.outage_seconds.into()));
+    let outage = play(&env, [(down, true), (down + length, false)], async |is_down| {
+        receiver.set_down(is_down);
+        progress(format!("the receiver is {}", if is_down { "down" } else { "up" }));
         Ok(())
-    };
-    let ((), (), kills) = tokio::try_join!(writing, outage, kill_in_turn(bed, duration, &is_over))?;
+    });
+    let mut schedule = Schedule::new(bed, Preset::feed(duration), writers.seed).await?;
+    tokio::try_join!(writing, outage, schedule.run(|| is_over.load(Ordering::Relaxed)))?;
+    let kills = schedule.counts();
     let mut ledger = ledger.into_inner();
     let [acknowledged, refused, unknown] =
         [Outcome::Acknowledged, Outcome::Refused, Outcome::Unknown].map(|outcome| ledger.count(outcome));

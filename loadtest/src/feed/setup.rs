@@ -1,6 +1,6 @@
 //! What both commands share: the cluster's options, its buckets and webhook targets.
 
-use crate::client::{S3, Settings};
+use crate::client::S3;
 use crate::testbed::{Programs, Shape, Testbed};
 use anyhow::Result;
 use clap::Args;
@@ -23,12 +23,7 @@ pub(super) struct ClusterArgs {
 
 impl ClusterArgs {
     pub(super) fn programs(&self) -> Programs {
-        let program = |name: &str| self.bin.as_ref().map(|dir| dir.join(name));
-        Programs {
-            hayloft: program("hayloft"),
-            gateway: program("hayloft-gateway"),
-            storage: program("hayloft-storage"),
-        }
+        Programs::in_dir(self.bin.as_deref())
     }
 
     /// Starts three storage nodes in three zones, and two gateways.
@@ -41,10 +36,7 @@ impl ClusterArgs {
 
 /// Creates a bucket and returns its client.
 pub(super) async fn create_bucket(bed: &Testbed, name: &str) -> Result<S3> {
-    let settings = Settings { bucket: name.to_owned(), ..bed.processes.cluster.settings(REQUEST_TIMEOUT) };
-    let s3 = S3::new(bed.env.clone(), &settings)?;
-    s3.create_bucket().await?;
-    Ok(s3)
+    bed.create_bucket(name, REQUEST_TIMEOUT).await
 }
 
 /// Sends a bucket's events to `url`, through a new target with the bucket's name. `filter` holds options of `bucket notify`.

@@ -3,7 +3,7 @@
 //! The object says who counted how often, so that a client whose answer was lost finds out; what it has read it confirms by a
 //! write on top of it. Each state that is read must be consistent in itself.
 
-use super::shared::{Outcome, PATIENCE, RaceArgs, Shared};
+use super::shared::{Outcome, RETRY_TIMEOUT, RaceArgs, Shared};
 use crate::client::If;
 use crate::workload::together;
 use anyhow::{Context as _, Result, ensure};
@@ -114,8 +114,8 @@ impl Client {
                 return Ok(false);
             }
             ensure!(
-                self.shared.env.now().saturating_sub(start) < PATIENCE,
-                "client {} could not count for {PATIENCE:?}",
+                self.shared.env.now().saturating_sub(start) < RETRY_TIMEOUT,
+                "client {} could not count for {RETRY_TIMEOUT:?}",
                 self.number
             );
             let s3 = self.shared.client(self.number, turn);
@@ -149,37 +149,10 @@ impl Client {
     }
 }
 
-async fn begin(shared: &Shared, key: &str) -> Result<()> {
-    let start = shared.env.now();
-    for attempt in 0.. {
-        let put = shared.client(0, attempt).put_if(key, State::default().bytes()?, If::Absent).await;
-        match shared.note(put).0 {
-            Outcome::Written | Outcome::Refused => return Ok(()),
-            Outcome::Again | Outcome::Unknown => {}
-        }
-        ensure!(shared.env.now().saturating_sub(start) < PATIENCE, "the counter could not be made");
-        shared.pause(Duration::from_millis(500)).await;
-    }
-    Ok(())
-}
-
-/// The counter as it is once nobody counts.
-async fn end(shared: &Shared, key: &str) -> Result<State> {
-    let start = shared.env.now();
-    for attempt in 0.. {
-        match shared.client(0, attempt).fetch(key).await {
-            Ok((_, body)) => return State::parse(&body),
-            Err(error) if shared.env.now().saturating_sub(start) > PATIENCE => return Err(error.into()),
-            Err(_) => shared.pause(Duration::from_millis(500)).await,
-        }
-    }
-    Ok(State::default())
-}
-
 /// Clients count while the cluster is mistreated; the counter must say how often.
 pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Result<Counted> {
     let key = format!("{prefix}counter");
-    begin(shared, &key).await?;
+    shared.clone().create(key.clone(), 0, State::default().bytes()?).await?;
     let increments = args.increments;
     let work = (0..args.counters).map(|number| {
         let (shared, key) = (shared.clone(), key.clone());
@@ -195,7 +168,7 @@ pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Resul
     for client in together(&shared.env, "counter", work.collect::<Vec<_>>()).await {
         resolved += client.context("a client panicked")??;
     }
-    let state = end(shared, &key).await?;
+    let state = State::parse(&shared.read(&key, 0).await?)?;
     let acknowledged = u64::from(args.counters) * increments;
     ensure!(
         state.counter == acknowledged,
@@ -222,7 +195,7 @@ impl Gaps {
 /// Many clients count as fast as they can.
 pub(super) async fn hot(shared: &Shared, prefix: &str, args: &RaceArgs) -> Result<Hot> {
     let key = format!("{prefix}hot");
-    begin(shared, &key).await?;
+    shared.clone().create(key.clone(), 0, State::default().bytes()?).await?;
     let start = shared.env.now();
     let gaps = Arc::new(Mutex::new(Gaps { last: start, longest: Duration::ZERO }));
     let stop = Arc::new(AtomicBool::new(false));
@@ -253,7 +226,7 @@ pub(super) async fn hot(shared: &Shared, prefix: &str, args: &RaceArgs) -> Resul
         hot.each.push(done);
         hot.tries += tries;
     }
-    let state = end(shared, &key).await?;
+    let state = State::parse(&shared.read(&key, 0).await?)?;
     ensure!(
         state.counter == hot.total(),
         "{} increments of the hot key were acknowledged, it says {}",

@@ -1,13 +1,11 @@
 //! Rounds in which many clients create one object.
 
-use super::shared::{Outcome, PATIENCE, RaceArgs, Shared};
-use crate::client::If;
+use super::shared::{Answer, RaceArgs, Shared};
 use crate::workload::together;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
 /// What the rounds came to.
 #[derive(Default)]
@@ -18,13 +16,6 @@ pub(super) struct Created {
     pub(super) told: usize,
 }
 
-/// What a client was told in the end.
-struct Told {
-    won: bool,
-    /// Some try of it has no known outcome.
-    unknown: bool,
-}
-
 fn key_of(prefix: &str, round: u32) -> String {
     format!("{prefix}lock-{round:05}")
 }
@@ -33,53 +24,20 @@ fn name_of(client: u32) -> String {
     format!("client {client}")
 }
 
-/// Tries until it is told that it won or lost.
-async fn contend(shared: Shared, key: String, client: u32) -> Result<Told> {
-    let start = shared.env.now();
-    let mut unknown = false;
-    for attempt in 0.. {
-        let s3 = shared.client(client, attempt);
-        let put = s3.put_if(&key, name_of(client).into(), If::Absent).await;
-        match shared.note(put).0 {
-            Outcome::Written => return Ok(Told { won: true, unknown }),
-            Outcome::Refused => return Ok(Told { won: false, unknown }),
-            Outcome::Again => {}
-            Outcome::Unknown => unknown = true,
-        }
-        ensure!(
-            shared.env.now().saturating_sub(start) < PATIENCE,
-            "client {client} got no answer on {key} for {PATIENCE:?}"
-        );
-        shared.pause(Duration::from_millis(200)).await;
-    }
-    bail!("unreachable number of attempts")
-}
-
-/// Who is in the object.
+/// The client whose name the object contains.
 async fn winner(shared: &Shared, key: &str, first: u32) -> Result<u32> {
-    let start = shared.env.now();
-    for attempt in 0.. {
-        match shared.client(first, attempt).fetch(key).await {
-            Ok((_, body)) => {
-                let text = String::from_utf8_lossy(&body).into_owned();
-                let client = text.strip_prefix("client ").and_then(|n| n.parse().ok());
-                return client.with_context(|| format!("{key} holds {text:?}, which nobody wrote"));
-            }
-            Err(error) if error.is_not_found() => bail!("{key} is not there, though a client was told so"),
-            Err(error) if shared.env.now().saturating_sub(start) > PATIENCE => {
-                return Err(error).with_context(|| format!("{key} can't be read"));
-            }
-            Err(_) => shared.pause(Duration::from_millis(500)).await,
-        }
-    }
-    bail!("unreachable number of attempts")
+    let text = String::from_utf8_lossy(&shared.read(key, first).await?).into_owned();
+    let client = text.strip_prefix("client ").and_then(|n| n.parse().ok());
+    client.with_context(|| format!("{key} holds {text:?}, which nobody wrote"))
 }
 
 /// One round: the winner, and whether it was told.
 async fn round(shared: &Shared, key: &str, clients: u32) -> Result<(u32, bool)> {
-    let race: Vec<_> = (0..clients).map(|client| contend(shared.clone(), key.to_owned(), client)).collect();
+    let race: Vec<_> = (0..clients)
+        .map(|client| shared.clone().create(key.to_owned(), client, name_of(client).into()))
+        .collect();
     let told = together(&shared.env, "racer", race).await;
-    let told: Vec<Told> = told
+    let told: Vec<Answer> = told
         .into_iter()
         .map(|told| told.context("a client panicked").and_then(|told| told))
         .collect::<Result<_>>()?;

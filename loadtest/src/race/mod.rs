@@ -10,15 +10,14 @@
 
 mod counter;
 mod create;
-mod faults;
 mod shared;
 
 pub use shared::RaceArgs;
 
+use crate::faults::{Preset, Schedule, heal, verdict};
 use crate::report::{Table, duration_text};
-use crate::testbed::{Programs, Shape, Testbed};
-use anyhow::{Result, bail};
-use faults::Faults;
+use crate::testbed::{Shape, Testbed, TestbedArgs};
+use anyhow::Result;
 use hayloft_common::env::Env;
 use shared::Shared;
 use std::collections::BTreeMap;
@@ -29,13 +28,8 @@ use std::time::Duration;
 const REQUEST: Duration = Duration::from_secs(15);
 /// Runs it, and says in the last line whether everything held.
 pub async fn run(env: &Env, args: &RaceArgs) -> Result<()> {
-    let seed = args.seed.unwrap_or_else(|| env.random_u64() >> 16);
+    let seed = args.testbed.pick_seed(env);
     println!("race, seed {seed}");
-    let programs = Programs {
-        hayloft: args.dev_bin.clone(),
-        gateway: args.gateway_bin.clone(),
-        storage: args.storage_bin.clone(),
-    };
     let shape = Shape {
         storage: Some(3),
         zones: Some(3),
@@ -44,22 +38,11 @@ pub async fn run(env: &Env, args: &RaceArgs) -> Result<()> {
         links: true,
         ..Shape::default()
     };
-    let mut bed =
-        Testbed::start(env, &programs, args.dir.as_deref(), &shape, seed, Duration::from_mins(3)).await?;
+    let TestbedArgs { programs, dir, .. } = &args.testbed;
+    let mut bed = Testbed::start(env, programs, dir.as_deref(), &shape, seed, Duration::from_mins(3)).await?;
     let result = all(&mut bed, args, seed).await;
-    let passed = result.is_ok();
-    let stopped = bed.finish(passed).await;
-    match result {
-        Ok(()) => {
-            stopped?;
-            println!("PASS: one winner in each round, every increment counted (seed {seed})");
-            Ok(())
-        }
-        Err(error) => {
-            println!("FAIL (seed {seed}): {error:#}");
-            bail!("FAIL: race (seed {seed})")
-        }
-    }
+    let result = bed.finish_with(result).await;
+    verdict::of_test("race", seed, result, "one winner in each round, every increment counted")
 }
 
 async fn all(bed: &mut Testbed, args: &RaceArgs, seed: u64) -> Result<()> {
@@ -67,16 +50,16 @@ async fn all(bed: &mut Testbed, args: &RaceArgs, seed: u64) -> Result<()> {
     let (answers, first) = Default::default();
     let shared = Shared { env: site.env, s3: site.s3.with_timeout(REQUEST), answers, first };
     let over = AtomicBool::new(args.no_faults);
-    let mut faults = Faults::new(bed, seed)?;
+    let mut faults = Schedule::new(bed, Preset::race(), seed).await?;
     let work = async {
         let created = create::run(&shared, &prefix, args).await;
         let counted = counter::run(&shared, &prefix, args).await;
         over.store(true, Ordering::Relaxed);
         (created, counted)
     };
-    let ((created, counted), disturbed) = tokio::join!(work, faults.go_on(&over));
-    let injected = faults.injected.clone();
-    let healed = faults.heal().await;
+    let ((created, counted), disturbed) = tokio::join!(work, faults.run(|| over.load(Ordering::Relaxed)));
+    let injected = faults.counts();
+    let healed = heal(bed).await;
     println!("faults: {}", list(&injected));
     println!("answers: {}", list(&*shared.answers.lock()));
     if let Err(error) = &disturbed {

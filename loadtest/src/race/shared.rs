@@ -1,17 +1,18 @@
 //! What all clients of a race share: options, and how they take answers.
 
-use crate::client::{Effect, Error, S3};
-use anyhow::Result;
+use crate::client::{Effect, Error, If, S3};
+use crate::testbed::TestbedArgs;
+use anyhow::{Context as _, Result, bail, ensure};
+use bytes::Bytes;
 use clap::Args;
 use hayloft_common::env::Env;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest that a client goes on with one thing.
-pub(super) const PATIENCE: Duration = Duration::from_mins(5);
+/// How long a client retries one operation.
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Options of `race`.
 #[derive(Debug, Args)]
@@ -40,21 +41,8 @@ pub struct RaceArgs {
     /// Do nothing to the cluster
     #[arg(long)]
     pub(super) no_faults: bool,
-    /// Seed of the faults; drawn itself, and printed, if not given
-    #[arg(long)]
-    pub(super) seed: Option<u64>,
-    /// The `hayloft` binary; by default the one beside this program, else the one in PATH
-    #[arg(long)]
-    pub(super) dev_bin: Option<PathBuf>,
-    /// The `hayloft-gateway` binary; likewise
-    #[arg(long)]
-    pub(super) gateway_bin: Option<PathBuf>,
-    /// The `hayloft-storage` binary; likewise
-    #[arg(long)]
-    pub(super) storage_bin: Option<PathBuf>,
-    /// Directory of the cluster; by default a fresh one among the temporary files, removed if all is well
-    #[arg(long)]
-    pub(super) dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) testbed: TestbedArgs,
 }
 
 /// What became of a conditional write.
@@ -66,6 +54,13 @@ pub(super) enum Outcome {
     Again,
     /// It may have been written, or may still be.
     Unknown,
+}
+
+/// The final answer to a client that tried to create an object.
+pub(super) struct Answer {
+    pub(super) won: bool,
+    /// An earlier attempt has an unknown outcome.
+    pub(super) unknown: bool,
 }
 
 /// What all clients share; cheap to clone.
@@ -102,6 +97,43 @@ impl Shared {
         };
         *self.answers.lock().entry(kind).or_default() += 1;
         (outcome, value)
+    }
+
+    /// Creates an object unless it exists. Retries until the answer is definite.
+    pub(super) async fn create(self, key: String, client: u32, body: Bytes) -> Result<Answer> {
+        let deadline = self.env.now() + RETRY_TIMEOUT;
+        let (mut attempt, mut unknown) = (0, false);
+        loop {
+            let put = self.client(client, attempt).put_if(&key, body.clone(), If::Absent).await;
+            match self.note(put).0 {
+                Outcome::Written => return Ok(Answer { won: true, unknown }),
+                Outcome::Refused => return Ok(Answer { won: false, unknown }),
+                Outcome::Again => {}
+                Outcome::Unknown => unknown = true,
+            }
+            ensure!(
+                self.env.now() < deadline,
+                "client {client} got no answer on {key} for {RETRY_TIMEOUT:?}"
+            );
+            self.pause(Duration::from_millis(200)).await;
+            attempt += 1;
+        }
+    }
+
+    /// Reads an object that must exist. Retries other failures.
+    pub(super) async fn read(&self, key: &str, client: u32) -> Result<Bytes> {
+        let (deadline, mut attempt) = (self.env.now() + RETRY_TIMEOUT, 0);
+        loop {
+            match self.client(client, attempt).fetch(key).await {
+                Ok((_, body)) => return Ok(body),
+                Err(error) if error.is_not_found() => bail!("{key} was created, but is missing"),
+                Err(error) if self.env.now() > deadline => {
+                    return Err(error).with_context(|| format!("cannot read {key}"));
+                }
+                Err(_) => self.pause(Duration::from_millis(500)).await,
+            }
+            attempt += 1;
+        }
     }
 
     /// A random pause.

@@ -1,9 +1,9 @@
 //! Objects are written and deleted: after collection the disks hold what an empty cluster's hold, and nothing is left
 //! over that no object needs.
 
-use super::context::{Context, QUICK, end};
+use super::context::Context;
 use crate::cluster::{disk_usage, file_lengths};
-use crate::testbed::{Shape, Testbed, data_dirs, delete_keys, fill, metadata_dir};
+use crate::testbed::{Testbed, data_dirs, delete_keys, fill, metadata_dir};
 use crate::workload::Keys;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::time::Duration;
@@ -12,14 +12,6 @@ use std::time::Duration;
 const LOOK: Duration = Duration::from_secs(5);
 /// What may stay, in percent of the empty cluster's.
 const TOLERANCE: u64 = 5;
-
-pub(super) async fn run(cx: &mut Context<'_>) -> Result<()> {
-    // Nothing is ever late here: what was not committed can be looked at early.
-    let storage_toml = QUICK.replace("uncommitted_age = \"1m\"", "uncommitted_age = \"10s\"");
-    let bed = cx.cluster(Shape { storage_toml, ..Shape::default() }).await?;
-    let result = work(cx, &bed).await;
-    end(bed, result).await
-}
 
 /// Bytes of metadata and of blocks on the disks of all nodes. Of metadata the lengths of files count: the engine
 /// reserves its journal in advance and fills it slowly, also in an empty cluster; what of it is written is told too.
@@ -35,7 +27,7 @@ fn usage(bed: &Testbed) -> Result<(u64, u64)> {
     Ok(sum)
 }
 
-async fn work(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
+pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
     let (site, prefix) = bed.site("collect");
     let keys = Keys::new(&prefix, cx.args.objects());
     bed.converged(true, cx.args.limit()).await.context("while empty")?;

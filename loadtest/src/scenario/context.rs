@@ -1,7 +1,7 @@
 //! What scenarios share: options, figures, and clusters of their own.
 
-use crate::testbed::{Programs, Shape, Testbed};
-use anyhow::{Context as _, Result};
+use crate::testbed::{Shape, Testbed, TestbedArgs};
+use anyhow::Result;
 use clap::{Args, ValueEnum};
 use hayloft_common::env::Env;
 use std::path::PathBuf;
@@ -42,18 +42,8 @@ pub struct ScenarioArgs {
     /// What happens.
     #[arg(value_enum, required = true)]
     pub(super) names: Vec<Name>,
-    /// The `hayloft` binary; by default the one beside this program, else the one in PATH.
-    #[arg(long)]
-    pub(super) dev_bin: Option<PathBuf>,
-    /// The `hayloft-gateway` binary; likewise.
-    #[arg(long)]
-    pub(super) gateway_bin: Option<PathBuf>,
-    /// The `hayloft-storage` binary; likewise.
-    #[arg(long)]
-    pub(super) storage_bin: Option<PathBuf>,
-    /// Directory of the clusters; by default fresh ones among the temporary files, removed if all is well.
-    #[arg(long)]
-    pub(super) dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) testbed: TestbedArgs,
     /// Objects of `offline` and `collect` (100,000 by default).
     #[arg(long)]
     pub(super) objects: Option<u32>,
@@ -69,9 +59,6 @@ pub struct ScenarioArgs {
     /// Clients of the background load.
     #[arg(long, default_value_t = 12)]
     pub(super) clients: u64,
-    /// Seed of everything that is drawn; drawn itself, and printed, if not given.
-    #[arg(long)]
-    pub(super) seed: Option<u64>,
     /// Minutes that a cluster may take to be whole again after each event.
     #[arg(long, default_value_t = 30)]
     pub(super) limit_minutes: u64,
@@ -127,7 +114,7 @@ pub(super) struct Context<'a> {
 }
 
 /// Short delays of background work, safe as long as no message is late: nothing here holds messages back.
-pub(super) const QUICK: &str = "[workers]
+const QUICK: &str = "[workers]
 anti_entropy_interval = \"20s\"
 drop_delay = \"1s\"
 takeover_delay = \"10s\"
@@ -139,26 +126,28 @@ down_after = \"10s\"
 ";
 
 impl Context<'_> {
-    /// A cluster with three gateways, links that are counted, and short delays; then more of `shape`.
-    pub(super) async fn cluster(&self, shape: Shape) -> Result<Testbed> {
-        let programs = Programs {
-            hayloft: self.args.dev_bin.clone(),
-            gateway: self.args.gateway_bin.clone(),
-            storage: self.args.storage_bin.clone(),
+    /// Starts the cluster of a scenario. Each has three gateways and metered links.
+    pub(super) async fn cluster(&self, name: Name) -> Result<Testbed> {
+        let base = Shape { gateways: 3, links: true, storage_toml: QUICK.into(), ..Shape::default() };
+        let zoned = |nodes, spares| Shape { storage: Some(nodes), spares, zones: Some(3), ..base.clone() };
+        let shape = match name {
+            Name::Layout => zoned(3, 3),
+            Name::DeadNode => zoned(3, 1),
+            Name::ManyNodes => zoned(self.args.nodes(), 1),
+            Name::LostZone => zoned(6, 2),
+            // An empty table keeps the default delays.
+            Name::IdleCost => Shape { storage_toml: "[workers]\n".into(), ..zoned(self.args.nodes(), 0) },
+            Name::LostDisk | Name::DeadDisk => Shape { disks: Some(2), ..base },
+            Name::LostMetadata => Shape { storage: Some(3), ..base },
+            Name::Collect => {
+                // No message is delayed here, so uncommitted writes can be collected early.
+                let storage_toml = QUICK.replace("uncommitted_age = \"1m\"", "uncommitted_age = \"10s\"");
+                Shape { storage_toml, ..base }
+            }
+            Name::Offline | Name::PowerCut | Name::All => base,
         };
-        let mut shape = Shape { gateways: 3, links: true, ..shape };
-        if shape.storage_toml.is_empty() {
-            shape.storage_toml = QUICK.into();
-        }
-        let dir = self.args.dir.as_ref().map(|dir| dir.join(format!("{:x}", self.env.random_u64())));
-        Testbed::start(self.env, &programs, dir.as_deref(), &shape, self.seed, Duration::from_mins(2)).await
+        let TestbedArgs { programs, dir, .. } = &self.args.testbed;
+        let dir = dir.as_ref().map(|dir| dir.join(format!("{:x}", self.env.random_u64())));
+        Testbed::start(self.env, programs, dir.as_deref(), &shape, self.seed, Duration::from_mins(2)).await
     }
-}
-
-/// Ends a scenario: stops its cluster, keeping the data if it failed.
-pub(super) async fn end<T>(bed: Testbed, result: Result<T>) -> Result<T> {
-    let stopped = bed.finish(result.is_ok()).await;
-    let value = result?;
-    stopped.context("the cluster did not stop")?;
-    Ok(value)
 }

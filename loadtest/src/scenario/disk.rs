@@ -1,51 +1,30 @@
 //! Disks that go: a directory deleted under a running node, and a dead disk taken out of the configuration.
 
-use super::context::{Context, end};
-use crate::cluster::{Daemon, Role, disk_usage, machine_disk_free};
-use crate::testbed::{
-    Reader, Shape, Testbed, data_dirs, delete_dir, fill, give_back_disks, no_failures, take_other_disks,
-    verify,
-};
-use crate::workload::{Keys, Site};
-use anyhow::{Context as _, Result, bail, ensure};
+use super::context::Context;
+use crate::cluster::{Daemon, disk_usage, machine_disk_free};
+use crate::faults::{Fault, heal};
+use crate::testbed::{Load, Testbed, data_dirs, fill_mib, no_failures, retry, verify, verify_from_node};
+use anyhow::{Context as _, Result, ensure};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The node whose disk goes.
-const VICTIM: Daemon = Daemon { role: Role::Storage, index: 0 };
+const VICTIM: Daemon = Daemon::storage(0);
 /// Between two looks at a disk.
 const LOOK: Duration = Duration::from_millis(250);
 /// Bytes written to see what the disk can do.
 const PROBE: u64 = 256 << 20;
 
-/// A directory is deleted under a running node; nobody does anything about it.
-pub(super) async fn lost(cx: &mut Context<'_>) -> Result<()> {
-    with_cluster(cx, false).await
-}
-
-/// The disk is dead and the operator takes it out of the configuration.
-pub(super) async fn dead(cx: &mut Context<'_>) -> Result<()> {
-    with_cluster(cx, true).await
-}
-
-async fn with_cluster(cx: &mut Context<'_>, taken_out: bool) -> Result<()> {
-    let mut bed = cx.cluster(Shape { disks: Some(2), ..Shape::default() }).await?;
-    let result = work(cx, &mut bed, taken_out).await;
-    end(bed, result).await
-}
-
-async fn work(cx: &mut Context<'_>, bed: &mut Testbed, taken_out: bool) -> Result<()> {
+/// Deletes a data directory. With `taken_out`, the node is restarted without it; otherwise it keeps running.
+pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed, taken_out: bool) -> Result<()> {
     let (site, prefix) = bed.site("disk");
     let mib = cx.args.mib(2048);
     let dirs = data_dirs(&bed.processes.member(VICTIM)?.config)?;
     let needed = (mib << 20) * 4 + PROBE;
     ensure!(machine_disk_free(&dirs[0])? > needed, "needs {} MiB of free disk", needed >> 20);
     cx.figures.add("sequential write of the disk", disk_speed(&dirs[0], &cx.env.clone())?, "MB/s");
-    let large = (mib / 2) as u32;
-    let keys = Keys::new(&prefix, large + (mib * 8) as u32);
-    let (bytes, took) =
-        fill(&site, &keys, move |i| if i < large { 1 << 20 } else { 64 << 10 }).await.context("filling")?;
+    let (keys, bytes, took) = fill_mib(&site, &prefix, mib).await.context("filling")?;
     cx.figures.mib("data", bytes);
     cx.figures.add("written at", bytes as f64 / 1e6 / took.as_secs_f64(), "MB/s");
     bed.converged(false, cx.args.limit()).await.context("before the disk went")?;
@@ -53,23 +32,29 @@ async fn work(cx: &mut Context<'_>, bed: &mut Testbed, taken_out: bool) -> Resul
     let usage = |dirs: &[PathBuf]| dirs.iter().map(|dir| disk_usage(dir)).sum::<u64>();
     let (before, gone) = (usage(&dirs), disk_usage(&dirs[1]));
     ensure!(gone > bytes / 10, "the second disk holds only {gone} bytes: nothing to lose");
-    let links = bed.links().context("the cluster was started without links")?.clone();
-    let reader = Reader::start(&site, &keys, cx.args.clients, cx.seed);
+    let links = bed.links()?;
+    let reader = Load::readers(&site, &keys, cx.args.clients, cx.seed);
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let name = bed.processes.member(VICTIM)?.name.clone();
+    let name = bed.name(VICTIM)?;
     let sent = links.bytes_of_node(&name);
     println!("  deleting {} ({} MiB)", dirs[1].display(), gone >> 20);
     let start = bed.env.now();
     if taken_out {
-        bed.processes.kill(&[VICTIM]).await?;
+        Fault::Kill(VICTIM).inject(bed).await?;
     }
-    delete_dir(&dirs[1])?;
+    Fault::LoseDisk(VICTIM).inject(bed).await?;
     if taken_out {
         take_out(&bed.processes.member(VICTIM)?.config.clone(), &dirs[0])?;
-        bed.restart(&[VICTIM], &[])?;
-        bed.listening(VICTIM).await?;
+        heal(bed).await?;
     }
-    let refilled = refill(bed, &dirs, before, start, cx.args.limit()).await?;
+    let refilled = retry(cx.env, cx.args.limit(), LOOK, async |_| {
+        let (now, waited) = (usage(&dirs), cx.env.now().saturating_sub(start));
+        // Space is allocated in larger units than blocks.
+        let is_full = now as f64 >= before as f64 * 0.99;
+        ensure!(is_full, "after {waited:?} the node holds {} of {} MiB again", now >> 20, before >> 20);
+        Ok(waited)
+    })
+    .await?;
     let whole = bed.converged(false, cx.args.limit()).await?;
     let moved = links.bytes_of_node(&name) - sent;
     let reads = reader.stop().await?;
@@ -81,39 +66,10 @@ async fn work(cx: &mut Context<'_>, bed: &mut Testbed, taken_out: bool) -> Resul
     cx.figures.seconds("found whole by verify after another", whole);
     cx.figures.add("reads meanwhile, none failed", reads as f64, "");
     verify(bed, &site, &keys, false).await.context("after the repair")?;
-    from_this_node_alone(bed, &site, &keys).await
-}
-
-/// Waits until the node's disks hold as much as before; how long after `start` that was.
-async fn refill(
-    bed: &Testbed,
-    dirs: &[PathBuf],
-    before: u64,
-    start: Duration,
-    limit: Duration,
-) -> Result<Duration> {
-    loop {
-        let now: u64 = dirs.iter().map(|dir| disk_usage(dir)).sum();
-        let waited = bed.env.now().saturating_sub(start);
-        // Space is given out in larger pieces than blocks.
-        if now as f64 >= before as f64 * 0.99 {
-            return Ok(waited);
-        }
-        if waited > limit {
-            bail!("after {waited:?} the node holds {} of {} MiB again", now >> 20, before >> 20);
-        }
-        tokio::time::sleep(LOOK).await;
-    }
-}
-
-/// Every block is on this node again: with the disks of all others taken away, every read is right.
-async fn from_this_node_alone(bed: &mut Testbed, site: &Site, keys: &Keys) -> Result<()> {
-    let taken = take_other_disks(bed, VICTIM).await?;
-    let proof = verify(bed, site, keys, false).await.context("from the repaired node alone");
-    give_back_disks(bed, VICTIM, &taken).await?;
-    let proof = proof?;
+    let proof =
+        verify_from_node(bed, VICTIM, &site, &keys, false).await.context("from the repaired node alone")?;
     println!("  {} reads right from the repaired node alone", proof.reads);
-    no_failures(site)
+    no_failures(&site)
 }
 
 /// Leaves only the directory `kept` in a node's configuration.

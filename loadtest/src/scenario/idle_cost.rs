@@ -1,30 +1,20 @@
 //! Measures what the storage nodes of an idle cluster cost: traffic, connections, CPU and memory.
 
-use super::context::{Context, end};
+use super::context::Context;
 use crate::cluster::{Member, usage_of};
-use crate::testbed::{Shape, Testbed};
+use crate::testbed::Testbed;
 use anyhow::{Context as _, Result};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// For the gossip that follows the first layout to end.
 const COOL_DOWN: Duration = Duration::from_secs(10);
-/// A table without keys: the nodes keep their default delays, which the short ones of other scenarios would replace.
-const DEFAULT_DELAYS: &str = "[workers]\n";
 /// The state of an established connection in `/proc/net/tcp`.
 const ESTABLISHED: &str = "01";
 
-pub(super) async fn run(cx: &mut Context<'_>) -> Result<()> {
-    let storage = Some(cx.args.nodes());
-    let shape = Shape { storage, zones: Some(3), storage_toml: DEFAULT_DELAYS.into(), ..Shape::default() };
-    let bed = cx.cluster(shape).await?;
-    let result = measure(cx, &bed).await;
-    end(bed, result).await
-}
-
 /// Adds the means over the storage nodes to the figures, and prints them as a row of the benchmarks page.
-async fn measure(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
-    let links = bed.links().context("the cluster was started without links")?;
+pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
+    let links = bed.links()?;
     let nodes: &[Member] = &bed.processes.cluster.storage;
     let sample = || -> Result<Vec<(u64, f64)>> {
         let bytes = links.bytes();

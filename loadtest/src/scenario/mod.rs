@@ -15,32 +15,33 @@ mod offline;
 
 pub use context::{Figures, Name, ScenarioArgs};
 
+use crate::faults::verdict;
 use crate::report::duration_text;
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use clap::ValueEnum as _;
 use context::Context;
 use hayloft_common::env::Env;
 use std::collections::BTreeMap;
 
 async fn run_one(name: Name, cx: &mut Context<'_>) -> Result<()> {
-    match name {
-        Name::Layout => layout::run(cx).await,
-        Name::LostDisk => disk::lost(cx).await,
-        Name::DeadDisk => disk::dead(cx).await,
-        Name::Offline => offline::run(cx).await,
-        Name::Collect => collect::run(cx).await,
-        Name::DeadNode => disaster::dead_node(cx).await,
-        Name::LostMetadata => disaster::lost_metadata(cx).await,
-        Name::LostZone => disaster::lost_zone(cx).await,
-        Name::ManyNodes => disaster::many_nodes(cx).await,
-        Name::IdleCost => idle_cost::run(cx).await,
-        Name::PowerCut | Name::All => disaster::power_cut(cx).await,
-    }
+    let mut bed = cx.cluster(name).await?;
+    let result = match name {
+        Name::Layout => layout::run(cx, &mut bed).await,
+        Name::LostDisk | Name::DeadDisk => disk::run(cx, &mut bed, name == Name::DeadDisk).await,
+        Name::Offline => offline::run(cx, &mut bed).await,
+        Name::Collect => collect::run(cx, &bed).await,
+        Name::DeadNode | Name::ManyNodes => disaster::dead_node(cx, &mut bed).await,
+        Name::LostMetadata => disaster::lost_metadata(cx, &mut bed).await,
+        Name::LostZone => disaster::lost_zone(cx, &mut bed).await,
+        Name::IdleCost => idle_cost::run(cx, &bed).await,
+        Name::PowerCut | Name::All => disaster::power_cut(cx, &mut bed).await,
+    };
+    bed.finish_with(result).await
 }
 
 /// Runs the scenarios; fails if one of them did.
 pub async fn run(env: &Env, args: &ScenarioArgs) -> Result<()> {
-    let seed = args.seed.unwrap_or_else(|| env.random_u64() >> 16);
+    let seed = args.testbed.pick_seed(env);
     let names = if args.names.contains(&Name::All) {
         Name::value_variants().iter().copied().filter(|name| *name != Name::All).collect()
     } else {
@@ -70,10 +71,5 @@ pub async fn run(env: &Env, args: &ScenarioArgs) -> Result<()> {
         std::fs::write(path, serde_json::to_vec_pretty(&all)?)
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
-    if failed.is_empty() {
-        println!("PASS: everything held (seed {seed})");
-        Ok(())
-    } else {
-        bail!("FAIL: {} (seed {seed})", failed.join(", "))
-    }
+    verdict::of_scenarios(&failed, seed)
 }

@@ -1,15 +1,16 @@
 //! A node is down while many objects are overwritten and deleted, then comes back: how long until it is in step, and
 //! how much was exchanged for it.
 
-use super::context::{Context, end};
-use crate::cluster::{Daemon, Links, Role};
-use crate::testbed::{Shape, Testbed, delete_keys, fill, verify};
+use super::context::Context;
+use crate::cluster::{Daemon, Links};
+use crate::faults::{Fault, heal};
+use crate::testbed::{Testbed, delete_keys, fill, verify, write_keys};
 use crate::workload::Keys;
 use anyhow::{Context as _, Result, ensure};
 use std::time::Duration;
 
 /// The node that is away.
-const AWAY: Daemon = Daemon { role: Role::Storage, index: 2 };
+const AWAY: Daemon = Daemon::storage(2);
 /// Bytes of each object: they travel inside the metadata row.
 const SIZE: u64 = 1 << 10;
 /// Between two looks at the traffic.
@@ -19,13 +20,7 @@ const QUIET_LOOKS: u32 = 10;
 /// Bytes in one look that are next to none: gossip and pings.
 const QUIET_BYTES: u64 = 32 << 10;
 
-pub(super) async fn run(cx: &mut Context<'_>) -> Result<()> {
-    let mut bed = cx.cluster(Shape::default()).await?;
-    let result = work(cx, &mut bed).await;
-    end(bed, result).await
-}
-
-async fn work(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
+pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     let (site, prefix) = bed.site("offline");
     let keys = Keys::new(&prefix, cx.args.objects());
     let (_, took) = fill(&site, &keys, |_| SIZE).await.context("filling")?;
@@ -33,17 +28,16 @@ async fn work(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     cx.figures.add("written at", f64::from(keys.count()) / took.as_secs_f64(), "objects/s");
     bed.converged(false, cx.args.limit()).await.context("before the node went")?;
 
-    let name = bed.processes.member(AWAY)?.name.clone();
-    bed.processes.kill(&[AWAY]).await?;
+    let name = bed.name(AWAY)?;
+    Fault::Kill(AWAY).inject(bed).await?;
     println!("  {name} is away");
     // Every object is touched: even ones are overwritten (with another length), odd ones deleted.
-    overwrite(&site, &keys).await?;
+    write_keys(&site, &keys, |index| (index % 2 == 0).then_some(SIZE + 1)).await?;
     delete_keys(&site, &keys, |index| index % 2 == 1).await?;
 
-    let links = bed.links().context("the cluster was started without links")?.clone();
+    let links = bed.links()?;
     let sent = links.bytes_of_node(&name);
-    bed.restart(&[AWAY], &[])?;
-    bed.listening(AWAY).await?;
+    heal(bed).await?;
     let start = bed.env.now();
     let quiet = until_quiet(bed, &links, &name, cx.args.limit()).await?;
     let exchanged = links.bytes_of_node(&name) - sent;
@@ -59,20 +53,6 @@ async fn work(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     ensure!(exchanged > difference, "less was exchanged than the node lacked: it cannot be in step");
     verify(bed, &site, &keys, false).await?;
     Ok(())
-}
-
-async fn overwrite(site: &crate::workload::Site, keys: &Keys) -> Result<()> {
-    let count = keys.count();
-    let lanes = (0..48_u32).map(|lane| {
-        let (site, keys) = (site.clone(), keys.clone());
-        async move {
-            for index in (2 * lane..count).step_by(96) {
-                site.write(&keys.name(index), SIZE + 1, None).await;
-            }
-        }
-    });
-    crate::workload::together(&site.env, "overwrite", lanes.collect::<Vec<_>>()).await;
-    crate::testbed::no_failures(site)
 }
 
 /// Waits until a node exchanges next to nothing with the others; when the last of it was, after now.

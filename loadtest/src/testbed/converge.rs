@@ -1,8 +1,8 @@
 //! When is a cluster at rest and whole again? The answer is the product's own (`hayloft verify`), asked until it is
 //! clean; what it says is checked elsewhere by reading everything.
 
-use super::{Operator, Testbed};
-use anyhow::{Result, bail};
+use super::{Operator, Testbed, retry};
+use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -78,14 +78,8 @@ pub async fn findings(operator: &Operator) -> Result<Findings> {
 
 /// Whether `hayloft status` shows every storage node up.
 fn all_up(status: &Value, ids: &[String]) -> bool {
-    let up = |id: &String| {
-        let nodes = status.get("nodes").and_then(Value::as_array).into_iter().flatten();
-        let of = |name: &str, node: &Value| node.get(name).cloned();
-        nodes.into_iter().any(|node| {
-            of("id", node) == Some(Value::from(id.as_str())) && of("isUp", node) == Some(Value::from(true))
-        })
-    };
-    ids.iter().all(up)
+    let nodes = || status["nodes"].as_array().into_iter().flatten();
+    ids.iter().all(|id| nodes().any(|node| node["id"] == *id && node["isUp"] == true))
 }
 
 impl Testbed {
@@ -93,20 +87,14 @@ impl Testbed {
     pub async fn everyone_up(&self, limit: Duration) -> Result<()> {
         let ids: Vec<String> =
             self.processes.cluster.storage.iter().filter_map(|node| node.node_id.clone()).collect();
-        let start = self.env.now();
-        for gateway in 0..self.processes.cluster.gateways.len() {
-            loop {
-                let status = self.operator.through(gateway).json(&["status"]).await;
-                if status.as_ref().is_ok_and(|status| all_up(status, &ids)) {
-                    break;
-                }
-                if self.env.now().saturating_sub(start) > limit {
-                    bail!("not every node is up after {limit:?}: {status:?}");
-                }
-                tokio::time::sleep(Duration::from_millis(200)).await;
+        let up = retry(&self.env, limit, Duration::from_millis(200), async |_| {
+            for gateway in 0..self.processes.cluster.gateways.len() {
+                let status = self.operator.through(gateway).json(&["status"]).await?;
+                ensure!(all_up(&status, &ids), "{status}");
             }
-        }
-        Ok(())
+            Ok(())
+        });
+        up.await.with_context(|| format!("not every node is up after {limit:?}"))
     }
 
     /// Waits until the layout is settled and `verify` finds nothing wrong and, if `wholly`, nothing left to do;

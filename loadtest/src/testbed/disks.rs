@@ -1,7 +1,10 @@
 //! The directories of storage nodes: where they are, and a proof of what one node holds by taking all others' away.
 
 use super::Testbed;
+use super::small_disk::SmallDisk;
+use super::verify::{Verified, verify};
 use crate::cluster::Daemon;
+use crate::workload::{Keys, Site};
 use anyhow::{Context as _, Result, bail};
 use std::path::{Path, PathBuf};
 
@@ -63,49 +66,56 @@ pub fn collect_files(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     Ok(())
 }
 
+impl Testbed {
+    /// Mounts a disk that can be filled over the first data directory of the first node.
+    pub(crate) async fn mount_small_disk(&mut self) -> Result<()> {
+        let node = Daemon::storage(0);
+        let dirs = data_dirs(&self.processes.member(node)?.config)?;
+        self.processes.stop(node).await?;
+        let disk = SmallDisk::mount(&dirs[0]);
+        self.ensure_started(&[node]).await?;
+        self.small_disk = Some(disk?);
+        Ok(())
+    }
+}
+
 /// Where a data directory is put meanwhile.
 fn aside(dir: &Path) -> PathBuf {
     dir.with_extension("aside")
 }
 
-fn others(bed: &Testbed, kept: Daemon) -> Vec<Daemon> {
-    bed.processes.storage().into_iter().filter(|daemon| *daemon != kept).collect()
-}
-
-/// Restarts all storage nodes but `kept` without their data directories, as if those were not mounted; returns these.
-pub async fn take_other_disks(bed: &mut Testbed, kept: Daemon) -> Result<Vec<PathBuf>> {
-    let mut dirs = Vec::new();
-    for daemon in others(bed, kept) {
-        bed.processes.stop(daemon).await?;
-        for dir in data_dirs(&bed.processes.member(daemon)?.config)? {
-            std::fs::rename(&dir, aside(&dir)).with_context(|| dir.display().to_string())?;
-            // What an unmounted disk leaves: its empty mount point.
-            std::fs::create_dir(&dir)?;
-            dirs.push(dir);
-        }
-    }
-    start_others(bed, kept).await?;
-    Ok(dirs)
-}
-
-/// Puts back what [`take_other_disks`] took.
-pub async fn give_back_disks(bed: &mut Testbed, kept: Daemon, dirs: &[PathBuf]) -> Result<()> {
-    for daemon in others(bed, kept) {
-        bed.processes.stop(daemon).await?;
-    }
-    for dir in dirs {
+/// Proves that the node `kept` has every block: verifies the keys while all other nodes run without their data directories.
+pub async fn verify_from_node(
+    bed: &mut Testbed,
+    kept: Daemon,
+    site: &Site,
+    keys: &Keys,
+    monotonic: bool,
+) -> Result<Verified> {
+    let unmount = |dir: &Path| {
+        std::fs::rename(dir, aside(dir)).with_context(|| dir.display().to_string())?;
+        // An unmounted disk leaves an empty mount point.
+        Ok(std::fs::create_dir(dir)?)
+    };
+    let mount = |dir: &Path| {
         std::fs::remove_dir(dir).with_context(|| format!("{} was written to", dir.display()))?;
-        std::fs::rename(aside(dir), dir)?;
-    }
-    start_others(bed, kept).await
+        Ok(std::fs::rename(aside(dir), dir)?)
+    };
+    restart_others(bed, kept, unmount).await?;
+    let verified = verify(bed, site, keys, monotonic).await;
+    restart_others(bed, kept, mount).await?;
+    verified
 }
 
-async fn start_others(bed: &mut Testbed, kept: Daemon) -> Result<()> {
-    let others = others(bed, kept);
-    bed.restart(&others, &[])?;
-    for daemon in others {
-        bed.listening(daemon).await?;
+/// Stops all storage nodes except `kept`, changes each of their data directories, and starts them again.
+async fn restart_others(bed: &mut Testbed, kept: Daemon, change: impl Fn(&Path) -> Result<()>) -> Result<()> {
+    let mut others = bed.processes.storage();
+    others.retain(|node| *node != kept);
+    for node in &others {
+        bed.processes.stop(*node).await?;
+        data_dirs(&bed.processes.member(*node)?.config)?.iter().try_for_each(|dir| change(dir))?;
     }
+    bed.ensure_started(&others).await?;
     bed.healthy().await.map(|_| ())
 }
 

@@ -12,94 +12,76 @@ use tokio::sync::oneshot;
 /// Requests at a time when objects are written or read in bulk.
 const LANES: u32 = 48;
 
-/// Clients at work in the background.
-pub struct Load {
+/// Clients that run in the background, and end with a result of type `T`.
+pub struct Load<T = ()> {
     site: Site,
-    ended: oneshot::Receiver<()>,
+    ended: oneshot::Receiver<T>,
 }
 
 impl Load {
     /// Starts `clients` clients of the mixed workload on `keys`; their history is that of `site`.
     pub fn start(site: &Site, keys: &Keys, mix: Mix, clients: u64, seed: u64) -> Self {
+        let keys = keys.clone();
+        Self::spawn(site, |site| async move { mixed(&site, &keys, mix, clients, seed).await })
+    }
+}
+
+impl Load<u64> {
+    /// Starts `clients` clients that read `keys` at random. The result is the number of reads.
+    pub fn readers(site: &Site, keys: &Keys, clients: u64, seed: u64) -> Self {
+        let keys = keys.clone();
+        Self::spawn(site, |site| async move {
+            let readers =
+                (0..clients).map(|client| read_at_random(site.clone(), keys.clone(), seed ^ client));
+            together(&site.env, "reader", readers).await.into_iter().flatten().sum()
+        })
+    }
+}
+
+impl<T: Send + 'static> Load<T> {
+    fn spawn<F: Future<Output = T> + Send + 'static>(site: &Site, work: impl FnOnce(Site) -> F) -> Self {
         let site = site.through(site.s3.clone());
         let (send, ended) = oneshot::channel();
-        let (work, keys) = (site.clone(), keys.clone());
+        let work = work(site.clone());
         site.env.spawn("load", async move {
-            mixed(&work, &keys, mix, clients, seed).await;
-            // Nobody waits only if the test has failed already.
-            let _ = send.send(());
+            // The receiver is gone only if the test has failed already.
+            let _ = send.send(work.await);
         });
         Self { site, ended }
     }
 
     /// Asks the clients to end and waits until their last operations are over.
-    pub async fn stop(self) -> Result<()> {
+    pub async fn stop(self) -> Result<T> {
         self.site.stop();
         self.ended.await.context("a client of the workload panicked")
     }
 }
 
-/// Reads objects over and over in the background: of every one it counts whether it could be read.
-pub struct Reader {
-    site: Site,
-    ended: oneshot::Receiver<()>,
-    reads: Arc<AtomicU64>,
+async fn read_at_random(site: Site, keys: Keys, seed: u64) -> u64 {
+    let (mut random, mut reads) = (SmallRng::seed_from_u64(seed), 0);
+    while !site.stopped() {
+        observe(&site, &keys.name(random.random_range(0..keys.count()))).await;
+        reads += 1;
+    }
+    reads
 }
 
-impl Reader {
-    /// Starts `clients` clients that read `keys` at random.
-    pub fn start(site: &Site, keys: &Keys, clients: u64, seed: u64) -> Self {
-        let site = site.through(site.s3.clone());
-        let (send, ended) = oneshot::channel();
-        let reads = Arc::new(AtomicU64::new(0));
-        let work = (0..clients).map(|client| {
-            let (site, keys, reads) = (site.clone(), keys.clone(), reads.clone());
-            let mut random = SmallRng::seed_from_u64(seed ^ client);
-            async move {
-                while !site.stopped() {
-                    observe(&site, &keys.name(random.random_range(0..keys.count()))).await;
-                    reads.fetch_add(1, Ordering::Relaxed);
-                }
-            }
-        });
-        let (env, work) = (site.env.clone(), work.collect::<Vec<_>>());
-        site.env.spawn("readers", async move {
-            together(&env, "reader", work).await;
-            // Nobody waits only if the test has failed already.
-            let _ = send.send(());
-        });
-        Self { site, ended, reads }
-    }
-
-    /// Reads so far.
-    pub fn count(&self) -> u64 {
-        self.reads.load(Ordering::Relaxed)
-    }
-
-    /// Ends it; how many reads there were.
-    pub async fn stop(self) -> Result<u64> {
-        self.site.stop();
-        self.ended.await.context("a reader panicked")?;
-        Ok(self.reads.load(Ordering::Relaxed))
-    }
-}
-
-/// Runs `work` on each of `count` numbers, many at a time; fails if a task panicked.
+/// Runs `work` on the name and number of each key, many at a time; fails if a task panicked.
 async fn each<F: Future<Output = ()> + Send + 'static>(
     site: &Site,
-    count: u32,
-    work: impl Fn(Site, u32) -> F + Clone + Send + 'static,
+    keys: &Keys,
+    work: impl Fn(Site, String, u32) -> F + Copy + Send + 'static,
 ) -> Result<()> {
     let next = Arc::new(AtomicU64::new(0));
-    let lanes = (0..LANES.min(count)).map(|_| {
-        let (site, work, next) = (site.clone(), work.clone(), next.clone());
+    let lanes = (0..LANES.min(keys.count())).map(|_| {
+        let (site, keys, next) = (site.clone(), keys.clone(), next.clone());
         async move {
             loop {
                 let index = next.fetch_add(1, Ordering::Relaxed);
-                if index >= u64::from(count) {
+                if index >= u64::from(keys.count()) {
                     return;
                 }
-                work(site.clone(), index as u32).await;
+                work(site.clone(), keys.name(index as u32), index as u32).await;
             }
         }
     });
@@ -108,24 +90,38 @@ async fn each<F: Future<Output = ()> + Send + 'static>(
     Ok(())
 }
 
+/// Writes the keys for whose numbers `size` returns a size.
+pub async fn write_keys(
+    site: &Site,
+    keys: &Keys,
+    size: impl Fn(u32) -> Option<u64> + Copy + Send + Sync + 'static,
+) -> Result<()> {
+    each(site, keys, move |site, name, index| async move {
+        if let Some(size) = size(index) {
+            site.write(&name, size, None).await;
+        }
+    })
+    .await?;
+    no_failures(site)
+}
+
 /// Writes every key once, of the size that `size` gives for its number; returns the bytes and the time.
 pub async fn fill(
     site: &Site,
     keys: &Keys,
-    size: impl Fn(u32) -> u64 + Clone + Send + Sync + 'static,
+    size: impl Fn(u32) -> u64 + Copy + Send + Sync + 'static,
 ) -> Result<(u64, Duration)> {
     let start = site.env.now();
-    let names = keys.clone();
-    let sizes = size.clone();
-    each(site, keys.count(), move |site, index| {
-        let (name, len) = (names.name(index), sizes(index));
-        async move {
-            site.write(&name, len, None).await;
-        }
-    })
-    .await?;
-    no_failures(site)?;
+    write_keys(site, keys, move |index| Some(size(index))).await?;
     Ok(((0..keys.count()).map(size).sum(), site.env.now().saturating_sub(start)))
+}
+
+/// Writes `mib` MiB, half as objects of 1 MiB and half as objects of 64 KiB. Returns the keys, the bytes and the time.
+pub async fn fill_mib(site: &Site, prefix: &str, mib: u64) -> Result<(Keys, u64, Duration)> {
+    let large = (mib / 2) as u32;
+    let keys = Keys::new(prefix, large + (mib * 8) as u32);
+    let (bytes, took) = fill(site, &keys, move |i| if i < large { 1 << 20 } else { 64 << 10 }).await?;
+    Ok((keys, bytes, took))
 }
 
 /// Fails if any request failed so far: for faults that clients must not notice.
@@ -135,18 +131,10 @@ pub fn no_failures(site: &Site) -> Result<()> {
 }
 
 /// Deletes the keys whose numbers `chosen` picks.
-pub async fn delete_keys(
-    site: &Site,
-    keys: &Keys,
-    chosen: impl Fn(u32) -> bool + Clone + Send + Sync + 'static,
-) -> Result<()> {
-    let names = keys.clone();
-    each(site, keys.count(), move |site, index| {
-        let name = chosen(index).then(|| names.name(index));
-        async move {
-            if let Some(name) = name {
-                site.delete(&name).await;
-            }
+pub async fn delete_keys(site: &Site, keys: &Keys, chosen: fn(u32) -> bool) -> Result<()> {
+    each(site, keys, move |site, name, index| async move {
+        if chosen(index) {
+            site.delete(&name).await;
         }
     })
     .await?;
@@ -155,14 +143,10 @@ pub async fn delete_keys(
 
 /// Reads every key once; a read that fails is a violation.
 pub async fn read_keys(site: &Site, keys: &Keys) -> Result<()> {
-    let names = keys.clone();
-    each(site, keys.count(), move |site, index| {
-        let name = names.name(index);
-        async move {
-            if observe(&site, &name).await == Observed::Failed {
-                let failures = site.failures.lock().clone();
-                site.wrong_content(&name, format!("cannot be read at rest; failures so far: {failures:?}"));
-            }
+    each(site, keys, |site, name, _| async move {
+        if observe(&site, &name).await == Observed::Failed {
+            let failures = site.failures.lock().clone();
+            site.wrong_content(&name, format!("cannot be read at rest; failures so far: {failures:?}"));
         }
     })
     .await

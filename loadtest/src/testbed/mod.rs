@@ -1,39 +1,37 @@
 //! A cluster of real processes to be mistreated: found or started, with clients, the operator's commands, links that
 //! can be cut, and a judgement of everything that was stored.
 
+mod args;
 mod coded;
 mod converge;
 mod dev;
 mod disks;
 mod load;
 mod operator;
+mod retry;
+mod small_disk;
 mod verify;
 
+pub use args::{Programs, TestbedArgs};
 pub(crate) use coded::{Objects, SHORT_DELAYS};
 pub use converge::{Findings, findings};
 pub(crate) use dev::Dev;
 pub use dev::Shape;
-pub use disks::{collect_files, data_dirs, delete_dir, give_back_disks, metadata_dir, take_other_disks};
-pub use load::{Load, Reader, delete_keys, fill, no_failures, read_keys};
-pub use operator::{Applied, Operator, number};
-pub use verify::{Verified, judge, no_refusals, verify};
+pub use disks::{collect_files, data_dirs, delete_dir, metadata_dir, verify_from_node};
+pub use load::{Load, delete_keys, fill, fill_mib, no_failures, read_keys, write_keys};
+pub use operator::{Applied, Operator, RETRY_TIMEOUT, number};
+pub(crate) use retry::retry;
+pub use verify::{Verified, check_listing, judge, no_refusals, verify};
 
-use crate::client::{Payload, S3};
+use crate::client::{Payload, S3, Settings};
 use crate::cluster::{Daemon, Links, Processes};
 use crate::workload::Site;
 use anyhow::{Context as _, Result, bail};
 use dev::LOOK;
 use hayloft_common::env::Env;
-use std::path::{Path, PathBuf};
+use small_disk::SmallDisk;
+use std::path::Path;
 use std::time::Duration;
-
-/// Where programs are; `None`: beside this one, else in PATH.
-#[derive(Clone, Debug, Default)]
-pub struct Programs {
-    pub hayloft: Option<PathBuf>,
-    pub gateway: Option<PathBuf>,
-    pub storage: Option<PathBuf>,
-}
 
 /// Everything that a test on real processes works with.
 pub struct Testbed {
@@ -45,15 +43,26 @@ pub struct Testbed {
     pub operator: Operator,
     recovery_limit: Duration,
     dev: Option<Dev>,
+    /// Declared last, so that it is unmounted after the daemons are dropped.
+    pub(crate) small_disk: Option<SmallDisk>,
 }
 
 impl Testbed {
     /// Takes the cluster of `file`, which someone else started.
     pub fn adopt(env: &Env, file: &Path, programs: &Programs, seed: u64, limit: Duration) -> Result<Self> {
-        let processes = Processes::new(file, programs.gateway.clone(), programs.storage.clone())?;
+        let processes = Processes::new(file, programs.gateway_bin.clone(), programs.storage_bin.clone())?;
         let s3 = S3::new(env.clone(), &processes.cluster.settings(Duration::from_mins(1)))?;
         let operator = Operator::new(env, &programs.hayloft(), file, &processes.cluster);
-        Ok(Self { env: env.clone(), processes, s3, seed, operator, recovery_limit: limit, dev: None })
+        Ok(Self {
+            env: env.clone(),
+            processes,
+            s3,
+            seed,
+            operator,
+            recovery_limit: limit,
+            dev: None,
+            small_disk: None,
+        })
     }
 
     /// Starts a cluster of our own, in `dir` or in a temporary directory, and waits until it serves.
@@ -74,8 +83,8 @@ impl Testbed {
     }
 
     /// The links between the daemons, if the cluster was started with them.
-    pub fn links(&self) -> Option<&Links> {
-        self.dev.as_ref()?.links.as_ref()
+    pub fn links(&self) -> Result<Links> {
+        self.dev.as_ref().and_then(|dev| dev.links.clone()).context("the cluster was started without links")
     }
 
     /// The directory of the cluster that we started.
@@ -89,9 +98,25 @@ impl Testbed {
         (Site::new(self.env.clone(), self.s3.clone()), prefix)
     }
 
-    /// Starts daemons from their configuration, with more arguments.
-    pub fn restart(&mut self, daemons: &[Daemon], arguments: &[String]) -> Result<()> {
-        daemons.iter().try_for_each(|daemon| self.processes.start(*daemon, arguments))
+    /// Creates a bucket, and returns a client for it.
+    pub async fn create_bucket(&self, name: &str, timeout: Duration) -> Result<S3> {
+        let settings = Settings { bucket: name.to_owned(), ..self.processes.cluster.settings(timeout) };
+        let s3 = S3::new(self.env.clone(), &settings)?;
+        s3.create_bucket().await?;
+        Ok(s3)
+    }
+
+    /// Starts those of the daemons that were stopped, and waits until all of them listen.
+    pub async fn ensure_started(&mut self, daemons: &[Daemon]) -> Result<()> {
+        for daemon in daemons {
+            if !self.processes.is_up(*daemon) {
+                self.processes.start(*daemon, None)?;
+            }
+        }
+        for daemon in daemons {
+            self.listening(*daemon).await?;
+        }
+        Ok(())
     }
 
     /// Waits until every gateway writes, reads and lists; returns how long that took.
@@ -114,14 +139,7 @@ impl Testbed {
                 s3.list_page("crash-probe", None, None, 1).await
             };
             let Err(error) = probe.await else { return Ok(()) };
-            if let Some(member) = self.processes.missing() {
-                bail!(
-                    "{} (process {}) is not running: it ended by itself; see {}",
-                    member.name,
-                    member.pid,
-                    member.log.display()
-                );
-            }
+            self.processes.check_running()?;
             if self.env.now().saturating_sub(start) > self.recovery_limit {
                 bail!("not healthy after {:?}: {error}", self.recovery_limit);
             }
@@ -130,7 +148,7 @@ impl Testbed {
     }
 
     /// Waits until a daemon accepts connections again.
-    pub async fn listening(&self, daemon: Daemon) -> Result<()> {
+    async fn listening(&self, daemon: Daemon) -> Result<()> {
         let member = self.processes.member(daemon)?;
         let start = self.env.now();
         while self.env.net.dial(&member.addr).await.is_err() {
@@ -154,17 +172,23 @@ impl Testbed {
         self.healthy().await.map(|_| ())
     }
 
-    /// SIGKILLs a storage node and starts it again, with these arguments; waits until it listens.
-    pub async fn bounce(&mut self, daemon: Daemon, arguments: &[String]) -> Result<()> {
-        self.processes.kill(&[daemon]).await?;
-        self.restart(&[daemon], arguments)?;
-        self.listening(daemon).await
+    /// The name of a daemon, such as `storage1`.
+    pub fn name(&self, daemon: Daemon) -> Result<String> {
+        Ok(self.processes.member(daemon)?.name.clone())
     }
 
     /// The id of a storage node in the layout.
     pub fn node_id(&self, daemon: Daemon) -> Result<String> {
         let member = self.processes.member(daemon)?;
         member.node_id.clone().with_context(|| format!("{} has no id", member.name))
+    }
+
+    /// Finishes with a test's result. The test's error takes precedence over a failure to stop.
+    pub async fn finish_with<T>(self, result: Result<T>) -> Result<T> {
+        let stopped = self.finish(result.is_ok()).await;
+        let value = result?;
+        stopped.context("the cluster did not stop")?;
+        Ok(value)
     }
 
     /// Stops what we started; removes a temporary directory if all went well.
@@ -180,17 +204,13 @@ impl Testbed {
         }
         let (dir, temporary) = (dev.dir.clone(), dev.temporary);
         dev.stop().await?;
+        // A mount point cannot be removed.
+        drop(self.small_disk.take());
         if temporary && passed {
             std::fs::remove_dir_all(&dir)?;
         } else {
             println!("the cluster's data stays in {}", dir.display());
         }
         Ok(())
-    }
-}
-
-impl Programs {
-    fn hayloft(&self) -> PathBuf {
-        self.hayloft.clone().unwrap_or_else(|| crate::cluster::beside("hayloft"))
     }
 }

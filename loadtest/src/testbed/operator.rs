@@ -1,7 +1,8 @@
 //! The operator's commands, as a person would give them: the program `hayloft`, run with `--cluster FILE`.
 
+use super::retry::retry;
 use crate::cluster::Cluster;
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use hayloft_common::env::Env;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -11,6 +12,8 @@ use tokio::process::Command;
 
 /// How long one command may take that does not wait by its nature.
 const LIMIT: Duration = Duration::from_mins(2);
+/// How long a command is retried while gateways are down.
+pub const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
 /// Between two tries of a command.
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -96,18 +99,7 @@ impl Operator {
     /// Repeats a command until it succeeds, for as long as `limit`: a gateway may be down just now. The command must
     /// bear being carried out twice.
     pub async fn insist(&self, arguments: &[&str], limit: Duration) -> Result<Value> {
-        let start = self.env.now();
-        for turn in 0.. {
-            let error = match self.through(turn).json(arguments).await {
-                Ok(json) => return Ok(json),
-                Err(error) => error,
-            };
-            if self.env.now().saturating_sub(start) > limit {
-                return Err(error);
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-        bail!("unreachable: the turns do not end")
+        retry(&self.env, limit, PAUSE, async |turn| self.through(turn).json(arguments).await).await
     }
 
     /// The same commands through another gateway: the one with number `turn`, modulo their number.
@@ -115,19 +107,19 @@ impl Operator {
         Self { turn, ..self.clone() }
     }
 
-    /// Stages a change (a command such as `layout remove NODE`) and applies it.
-    pub async fn change_layout(&self, staging: &[&[&str]], patience: Duration) -> Result<Applied> {
+    /// Stages a change (command lines such as `layout remove NODE`) and applies it.
+    pub async fn change_layout(&self, staging: &[String], timeout: Duration) -> Result<Applied> {
         for command in staging {
-            self.insist(command, patience).await?;
+            self.insist(&command.split(' ').collect::<Vec<_>>(), timeout).await?;
         }
-        let layout = self.insist(&["layout", "show"], patience).await?;
+        let layout = self.insist(&["layout", "show"], timeout).await?;
         let version = number(&layout, "/version")? + 1;
         let apply = ["layout", "apply", "--version", &version.to_string()];
-        let applied = match self.insist(&apply, patience).await {
+        let applied = match self.insist(&apply, timeout).await {
             Ok(applied) => applied,
             // The answer to an earlier try was lost on the way.
             Err(error) => {
-                let layout = self.insist(&["layout", "show"], patience).await?;
+                let layout = self.insist(&["layout", "show"], timeout).await?;
                 if number(&layout, "/version")? != version {
                     return Err(error);
                 }
@@ -141,25 +133,14 @@ impl Operator {
     /// Waits until no change of the layout is under way or queued, and version `least` or a later one is in force.
     /// Fails with what it waits for after `limit`.
     pub async fn layout_settled(&self, least: u64, limit: Duration) -> Result<()> {
-        let start = self.env.now();
-        for turn in 0.. {
-            let history = self.through(turn).json(&["layout", "history"]).await;
-            let settled = |history: &Value| {
-                let stable = history.get("phase").and_then(Value::as_str) == Some("stable");
-                let version = history.get("currentVersion").and_then(Value::as_u64);
-                let arrived = version.is_some_and(|version| version >= least);
-                arrived && stable && history.get("queued").and_then(Value::as_array).is_none_or(Vec::is_empty)
-            };
-            if history.as_ref().is_ok_and(settled) {
-                return Ok(());
-            }
-            if self.env.now().saturating_sub(start) > limit {
-                let last = history.map_or_else(|error| format!("{error:#}"), |history| history.to_string());
-                bail!("the layout still changes after {limit:?}; last seen: {last}");
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-        Ok(())
+        let settled = retry(&self.env, limit, PAUSE, async |turn| {
+            let history = self.through(turn).json(&["layout", "history"]).await?;
+            let arrived = number(&history, "/currentVersion")? >= least;
+            let none_queued = history["queued"].as_array().is_none_or(Vec::is_empty);
+            ensure!(arrived && history["phase"] == "stable" && none_queued, "{history}");
+            Ok(())
+        });
+        settled.await.with_context(|| format!("the layout still changes after {limit:?}; last seen"))
     }
 }
 

@@ -19,7 +19,8 @@ pub async fn verify(setup: &Testbed, site: &Site, keys: &Keys, monotonic: bool) 
     for gateway in 0..setup.s3.endpoints() {
         let through = site.through(setup.s3.pinned(gateway));
         read_keys(&through, keys).await?;
-        list(&through, keys).await?;
+        let violations = check_listing(&through, keys.prefix()).await?;
+        site.violations.lock().extend(violations);
     }
     judge(site, monotonic)
 }
@@ -46,14 +47,13 @@ pub fn judge(site: &Site, monotonic: bool) -> Result<Verified> {
     bail!("{} violations, the first: {}", violations.len(), violations[0])
 }
 
-async fn list(site: &Site, keys: &Keys) -> Result<()> {
+/// Lists a prefix, and compares the listing with the history.
+pub async fn check_listing(site: &Site, prefix: &str) -> Result<Vec<check::Violation>> {
     let start = site.env.now();
-    let listed = site.s3.list_all(keys.prefix()).await?;
+    let listed = site.s3.list_all(prefix).await?;
     let end = site.env.now();
     let listed: Vec<_> = listed.into_iter().map(|object| (object.key, object.size)).collect();
-    let found = check::listing(&site.history.writes_under(keys.prefix()), &listed, start, end);
-    site.violations.lock().extend(found);
-    Ok(())
+    Ok(check::listing(&site.history.writes_under(prefix), &listed, start, end))
 }
 
 /// Fails if a request failed otherwise than by its connection: for faults that break connections.

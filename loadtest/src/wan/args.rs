@@ -3,7 +3,8 @@
 use super::page::page;
 use super::result::WanReport;
 use crate::load::Chart;
-use anyhow::{Context as _, Result};
+use crate::report::save;
+use anyhow::Result;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -155,14 +156,6 @@ pub(super) enum Workload {
 
 /// Writes the files that were asked for.
 pub(super) fn write(args: &WanArgs, report: &WanReport) -> Result<()> {
-    if let Some(path) = &args.json {
-        std::fs::write(path, serde_json::to_vec_pretty(report)?)
-            .with_context(|| format!("cannot write {}", path.display()))?;
-        println!("written to {}", path.display());
-    }
-    if let Some(path) = &args.html {
-        std::fs::write(path, page(report)).with_context(|| format!("cannot write {}", path.display()))?;
-        println!("written to {}", path.display());
-    }
-    Ok(())
+    save(args.json.as_deref(), &serde_json::to_string_pretty(report)?)?;
+    args.html.as_deref().map_or(Ok(()), |path| save(Some(path), &page(report)))
 }

@@ -10,7 +10,7 @@ use crate::cluster::disk_usage;
 use crate::load::median;
 use crate::peer::{BUCKET, stop, wait};
 use crate::report::Table;
-use crate::testbed::{Objects, SHORT_DELAYS};
+use crate::testbed::{Objects, SHORT_DELAYS, retry};
 use anyhow::{Context as _, Result, bail, ensure};
 use hayloft_common::env::Env;
 use serde_json::Value;
@@ -138,18 +138,12 @@ async fn repair(env: &Env, operator: &Operator, spare: usize, bytes: u64) -> Res
     let (old, new) = (node(LOST)?, node(spare)?);
     let (start, empty) = (env.now(), disk_usage(&new.data));
     operator.run(&["node", "replace", &old.id, &new.id, "--apply"]).await?;
-    let filled_to = async |goal: u64| -> Result<(Duration, u64)> {
-        loop {
+    let filled_to = |goal: u64| {
+        retry(env, TIMEOUT, POLL_INTERVAL, async move |_| {
             let (now, restored) = (env.now(), disk_usage(&new.data).saturating_sub(empty));
-            if restored >= goal {
-                return Ok((now, restored));
-            }
-            ensure!(
-                now.saturating_sub(start) < TIMEOUT,
-                "only {restored} of {bytes} bytes were restored in {TIMEOUT:?}"
-            );
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+            ensure!(restored >= goal, "only {restored} of {bytes} bytes were restored in {TIMEOUT:?}");
+            Ok((now, restored))
+        })
     };
     let (early, late) = (filled_to(bytes / 10).await?, filled_to(bytes / 10 * 9).await?);
     ensure!(late.1 > early.1, "the repair was too short to measure: raise --mib");

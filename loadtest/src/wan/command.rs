@@ -15,6 +15,7 @@ use super::session::Session;
 use super::store::Store;
 use super::topology::Topology;
 use super::transfers;
+use crate::faults;
 use crate::load::{Kind, Subject, measure, weigh};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
@@ -82,19 +83,12 @@ fn subjects(env: &Env, session: &Session) -> Result<Vec<Subject>> {
 
 /// Bytes between sites, operation by operation.
 async fn bytes(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
-    let mut session = Session::start(env, args, emulator, "bytes").await?;
+    let session = Session::start(env, args, emulator, "bytes").await?;
     let subjects = subjects(env, &session)?;
-    session.begin();
     let weights = weigh(env, &subjects, args.calls, || session.emulator.between_zones()).await;
-    session.end();
-    let passed = weights.is_ok();
-    if let Ok(weights) = &weights {
-        session.report.weights.clone_from(weights);
-        println!("\n{}", session.report.weights_table());
-    }
-    let report = session.report.clone();
-    session.stop(passed).await?;
-    weights?;
+    let report = session.stop(weights.is_ok()).await?;
+    let report = WanReport { weights: weights?, ..report };
+    println!("\n{}", report.weights_table());
     write(args, &report)
 }
 
@@ -103,12 +97,9 @@ async fn transfer(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
     ensure!(args.events.is_empty(), "the workload transfers stops and starts nodes itself: remove --event");
     let plan = transfers::Plan::new(emulator.topology())?;
     let mut session = Session::start(env, args, emulator, "transfers").await?;
-    session.begin();
     let outcome = transfers::run(env, &mut session, &plan, args.mib << 20).await;
-    session.end();
     println!("\n{}", session.report.transfers_table());
-    let report = session.report.clone();
-    session.stop(matches!(outcome, Ok(true))).await?;
+    let report = session.stop(matches!(outcome, Ok(true))).await?;
     write(args, &report)?;
     ensure!(outcome?, "requests failed: see the lines with FAIL");
     Ok(())
@@ -116,23 +107,13 @@ async fn transfer(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
 
 /// The latency chart of all stores.
 async fn chart(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
-    let mut session = Session::start(env, args, emulator, "latency").await?;
+    let session = Session::start(env, args, emulator, "latency").await?;
     let subjects = subjects(env, &session)?;
-    session.begin();
     let operations = measure(env, &subjects, &args.chart()).await;
-    session.end();
-    let passed = operations.is_ok();
-    if let Ok(operations) = &operations {
-        session.report.operations.clone_from(operations);
-        println!(
-            "\nR, one round trip to the second-nearest zone: {:.1} ms (mean)\n{}",
-            session.report.round_trip_ms,
-            session.report.latency_table()
-        );
-    }
-    let report = session.report.clone();
-    session.stop(passed).await?;
-    operations?;
+    let report = session.stop(operations.is_ok()).await?;
+    let report = WanReport { operations: operations?, ..report };
+    println!("\nR, one round trip to the second-nearest zone: {:.1} ms (mean)", report.round_trip_ms);
+    println!("{}", report.latency_table());
     write(args, &report)
 }
 
@@ -148,12 +129,9 @@ async fn loaded(
         ensure!(last.at.as_secs_f64() < args.seconds, "an event comes after the end: raise --seconds");
     }
     let mut session = Session::start(env, args, emulator, &format!("{kind:?}").to_lowercase()).await?;
-    session.begin();
     let outcome = loads::run(env, args, &mut session, kind, events).await;
-    session.end();
     println!("\n{}", session.report.runs_table());
-    let report = session.report.clone();
-    session.stop(matches!(outcome, Ok(true))).await?;
+    let report = session.stop(matches!(outcome, Ok(true))).await?;
     write(args, &report)?;
     ensure!(outcome?, "the store did not keep what is demanded of it: see the lines with FAIL");
     Ok(())
@@ -175,20 +153,16 @@ async fn execute(
     let mut command = tokio::process::Command::from(command);
     command.args(arguments).stdin(std::process::Stdio::inherit()).kill_on_drop(true);
     let mut child = command.spawn().with_context(|| format!("cannot start {program}"))?;
-    let start = env.now();
-    let play = async {
-        for event in events {
-            tokio::time::sleep(event.at.saturating_sub(env.now().saturating_sub(start))).await;
-            println!("{:?}: {}", event.at, event.text);
-            emulator.apply(&event.action);
-        }
-        std::future::pending::<()>().await;
-    };
+    let script = faults::play(env, events.iter().map(|event| (event.at, event)), async |event| {
+        println!("{:?}: {}", event.at, event.text);
+        emulator.apply(&event.action);
+        Ok(())
+    });
     // Biased: the end of the command comes first.
     let status = tokio::select! {
         biased;
         status = child.wait() => status?,
-        () = play => bail!("unreachable: the script does not end"),
+        Err(error) = script => return Err(error),
     };
     ensure!(status.success(), "the command ended with {status}");
     Ok(())

@@ -4,6 +4,7 @@ use super::args::WanArgs;
 use super::hayloft::CAPACITY;
 use super::script::{Action, Event};
 use super::session::Session;
+use crate::faults;
 use crate::load::{self, Kind, Pace, Plan, Sample, Scale, Target, Work};
 use crate::report::Mark;
 use anyhow::Result;
@@ -85,24 +86,21 @@ async fn play(
     let env = &target.env;
     let begun = env.now();
     let mut marks = Vec::new();
-    let script = async {
-        for event in events {
-            let due = plan.warm_up + event.at;
-            tokio::time::sleep(due.saturating_sub(env.now().saturating_sub(begun))).await;
-            let at = || env.now().saturating_sub(begun).saturating_sub(plan.warm_up).as_secs_f64();
-            let mut mark = |at_s: f64, text: String| {
-                println!("{at_s:.1} s: {text}");
-                marks.push(Mark { at_s, text });
-            };
-            let from = at();
-            mark(from, event.text.clone());
-            act(env, session, store, &event.action, upgrade_to).await?;
-            if at() - from > LASTING {
-                mark(at(), format!("{}: done", event.text));
-            }
+    let timed = events.iter().map(|event| (plan.warm_up + event.at, event));
+    let script = faults::play(env, timed, async |event| {
+        let at = || env.now().saturating_sub(begun).saturating_sub(plan.warm_up).as_secs_f64();
+        let mut mark = |at_s: f64, text: String| {
+            println!("{at_s:.1} s: {text}");
+            marks.push(Mark { at_s, text });
+        };
+        let from = at();
+        mark(from, event.text.clone());
+        act(env, session, store, &event.action, upgrade_to).await?;
+        if at() - from > LASTING {
+            mark(at(), format!("{}: done", event.text));
         }
-        Ok::<_, anyhow::Error>(())
-    };
+        Ok(())
+    });
     let (outcome, script) = futures::future::join(load::run(target, work, plan), script).await;
     script?;
     let (samples, errors) = outcome?;

@@ -1,6 +1,7 @@
 //! What an operator does to a Hayloft cluster: through `hayloft`, as a person would.
 
 use crate::peer::{LOOK, START_LIMIT, output};
+use crate::testbed::delete_dir;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -79,10 +80,7 @@ impl Operator {
 
     /// Deletes the data of these nodes under them.
     pub(super) fn lose_disks(&self, hosts: &[usize]) -> Result<()> {
-        self.on(hosts).try_for_each(|node| {
-            std::fs::remove_dir_all(&node.data)
-                .with_context(|| format!("cannot remove {}", node.data.display()))
-        })
+        self.on(hosts).try_for_each(|node| delete_dir(&node.data))
     }
 
     fn on<'a>(&'a self, hosts: &'a [usize]) -> impl Iterator<Item = &'a Node> {

@@ -5,14 +5,13 @@
 //! jitter, no limit on rates, and connecting costs nothing. Peers cannot be led through it.
 
 use super::args::{WanArgs, write};
-use super::result::{FORMAT, WanReport};
-use super::session::load_average;
+use super::result::WanReport;
+use super::session::{load_average, report_header};
 use super::topology::{HostRole, Topology};
 use crate::cluster::Rule;
 use crate::load::{Subject, Target, measure};
-use crate::report::Machine;
 use crate::testbed::{Programs, Shape, Testbed};
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use hayloft_common::env::Env;
 use std::time::Duration;
 
@@ -42,14 +41,9 @@ pub(super) async fn chart(env: &Env, args: &WanArgs, topology: &Topology) -> Res
         no_encryption: args.no_encryption,
         ..Shape::default()
     };
-    let bin = |name: &str| args.bin.as_ref().map(|bin| bin.join(name));
-    let programs = Programs {
-        hayloft: bin("hayloft"),
-        gateway: bin("hayloft-gateway"),
-        storage: bin("hayloft-storage"),
-    };
+    let programs = Programs::in_dir(args.bin.as_deref());
     let bed = Testbed::start(env, &programs, args.dir.as_deref(), &shape, args.seed, RECOVERY).await?;
-    let links = bed.links().context("the cluster was started without links")?;
+    let links = bed.links()?;
     // A host of each zone stands for all of them.
     let host_in = |zone: usize| topology.hosts.iter().position(|host| host.zone == zones[zone]).unwrap_or(0);
     let names = (0..storage).map(|number| (format!("storage{}", number + 1), zone_of(number, zones.len())));
@@ -67,28 +61,19 @@ pub(super) async fn chart(env: &Env, args: &WanArgs, topology: &Topology) -> Res
             * 1000.0
     };
     let nearest = (1..zones.len()).map(there_and_back).fold(f64::INFINITY, f64::min);
-    let now = i64::try_from(env.wall_micros()).context("clock out of range")?;
-    let before = load_average();
+    let header = report_header(env, args, topology, "latency")?;
     println!("network: {LABEL}");
     bed.healthy().await?;
     let target = Target { env: env.clone(), s3: bed.s3.pinned(0), k2v: None };
     let subjects = [Subject { name: "hayloft".into(), target }];
     let operations = measure(env, &subjects, &args.chart()).await;
-    let passed = operations.is_ok();
-    bed.finish(passed).await?;
+    let operations = bed.finish_with(operations).await?;
     let report = WanReport {
-        format: FORMAT,
-        date: jiff::Timestamp::from_microsecond(now)?.to_string(),
-        machine: Machine::here(),
-        load_average: [before, load_average()],
-        topology: topology.name.clone(),
-        about: topology.about.clone(),
-        workload: "latency".into(),
-        seed: args.seed,
+        load_average: [header.load_average[0], load_average()],
         network: LABEL.into(),
         round_trip_ms: if nearest.is_finite() { nearest } else { 0.0 },
-        operations: operations?,
-        ..WanReport::default()
+        operations,
+        ..header
     };
     println!("\nR by the topology: {:.1} ms ({LABEL})\n{}", report.round_trip_ms, report.latency_table());
     write(args, &report)

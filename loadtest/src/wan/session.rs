@@ -36,6 +36,27 @@ pub(super) fn load_average() -> f64 {
     text.split(' ').next().and_then(|first| first.parse().ok()).unwrap_or(0.0)
 }
 
+/// A report that describes a run which starts now, without results.
+pub(super) fn report_header(
+    env: &Env,
+    args: &WanArgs,
+    topology: &Topology,
+    workload: &str,
+) -> Result<WanReport> {
+    let now = i64::try_from(env.wall_micros()).context("clock out of range")?;
+    Ok(WanReport {
+        format: FORMAT,
+        date: jiff::Timestamp::from_microsecond(now)?.to_string(),
+        machine: Machine::here(),
+        load_average: [load_average(), 0.0],
+        topology: topology.name.clone(),
+        about: topology.about.clone(),
+        workload: workload.to_owned(),
+        seed: args.seed,
+        ..WanReport::default()
+    })
+}
+
 fn settings(topology: &Topology) -> String {
     let more = topology.sysctl.iter().map(|(name, value)| format!("{name} = {value}"));
     std::iter::once(topology.congestion.clone()).chain(more).collect::<Vec<_>>().join(", ")
@@ -52,25 +73,17 @@ impl Session {
         }
         std::fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let topology = emulator.topology();
-        let now = i64::try_from(env.wall_micros()).context("clock out of range")?;
+        let header = report_header(env, args, topology, workload)?;
         let paths = accuracy::paths(env, topology, ECHOES).await?;
         println!("{}", accuracy::table(&paths));
         let home = &topology.hosts[topology.client()].zone;
         let away = paths.iter().filter(|path| path.zone != *home).map(|path| path.measured.mean_ms);
         let nearest = away.fold(f64::INFINITY, f64::min);
         let mut report = WanReport {
-            format: FORMAT,
-            date: jiff::Timestamp::from_microsecond(now)?.to_string(),
-            machine: Machine::here(),
-            load_average: [load_average(), 0.0],
-            topology: topology.name.clone(),
-            about: topology.about.clone(),
-            workload: workload.to_owned(),
-            seed: args.seed,
             network: "packets".into(),
             tcp: settings(topology),
             round_trip_ms: if nearest.is_finite() { nearest } else { 0.0 },
-            ..WanReport::default()
+            ..header
         };
         report.paths = paths;
         let mut session = Self {
@@ -103,11 +116,12 @@ impl Session {
                 other => bail!("--peer {other}: the only peer that can be started is garage"),
             }
         }
+        session.begin();
         Ok(session)
     }
 
     /// Counts from here on.
-    pub(super) fn begin(&mut self) {
+    fn begin(&mut self) {
         self.counted = self.emulator.counters();
         self.emulator.lateness();
         self.used = self.usage();
@@ -122,7 +136,7 @@ impl Session {
     }
 
     /// Takes the counts into the report.
-    pub(super) fn end(&mut self) {
+    fn end(&mut self) {
         self.report.lateness = self.emulator.lateness();
         self.report.load_average[1] = load_average();
         let hosts = &self.emulator.topology().hosts;
@@ -154,8 +168,9 @@ impl Session {
         self.report.processes = processes.collect();
     }
 
-    /// Stops the stores; a temporary directory goes if all went well.
-    pub(super) async fn stop(self, passed: bool) -> Result<()> {
+    /// Stops the stores, and returns the complete report. A temporary directory is removed if the run passed.
+    pub(super) async fn stop(mut self, passed: bool) -> Result<WanReport> {
+        self.end();
         for store in self.stores {
             stop(store.daemons).await?;
         }
@@ -164,6 +179,6 @@ impl Session {
         } else {
             println!("data and logs stay in {}", self.dir.display());
         }
-        Ok(())
+        Ok(self.report)
     }
 }

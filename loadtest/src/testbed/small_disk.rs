@@ -1,5 +1,4 @@
-//! A disk that can be filled: a small file system in memory, mounted over a node's data directory. Needs the right to
-//! mount; without it there are no full disks in a run.
+//! A disk that can be filled: a small tmpfs over a node's data directory. Needs permission to mount.
 
 use anyhow::{Context as _, Result, bail};
 use std::io::Write as _;
@@ -12,12 +11,13 @@ const SIZE: &str = "size=1g";
 const BALLAST: &str = "ballast";
 
 /// A mounted file system; unmounted when dropped, with all it holds.
-pub(super) struct SmallDisk {
+pub(crate) struct SmallDisk {
     dir: PathBuf,
 }
 
-fn run(program: &str, arguments: &[&std::ffi::OsStr]) -> Result<()> {
-    let output = Command::new(program).args(arguments).output().with_context(|| format!("no `{program}`"))?;
+fn run(command: &mut Command) -> Result<()> {
+    let program = command.get_program().display().to_string();
+    let output = command.output().with_context(|| format!("no `{program}`"))?;
     if output.status.success() {
         return Ok(());
     }
@@ -25,50 +25,40 @@ fn run(program: &str, arguments: &[&std::ffi::OsStr]) -> Result<()> {
 }
 
 impl SmallDisk {
-    /// Mounts it over `dir`, whose content is put into it. Nobody may use the directory meanwhile.
-    pub(super) fn mount(dir: &Path) -> Result<Self> {
+    /// Mounts it over `dir`, and moves the content into it. The directory must not be in use.
+    pub(crate) fn mount(dir: &Path) -> Result<Self> {
         let aside = dir.with_extension("moved");
         std::fs::rename(dir, &aside).with_context(|| dir.display().to_string())?;
         std::fs::create_dir(dir)?;
-        let mounted = run(
-            "mount",
-            &["-t", "tmpfs", "-o", SIZE, "tmpfs"]
-                .map(AsRef::as_ref)
-                .into_iter()
-                .chain([dir.as_os_str()])
-                .collect::<Vec<_>>(),
-        );
-        if let Err(error) = mounted {
+        if let Err(error) = run(Command::new("mount").args(["-t", "tmpfs", "-o", SIZE, "tmpfs"]).arg(dir)) {
             std::fs::remove_dir(dir)?;
             std::fs::rename(&aside, dir)?;
             return Err(error);
         }
         let disk = Self { dir: dir.to_owned() };
-        let mut content = aside.clone().into_os_string();
-        content.push("/.");
-        run("cp", &["-a".as_ref(), content.as_os_str(), dir.as_os_str()])?;
+        run(Command::new("cp").arg("-a").arg(aside.join(".")).arg(dir))?;
         std::fs::remove_dir_all(&aside)?;
         Ok(disk)
     }
 
-    /// The directory.
-    pub(super) fn dir(&self) -> &Path {
+    /// The mount point.
+    pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
     /// Fills it to the last byte.
-    pub(super) fn fill(&self) -> Result<()> {
+    pub(crate) fn fill(&self) -> Result<()> {
         let path = self.dir.join(BALLAST);
         let mut file =
             std::fs::OpenOptions::new().create(true).append(true).open(&path).context("the ballast")?;
         let piece = vec![0; 1 << 20];
-        // Ends with ENOSPC: that is what it is for.
+        // Writes until ENOSPC.
         while file.write_all(&piece).is_ok() {}
         Ok(())
     }
 
-    /// Gives the space back.
-    pub(super) fn clear(&self) -> Result<()> {
+    /// Frees the space that `fill` took.
+    pub(crate) fn clear(&self) -> Result<()> {
         match std::fs::remove_file(self.dir.join(BALLAST)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error).context("the ballast"),
             _ => Ok(()),
@@ -78,7 +68,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        if let Err(error) = run("umount", &[self.dir.as_os_str()]) {
+        if let Err(error) = run(Command::new("umount").arg(&self.dir)) {
             eprintln!("warning: {} stays mounted: {error:#}", self.dir.display());
         }
     }

@@ -1,34 +1,26 @@
 //! Random faults on a cluster of real processes, during a mixed load and layout changes, judged by the same checkers
 //! as the simulation.
 //!
-//! Fault model: SIGKILL, SIGSTOP, cut (both ways, one way) and slow links, wrong clocks, a full disk, a deleted data
-//! directory, a node destroyed with all it had, all daemons killed at once, and changes of the layout. What is destroyed
-//! stays within the promise: nothing more is destroyed before the cluster says it is whole again. What may happen:
-//! requests fail. What may not: a stale or wrong read, a listing that is not the set of objects, a lost write, a deleted
-//! object that comes back, or a cluster that does not become whole once it is left alone.
+//! Requests may fail. The test fails on a stale or wrong read, a wrong listing, a lost write, a resurrected object, or a
+//! cluster that does not recover by itself. After data is destroyed, no more is destroyed until the cluster has recovered.
 //!
-//! Work goes in rounds. Clients stop at the end of each, and the history so far is judged and forgotten.
+//! The test runs in rounds. Clients stop at the end of each, and the history so far is checked and discarded.
 
-mod faults;
-mod membership;
-mod small_disk;
-
-use crate::check;
-use crate::testbed::{Load, Programs, Shape, Testbed, judge, read_keys, verify};
+use crate::faults::{Preset, Schedule, verdict};
+use crate::testbed::{Load, Shape, Testbed, TestbedArgs, check_listing, judge, read_keys, verify};
 use crate::workload::{Keys, Mix, Site};
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
-use faults::Chaos;
 use hayloft_common::env::Env;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Rounds that use the same keys: what earlier ones wrote is read, overwritten and deleted by later ones.
 const ROUNDS_PER_SET: u64 = 3;
+/// Rounds after which the cluster must recover even if nothing was destroyed.
+const RECOVER_EVERY: u64 = 4;
 /// Settings of the nodes: short, but with the delays that protect against messages that links hold back.
 const SETTINGS: &str = "[workers]
 anti_entropy_interval = \"15s\"
@@ -47,25 +39,11 @@ pub struct ChaosArgs {
     /// How long faults are injected, such as 30 or 0.5; making everything whole again at the end comes on top.
     #[arg(long, default_value_t = 10.0, value_parser = parse_minutes)]
     minutes: f64,
-    /// Seed of everything that is drawn; drawn itself, and printed, if not given. It does not repeat how processes
-    /// interleave.
-    #[arg(long)]
-    seed: Option<u64>,
     /// Seconds of load and faults in a round.
     #[arg(long, default_value_t = 45)]
     round_seconds: u64,
-    /// The `hayloft` binary; by default the one beside this program, else the one in PATH.
-    #[arg(long)]
-    dev_bin: Option<PathBuf>,
-    /// The `hayloft-gateway` binary; likewise.
-    #[arg(long)]
-    gateway_bin: Option<PathBuf>,
-    /// The `hayloft-storage` binary; likewise.
-    #[arg(long)]
-    storage_bin: Option<PathBuf>,
-    /// Directory of the cluster; by default a fresh one among the temporary files, removed if all is well.
-    #[arg(long)]
-    dir: Option<PathBuf>,
+    #[command(flatten)]
+    testbed: TestbedArgs,
     /// Clients at a time.
     #[arg(long, default_value_t = 12)]
     clients: u64,
@@ -104,13 +82,9 @@ struct Tally {
 
 /// Runs it, and says in the last line whether everything held.
 pub async fn run(env: &Env, args: &ChaosArgs) -> Result<()> {
-    let seed = args.seed.unwrap_or_else(|| env.random_u64() >> 16);
+    let seed = args.testbed.pick_seed(env);
     println!("chaos for {} minutes, seed {seed}", args.minutes);
-    let programs = Programs {
-        hayloft: args.dev_bin.clone(),
-        gateway: args.gateway_bin.clone(),
-        storage: args.storage_bin.clone(),
-    };
+    let preset = Preset::chaos(&args.only, &args.without)?;
     let shape = Shape {
         storage: Some(4),
         spares: 2,
@@ -122,38 +96,26 @@ pub async fn run(env: &Env, args: &ChaosArgs) -> Result<()> {
         storage_toml: SETTINGS.into(),
         ..Shape::default()
     };
-    let bed =
-        Testbed::start(env, &programs, args.dir.as_deref(), &shape, seed, Duration::from_mins(3)).await?;
+    let TestbedArgs { programs, dir, .. } = &args.testbed;
+    let mut bed = Testbed::start(env, programs, dir.as_deref(), &shape, seed, Duration::from_mins(3)).await?;
     let (mut site, prefix) = bed.site("chaos");
     site.read_retries = 3;
-    let mut chaos = Chaos::new(bed, seed, &args.only, &args.without).await?;
+    let mut schedule = Schedule::new(&mut bed, preset, seed).await?;
     let mut tally = Tally::default();
-    let result = all_rounds(&mut chaos, args, &site, &prefix, seed, &mut tally).await;
-    report(&chaos, &site, &tally);
-    let passed = result.is_ok();
-    let stopped = chaos.finish(passed).await;
-    match result {
-        Ok(()) => {
-            stopped?;
-            println!("PASS: nothing lost, stale or wrong (seed {seed})");
-            Ok(())
-        }
-        Err(error) => {
-            println!("FAIL (seed {seed}): {error:#}");
-            bail!("FAIL: chaos (seed {seed})")
-        }
-    }
+    let result = all_rounds(&mut schedule, args, &site, &prefix, seed, &mut tally).await;
+    report(&schedule, &site, &tally);
+    verdict::of_test("chaos", seed, bed.finish_with(result).await, "nothing lost, stale or wrong")
 }
 
 async fn all_rounds(
-    chaos: &mut Chaos,
+    schedule: &mut Schedule<'_>,
     args: &ChaosArgs,
     site: &Site,
     prefix: &str,
     seed: u64,
     tally: &mut Tally,
 ) -> Result<()> {
-    let env = chaos.bed.env.clone();
+    let env = schedule.bed.env.clone();
     let start = env.now();
     let mut random = SmallRng::seed_from_u64(seed);
     while env.now().saturating_sub(start) < Duration::from_secs_f64(args.minutes * 60.0) {
@@ -171,7 +133,8 @@ async fn all_rounds(
             ..Mix::default()
         };
         let load = Load::start(site, &keys, mix, args.clients, random.random());
-        let faults = chaos.round(Duration::from_secs(args.round_seconds)).await;
+        let (earlier, end) = (schedule.injected.len(), env.now() + Duration::from_secs(args.round_seconds));
+        let faults = schedule.run(|| env.now() >= end).await;
         load.stop().await?;
         faults.with_context(|| format!("round {round}"))?;
         let judged = judge(site, args.monotonic).with_context(|| format!("round {round}"))?;
@@ -182,36 +145,28 @@ async fn all_rounds(
             "round {round}: {} requests so far, {} reads right; {}",
             site.done.load(Ordering::Relaxed),
             judged.reads,
-            chaos.last_round()
+            schedule.injected[earlier..].join(" ")
         );
-        if chaos.must_recover() {
-            chaos.recover(Duration::from_mins(args.limit_minutes)).await?;
+        if schedule.is_degraded || tally.rounds.is_multiple_of(RECOVER_EVERY) {
+            schedule.recover(Duration::from_mins(args.limit_minutes)).await?;
             read_keys(site, &keys).await?;
             judge(site, args.monotonic).with_context(|| format!("after recovery in round {round}"))?;
         }
     }
     println!("faults are over; waiting until the cluster is whole");
-    chaos.recover(Duration::from_mins(args.limit_minutes)).await?;
+    schedule.recover(Duration::from_mins(args.limit_minutes)).await?;
     for keys in &tally.sets {
-        let verified = verify(&chaos.bed, site, keys, args.monotonic).await.context("at the end")?;
+        let verified = verify(schedule.bed, site, keys, args.monotonic).await.context("at the end")?;
         tally.reads += verified.reads;
     }
-    final_listing(site, prefix).await
-}
-
-/// One listing of everything that was ever written.
-async fn final_listing(site: &Site, prefix: &str) -> Result<()> {
-    let start = site.env.now();
-    let listed = site.s3.list_all(prefix).await?;
-    let listed: Vec<_> = listed.into_iter().map(|object| (object.key, object.size)).collect();
-    let found = check::listing(&site.history.writes_under(prefix), &listed, start, site.env.now());
+    let found = check_listing(site, prefix).await?;
     match found.first() {
         None => Ok(()),
         Some(first) => bail!("the listing is wrong in {} places, the first: {first}", found.len()),
     }
 }
 
-fn report(chaos: &Chaos, site: &Site, tally: &Tally) {
+fn report(schedule: &Schedule<'_>, site: &Site, tally: &Tally) {
     println!(
         "{} rounds, {} requests served, {} writes and {} reads judged",
         tally.rounds,
@@ -220,12 +175,11 @@ fn report(chaos: &Chaos, site: &Site, tally: &Tally) {
         tally.reads
     );
     println!("faults injected:");
-    for (name, count) in chaos.injected() {
+    for (name, count) in schedule.counts() {
         println!("  {name}: {count}");
     }
     println!("requests that failed:");
-    let failures: BTreeMap<_, _> = site.failures.lock().clone();
-    for (kind, failure) in failures {
+    for (kind, failure) in site.failures.lock().iter() {
         println!("  {kind}: {failure:?}");
     }
 }
