@@ -1,7 +1,7 @@
 //! K2V over HTTP: what each call answers, at the edges of every limit, without and with the right signature.
 
 use crate::replicas::Replicas;
-use crate::s3_support::{Answer, Ask, Client, World, ask, k2v_world};
+use crate::s3_support::{Answer, Ask, Client, World, ask, json_of, k2v_world};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hayloft_common::config::K2vApiConfig;
@@ -26,10 +26,6 @@ fn accepting(target: &str, accept: &str) -> Ask {
 
 async fn token(client: &Client, target: &str) -> String {
     client.send(ask("GET", target)).await.expect(200).header(TOKEN).to_owned()
-}
-
-fn json_of(answer: &Answer) -> Value {
-    serde_json::from_slice(&answer.body).unwrap_or_else(|_| panic!("no JSON: {}", answer.text()))
 }
 
 #[track_caller]

@@ -1,6 +1,6 @@
 //! Polls over HTTP: what wakes them, what ends them, and that they stand in nobody's way.
 
-use crate::s3_support::{Answer, Client, World, ask, k2v_world};
+use crate::s3_support::{Answer, Client, World, ask, json_of, k2v_world};
 use crate::waiting::until;
 use hayloft_common::config::K2vApiConfig;
 use serde_json::{Value, json};
@@ -18,10 +18,6 @@ fn in_background(client: &Client, ask: crate::s3_support::Ask) -> JoinHandle<Ans
 
 async fn until_waiting(world: &World, polls: usize) {
     until("so many polls wait", async || world.gateway.items.waiting_polls() == polls).await;
-}
-
-fn json_of(answer: &Answer) -> Value {
-    serde_json::from_slice(&answer.body).unwrap_or_else(|_| panic!("no JSON: {}", answer.text()))
 }
 
 async fn token(client: &Client) -> String {

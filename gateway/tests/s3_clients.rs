@@ -3,15 +3,9 @@
 
 use std::fmt::Write as _;
 
-use crate::s3_support::{Ask, Client, World, ask, hmac, sha256, world};
+use crate::s3_support::{Ask, Client, ask, hmac, sha256, with_bucket, world};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-
-async fn with_bucket() -> World {
-    let world = world().await;
-    world.client.send(ask("PUT", "/bucket")).await.expect(200);
-    world
-}
 
 fn with(mut ask: Ask, headers: &[(&str, &str)]) -> Ask {
     for (name, value) in headers {

@@ -1,15 +1,9 @@
 //! Conditions on writes over HTTP: statuses and codes, and answers that come before the body.
 
-use crate::s3_support::{Answer, World, ask, noise, read_answer, world};
+use crate::s3_support::{Answer, World, ask, noise, read_answer, with_bucket};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-
-async fn with_bucket() -> World {
-    let world = world().await;
-    world.client.send(ask("PUT", "/bucket")).await.expect(200);
-    world
-}
 
 async fn put(world: &World, condition: (&str, &str), body: &[u8]) -> Answer {
     world.client.send(ask("PUT", "/bucket/k").header(condition.0, condition.1).body(body)).await

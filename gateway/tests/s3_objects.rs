@@ -1,13 +1,10 @@
 //! Buckets and objects over HTTP: put, get, head, ranges, conditions, copies, deletes, listings.
 
+use crate::domain_support::md5_hex;
 use crate::s3_support::{Client, ask, encode_path, noise, world};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use md5::{Digest as _, Md5};
-
-fn md5_hex(data: &[u8]) -> String {
-    hex::encode(Md5::digest(data))
-}
 
 async fn make_bucket(client: &Client, name: &str) {
     client.send(ask("PUT", &format!("/{name}"))).await.expect(200);

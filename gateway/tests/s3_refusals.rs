@@ -1,17 +1,11 @@
 //! What must be refused, how, and that nothing is stored then: signatures, malformed requests, everything
 //! that S3 knows and we don't.
 
-use crate::s3_support::{Client, World, amz_date, ask, hmac, raw, read_answer, sha256, world, world_with};
+use crate::s3_support::{Client, amz_date, ask, hmac, raw, read_answer, sha256, with_bucket, world_with};
 use std::fmt::Write as _;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-
-async fn with_bucket() -> World {
-    let world = world().await;
-    world.client.send(ask("PUT", "/bucket")).await.expect(200);
-    world
-}
 
 async fn assert_empty(client: &Client) {
     let list = client.send(ask("GET", "/bucket?list-type=2")).await.expect(200);

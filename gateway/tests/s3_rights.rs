@@ -1,6 +1,6 @@
 //! Who may do what: each operation of S3's table is tried by a stranger, a key without rights, and keys with one right each.
 
-use crate::s3_support::{Ask, ask, world};
+use crate::s3_support::{Ask, ask, with_bucket};
 use hayloft_common::schema::Permissions;
 use hayloft_gateway::api::s3::operation::{Level, Operation};
 use hayloft_gateway::api::s3::operations;
@@ -19,8 +19,7 @@ fn plain(operation: &Operation) -> Ask {
 
 #[tokio::test]
 async fn each_operation_is_for_keys_with_its_right_alone() {
-    let world = world().await;
-    world.client.send(ask("PUT", "/bucket")).await.expect(200);
+    let world = with_bucket().await;
     let none = Permissions::default();
     let (stranger, reader, writer, owner) = (
         world.with_rights(none).await,

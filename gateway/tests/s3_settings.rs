@@ -1,14 +1,8 @@
 //! Settings of buckets over S3, and what is said of those that are not set.
 
-use crate::s3_support::{Client, World, ask, world};
+use crate::s3_support::{Client, World, ask, with_bucket};
 use hayloft_common::schema::{KeyId, Permissions};
 use hayloft_gateway::data::NewKey;
-
-async fn with_bucket() -> World {
-    let world = world().await;
-    world.client.send(ask("PUT", "/bucket")).await.expect(200);
-    world
-}
 
 /// A client whose key may only read.
 async fn reader(world: &World) -> Client {

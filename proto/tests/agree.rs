@@ -1,6 +1,6 @@
 //! Agreeing on layouts over calls, and what gossip tells of nodes, with registers in memory.
 
-use crate::support::{MemoryNet, Plaintext, quick_limits, secret};
+use crate::support::{Plaintext, memory_env, quick_limits, secret};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::config::Peer;
@@ -106,8 +106,7 @@ async fn start(env: &Env, n: u8, incarnation: u64) -> Arc<Node> {
 }
 
 async fn three() -> (Env, Vec<Arc<Node>>) {
-    let mut env = Env::real();
-    env.net = Arc::new(MemoryNet::default());
+    let env = memory_env();
     let mut nodes = Vec::new();
     for n in 1..=3 {
         nodes.push(start(&env, n, 1).await);

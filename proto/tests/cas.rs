@@ -1,18 +1,15 @@
 //! Conditional writes over nodes that hold one row each: two round trips, both sets of a change of layout, tries that the
 //! layout ends, and plain writes that some nodes take and others do not.
 
-use crate::support::{MemoryNet, Plaintext, quick_limits, secret};
+use crate::support::{Plaintext, layout_on, memory_env, quick_limits, secret};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::cas::{Acceptor, CasRow, Condition, End, Prepared, RowStamp, Stamped as _, Wanted};
 use hayloft_common::codec;
 use hayloft_common::crdt::Lww;
-use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, NodeId};
-use hayloft_common::layout::{
-    ActiveLayout, ConsistencyMode, Parameters, Role as Place, ZoneRedundancy, compute,
-};
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode};
 use hayloft_common::schema::{AliasRow, TableId};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
@@ -26,7 +23,6 @@ use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::handshake::hello::{Member, Role};
 use hayloft_proto::transport::pool::Pool;
 use hayloft_proto::transport::server::{Handler, Incoming, serve};
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 /// One row, as a storage node keeps it.
@@ -145,20 +141,9 @@ impl Handler for Node {
 
 /// A layout on the first three nodes, and the one that moves everything to the other three.
 fn layouts() -> (ActiveLayout, ActiveLayout) {
-    let parameters =
-        Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
-    let role = |n: u8| {
-        (
-            NodeId([n; 32]),
-            Place { zone: format!("z{}", n % 3), capacity: 1 << 30, tags: Vec::new(), witness: false },
-        )
-    };
-    let roles = |nodes: std::ops::RangeInclusive<u8>| nodes.map(role).collect::<BTreeMap<NodeId, Place>>();
-    let empty = ActiveLayout::empty(parameters, 4);
-    let first = empty.replace(compute(None, &roles(1..=3), &parameters, 4).unwrap().0).unwrap();
-    let (second, _) = compute(Some(&first.current), &roles(4..=6), &parameters, 4).unwrap();
-    let second = first.introduce(second).unwrap();
-    (first, second)
+    let node = |n| (NodeId([n; 32]), n % 3);
+    let first = layout_on(None, [1, 2, 3].map(node));
+    (first.clone(), layout_on(Some(&first), [4, 5, 6].map(node)))
 }
 
 struct World {
@@ -169,7 +154,7 @@ struct World {
 
 /// Six nodes, and a gateway.
 async fn world() -> World {
-    let env = Env { net: Arc::new(MemoryNet::default()), ..Env::real() };
+    let env = memory_env();
     let member = Member::new(secret(1), Role::Gateway);
     let pool = Pool::new(env.clone(), Arc::new(Plaintext(NodeId([9; 32]))), member, quick_limits());
     let mut nodes = Vec::new();

@@ -1,6 +1,6 @@
 //! Quorum operations against nodes that refuse, lag behind, are ahead, or say nothing; blocks that nodes pass on.
 
-use crate::support::{MemoryNet, Plaintext, quick_limits, secret};
+use crate::support::{MemoryNet, Plaintext, layout_on, memory_env, quick_limits, secret};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::codec;
@@ -8,9 +8,7 @@ use hayloft_common::config::BlockRelay;
 use hayloft_common::env::{Clock, Env};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{
-    ActiveLayout, ConsistencyMode, Parameters, Role as Place, ZoneRedundancy, compute,
-};
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode};
 use hayloft_common::schema::TableId;
 use hayloft_common::stamp::Stamp;
 use hayloft_common::times::CALL_DEADLINE;
@@ -29,7 +27,6 @@ use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::handshake::hello::{Member, Role};
 use hayloft_proto::transport::pool::Pool;
 use hayloft_proto::transport::server::{Handler, Incoming, serve};
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -168,25 +165,14 @@ impl Handler for Node {
 }
 
 fn layouts() -> (ActiveLayout, ActiveLayout) {
-    let parameters =
-        Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
-    let role = |n: u8| {
-        (
-            NodeId([n; 32]),
-            Place { zone: format!("z{n}"), capacity: 1 << 30, tags: Vec::new(), witness: false },
-        )
-    };
-    let roles: BTreeMap<NodeId, Place> = (1..=3).map(role).collect();
-    let empty = ActiveLayout::empty(parameters, 4);
-    let first = empty.replace(compute(None, &roles, &parameters, 4).unwrap().0).unwrap();
-    let (second, _) = compute(Some(&first.current), &roles, &parameters, 4).unwrap();
-    let second = first.introduce(second).unwrap();
-    (first, second)
+    let nodes = [1, 2, 3].map(|n| (NodeId([n; 32]), n));
+    let first = layout_on(None, nodes);
+    (first.clone(), layout_on(Some(&first), nodes))
 }
 
 /// Three nodes, and a gateway's view of them under the first layout.
 async fn cluster() -> (Arc<Cluster>, Vec<Arc<Node>>) {
-    let env = Env { net: Arc::new(MemoryNet::default()), ..Env::real() };
+    let env = memory_env();
     cluster_with(env, None).await
 }
 
@@ -250,7 +236,7 @@ async fn a_refused_write_does_not_wait_for_a_silent_node() {
 /// Of two nodes that restart one after the other, the first is back, and nobody has noticed yet.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_back_counts_at_once() {
-    let env = Env { net: Arc::new(MemoryNet::default()), ..Env::real() };
+    let env = memory_env();
     let (cluster, nodes) = cluster_with(env.clone(), Some("later")).await;
     cluster.pool().set_addresses(NodeId([2; 32]), vec!["nowhere".into()]);
     assert!(matches!(soon(write(&cluster)).await, Err(QuorumError::NoQuorum { .. })));
@@ -334,7 +320,7 @@ async fn nodes_that_are_behind_are_given_a_moment() {
 #[tokio::test(start_paused = true)]
 async fn a_write_waits_seconds_for_a_node_that_is_not_ready_while_another_is_down() {
     const NOT_READY: Duration = Duration::from_secs(4);
-    let env = Env { net: Arc::new(MemoryNet::default()), ..Env::real() };
+    let env = memory_env();
     let (cluster, nodes) = cluster_with(env, Some("down")).await;
     nodes[0].set(Manner::Behind(usize::MAX));
     let mut write = std::pin::pin!(write(&cluster));

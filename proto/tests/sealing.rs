@@ -1,18 +1,16 @@
 //! A gateway's calls in an encrypted cluster, against nodes that forge rows or know another key generation.
 
-use crate::support::{MemoryNet, Plaintext, quick_limits};
+use crate::support::{Plaintext, layout_on, memory_env, quick_limits};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::cas::{Lineage, Prepared, Wanted};
 use hayloft_common::codec;
 use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::crypt::{Generation, Keys, PLAINTEXT, Rejection, Ring};
-use hayloft_common::env::{Env, RealEntropy};
+use hayloft_common::env::RealEntropy;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, NodeId, UploadId};
-use hayloft_common::layout::{
-    ActiveLayout, ConsistencyMode, Parameters, Role as Place, ZoneRedundancy, compute,
-};
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode};
 use hayloft_common::schema::{
     KeyId, KeyRow, ObjectMetadata, Row, StorageClass, TableId, UploadRow, UploadState,
 };
@@ -37,7 +35,6 @@ use hayloft_proto::transport::pool::Pool;
 use hayloft_proto::transport::server::{Handler, Incoming, serve};
 use parking_lot::Mutex;
 use serde_bytes::ByteBuf;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -150,18 +147,12 @@ fn member(n: u8, roster: &Roster, role: Role) -> Member {
 }
 
 fn layout() -> ActiveLayout {
-    let parameters =
-        Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
-    let role = |n: u8| {
-        (key(n).id(), Place { zone: format!("z{n}"), capacity: 1 << 30, tags: Vec::new(), witness: false })
-    };
-    let roles = BTreeMap::from(NODES.map(role));
-    ActiveLayout::empty(parameters, 4).replace(compute(None, &roles, &parameters, 4).unwrap().0).unwrap()
+    layout_on(None, NODES.map(|n| (key(n).id(), n)))
 }
 
 /// A gateway and three nodes, in the order in which the gateway asks them. They do not gossip, so only calls spread a roster.
 async fn start(of_gateway: &Roster, of_nodes: &Roster) -> (Arc<Cluster>, Vec<Arc<Node>>) {
-    let env = Env { net: Arc::new(MemoryNet::default()), ..Env::real() };
+    let env = memory_env();
     let (secure, gateway) = (Plaintext(key(GATEWAY).id()), member(GATEWAY, of_gateway, Role::Gateway));
     let pool = Pool::new(env.clone(), Arc::new(secure), gateway, quick_limits());
     let mut nodes = Vec::new();

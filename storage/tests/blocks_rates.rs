@@ -1,6 +1,7 @@
 //! How fast blocks are released and fetched again, measured. Ignored: they take long and prove nothing about right or
 //! wrong. Run optimised: `cargo test --release -p hayloft-storage --test all -- --ignored --nocapture blocks_rates`.
-use crate::blocks_support::cluster::*;
+use crate::blocks_support::on_node::*;
+use crate::support::{Machine, start_all};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;
 use hayloft_storage::blocks::{BlockConfig, DiskConfig};

@@ -1,7 +1,7 @@
 //! Blocks that a node passes on to others arrive there with their references; the one who will be asked for them keeps
 //! them at hand.
 
-use crate::cluster_support::{TestCluster, block_on, keys, owner, reference, row_bytes, rows, version};
+use crate::support::{TestCluster, keys, owner, reference, row_bytes, rows, version};
 use bytes::Bytes;
 use hayloft_common::block;
 use hayloft_common::config::BlockRelay;
@@ -10,6 +10,7 @@ use hayloft_common::schema::TableId;
 use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::quorum::relay::Relay;
 use hayloft_proto::quorum::stragglers::Stragglers;
+use hayloft_storage::disk::MemoryDisk;
 use hayloft_storage::meta::Space;
 use hayloft_storage::workers::Settings;
 use std::sync::Arc;
@@ -24,37 +25,29 @@ async fn put_blocks(relay: &Relay, count: u8, len: usize) {
     }
 }
 
-#[test]
-fn every_replica_gets_a_block_that_left_its_sender_twice() {
-    block_on(async {
-        let cluster = TestCluster::start(Settings::default()).await;
-        let client = cluster.client().clone();
-        let relay = Relay::new(client, BlockRelay::Always, Arc::new(Stragglers::new(1 << 20)));
-        put_blocks(&relay, 20, 10_000).await;
-        let all = |node: &Arc<_>| {
-            keys(node, Space::BlockIndex).len() == 20 && rows(node, TableId::BlockRef) == (20, 20)
-        };
-        cluster.until_all("every node has every block", all).await;
-    });
+#[tokio::test]
+async fn every_replica_gets_a_block_that_left_its_sender_twice() {
+    let cluster = TestCluster::start(Settings::default()).await;
+    let client = cluster.client().clone();
+    let relay = Relay::new(client, BlockRelay::Always, Arc::new(Stragglers::new(1 << 20)));
+    put_blocks(&relay, 20, 10_000).await;
+    let all = |node: &Arc<_>| {
+        keys(node, Space::BlockIndex).len() == 20 && rows(node, TableId::BlockRef) == (20, 20)
+    };
+    cluster.until_all("every node has every block", all).await;
 }
 
-#[test]
-fn large_blocks_stay_in_the_page_cache_only_where_they_will_be_read() {
-    block_on(async {
-        let cluster = TestCluster::start(Settings::default()).await;
-        // The client is the first node, and nearest to itself.
-        let relay =
-            Relay::new(cluster.client().clone(), BlockRelay::Never, Arc::new(Stragglers::new(16 << 20)));
-        put_blocks(&relay, 2, 4 << 20).await;
-        // These are packed.
-        put_blocks(&relay, 3, 1 << 20).await;
-        cluster
-            .until_all("every node has every block", |node| keys(node, Space::BlockIndex).len() == 5)
-            .await;
-        let cached: Vec<u64> = cluster.machines.iter().map(|machine| machine.disk.cached_files()).collect();
-        assert_eq!(cached, [2, 0, 0]);
-        let evicted: Vec<u64> =
-            cluster.machines.iter().map(|machine| machine.disk.evicted_bytes() >> 20).collect();
-        assert_eq!(evicted, [0, 3, 3]);
-    });
+#[tokio::test]
+async fn large_blocks_stay_in_the_page_cache_only_where_they_will_be_read() {
+    let cluster = TestCluster::start(Settings::default()).await;
+    // The client is the first node, and nearest to itself.
+    let relay = Relay::new(cluster.client().clone(), BlockRelay::Never, Arc::new(Stragglers::new(16 << 20)));
+    put_blocks(&relay, 2, 4 << 20).await;
+    // These are packed.
+    put_blocks(&relay, 3, 1 << 20).await;
+    cluster.until_all("every node has every block", |node| keys(node, Space::BlockIndex).len() == 5).await;
+    let cached: Vec<u64> = cluster.disks.iter().map(MemoryDisk::cached_files).collect();
+    assert_eq!(cached, [2, 0, 0]);
+    let evicted: Vec<u64> = cluster.disks.iter().map(|disk| disk.evicted_bytes() >> 20).collect();
+    assert_eq!(evicted, [0, 3, 3]);
 }

@@ -1,6 +1,7 @@
 //! Nodes that lose blocks, disks or their index get them back by themselves, and let go what nothing refers to.
 use crate::blocks_support::block;
-use crate::blocks_support::cluster::*;
+use crate::blocks_support::on_node::*;
+use crate::support::{Machine, join, start_all};
 use hayloft_common::hash::Hash;
 use hayloft_storage::blocks::format::segment_path;
 use hayloft_storage::blocks::{BlockIndex, DiskAddress, DiskConfig, DiskId, MemoryIndex};
@@ -35,7 +36,7 @@ async fn a_deleted_directory_is_made_anew_and_its_blocks_are_fetched_again() {
     let paths: Vec<_> = dirs.iter().map(|dir| dir.path().join("data")).collect();
     let own = paths.iter().map(DiskConfig::path).collect();
     let machines =
-        [Machine::new(own), Machine::new(memory(&disks(&["b"]))), Machine::new(memory(&disks(&["c"])))];
+        [Machine::new(own), Machine::in_memory(&disks(&["b"])), Machine::in_memory(&disks(&["c"]))];
     let running = start_all(&machines).await;
     let hashes = put_some(&running, 60).await;
     let node = &running[0].node;
@@ -57,7 +58,7 @@ async fn a_deleted_directory_is_made_anew_and_its_blocks_are_fetched_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_blocks_are_fetched_in_the_order_in_which_they_lie() {
-    let mut machines = [Machine::new(memory(&disks(&["a"]))), Machine::new(memory(&disks(&["b"])))];
+    let mut machines = [Machine::in_memory(&disks(&["a"])), Machine::in_memory(&disks(&["b"]))];
     machines[0].settings.resync_parallel = 1;
     let running = start_all(&machines).await;
     let (node, source) = (&running[0].node, &running[1].node);
@@ -94,7 +95,7 @@ async fn many_blocks_are_fetched_in_the_order_in_which_they_lie() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unmounted_disk_is_left_alone_and_its_blocks_go_to_the_other_one() {
     let own = disks(&["a0", "a1"]);
-    let machines = [Machine::new(memory(&own)), Machine::new(memory(&disks(&["b"])))];
+    let machines = [Machine::in_memory(&own), Machine::in_memory(&disks(&["b"]))];
     let running = start_all(&machines).await;
     let hashes = put_some(&running, 40).await;
     own[0].unmount();
@@ -107,7 +108,7 @@ async fn an_unmounted_disk_is_left_alone_and_its_blocks_go_to_the_other_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_copies_found_by_a_scrub_are_replaced_and_unneeded_files_removed() {
     let own = disks(&["a"]);
-    let machines = [Machine::new(memory(&own)), Machine::new(memory(&disks(&["b"])))];
+    let machines = [Machine::in_memory(&own), Machine::in_memory(&disks(&["b"]))];
     let running = start_all(&machines).await;
     let hashes = put_some(&running, 30).await;
     let node = &running[0].node;
@@ -147,7 +148,7 @@ async fn bad_copies_found_by_a_scrub_are_replaced_and_unneeded_files_removed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn released_blocks_leave_nothing_on_disk() {
     let own = disks(&["a"]);
-    let machines = [Machine::new(memory(&own)), Machine::new(memory(&disks(&["b"])))];
+    let machines = [Machine::in_memory(&own), Machine::in_memory(&disks(&["b"]))];
     let running = start_all(&machines).await;
     let node = &running[0].node;
     let hashes = put_some(&running, 120).await;
@@ -177,7 +178,7 @@ async fn released_blocks_leave_nothing_on_disk() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drained_disk_ends_up_empty_and_a_new_one_gets_its_share() {
     let own = disks(&["a", "b"]);
-    let mut machine = Machine::new(memory(&own[..1]));
+    let mut machine = Machine::in_memory(&own[..1]);
     let running = start_all(std::slice::from_ref(&machine)).await;
     let hashes = put_some(&running, 80).await;
     running.into_iter().next().unwrap().stop().await;
@@ -219,7 +220,7 @@ async fn stats_id(node: &Arc<Node>, path: &str) -> DiskId {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_lost_its_metadata_finds_its_blocks_again_and_keeps_those_that_are_needed() {
     let own = disks(&["a", "b"]);
-    let machine = Machine::new(memory(&own));
+    let machine = Machine::in_memory(&own);
     let running = start_all(std::slice::from_ref(&machine)).await;
     let hashes = put_some(&running, 50).await;
     running.into_iter().next().unwrap().stop().await;
@@ -230,7 +231,7 @@ async fn a_node_that_lost_its_metadata_finds_its_blocks_again_and_keeps_those_th
     }
     assert!(again.node.rows.engine.get(Space::Node, b"block index").unwrap().is_some());
     // Once it has everything that its place in the layout gives it, it knows that nothing refers to them but this.
-    join(std::slice::from_ref(&again)).await;
+    join(std::slice::from_ref(&again), false).await;
     put_on_all(std::slice::from_ref(&again), 0, 3000).await;
     until("what nothing refers to is let go", async || {
         let mut left = 0;

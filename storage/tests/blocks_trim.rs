@@ -1,20 +1,21 @@
 //! Nodes trim coded blocks to their fragments only when all others have theirs, and restore fragments that they lose.
 
 use crate::blocks_support::block;
-use crate::blocks_support::cluster::*;
+use crate::blocks_support::on_node::*;
+use crate::support::{Machine, join, row_bytes};
 use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::layout::Share;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
-use hayloft_common::schema::{BlockRefRow, StorageClass, TableId, place_of_block};
+use hayloft_common::schema::{BlockRefRow, StorageClass, place_of_block};
 use hayloft_proto::message::block::{PutBlock, ShowShares};
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 use hayloft_proto::quorum::fetch;
 use hayloft_proto::transport::body::Body;
+use hayloft_storage::blocks::DiskAddress;
 use hayloft_storage::blocks::format::segment_path;
-use hayloft_storage::blocks::{DiskAddress, DiskConfig};
 use hayloft_storage::commit::Job;
 use hayloft_storage::daemon::Running;
 use hayloft_storage::disk::MemoryDisk;
@@ -22,7 +23,6 @@ use hayloft_storage::node::Node;
 use hayloft_storage::tables::Overlay;
 use hayloft_storage::workers::disks::trim;
 use hayloft_storage::workers::repair::scrub;
-use std::sync::Arc;
 use std::time::Duration;
 
 const LEN: usize = 20_000;
@@ -33,32 +33,32 @@ async fn start(planted: PlantedBugs) -> (Vec<Running>, [MemoryDisk; 3]) {
     let disks = ["a", "b", "c"].map(MemoryDisk::new);
     let mut running = Vec::new();
     for disk in &disks {
-        let machine = Machine { planted, ..Machine::new(vec![DiskConfig::disk(Arc::new(disk.clone()))]) };
+        let mut machine = Machine::in_memory([disk]);
+        machine.planted = planted;
         running.push(machine.start().await);
     }
-    let ids: Vec<_> = running.iter().map(|one| one.node.id).collect();
-    join_with(&running, &layout_with(&ids, true)).await;
+    join(&running, true).await;
     (running, disks)
 }
 
 fn reference_of(hash: Hash, version: u8, class: StorageClass, deleted: bool) -> RowBytes {
     let row: BlockRefRow = codec::decode(&reference(hash, deleted).bytes).unwrap();
     let row = BlockRefRow { version: VersionId([version; 16]), class, ..row };
-    RowBytes { table: TableId::BlockRef, bytes: codec::encode(&row) }
+    row_bytes(&row)
 }
 
 async fn put_coded(running: &[Running], seed: u64) -> (Hash, Bytes) {
     let (hash, envelope) = block(seed, LEN);
     let put = PutBlock::new(hash, reference_of(hash, 1, StorageClass::Coded, false));
     for node in running.iter().map(|one| &one.node) {
-        node.control.cluster.call(node.id, &put, Body::from(envelope.clone()), DEADLINE).await.unwrap();
+        call(node, &put, Body::from(envelope.clone())).await.unwrap();
     }
     (hash, envelope)
 }
 
 async fn merge(node: &Node, row: RowBytes) {
     let write = WriteRows::new(WriteMode::Merge, vec![row]);
-    node.control.cluster.call(node.id, &write, Body::empty(), DEADLINE).await.unwrap();
+    call(node, &write, Body::empty()).await.unwrap();
 }
 
 async fn held(node: &Node, hash: Hash) -> Share {

@@ -1,8 +1,9 @@
 //! Compaction, rebalance, release and scrub under crashes and readers: no block that is referred to is ever lost or
 //! unreadable, and what is not needed goes.
-use crate::blocks_support::cluster::*;
-use crate::blocks_support::{block, memory};
-use hayloft_common::env::{BlockingJob, Clock, Entropy, Env, TaskFuture, TaskHandle, Tasks};
+use crate::blocks_support::on_node::*;
+use crate::blocks_support::{block, inline_env, memory};
+use crate::support::{Machine, join, keys};
+use hayloft_common::env::{Clock, Entropy, Env};
 use hayloft_common::hash::Hash;
 use hayloft_proto::message::block::{GetBlock, PutBlock};
 use hayloft_proto::message::sync::DiskPosition;
@@ -10,40 +11,16 @@ use hayloft_proto::transport::body::Body;
 use hayloft_storage::blocks::format::segment_path;
 use hayloft_storage::blocks::{DiskAddress, Purpose};
 use hayloft_storage::commit::Job;
-use hayloft_storage::daemon::Running;
 use hayloft_storage::disk::MemoryDisk;
-use hayloft_storage::meta::{Direction, KeyRange, Space, Step};
+use hayloft_storage::meta::Space;
 use hayloft_storage::node::{Node, index_entry};
 use hayloft_storage::workers::disks::{compaction, rebalance};
 use hayloft_storage::workers::repair::{read_ahead, scrub};
 use hayloft_storage::workers::{self, Background, Next, Report, Worker, WorkerError};
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::task::AbortHandle;
-
-/// The tasks of one process, which can be killed.
-#[derive(Default)]
-struct Killable(Mutex<Vec<AbortHandle>>);
-
-impl Tasks for Killable {
-    fn spawn(&self, _name: &'static str, task: TaskFuture) -> TaskHandle {
-        let handle = spawn(task);
-        self.0.lock().push(handle.clone());
-        TaskHandle::new(move || handle.abort())
-    }
-
-    fn run_blocking(&self, job: BlockingJob) {
-        job();
-    }
-}
-
-#[expect(clippy::disallowed_methods, reason = "stands in for the seam")]
-fn spawn(task: TaskFuture) -> AbortHandle {
-    tokio::spawn(task).abort_handle()
-}
 
 /// Time as tokio's paused clock has it: it jumps when nobody has anything to do.
 struct Jumping(tokio::time::Instant);
@@ -73,11 +50,8 @@ impl Entropy for Seeded {
 /// A node alone, holding everything, whose process can be killed.
 struct Alone {
     machine: Machine,
+    env: Env,
     disks: Vec<MemoryDisk>,
-    tasks: Arc<Killable>,
-    entropy: Arc<Seeded>,
-    running: Option<Running>,
-    began: tokio::time::Instant,
 }
 
 impl Alone {
@@ -87,29 +61,20 @@ impl Alone {
 
     async fn start_seeded(disks: &[MemoryDisk], used: usize, seed: u64) -> Self {
         let entropy = Arc::new(Seeded(AtomicU64::new(seed << 32)));
-        let machine = Machine::new(disks[..used].iter().map(memory).collect());
-        let began = tokio::time::Instant::now();
-        let mut alone =
-            Self { machine, disks: disks.to_vec(), tasks: Arc::default(), entropy, running: None, began };
+        let machine = Machine::in_memory(&disks[..used]);
+        let env = Env { clock: Arc::new(Jumping(tokio::time::Instant::now())), entropy, ..inline_env() };
+        let mut alone = Self { machine, env, disks: disks.to_vec() };
         alone.restart().await;
         alone
     }
 
     async fn restart(&mut self) {
-        self.tasks = Arc::default();
-        let clock = Arc::new(Jumping(self.began));
-        let env = Env { tasks: self.tasks.clone(), clock, entropy: self.entropy.clone(), ..Env::real() };
-        let running = self.machine.start_in(env).await;
-        join(std::slice::from_ref(&running)).await;
-        self.running = Some(running);
+        join(std::slice::from_ref(self.machine.boot(self.env.clone()).await), false).await;
     }
 
     /// The power fails, and comes back.
     async fn crash(&mut self, seed: u64) {
-        for task in self.tasks.0.lock().drain(..) {
-            task.abort();
-        }
-        self.running = None;
+        self.machine.kill();
         tokio::task::yield_now().await;
         self.machine.metadata.crash(seed);
         for (disk, salt) in self.disks.iter().zip(1..) {
@@ -119,11 +84,11 @@ impl Alone {
     }
 
     fn node(&self) -> &Arc<Node> {
-        &self.running.as_ref().unwrap().node
+        self.machine.node()
     }
 
     fn background(&self) -> &Arc<Background> {
-        &self.running.as_ref().unwrap().background
+        self.machine.background()
     }
 }
 
@@ -135,29 +100,19 @@ fn len_of(seed: u64) -> usize {
 async fn put(node: &Arc<Node>, seed: u64) -> bool {
     let (hash, envelope) = block(seed, len_of(seed));
     let message = PutBlock::new(hash, reference(hash, false));
-    node.control.cluster.call(node.id, &message, Body::from(envelope), Duration::from_secs(20)).await.is_ok()
+    call(node, &message, Body::from(envelope)).await.is_ok()
 }
 
 async fn read(node: &Arc<Node>, seed: u64) -> bool {
     let (hash, envelope) = block(seed, len_of(seed));
     let message = GetBlock { block: hash };
-    match node.control.cluster.call(node.id, &message, Body::empty(), Duration::from_secs(20)).await {
+    match call(node, &message, Body::empty()).await {
         Ok(((), body)) => body.collect(1 << 20).await.unwrap() == envelope,
         Err(error) => {
             eprintln!("block {seed}: {error}");
             false
         }
     }
-}
-
-fn index_entries(node: &Node) -> u64 {
-    let mut entries = 0;
-    let mut count = |_: &bytes::Bytes, _: &bytes::Bytes| {
-        entries += 1;
-        Step::Next
-    };
-    node.rows.engine.scan(Space::BlockIndex, &KeyRange::all(), Direction::Forward, &mut count).unwrap();
-    entries
 }
 
 /// Everything happens at once: a new disk gets its share, blocks are released, segments compacted, new blocks come.
@@ -213,7 +168,7 @@ async fn crash_at(step: u64, seed: u64) -> bool {
     all_readable(&node, &live).await;
     assert_eq!(scrub::variables(background).await.unwrap()["scrub-bad-copies"], "0");
     // What was put and not acknowledged may be there, too; all else is gone.
-    let entries = index_entries(&node);
+    let entries = keys(&node, Space::BlockIndex).len() as u64;
     assert!((live.len() as u64..=live.len() as u64 + 12).contains(&entries), "{entries} of {}", live.len());
     let stats = node.blocks.store.stats().await.unwrap();
     assert_eq!(stats.iter().map(|disk| disk.blocks).sum::<u64>(), entries, "{stats:?}");
@@ -319,7 +274,7 @@ async fn readers_do_not_notice_that_blocks_are_moved() {
     alone.machine.disks = disks.iter().map(memory).collect();
     alone.crash(1).await;
     let node = alone.node().clone();
-    let tasks = alone.tasks.clone();
+    let tasks = node.env.tasks.clone();
     let (done, reader) = tokio::sync::oneshot::channel();
     tasks.spawn(
         "reader",
@@ -385,12 +340,7 @@ async fn reading_ahead_gives_way_to_clients_but_not_to_who_fetches() {
     let node = alone.node();
     tokio::time::sleep(Duration::from_secs(1)).await;
     for (hash, envelope) in (1..=6).map(|seed| block(seed, 1 << 20)) {
-        let message = PutBlock::new(hash, reference(hash, false));
-        node.control
-            .cluster
-            .call(node.id, &message, Body::from(envelope), Duration::from_secs(20))
-            .await
-            .unwrap();
+        put_on(node, hash, envelope).await;
     }
     assert!(put(node, 0).await);
     let batch = async || read_ahead::answer(node, DiskPosition::before(0)).await.unwrap().blocks.len();

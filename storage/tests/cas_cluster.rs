@@ -1,14 +1,14 @@
 //! Conditional writes on three real nodes: one winner of a race, counters that count what was acknowledged, plain writes and
 //! power cuts in between; promises that are kept through a crash, given back, taken over and forgotten.
 
-use crate::cluster_support::{
-    TestCluster, block_on, deleted, hasty, keys, meanwhile, object_of, row_bytes, until, version,
+use crate::support::{
+    TestCluster, deleted, keys, object_of, read_request, row_bytes, short_delays, until, version,
 };
 use hayloft_common::cas::{CasRow, Condition, End, Wanted};
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::Partition;
-use hayloft_common::schema::{ObjectData, ObjectRow, ObjectState, Row as _, TableId};
+use hayloft_common::schema::{ObjectData, ObjectRow, ObjectState, Row as _};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
@@ -27,8 +27,7 @@ fn clock() -> HybridClock {
 }
 
 fn ask() -> ReadRow {
-    let row = deleted(KEY, 0);
-    ReadRow { table: TableId::Object, partition_key: row.partition_key(), sort_key: row.sort_key() }
+    read_request(&deleted(KEY, 0))
 }
 
 /// An inline object that holds a number; its tag is the number too.
@@ -93,202 +92,185 @@ fn promises(cluster: &TestCluster) -> Vec<usize> {
     cluster.up().map(|node| keys(node, Space::Promise).len()).collect()
 }
 
-#[test]
-fn one_of_many_creators_wins_and_the_others_see_its_row() {
-    block_on(async {
-        let cluster = TestCluster::start(hasty()).await;
+#[tokio::test]
+async fn one_of_many_creators_wins_and_the_others_see_its_row() {
+    let cluster = TestCluster::start(short_delays()).await;
+    let nodes: Vec<Arc<Cluster>> = cluster.up().map(|node| node.control.cluster.clone()).collect();
+    for round in 0..5 {
+        let tries = (0..12).map(|i| {
+            let node = &nodes[i % 3];
+            async move { (i as u64, create(node, i as u64).await) }
+        });
+        let ends = futures::future::join_all(tries).await;
+        let won: Vec<u64> =
+            ends.iter().filter(|(_, o)| matches!(o.end, End::Written(_))).map(|(i, _)| *i).collect();
+        assert_eq!(won.len(), 1, "round {round}: {ends:?}");
+        for (_, outcome) in ends.iter().filter(|(i, _)| *i != won[0]) {
+            assert_eq!(value(outcome.row.as_ref()), Some(won[0]));
+        }
+        // Who sent a try to a node that answers late can't know whether it took effect before.
+        let count = |end| ends.iter().filter(|(_, outcome)| outcome.end == end).count();
+        assert_eq!(count(End::Failed) + count(End::Unknown), 11, "round {round}: {ends:?}");
+        assert!(count(End::Unknown) <= 3, "round {round}: {ends:?}");
+        assert_eq!(read(&nodes[1]).await, Some(won[0]));
+        put(&nodes[2], None, &clock()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_counter_counts_what_was_acknowledged_through_power_cuts() {
+    let mut cluster = TestCluster::start(short_delays()).await;
+    let node = cluster.client().clone();
+    put(&node, Some(0), &clock()).await;
+    let mut total = 0;
+    for round in 0..3 {
         let nodes: Vec<Arc<Cluster>> = cluster.up().map(|node| node.control.cluster.clone()).collect();
-        for round in 0..5 {
-            let tries = (0..12).map(|i| {
-                let node = &nodes[i % 3];
-                async move { (i as u64, create(node, i as u64).await) }
-            });
-            let ends = futures::future::join_all(tries).await;
-            let won: Vec<u64> =
-                ends.iter().filter(|(_, o)| matches!(o.end, End::Written(_))).map(|(i, _)| *i).collect();
-            assert_eq!(won.len(), 1, "round {round}: {ends:?}");
-            for (_, outcome) in ends.iter().filter(|(i, _)| *i != won[0]) {
-                assert_eq!(value(outcome.row.as_ref()), Some(won[0]));
-            }
-            // Who sent a try to a node that answers late can't know whether it took effect before.
-            let count = |end| ends.iter().filter(|(_, outcome)| outcome.end == end).count();
-            assert_eq!(count(End::Failed) + count(End::Unknown), 11, "round {round}: {ends:?}");
-            assert!(count(End::Unknown) <= 3, "round {round}: {ends:?}");
-            assert_eq!(read(&nodes[1]).await, Some(won[0]));
-            put(&nodes[2], None, &clock()).await;
-        }
-    });
-}
-
-#[test]
-fn a_counter_counts_what_was_acknowledged_through_power_cuts() {
-    block_on(async {
-        let mut cluster = TestCluster::start(hasty()).await;
-        let node = cluster.client().clone();
-        put(&node, Some(0), &clock()).await;
-        let mut total = 0;
-        for round in 0..3 {
-            let nodes: Vec<Arc<Cluster>> = cluster.up().map(|node| node.control.cluster.clone()).collect();
-            let adders = (0..6).map(|i| {
-                let node = nodes[i % nodes.len()].clone();
-                async move {
-                    // Of some it can't be found out: those may count.
-                    let (mut added, mut unknown) = (0, 0);
-                    while added < 4 {
-                        let before = read(&node).await.unwrap();
-                        let wanted = Wanted::Etag(before.to_string());
-                        let judge = |row: Option<&CasRow>| {
-                            if value(row) == Some(before) { Condition::Holds } else { Condition::Fails }
-                        };
-                        let operation = operation(&node, wanted);
-                        let make = |stamp| number(before + 1, stamp);
-                        let done = cas::compare_and_set(operation, judge, make).await.unwrap();
-                        added += u64::from(matches!(done.end, End::Written(_)));
-                        unknown += u64::from(done.end == End::Unknown);
-                    }
-                    (added, unknown)
+        let adders = (0..6).map(|i| {
+            let node = nodes[i % nodes.len()].clone();
+            async move {
+                // Of some it can't be found out: those may count.
+                let (mut added, mut unknown) = (0, 0);
+                while added < 4 {
+                    let before = read(&node).await.unwrap();
+                    let wanted = Wanted::Etag(before.to_string());
+                    let judge = |row: Option<&CasRow>| {
+                        if value(row) == Some(before) { Condition::Holds } else { Condition::Fails }
+                    };
+                    let operation = operation(&node, wanted);
+                    let make = |stamp| number(before + 1, stamp);
+                    let done = cas::compare_and_set(operation, judge, make).await.unwrap();
+                    added += u64::from(matches!(done.end, End::Written(_)));
+                    unknown += u64::from(done.end == End::Unknown);
                 }
-            });
-            let told: Vec<(u64, u64)> = futures::future::join_all(adders).await;
-            let least = total + told.iter().map(|(added, _)| added).sum::<u64>();
-            let most = least + told.iter().map(|(_, unknown)| unknown).sum::<u64>();
-            let other = cluster.up().last().unwrap().control.cluster.clone();
-            total = read(&other).await.unwrap();
-            assert!((least..=most).contains(&total), "{total} is not between {least} and {most}");
-            // One node is cut off in each round, and is back in the next.
-            let victim = 1 + round % 2;
-            cluster.crash(victim);
-            assert_eq!(read(cluster.client()).await, Some(total));
-            meanwhile(Duration::from_millis(200)).await;
-            cluster.run(victim).await;
-            cluster.until_connected().await;
-        }
-    });
-}
-
-#[test]
-fn a_plain_write_between_the_phases_is_not_lost() {
-    block_on(async {
-        let cluster = TestCluster::start(hasty()).await;
-        let node = cluster.client().clone();
-        let mut creation = operation(&node, Wanted::Nothing);
-        assert_eq!(creation.prepare().await.unwrap(), StepOutcome::Row);
-        assert!(creation.row().is_none());
-        // A clock that is behind the promise: told so, and written above it.
-        let place = Hash::of(&deleted(KEY, 0).partition_key());
-        let low = Stamp { micros: 5, writer: 2 };
-        until("all nodes have promised", || promises(&cluster) == [1, 1, 1]).await;
-        // A node that answers late counts as one that may have stored the write, which happens on a busy machine.
-        let mut attempts = 0;
-        let newest = loop {
-            match cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap() {
-                Put::Outdated { newest, tried: None } => break newest,
-                Put::Outdated { .. } if attempts < 20 => attempts += 1,
-                told => panic!("{told:?}"),
+                (added, unknown)
             }
-        };
-        assert_eq!(newest, creation.stamp());
-        put(&node, Some(7), &clock()).await;
-        let rows = number(8, creation.stamp());
-        assert_eq!(
-            creation.write(rows, Vec::new()).await.unwrap(),
-            StepOutcome::Row,
-            "it has to be judged again"
-        );
-        assert_eq!(value(creation.row()), Some(7));
-        assert_eq!(creation.fail().await.unwrap(), StepOutcome::Over(End::Failed));
-        assert_eq!(read(&node).await, Some(7));
-    });
-}
-
-#[test]
-fn promises_survive_a_power_cut_and_are_given_back_by_who_gives_up() {
-    block_on(async {
-        let mut cluster = TestCluster::start(hasty()).await;
-        let node = cluster.client().clone();
-        let mut given_up = operation(&node, Wanted::Nothing);
-        given_up.prepare().await.unwrap();
-        let promised = given_up.stamp();
-        for i in 1..3 {
-            cluster.crash(i);
-            meanwhile(Duration::from_millis(200)).await;
-            cluster.run(i).await;
-        }
+        });
+        let told: Vec<(u64, u64)> = futures::future::join_all(adders).await;
+        let least = total + told.iter().map(|(added, _)| added).sum::<u64>();
+        let most = least + told.iter().map(|(_, unknown)| unknown).sum::<u64>();
+        let other = cluster.up().last().unwrap().control.cluster.clone();
+        total = read(&other).await.unwrap();
+        assert!((least..=most).contains(&total), "{total} is not between {least} and {most}");
+        // One node is cut off in each round, and is back in the next.
+        let victim = 1 + round % 2;
+        cluster.crash(victim);
+        assert_eq!(read(cluster.client()).await, Some(total));
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        cluster.restart(victim).await;
         cluster.until_connected().await;
-        let place = Hash::of(&deleted(KEY, 0).partition_key());
-        let low = Stamp { micros: 5, writer: 2 };
-        let told = cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap();
-        assert!(matches!(told, Put::Outdated { newest, .. } if newest == promised), "{told:?}");
-        drop(given_up);
-        until("the promises are given back", || promises(&cluster) == [0, 0, 0]).await;
-        assert!(matches!(
-            cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap(),
-            Put::Done(_)
-        ));
-    });
+    }
 }
 
-#[test]
-fn a_condition_that_fails_on_a_row_that_stands_writes_nothing() {
-    block_on(async {
-        let cluster = TestCluster::start(hasty()).await;
-        let node = cluster.client().clone();
-        assert!(matches!(create(&node, 1).await.end, End::Written(_)));
-        let row = |node: &Arc<hayloft_storage::node::Node>| {
-            let tables = node.rows.plane().unwrap().tables;
-            tables.row::<ObjectRow>(&*node.rows.engine, &ask().partition_key, &ask().sort_key).unwrap()
-        };
-        until("all have it", || cluster.up().all(|node| row(node).is_some())).await;
-        let before: Vec<_> = cluster.up().map(row).collect();
-        for _ in 0..3 {
-            assert_eq!(create(&node, 2).await.end, End::Failed);
+#[tokio::test]
+async fn a_plain_write_between_the_phases_is_not_lost() {
+    let cluster = TestCluster::start(short_delays()).await;
+    let node = cluster.client().clone();
+    let mut creation = operation(&node, Wanted::Nothing);
+    assert_eq!(creation.prepare().await.unwrap(), StepOutcome::Row);
+    assert!(creation.row().is_none());
+    // A clock that is behind the promise: told so, and written above it.
+    let place = Hash::of(&deleted(KEY, 0).partition_key());
+    let low = Stamp { micros: 5, writer: 2 };
+    until("all nodes have promised", || promises(&cluster) == [1, 1, 1]).await;
+    // A node that answers late counts as one that may have stored the write, which happens on a busy machine.
+    let mut attempts = 0;
+    let newest = loop {
+        match cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap() {
+            Put::Outdated { newest, tried: None } => break newest,
+            Put::Outdated { .. } if attempts < 20 => attempts += 1,
+            told => panic!("{told:?}"),
         }
-        assert_eq!(cluster.up().map(row).collect::<Vec<_>>(), before);
-        assert!(before.iter().all(|row| *row == before[0]));
-    });
+    };
+    assert_eq!(newest, creation.stamp());
+    put(&node, Some(7), &clock()).await;
+    let rows = number(8, creation.stamp());
+    assert_eq!(
+        creation.write(rows, Vec::new()).await.unwrap(),
+        StepOutcome::Row,
+        "it has to be judged again"
+    );
+    assert_eq!(value(creation.row()), Some(7));
+    assert_eq!(creation.fail().await.unwrap(), StepOutcome::Over(End::Failed));
+    assert_eq!(read(&node).await, Some(7));
 }
 
-#[test]
-fn promises_are_forgotten_and_unused_ones_settled() {
-    block_on(async {
-        let settings = Settings { promise_keep: Duration::from_millis(300), ..hasty() };
-        let cluster = TestCluster::start(settings).await;
-        let node = cluster.client().clone();
-        create(&node, 1).await;
-        // A proposer that is never heard of again.
-        let mut silent = operation(&node, Wanted::Anything);
-        silent.prepare().await.unwrap();
-        let promised = silent.stamp();
-        std::mem::forget(silent);
-        until("they are forgotten", || promises(&cluster) == [0, 0, 0]).await;
-        assert_eq!(read(&node).await, Some(1));
-        let place = Hash::of(&deleted(KEY, 0).partition_key());
-        let below = Stamp { micros: promised.micros, writer: 0 };
-        let told = cas::put(&node, place, below, number(7, below), Vec::new()).await.unwrap();
-        assert!(matches!(told, Put::Outdated { tried: None, .. }), "{told:?}");
-    });
+#[tokio::test]
+async fn promises_survive_a_power_cut_and_are_given_back_by_who_gives_up() {
+    let mut cluster = TestCluster::start(short_delays()).await;
+    let node = cluster.client().clone();
+    let mut given_up = operation(&node, Wanted::Nothing);
+    given_up.prepare().await.unwrap();
+    let promised = given_up.stamp();
+    for i in 1..3 {
+        cluster.crash(i);
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        cluster.restart(i).await;
+    }
+    cluster.until_connected().await;
+    let place = Hash::of(&deleted(KEY, 0).partition_key());
+    let low = Stamp { micros: 5, writer: 2 };
+    let told = cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap();
+    assert!(matches!(told, Put::Outdated { newest, .. } if newest == promised), "{told:?}");
+    drop(given_up);
+    until("the promises are given back", || promises(&cluster) == [0, 0, 0]).await;
+    assert!(matches!(cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap(), Put::Done(_)));
 }
 
-#[test]
-fn a_node_takes_over_what_another_has_promised() {
-    block_on(async {
-        let cluster = TestCluster::start(hasty()).await;
-        let node = cluster.client().clone();
-        let mut open = operation(&node, Wanted::Anything);
-        open.prepare().await.unwrap();
-        until("the promises are there", || promises(&cluster) == [1, 1, 1]).await;
-        let members: Vec<_> = cluster.up().cloned().collect();
-        let partition = node.layout().partition_of_key(&ask().partition_key);
-        // As when a partition is dropped and filled again.
-        let forget = hayloft_storage::commit::Job::forget(partition.0, 100);
-        members[2].rows.plane().unwrap().commit.submit(forget).await.unwrap();
-        assert_eq!(promises(&cluster), [1, 1, 0]);
-        let epoch = node.layout().epoch;
-        let from = |epoch| Source { peer: members[0].id, epoch };
-        let taken = promises::pull(&members[2], from(epoch), partition).await.unwrap();
-        assert_eq!((taken, promises(&cluster)), (1, vec![1, 1, 1]));
-        let other = Partition(partition.0 ^ 1);
-        assert_eq!(promises::pull(&members[2], from(epoch), other).await.unwrap(), 0);
-        assert!(promises::pull(&members[2], from(epoch + 1), partition).await.is_err());
-    });
+#[tokio::test]
+async fn a_condition_that_fails_on_a_row_that_stands_writes_nothing() {
+    let cluster = TestCluster::start(short_delays()).await;
+    let node = cluster.client().clone();
+    assert!(matches!(create(&node, 1).await.end, End::Written(_)));
+    let row = |node: &Arc<hayloft_storage::node::Node>| {
+        let tables = node.rows.plane().unwrap().tables;
+        tables.row::<ObjectRow>(&*node.rows.engine, &ask().partition_key, &ask().sort_key).unwrap()
+    };
+    until("all have it", || cluster.up().all(|node| row(node).is_some())).await;
+    let before: Vec<_> = cluster.up().map(row).collect();
+    for _ in 0..3 {
+        assert_eq!(create(&node, 2).await.end, End::Failed);
+    }
+    assert_eq!(cluster.up().map(row).collect::<Vec<_>>(), before);
+    assert!(before.iter().all(|row| *row == before[0]));
+}
+
+#[tokio::test]
+async fn promises_are_forgotten_and_unused_ones_settled() {
+    let settings = Settings { promise_keep: Duration::from_millis(300), ..short_delays() };
+    let cluster = TestCluster::start(settings).await;
+    let node = cluster.client().clone();
+    create(&node, 1).await;
+    // A proposer that is never heard of again.
+    let mut silent = operation(&node, Wanted::Anything);
+    silent.prepare().await.unwrap();
+    let promised = silent.stamp();
+    std::mem::forget(silent);
+    until("they are forgotten", || promises(&cluster) == [0, 0, 0]).await;
+    assert_eq!(read(&node).await, Some(1));
+    let place = Hash::of(&deleted(KEY, 0).partition_key());
+    let below = Stamp { micros: promised.micros, writer: 0 };
+    let told = cas::put(&node, place, below, number(7, below), Vec::new()).await.unwrap();
+    assert!(matches!(told, Put::Outdated { tried: None, .. }), "{told:?}");
+}
+
+#[tokio::test]
+async fn a_node_takes_over_what_another_has_promised() {
+    let cluster = TestCluster::start(short_delays()).await;
+    let node = cluster.client().clone();
+    let mut open = operation(&node, Wanted::Anything);
+    open.prepare().await.unwrap();
+    until("the promises are there", || promises(&cluster) == [1, 1, 1]).await;
+    let members: Vec<_> = cluster.up().cloned().collect();
+    let partition = node.layout().partition_of_key(&ask().partition_key);
+    // As when a partition is dropped and filled again.
+    let forget = hayloft_storage::commit::Job::forget(partition.0, 100);
+    members[2].rows.plane().unwrap().commit.submit(forget).await.unwrap();
+    assert_eq!(promises(&cluster), [1, 1, 0]);
+    let epoch = node.layout().epoch;
+    let from = |epoch| Source { peer: members[0].id, epoch };
+    let taken = promises::pull(&members[2], from(epoch), partition).await.unwrap();
+    assert_eq!((taken, promises(&cluster)), (1, vec![1, 1, 1]));
+    let other = Partition(partition.0 ^ 1);
+    assert_eq!(promises::pull(&members[2], from(epoch), other).await.unwrap(), 0);
+    assert!(promises::pull(&members[2], from(epoch + 1), partition).await.is_err());
 }

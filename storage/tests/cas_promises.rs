@@ -1,12 +1,11 @@
 //! What one node promises to conditional writes: durable before it answers, kept against plain writes and not against copies,
 //! given back, forgotten; all or nothing of an accept.
 
+use crate::support::{deleted, read_request, row_bytes, upload_row};
 use bytes::Bytes;
 use hayloft_common::cas::{AcceptReply, Lineage, Prepared, RowStamp, Wanted};
-use hayloft_common::codec;
 use hayloft_common::env::Env;
-use hayloft_common::id::{BucketId, UploadId};
-use hayloft_common::schema::{FloorRow, ObjectRow, ObjectState, Row, Slot, TableId, UploadRow, UploadState};
+use hayloft_common::schema::{FloorRow, ObjectRow, Row, TableId, UploadRow};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
 use hayloft_proto::message::table::{ReadRow, RowBytes, RowOutcome, WriteMode, WriteRows};
@@ -89,173 +88,141 @@ fn at(micros: u64) -> Stamp {
 }
 
 fn row(micros: u64) -> ObjectRow {
-    ObjectRow {
-        bucket: BucketId([1; 16]),
-        shard: 0,
-        key: "k".into(),
-        slot: Slot::Null,
-        stamp: at(micros),
-        state: ObjectState::Tombstone,
-    }
+    deleted("k", micros)
 }
 
 fn object(micros: u64) -> RowBytes {
-    RowBytes { table: TableId::Object, bytes: codec::encode(&row(micros)) }
+    row_bytes(&row(micros))
 }
 
 fn ask() -> ReadRow {
-    let row = row(0);
-    ReadRow { table: TableId::Object, partition_key: row.partition_key(), sort_key: row.sort_key() }
+    read_request(&row(0))
 }
 
 fn upload() -> UploadRow {
-    UploadRow {
-        bucket: BucketId([1; 16]),
-        shard: 0,
-        key: "k".into(),
-        upload: UploadId([2; 16]),
-        created_ms: 1,
-        state: UploadState::Closed,
-        completed: None,
-        sealed: None,
+    upload_row(2, true)
+}
+
+#[tokio::test]
+async fn a_promise_that_was_answered_survives_a_power_cut() {
+    let node = Node::start(MemoryDisk::new());
+    assert_eq!(node.prepare(9, Wanted::Nothing).await.reply, Prepared::Promised { settled: true });
+    let node = node.cut();
+    assert_eq!(node.write(WriteMode::Put, 5).await, RowOutcome::Outdated(at(9)));
+    assert_eq!(node.prepare(8, Wanted::Anything).await.reply, Prepared::Refused { above: at(9) });
+    assert_eq!(node.accept(9, NOTHING, vec![]).await, AcceptReply::Accepted);
+    let node = node.cut();
+    assert_eq!(node.row(), Some(9));
+    let told = node.prepare(20, Wanted::Anything).await;
+    assert_eq!(told.reply, Prepared::Promised { settled: true });
+    assert_ne!(told.lineage, Lineage::default(), "what became of it is known");
+}
+
+#[tokio::test]
+async fn plain_writes_keep_to_promises_and_copies_do_not_settle_anything() {
+    let node = Node::start(MemoryDisk::new());
+    node.prepare(9, Wanted::Anything).await;
+    assert_eq!(node.write(WriteMode::Put, 8).await, RowOutcome::Outdated(at(9)));
+    assert_eq!(node.write(WriteMode::Merge, 8).await, RowOutcome::Written);
+    assert_eq!(node.prepare(10, Wanted::Anything).await.reply, Prepared::Promised { settled: false });
+    assert_eq!(node.prepare(11, Wanted::Never).await.reply, Prepared::Declined { settled: false });
+    // Judged before the copy came.
+    assert_eq!(node.accept(10, NOTHING, vec![]).await, AcceptReply::Refused { above: at(10) });
+    assert_eq!(node.write(WriteMode::Put, 12).await, RowOutcome::Written);
+    assert_eq!(node.prepare(13, Wanted::Never).await.reply, Prepared::Declined { settled: true });
+    // The same row again as a copy: it was written here before.
+    assert_eq!(node.write(WriteMode::Merge, 12).await, RowOutcome::Written);
+    assert_eq!(node.prepare(13, Wanted::Never).await.reply, Prepared::Declined { settled: true });
+}
+
+#[tokio::test]
+async fn an_accept_is_done_as_a_whole_or_not_at_all() {
+    let node = Node::start(MemoryDisk::new());
+    let closed = row_bytes(&upload());
+    node.prepare(9, Wanted::Anything).await;
+    let refused = node.accept(8, NOTHING, vec![closed.clone()]).await;
+    assert_eq!(refused, AcceptReply::Refused { above: at(9) });
+    assert!(node.row().is_none() && !node.has(&upload()));
+    assert_eq!(node.accept(9, NOTHING, vec![closed.clone()]).await, AcceptReply::Accepted);
+    assert!(node.row() == Some(9) && node.has(&upload()));
+    let others = |ballot, rows| AcceptRow {
+        ballot,
+        base: NOTHING,
+        lineage: Lineage::default(),
+        rows,
+        events: Vec::new(),
+    };
+    for wrong in [others(at(20), vec![]), others(at(20), vec![object(19)]), others(at(20), vec![closed])] {
+        let error = node.commit.submit(Job::accept(wrong)).await.unwrap_err();
+        assert!(matches!(error, CommitError::Tables(_)), "{error}");
     }
+    let late = Job::prepare(PrepareRow { row: ask(), ballot: at(30), wanted: Wanted::Anything });
+    let error = node.commit.submit(late.at_epoch(6)).await.unwrap_err();
+    assert!(matches!(error, CommitError::StaleEpoch), "{error}");
+    assert_eq!(node.prepare(21, Wanted::Anything).await.reply, Prepared::Promised { settled: true });
 }
 
-fn block_on<T>(work: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
+#[tokio::test]
+async fn promises_are_given_back_and_forgotten_when_what_is_stored_says_as_much() {
+    let node = Node::start(MemoryDisk::new());
+    node.prepare(9, Wanted::Anything).await;
+    let release = ReleasePromises { row: ask(), ballots: vec![at(9)] };
+    node.job(Job::release_promises(release)).await;
+    assert!(node.promises().is_empty());
+    // Without a row the floor takes over.
+    node.prepare(9, Wanted::Anything).await;
+    assert_eq!(node.forget().await, [true]);
+    assert!(node.promises().is_empty());
+    assert_eq!(node.write(WriteMode::Put, 9).await, RowOutcome::Outdated(at(9)));
+    let floor = FloorRow { of: TableId::Object, partition_key: ask().partition_key, stamp: at(9) };
+    assert!(node.has(&floor));
+    // Not into the future: all keys beside it would suffer.
+    let future = Stamp { micros: u64::MAX >> 2, writer: 1 };
+    let ahead = PrepareRow { row: ask(), ballot: future, wanted: Wanted::Anything };
+    node.job(Job::prepare(ahead)).await;
+    assert_eq!(node.forget().await, [false]);
+    let release = ReleasePromises { row: ask(), ballots: vec![future] };
+    node.job(Job::release_promises(release)).await;
+    // A promise above the row stays until something is written above it.
+    assert_eq!(node.write(WriteMode::Put, 10).await, RowOutcome::Written);
+    node.prepare(11, Wanted::Anything).await;
+    let entry = node.promises();
+    assert_eq!(node.forget().await, [false]);
+    let unsettled = |(key, value): &(Bytes, Bytes)| {
+        conditional::unsettled(Tables::new(4), &*node.engine, key, value).unwrap()
+    };
+    assert_eq!(unsettled(&entry[0]), Some(ask()));
+    assert_eq!(node.write(WriteMode::Put, 12).await, RowOutcome::Written);
+    assert_eq!(unsettled(&entry[0]), None);
+    // Nor is an entry forgotten that is not the one that was looked at.
+    node.prepare(13, Wanted::Never).await;
+    node.accept(13, RowStamp::Row(at(12)), vec![]).await;
+    assert_eq!(node.job(Job::forget_promises(entry)).await.done, [false]);
+    assert_eq!(node.forget().await, [true]);
 }
 
-#[test]
-fn a_promise_that_was_answered_survives_a_power_cut() {
-    block_on(async {
-        let node = Node::start(MemoryDisk::new());
-        assert_eq!(node.prepare(9, Wanted::Nothing).await.reply, Prepared::Promised { settled: true });
-        let node = node.cut();
-        assert_eq!(node.write(WriteMode::Put, 5).await, RowOutcome::Outdated(at(9)));
-        assert_eq!(node.prepare(8, Wanted::Anything).await.reply, Prepared::Refused { above: at(9) });
-        assert_eq!(node.accept(9, NOTHING, vec![]).await, AcceptReply::Accepted);
-        let node = node.cut();
-        assert_eq!(node.row(), Some(9));
-        let told = node.prepare(20, Wanted::Anything).await;
-        assert_eq!(told.reply, Prepared::Promised { settled: true });
-        assert_ne!(told.lineage, Lineage::default(), "what became of it is known");
-    });
-}
-
-#[test]
-fn plain_writes_keep_to_promises_and_copies_do_not_settle_anything() {
-    block_on(async {
-        let node = Node::start(MemoryDisk::new());
-        node.prepare(9, Wanted::Anything).await;
-        assert_eq!(node.write(WriteMode::Put, 8).await, RowOutcome::Outdated(at(9)));
-        assert_eq!(node.write(WriteMode::Merge, 8).await, RowOutcome::Written);
-        assert_eq!(node.prepare(10, Wanted::Anything).await.reply, Prepared::Promised { settled: false });
-        assert_eq!(node.prepare(11, Wanted::Never).await.reply, Prepared::Declined { settled: false });
-        // Judged before the copy came.
-        assert_eq!(node.accept(10, NOTHING, vec![]).await, AcceptReply::Refused { above: at(10) });
-        assert_eq!(node.write(WriteMode::Put, 12).await, RowOutcome::Written);
-        assert_eq!(node.prepare(13, Wanted::Never).await.reply, Prepared::Declined { settled: true });
-        // The same row again as a copy: it was written here before.
-        assert_eq!(node.write(WriteMode::Merge, 12).await, RowOutcome::Written);
-        assert_eq!(node.prepare(13, Wanted::Never).await.reply, Prepared::Declined { settled: true });
-    });
-}
-
-#[test]
-fn an_accept_is_done_as_a_whole_or_not_at_all() {
-    block_on(async {
-        let node = Node::start(MemoryDisk::new());
-        let closed = RowBytes { table: TableId::Upload, bytes: codec::encode(&upload()) };
-        node.prepare(9, Wanted::Anything).await;
-        let refused = node.accept(8, NOTHING, vec![closed.clone()]).await;
-        assert_eq!(refused, AcceptReply::Refused { above: at(9) });
-        assert!(node.row().is_none() && !node.has(&upload()));
-        assert_eq!(node.accept(9, NOTHING, vec![closed.clone()]).await, AcceptReply::Accepted);
-        assert!(node.row() == Some(9) && node.has(&upload()));
-        let others = |ballot, rows| AcceptRow {
-            ballot,
-            base: NOTHING,
-            lineage: Lineage::default(),
-            rows,
-            events: Vec::new(),
-        };
-        for wrong in [others(at(20), vec![]), others(at(20), vec![object(19)]), others(at(20), vec![closed])]
-        {
-            let error = node.commit.submit(Job::accept(wrong)).await.unwrap_err();
-            assert!(matches!(error, CommitError::Tables(_)), "{error}");
-        }
-        let late = Job::prepare(PrepareRow { row: ask(), ballot: at(30), wanted: Wanted::Anything });
-        let error = node.commit.submit(late.at_epoch(6)).await.unwrap_err();
-        assert!(matches!(error, CommitError::StaleEpoch), "{error}");
-        assert_eq!(node.prepare(21, Wanted::Anything).await.reply, Prepared::Promised { settled: true });
-    });
-}
-
-#[test]
-fn promises_are_given_back_and_forgotten_when_what_is_stored_says_as_much() {
-    block_on(async {
-        let node = Node::start(MemoryDisk::new());
-        node.prepare(9, Wanted::Anything).await;
-        let release = ReleasePromises { row: ask(), ballots: vec![at(9)] };
-        node.job(Job::release_promises(release)).await;
-        assert!(node.promises().is_empty());
-        // Without a row the floor takes over.
-        node.prepare(9, Wanted::Anything).await;
-        assert_eq!(node.forget().await, [true]);
-        assert!(node.promises().is_empty());
-        assert_eq!(node.write(WriteMode::Put, 9).await, RowOutcome::Outdated(at(9)));
-        let floor = FloorRow { of: TableId::Object, partition_key: ask().partition_key, stamp: at(9) };
-        assert!(node.has(&floor));
-        // Not into the future: all keys beside it would suffer.
-        let future = Stamp { micros: u64::MAX >> 2, writer: 1 };
-        let ahead = PrepareRow { row: ask(), ballot: future, wanted: Wanted::Anything };
-        node.job(Job::prepare(ahead)).await;
-        assert_eq!(node.forget().await, [false]);
-        let release = ReleasePromises { row: ask(), ballots: vec![future] };
-        node.job(Job::release_promises(release)).await;
-        // A promise above the row stays until something is written above it.
-        assert_eq!(node.write(WriteMode::Put, 10).await, RowOutcome::Written);
-        node.prepare(11, Wanted::Anything).await;
-        let entry = node.promises();
-        assert_eq!(node.forget().await, [false]);
-        let unsettled = |(key, value): &(Bytes, Bytes)| {
-            conditional::unsettled(Tables::new(4), &*node.engine, key, value).unwrap()
-        };
-        assert_eq!(unsettled(&entry[0]), Some(ask()));
-        assert_eq!(node.write(WriteMode::Put, 12).await, RowOutcome::Written);
-        assert_eq!(unsettled(&entry[0]), None);
-        // Nor is an entry forgotten that is not the one that was looked at.
-        node.prepare(13, Wanted::Never).await;
-        node.accept(13, RowStamp::Row(at(12)), vec![]).await;
-        assert_eq!(node.job(Job::forget_promises(entry)).await.done, [false]);
-        assert_eq!(node.forget().await, [true]);
-    });
-}
-
-#[test]
-fn promises_are_handed_over_by_partition_in_pages() {
-    block_on(async {
-        let node = Node::start(MemoryDisk::new());
-        node.prepare(9, Wanted::Anything).await;
-        let (key, _) = node.promises()[0].clone();
-        let partition = u16::from_be_bytes([key[0], key[1]]);
-        let page = promise::page(&*node.engine, partition, &[]).unwrap();
-        assert_eq!((page.entries.len(), page.next), (1, None));
-        assert_eq!(promise::page(&*node.engine, partition ^ 1, &[]).unwrap().entries.len(), 0);
-        let other = Node::start(MemoryDisk::new());
-        let entries: Vec<(Bytes, Bytes)> = page
-            .entries
-            .into_iter()
-            .map(|(key, value)| (Bytes::from(key.into_vec()), Bytes::from(value.into_vec())))
-            .collect();
-        other.job(Job::adopt_promises(entries)).await;
-        assert_eq!(other.write(WriteMode::Put, 8).await, RowOutcome::Outdated(at(9)));
-        // It is not this one's to be given back.
-        other.job(Job::release_promises(ReleasePromises { row: ask(), ballots: vec![at(9)] })).await;
-        assert_eq!(other.write(WriteMode::Put, 8).await, RowOutcome::Outdated(at(9)));
-        // Who drops the partition drops them too.
-        other.job(Job::forget(partition, 100)).await;
-        assert!(other.promises().is_empty());
-        assert_eq!(Space::Promise.name(), "promise");
-    });
+#[tokio::test]
+async fn promises_are_handed_over_by_partition_in_pages() {
+    let node = Node::start(MemoryDisk::new());
+    node.prepare(9, Wanted::Anything).await;
+    let (key, _) = node.promises()[0].clone();
+    let partition = u16::from_be_bytes([key[0], key[1]]);
+    let page = promise::page(&*node.engine, partition, &[]).unwrap();
+    assert_eq!((page.entries.len(), page.next), (1, None));
+    assert_eq!(promise::page(&*node.engine, partition ^ 1, &[]).unwrap().entries.len(), 0);
+    let other = Node::start(MemoryDisk::new());
+    let entries: Vec<(Bytes, Bytes)> = page
+        .entries
+        .into_iter()
+        .map(|(key, value)| (Bytes::from(key.into_vec()), Bytes::from(value.into_vec())))
+        .collect();
+    other.job(Job::adopt_promises(entries)).await;
+    assert_eq!(other.write(WriteMode::Put, 8).await, RowOutcome::Outdated(at(9)));
+    // It is not this one's to be given back.
+    other.job(Job::release_promises(ReleasePromises { row: ask(), ballots: vec![at(9)] })).await;
+    assert_eq!(other.write(WriteMode::Put, 8).await, RowOutcome::Outdated(at(9)));
+    // Who drops the partition drops them too.
+    other.job(Job::forget(partition, 100)).await;
+    assert!(other.promises().is_empty());
+    assert_eq!(Space::Promise.name(), "promise");
 }

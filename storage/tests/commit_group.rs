@@ -1,6 +1,6 @@
 //! Group commit: one sync for all who wait, answers only for what is durable, no hang after a failure.
 
-use hayloft_common::codec;
+use crate::support::{block_on, row_bytes};
 use hayloft_common::crdt::Lww;
 use hayloft_common::env::Env;
 use hayloft_common::id::BucketId;
@@ -20,7 +20,7 @@ fn alias(name: &str, micros: u64) -> AliasRow {
 }
 
 fn put(rows: &[AliasRow]) -> Job {
-    let rows = rows.iter().map(|r| RowBytes { table: TableId::Alias, bytes: codec::encode(r) }).collect();
+    let rows = rows.iter().map(row_bytes).collect();
     Job::rows(WriteRows::new(WriteMode::Put, rows))
 }
 
@@ -34,121 +34,105 @@ fn start(disk: &MemoryDisk, config: Config) -> (CommitQueue, Arc<MemoryEngine>) 
     (CommitQueue::start(&Env::real(), engine.clone(), Tables::new(8), config, Arc::new(|| 0)), engine)
 }
 
-fn block_on<T>(work: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
+#[tokio::test]
+async fn many_writers_share_syncs_and_each_sees_the_row_before_it() {
+    let disk = MemoryDisk::new();
+    let (queue, engine) = start(&disk, Config::default());
+    let jobs = (1..=200).map(|i| {
+        let queue = queue.clone();
+        async move { queue.submit(put(&[alias("same", i), alias(&format!("own{i}"), 1)])).await }
+    });
+    let outcomes = futures::future::join_all(jobs).await;
+    for (i, outcome) in (1..=200).zip(outcomes) {
+        let outcome = outcome.unwrap();
+        let done = outcome.rows == [RowOutcome::Written; 2];
+        let outdated = matches!(outcome.rows[0], RowOutcome::Outdated(stamp) if stamp.micros > i);
+        assert!(done != outdated, "writer {i}: {outcome:?}");
+        assert_eq!(stored(&*engine, &format!("own{i}")).is_some(), done);
+    }
+    assert_eq!(stored(&*engine, "same"), Some(alias("same", 200)));
+    let stats = queue.stats();
+    assert_eq!((stats.jobs, stats.failed), (200, 0));
+    assert!(stats.syncs < 100 && stats.largest > 1, "{stats:?}");
+    assert_eq!(disk.counts(), (stats.batches, stats.syncs));
 }
 
-#[test]
-fn many_writers_share_syncs_and_each_sees_the_row_before_it() {
-    block_on(async {
-        let disk = MemoryDisk::new();
-        let (queue, engine) = start(&disk, Config::default());
-        let jobs = (1..=200).map(|i| {
-            let queue = queue.clone();
-            async move { queue.submit(put(&[alias("same", i), alias(&format!("own{i}"), 1)])).await }
-        });
-        let outcomes = futures::future::join_all(jobs).await;
-        for (i, outcome) in (1..=200).zip(outcomes) {
-            let outcome = outcome.unwrap();
-            let done = outcome.rows == [RowOutcome::Written; 2];
-            let outdated = matches!(outcome.rows[0], RowOutcome::Outdated(stamp) if stamp.micros > i);
-            assert!(done != outdated, "writer {i}: {outcome:?}");
-            assert_eq!(stored(&*engine, &format!("own{i}")).is_some(), done);
-        }
-        assert_eq!(stored(&*engine, "same"), Some(alias("same", 200)));
-        let stats = queue.stats();
-        assert_eq!((stats.jobs, stats.failed), (200, 0));
-        assert!(stats.syncs < 100 && stats.largest > 1, "{stats:?}");
-        assert_eq!(disk.counts(), (stats.batches, stats.syncs));
-    });
+#[tokio::test]
+async fn an_outdated_put_names_the_stamp_to_go_above_even_within_one_batch() {
+    let (queue, engine) = start(&MemoryDisk::new(), Config::default());
+    let (new, old) = tokio::join!(
+        biased;
+        queue.submit(put(&[alias("a", 9)])),
+        queue.submit(put(&[alias("b", 1), alias("a", 3)])),
+    );
+    assert_eq!(new.unwrap().rows, [RowOutcome::Written]);
+    assert_eq!(old.unwrap().rows[1], RowOutcome::Outdated(Stamp { micros: 9, writer: 1 }));
+    assert_eq!(stored(&*engine, "b"), None, "none of an outdated request is written");
 }
 
-#[test]
-fn an_outdated_put_names_the_stamp_to_go_above_even_within_one_batch() {
-    block_on(async {
-        let (queue, engine) = start(&MemoryDisk::new(), Config::default());
-        let (new, old) = tokio::join!(
-            biased;
-            queue.submit(put(&[alias("a", 9)])),
-            queue.submit(put(&[alias("b", 1), alias("a", 3)])),
-        );
-        assert_eq!(new.unwrap().rows, [RowOutcome::Written]);
-        assert_eq!(old.unwrap().rows[1], RowOutcome::Outdated(Stamp { micros: 9, writer: 1 }));
-        assert_eq!(stored(&*engine, "b"), None, "none of an outdated request is written");
-    });
+#[tokio::test]
+async fn a_bad_job_fails_alone() {
+    let (queue, engine) = start(&MemoryDisk::new(), Config::default());
+    let bad = RowBytes { table: TableId::Alias, bytes: vec![9, 9] };
+    let bad = Job::rows(WriteRows::new(WriteMode::Put, vec![bad]));
+    let mut forged = Batch::new();
+    forged.put(Space::Counters, "x", "y");
+    let mut index = Batch::new();
+    index.put(Space::BlockIndex, "block", "place");
+    let (bad, forged, good) = tokio::join!(
+        biased;
+        queue.submit(bad),
+        queue.submit(Job::entries(forged)),
+        queue.submit(Job::entries(index)),
+    );
+    assert!(matches!(bad, Err(CommitError::Tables(_))), "{bad:?}");
+    assert!(matches!(forged, Err(CommitError::Derived("counters"))), "{forged:?}");
+    good.unwrap();
+    assert!(engine.get(Space::BlockIndex, b"block").unwrap().is_some());
+    assert_eq!(queue.stats().failed, 2);
 }
 
-#[test]
-fn a_bad_job_fails_alone() {
-    block_on(async {
-        let (queue, engine) = start(&MemoryDisk::new(), Config::default());
-        let bad = RowBytes { table: TableId::Alias, bytes: vec![9, 9] };
-        let bad = Job::rows(WriteRows::new(WriteMode::Put, vec![bad]));
-        let mut forged = Batch::new();
-        forged.put(Space::Counters, "x", "y");
-        let mut index = Batch::new();
-        index.put(Space::BlockIndex, "block", "place");
-        let (bad, forged, good) = tokio::join!(
-            biased;
-            queue.submit(bad),
-            queue.submit(Job::entries(forged)),
-            queue.submit(Job::entries(index)),
-        );
-        assert!(matches!(bad, Err(CommitError::Tables(_))), "{bad:?}");
-        assert!(matches!(forged, Err(CommitError::Derived("counters"))), "{forged:?}");
-        good.unwrap();
-        assert!(engine.get(Space::BlockIndex, b"block").unwrap().is_some());
-        assert_eq!(queue.stats().failed, 2);
-    });
+#[tokio::test]
+async fn after_a_failed_sync_every_writer_gets_a_typed_error_and_none_hangs() {
+    let disk = MemoryDisk::new();
+    let (queue, _engine) = start(&disk, Config::default());
+    queue.submit(put(&[alias("kept", 1)])).await.unwrap();
+    disk.inject(Fault::Sync, 0);
+    let names: Vec<_> = (0..20).map(|i| format!("n{i}")).collect();
+    let jobs = names.iter().map(|name| queue.submit(put(&[alias(name, 1)])));
+    for outcome in futures::future::join_all(jobs).await {
+        assert!(matches!(outcome, Err(CommitError::Engine(_))), "{outcome:?}");
+    }
+    let again = queue.submit(put(&[alias("late", 1)])).await;
+    assert!(matches!(again, Err(CommitError::Engine(MetaError::Poisoned))), "{again:?}");
+    // Not even "you have it already" is answered: nobody knows what the disk still holds.
+    let known = queue.submit(put(&[alias("kept", 1)])).await;
+    assert!(matches!(known, Err(CommitError::Engine(MetaError::Poisoned))), "{known:?}");
+    assert_eq!(queue.stats().failed, 22);
 }
 
-#[test]
-fn after_a_failed_sync_every_writer_gets_a_typed_error_and_none_hangs() {
-    block_on(async {
-        let disk = MemoryDisk::new();
-        let (queue, _engine) = start(&disk, Config::default());
-        queue.submit(put(&[alias("kept", 1)])).await.unwrap();
-        disk.inject(Fault::Sync, 0);
-        let names: Vec<_> = (0..20).map(|i| format!("n{i}")).collect();
-        let jobs = names.iter().map(|name| queue.submit(put(&[alias(name, 1)])));
-        for outcome in futures::future::join_all(jobs).await {
-            assert!(matches!(outcome, Err(CommitError::Engine(_))), "{outcome:?}");
-        }
-        let again = queue.submit(put(&[alias("late", 1)])).await;
-        assert!(matches!(again, Err(CommitError::Engine(MetaError::Poisoned))), "{again:?}");
-        // Not even "you have it already" is answered: nobody knows what the disk still holds.
-        let known = queue.submit(put(&[alias("kept", 1)])).await;
-        assert!(matches!(known, Err(CommitError::Engine(MetaError::Poisoned))), "{known:?}");
-        assert_eq!(queue.stats().failed, 22);
-    });
+#[tokio::test]
+async fn a_caller_that_goes_away_neither_blocks_the_queue_nor_undoes_its_write() {
+    let small = Config { queue: 1, queue_bytes: 64, ..Config::default() };
+    let (queue, engine) = start(&MemoryDisk::new(), small);
+    {
+        let gone = queue.submit(put(&[alias("gone", 1)]));
+        futures::pin_mut!(gone);
+        // One poll queues the job; then the caller is dropped.
+        assert!(futures::poll!(gone).is_pending());
+    }
+    for i in 0..50 {
+        queue.submit(put(&[alias(&format!("n{i}"), 1)])).await.unwrap();
+    }
+    assert!(stored(&*engine, "gone").is_some());
 }
 
-#[test]
-fn a_caller_that_goes_away_neither_blocks_the_queue_nor_undoes_its_write() {
-    block_on(async {
-        let small = Config { queue: 1, queue_bytes: 64, ..Config::default() };
-        let (queue, engine) = start(&MemoryDisk::new(), small);
-        {
-            let gone = queue.submit(put(&[alias("gone", 1)]));
-            futures::pin_mut!(gone);
-            // One poll queues the job; then the caller is dropped.
-            assert!(futures::poll!(gone).is_pending());
-        }
-        for i in 0..50 {
-            queue.submit(put(&[alias(&format!("n{i}"), 1)])).await.unwrap();
-        }
-        assert!(stored(&*engine, "gone").is_some());
-    });
-}
-
-#[test]
-fn without_fsync_nothing_is_synced() {
-    block_on(async {
-        let disk = MemoryDisk::new();
-        let (queue, _engine) = start(&disk, Config { fsync: false, ..Config::default() });
-        queue.submit(put(&[alias("a", 1)])).await.unwrap();
-        assert_eq!((disk.counts(), queue.stats().syncs), ((1, 0), 0));
-    });
+#[tokio::test]
+async fn without_fsync_nothing_is_synced() {
+    let disk = MemoryDisk::new();
+    let (queue, _engine) = start(&disk, Config { fsync: false, ..Config::default() });
+    queue.submit(put(&[alias("a", 1)])).await.unwrap();
+    assert_eq!((disk.counts(), queue.stats().syncs), ((1, 0), 0));
 }
 
 proptest! {

@@ -1,13 +1,10 @@
 //! Jobs with conditions: judged in the same step as the write, also against the jobs before them in one batch.
 
+use crate::support::{block_on, block_ref, deleted, row_bytes};
 use bytes::Bytes;
-use hayloft_common::codec;
 use hayloft_common::env::{Clock, Env};
 use hayloft_common::hash::Hash;
-use hayloft_common::id::{BucketId, VersionId};
-use hayloft_common::schema::{
-    BlockOwner, BlockRefRow, ObjectRow, ObjectState, Row, Slot, StorageClass, TableId,
-};
+use hayloft_common::schema::{BlockRefRow, ObjectRow, Row, TableId};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
 use hayloft_storage::commit::{CommitError, CommitQueue, Config, Job};
@@ -67,19 +64,12 @@ impl Queue {
     }
 }
 
-fn block_on<T>(work: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
-}
-
 fn block(n: u8) -> Hash {
     Hash([n; 32])
 }
 
 fn reference(block: Hash, version: u8, deleted: bool) -> RowBytes {
-    let owner = BlockOwner::Object { bucket: BucketId([1; 16]), shard: 0, key: "k".into() };
-    let version = VersionId([version; 16]);
-    let row = BlockRefRow { block, version, created_ms: 1, owner, deleted, class: StorageClass::Standard };
-    RowBytes { table: TableId::BlockRef, bytes: codec::encode(&row) }
+    row_bytes(&block_ref(block, version, deleted))
 }
 
 fn index(block: Hash) -> Batch {
@@ -96,138 +86,118 @@ fn merge(rows: Vec<RowBytes>) -> Job {
     Job::rows(WriteRows::new(WriteMode::Merge, rows))
 }
 
-fn tombstone(key: &str, micros: u64) -> ObjectRow {
-    let stamp = Stamp { micros, writer: 1 };
-    let (bucket, key, state) = (BucketId([1; 16]), key.into(), ObjectState::Tombstone);
-    ObjectRow { bucket, shard: 0, key, slot: Slot::Null, stamp, state }
+#[tokio::test]
+async fn a_job_of_an_epoch_that_is_over_writes_nothing() {
+    let queue = Queue::start();
+    assert!(queue.commit.submit(put_block(1, 1).at_epoch(7)).await.is_ok());
+    queue.epoch.store(8, Ordering::Relaxed);
+    let late = queue.commit.submit(put_block(2, 1).at_epoch(7)).await;
+    assert!(matches!(late, Err(CommitError::StaleEpoch)), "{late:?}");
+    assert!(!queue.has_index(block(2)) && queue.reference(block(2), 1).is_none());
+    assert!(queue.commit.submit(put_block(2, 1)).await.is_ok(), "a job of no epoch");
 }
 
-fn bytes(row: &ObjectRow) -> RowBytes {
-    RowBytes { table: TableId::Object, bytes: codec::encode(row) }
+#[tokio::test]
+async fn finished_work_goes_unless_it_was_queued_again() {
+    let queue = Queue::start();
+    queue.commit.submit(merge(vec![reference(block(1), 1, false)])).await.unwrap();
+    let read = queue.queued(Kind::CheckRef);
+    assert_eq!(read[0].1.queued_ms, 1000);
+    queue.now_ms.store(2000, Ordering::Relaxed);
+    // An arrival that changes nothing renews the date: it is what a heart-beat does.
+    queue.commit.submit(merge(vec![reference(block(1), 1, false)])).await.unwrap();
+    let again = queue.queued(Kind::CheckRef);
+    assert_eq!((again.len(), again[0].1.queued_ms), (1, 2000));
+    assert_eq!(queue.commit.submit(Job::done(read.clone())).await.unwrap().done, [false]);
+    // Nor may an older date hide that it came again.
+    let dated = |entries: &[(Bytes, Entry)], at| {
+        Job::redate(entries.iter().map(|(key, entry)| (key.clone(), entry.clone(), at)).collect())
+    };
+    assert_eq!(queue.commit.submit(dated(&read, 500)).await.unwrap().done, [false]);
+    assert_eq!(queue.queued(Kind::CheckRef), again);
+    assert_eq!(queue.commit.submit(dated(&again, 1500)).await.unwrap().done, [true]);
+    let again = queue.queued(Kind::CheckRef);
+    assert_eq!((again.len(), again[0].1.queued_ms), (1, 1500));
+    assert_eq!(queue.commit.submit(Job::done(again)).await.unwrap().done, [true]);
+    assert!(queue.queued(Kind::CheckRef).is_empty());
+    // One that is deleted is not looked at any more, whatever arrives.
+    queue.commit.submit(merge(vec![reference(block(1), 1, true)])).await.unwrap();
+    queue.commit.submit(merge(vec![reference(block(1), 1, false)])).await.unwrap();
+    assert!(queue.queued(Kind::CheckRef).is_empty());
+    let dropped = queue.queued(Kind::CheckBlock);
+    assert_eq!(dropped.last().unwrap().1.work, Work::CheckBlock { block: block(1) });
 }
 
-#[test]
-fn a_job_of_an_epoch_that_is_over_writes_nothing() {
-    block_on(async {
-        let queue = Queue::start();
-        assert!(queue.commit.submit(put_block(1, 1).at_epoch(7)).await.is_ok());
-        queue.epoch.store(8, Ordering::Relaxed);
-        let late = queue.commit.submit(put_block(2, 1).at_epoch(7)).await;
-        assert!(matches!(late, Err(CommitError::StaleEpoch)), "{late:?}");
-        assert!(!queue.has_index(block(2)) && queue.reference(block(2), 1).is_none());
-        assert!(queue.commit.submit(put_block(2, 1)).await.is_ok(), "a job of no epoch");
-    });
+#[tokio::test]
+async fn a_block_of_a_version_that_was_given_up_is_refused_entirely() {
+    let queue = Queue::start();
+    queue.commit.submit(merge(vec![reference(block(1), 1, true)])).await.unwrap();
+    let mut rows = vec![reference(block(2), 1, false), reference(block(1), 1, false)];
+    let (deleted, refused) = tokio::join!(
+        biased;
+        queue.commit.submit(merge(vec![reference(block(3), 1, true)])),
+        queue.commit.submit(Job::references(rows.clone()).with_entries(index(block(1)))),
+    );
+    deleted.unwrap();
+    assert_eq!(refused.unwrap().refused, [block(1)]);
+    assert!(!queue.has_index(block(1)) && queue.reference(block(2), 1).is_none());
+    assert!(queue.queued(Kind::CheckRef).is_empty() && queue.queued(Kind::CheckBlock).is_empty());
+    rows.truncate(1);
+    let taken = queue.commit.submit(Job::references(rows)).await.unwrap();
+    assert_eq!((taken.refused, taken.missing), (vec![], vec![block(2)]));
+    assert_eq!(queue.queued(Kind::CheckBlock).len(), 1, "it is to be fetched");
 }
 
-#[test]
-fn finished_work_goes_unless_it_was_queued_again() {
-    block_on(async {
-        let queue = Queue::start();
-        queue.commit.submit(merge(vec![reference(block(1), 1, false)])).await.unwrap();
-        let read = queue.queued(Kind::CheckRef);
-        assert_eq!(read[0].1.queued_ms, 1000);
-        queue.now_ms.store(2000, Ordering::Relaxed);
-        // An arrival that changes nothing renews the date: it is what a heart-beat does.
-        queue.commit.submit(merge(vec![reference(block(1), 1, false)])).await.unwrap();
-        let again = queue.queued(Kind::CheckRef);
-        assert_eq!((again.len(), again[0].1.queued_ms), (1, 2000));
-        assert_eq!(queue.commit.submit(Job::done(read.clone())).await.unwrap().done, [false]);
-        // Nor may an older date hide that it came again.
-        let dated = |entries: &[(Bytes, Entry)], at| {
-            Job::redate(entries.iter().map(|(key, entry)| (key.clone(), entry.clone(), at)).collect())
-        };
-        assert_eq!(queue.commit.submit(dated(&read, 500)).await.unwrap().done, [false]);
-        assert_eq!(queue.queued(Kind::CheckRef), again);
-        assert_eq!(queue.commit.submit(dated(&again, 1500)).await.unwrap().done, [true]);
-        let again = queue.queued(Kind::CheckRef);
-        assert_eq!((again.len(), again[0].1.queued_ms), (1, 1500));
-        assert_eq!(queue.commit.submit(Job::done(again)).await.unwrap().done, [true]);
-        assert!(queue.queued(Kind::CheckRef).is_empty());
-        // One that is deleted is not looked at any more, whatever arrives.
-        queue.commit.submit(merge(vec![reference(block(1), 1, true)])).await.unwrap();
-        queue.commit.submit(merge(vec![reference(block(1), 1, false)])).await.unwrap();
-        assert!(queue.queued(Kind::CheckRef).is_empty());
-        let dropped = queue.queued(Kind::CheckBlock);
-        assert_eq!(dropped.last().unwrap().1.work, Work::CheckBlock { block: block(1) });
-    });
+#[tokio::test]
+async fn an_index_entry_moves_only_from_where_it_is() {
+    let queue = Queue::start();
+    queue.commit.submit(put_block(1, 1)).await.unwrap();
+    let (moved, late) = tokio::join!(
+        biased;
+        queue.commit.submit(Job::relocate(block(1), "place".into(), Some("other".into()))),
+        queue.commit.submit(Job::relocate(block(1), "place".into(), None)),
+    );
+    assert_eq!((moved.unwrap().done, late.unwrap().done), (vec![true], vec![false]));
+    let at = queue.engine.get(Space::BlockIndex, block(1).as_bytes()).unwrap();
+    assert_eq!(at.as_deref(), Some(&b"other"[..]));
 }
 
-#[test]
-fn a_block_of_a_version_that_was_given_up_is_refused_entirely() {
-    block_on(async {
-        let queue = Queue::start();
-        queue.commit.submit(merge(vec![reference(block(1), 1, true)])).await.unwrap();
-        let mut rows = vec![reference(block(2), 1, false), reference(block(1), 1, false)];
-        let (deleted, refused) = tokio::join!(
-            biased;
-            queue.commit.submit(merge(vec![reference(block(3), 1, true)])),
-            queue.commit.submit(Job::references(rows.clone()).with_entries(index(block(1)))),
-        );
-        deleted.unwrap();
-        assert_eq!(refused.unwrap().refused, [block(1)]);
-        assert!(!queue.has_index(block(1)) && queue.reference(block(2), 1).is_none());
-        assert!(queue.queued(Kind::CheckRef).is_empty() && queue.queued(Kind::CheckBlock).is_empty());
-        rows.truncate(1);
-        let taken = queue.commit.submit(Job::references(rows)).await.unwrap();
-        assert_eq!((taken.refused, taken.missing), (vec![], vec![block(2)]));
-        assert_eq!(queue.queued(Kind::CheckBlock).len(), 1, "it is to be fetched");
-    });
-}
-
-#[test]
-fn an_index_entry_moves_only_from_where_it_is() {
-    block_on(async {
-        let queue = Queue::start();
-        queue.commit.submit(put_block(1, 1)).await.unwrap();
-        let (moved, late) = tokio::join!(
-            biased;
-            queue.commit.submit(Job::relocate(block(1), "place".into(), Some("other".into()))),
-            queue.commit.submit(Job::relocate(block(1), "place".into(), None)),
-        );
-        assert_eq!((moved.unwrap().done, late.unwrap().done), (vec![true], vec![false]));
-        let at = queue.engine.get(Space::BlockIndex, block(1).as_bytes()).unwrap();
-        assert_eq!(at.as_deref(), Some(&b"other"[..]));
-    });
-}
-
-#[test]
-fn only_the_very_tombstone_goes_and_what_is_below_it_stays_out() {
-    block_on(async {
-        let queue = Queue::start();
-        let row = tombstone("a", 5);
-        queue.commit.submit(merge(vec![bytes(&row), bytes(&tombstone("b", 9))])).await.unwrap();
-        let key = |row: &ObjectRow| {
-            Bytes::from(TABLES().key(&row.partition_key(), &row.sort_key()).as_bytes().to_vec())
-        };
-        let hash = |row: &ObjectRow| {
-            let value = queue.engine.get(Space::Table(TableId::Object), &key(row)).unwrap().unwrap();
-            Stored::parse(TableId::Object, &key(row), &value).unwrap().hash
-        };
-        let (old, other) = (hash(&row), hash(&tombstone("b", 9)));
-        let newer = tombstone("a", 6);
-        let (written, collected) = tokio::join!(
-            biased;
-            queue.commit.submit(merge(vec![bytes(&newer)])),
-            queue.commit.submit(Job::collect(vec![
-                (TableId::Object, key(&row), old),
-                (TableId::Object, key(&tombstone("b", 9)), other),
-            ])),
-        );
-        written.unwrap();
-        assert_eq!(collected.unwrap().done, [false, true]);
-        let collect = Job::collect(vec![(TableId::Object, key(&row), hash(&newer))]);
-        assert_eq!(queue.commit.submit(collect.clone()).await.unwrap().done, [true]);
-        assert_eq!(queue.commit.submit(collect).await.unwrap().done, [true], "gone is gone");
-        assert!(queue.queued(Kind::Collect).is_empty());
-        let put = |micros| {
-            let rows = vec![bytes(&tombstone("c", micros))];
-            queue.commit.submit(Job::rows(WriteRows::new(WriteMode::Put, rows)))
-        };
-        let floor = Stamp { micros: 9, writer: 1 };
-        assert_eq!(put(8).await.unwrap().rows, [RowOutcome::Outdated(floor)]);
-        assert_eq!(put(9).await.unwrap().rows, [RowOutcome::Outdated(floor)]);
-        assert_eq!(put(10).await.unwrap().rows, [RowOutcome::Written]);
-    });
+#[tokio::test]
+async fn only_the_very_tombstone_goes_and_what_is_below_it_stays_out() {
+    let queue = Queue::start();
+    let row = deleted("a", 5);
+    queue.commit.submit(merge(vec![row_bytes(&row), row_bytes(&deleted("b", 9))])).await.unwrap();
+    let key = |row: &ObjectRow| {
+        Bytes::from(TABLES().key(&row.partition_key(), &row.sort_key()).as_bytes().to_vec())
+    };
+    let hash = |row: &ObjectRow| {
+        let value = queue.engine.get(Space::Table(TableId::Object), &key(row)).unwrap().unwrap();
+        Stored::parse(TableId::Object, &key(row), &value).unwrap().hash
+    };
+    let (old, other) = (hash(&row), hash(&deleted("b", 9)));
+    let newer = deleted("a", 6);
+    let (written, collected) = tokio::join!(
+        biased;
+        queue.commit.submit(merge(vec![row_bytes(&newer)])),
+        queue.commit.submit(Job::collect(vec![
+            (TableId::Object, key(&row), old),
+            (TableId::Object, key(&deleted("b", 9)), other),
+        ])),
+    );
+    written.unwrap();
+    assert_eq!(collected.unwrap().done, [false, true]);
+    let collect = Job::collect(vec![(TableId::Object, key(&row), hash(&newer))]);
+    assert_eq!(queue.commit.submit(collect.clone()).await.unwrap().done, [true]);
+    assert_eq!(queue.commit.submit(collect).await.unwrap().done, [true], "gone is gone");
+    assert!(queue.queued(Kind::Collect).is_empty());
+    let put = |micros| {
+        let rows = vec![row_bytes(&deleted("c", micros))];
+        queue.commit.submit(Job::rows(WriteRows::new(WriteMode::Put, rows)))
+    };
+    let floor = Stamp { micros: 9, writer: 1 };
+    assert_eq!(put(8).await.unwrap().rows, [RowOutcome::Outdated(floor)]);
+    assert_eq!(put(9).await.unwrap().rows, [RowOutcome::Outdated(floor)]);
+    assert_eq!(put(10).await.unwrap().rows, [RowOutcome::Written]);
 }
 
 #[derive(Clone, Debug)]

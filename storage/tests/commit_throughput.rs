@@ -1,18 +1,16 @@
 //! How many rows per second one node commits; a measurement, not a check. Run it alone, optimised:
 //! `cargo test --release -p hayloft-storage --test all -- --ignored --nocapture commit_throughput`.
 
-use hayloft_common::codec;
+use crate::support::{open_fjall, row_bytes};
 use hayloft_common::env::Env;
-use hayloft_common::id::{BucketId, ClusterId, NodeId, VersionId};
+use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::{
-    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, TableId,
-    VersionExtension,
+    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, VersionExtension,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 use hayloft_storage::commit::{CommitQueue, Config, Job};
-use hayloft_storage::meta::fjall::{self, FjallEngine};
-use hayloft_storage::meta::{Engine, Identity};
+use hayloft_storage::meta::Engine;
 use hayloft_storage::tables::Tables;
 use std::sync::Arc;
 
@@ -47,13 +45,12 @@ fn row(writer: usize, i: usize, inline: usize) -> RowBytes {
         stamp: Stamp { micros: 1_700_000_000_000_000 + i as u64, writer: writer as u64 },
         state: ObjectState::Live(Box::new(version)),
     };
-    RowBytes { table: TableId::Object, bytes: codec::encode(&row) }
+    row_bytes(&row)
 }
 
 async fn measure(writers: usize, per_writer: usize, inline: usize, fsync: bool) {
     let dir = tempfile::tempdir().unwrap();
-    let identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([1; 32]) };
-    let engine = Arc::new(FjallEngine::open(&fjall::Config::new(dir.path()), &identity).unwrap());
+    let engine = Arc::new(open_fjall(dir.path()));
     let env = Env::real();
     let config = Config { fsync, ..Config::default() };
     let queue = CommitQueue::start(&env, engine.clone(), Tables::new(8), config, Arc::new(|| 0));

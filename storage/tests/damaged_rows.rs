@@ -1,10 +1,9 @@
 //! A row whose data belong to another version is never given out, and is replaced by another replica's.
 
-use crate::cluster_support::{TestCluster, block_on, hasty, keys, object_of, until, version};
+use crate::support::{TestCluster, keys, object_of, read_request, short_delays, until, version};
 use hayloft_common::codec;
-use hayloft_common::schema::{ObjectData, ObjectRow, Row as _, TableId};
+use hayloft_common::schema::{ObjectData, ObjectRow};
 use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::table::ReadRow;
 use hayloft_proto::transport::body::Body;
 use hayloft_storage::meta::{Batch, Space};
 use std::time::Duration;
@@ -14,44 +13,41 @@ fn inline(micros: u64, text: &str) -> ObjectRow {
     object_of("k", micros, version(micros as u8), text.len() as u64, data)
 }
 
-#[test]
-fn a_row_with_the_data_of_another_version_is_replaced_by_a_copy() {
-    block_on(async {
-        let cluster = TestCluster::start(hasty()).await;
-        let victim = cluster.machines[1].node();
-        let detail = || {
-            let key = keys(victim, Space::Detail).pop()?;
-            let value = victim.rows.engine.get(Space::Detail, &key).unwrap()?;
-            Some((key, value))
-        };
-        let (old, new) = (inline(1, "old"), inline(2, "new"));
-        cluster.put(std::slice::from_ref(&old)).await;
-        until("the victim has the old version", || detail().is_some()).await;
-        let (key, of_old) = detail().unwrap();
-        cluster.put(std::slice::from_ref(&new)).await;
-        until("the victim has the new version", || detail().is_some_and(|(_, value)| value != of_old)).await;
-        let mut batch = Batch::new();
-        batch.put(Space::Detail, key, of_old);
-        victim.rows.engine.commit(batch, true).unwrap();
+#[tokio::test]
+async fn a_row_with_the_data_of_another_version_is_replaced_by_a_copy() {
+    let cluster = TestCluster::start(short_delays()).await;
+    let victim = cluster.node(1);
+    let detail = || {
+        let key = keys(victim, Space::Detail).pop()?;
+        let value = victim.rows.engine.get(Space::Detail, &key).unwrap()?;
+        Some((key, value))
+    };
+    let (old, new) = (inline(1, "old"), inline(2, "new"));
+    cluster.put(std::slice::from_ref(&old)).await;
+    until("the victim has the old version", || detail().is_some()).await;
+    let (key, of_old) = detail().unwrap();
+    cluster.put(std::slice::from_ref(&new)).await;
+    until("the victim has the new version", || detail().is_some_and(|(_, value)| value != of_old)).await;
+    let mut batch = Batch::new();
+    batch.put(Space::Detail, key, of_old);
+    victim.rows.engine.commit(batch, true).unwrap();
 
-        let client = cluster.machines[0].node().control.cluster.clone();
-        let ask =
-            ReadRow { table: TableId::Object, partition_key: new.partition_key(), sort_key: new.sort_key() };
-        let read =
-            || client.call_at(client.layout().epoch, victim.id, &ask, Body::empty(), Duration::from_secs(9));
-        let first = read().await.map(|(reply, _)| reply);
-        assert!(matches!(first, Err(RpcError::Remote { code: RemoteCode::Corrupt, .. })), "{first:?}");
-        loop {
-            match read().await {
-                Ok((reply, _)) => {
-                    assert_eq!(codec::decode::<ObjectRow>(&reply.row.unwrap()).unwrap(), new);
-                    break;
-                }
-                Err(RpcError::Remote { code: RemoteCode::Corrupt, .. }) => {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-                Err(error) => panic!("{error}"),
+    let client = cluster.node(0).control.cluster.clone();
+    let ask = read_request(&new);
+    let read =
+        || client.call_at(client.layout().epoch, victim.id, &ask, Body::empty(), Duration::from_secs(9));
+    let first = read().await.map(|(reply, _)| reply);
+    assert!(matches!(first, Err(RpcError::Remote { code: RemoteCode::Corrupt, .. })), "{first:?}");
+    loop {
+        match read().await {
+            Ok((reply, _)) => {
+                assert_eq!(codec::decode::<ObjectRow>(&reply.row.unwrap()).unwrap(), new);
+                break;
             }
+            Err(RpcError::Remote { code: RemoteCode::Corrupt, .. }) => {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            Err(error) => panic!("{error}"),
         }
-    });
+    }
 }

@@ -2,6 +2,7 @@
 //! take long, and most only measure. Run them alone, optimised:
 //! `cargo test --release -p hayloft-storage --test all -- --ignored --nocapture engine_upkeep`.
 
+use crate::support::open_fjall;
 use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_common::schema::TableId;
 use hayloft_storage::meta::fjall::{Config, FjallEngine};
@@ -15,8 +16,7 @@ use std::time::{Duration, Instant};
 const ROWS: Space = Space::Table(TableId::Object);
 
 fn open(dir: &tempfile::TempDir) -> Arc<FjallEngine> {
-    let identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([1; 32]) };
-    Arc::new(FjallEngine::open(&Config::new(dir.path()), &identity).unwrap())
+    Arc::new(open_fjall(dir.path()))
 }
 
 /// Bytes that don't compress.

@@ -1,17 +1,16 @@
 //! Three nodes collect their garbage: what replaced versions, abandoned uploads and closed multipart uploads held goes,
 //! then the tombstones; what is wanted stays, whatever node was away meanwhile.
 
-use crate::cluster_support::{
-    BUCKET, TestCluster, block_on, deleted, hasty, keys, meanwhile, object, object_of, owner, row_bytes,
-    rows, until, version,
+use crate::support::{
+    BUCKET, TestCluster, block_on, deleted, keys, object, object_of, owner, part_version, read_request,
+    reference, row_bytes, rows, short_delays, until, upload_row, version,
 };
 use hayloft_common::cas::Wanted;
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{UploadId, VersionId};
 use hayloft_common::schema::{
-    BlockEntry, BlockOwner, ManifestRow, ObjectData, ObjectMetadata, ObjectRow, PartRow, PartState,
-    PartVersion, Row, StorageClass, TableId, UploadRow, UploadState,
+    BlockEntry, BlockOwner, ManifestRow, ObjectData, ObjectRow, PartRow, PartState, Row, TableId,
 };
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_proto::message::table::{ReadRow, WriteMode, WriteRows};
@@ -21,6 +20,7 @@ use hayloft_proto::transport::body::Body;
 use hayloft_storage::meta::Space;
 use hayloft_storage::node::Node;
 use hayloft_storage::tables::queue::{self, Kind};
+use hayloft_storage::workers::Settings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,10 +36,8 @@ fn is_empty(node: &Arc<Node>) -> bool {
 }
 
 async fn read(cluster: &TestCluster, key: &str) -> Option<ObjectRow> {
-    let row = deleted(key, 0);
-    let (partition_key, sort_key) = (row.partition_key(), row.sort_key());
-    let place = Hash::of(&partition_key);
-    let ask = ReadRow { table: TableId::Object, partition_key, sort_key };
+    let ask = read_request(&deleted(key, 0));
+    let place = Hash::of(&ask.partition_key);
     let replies = quorum::read(cluster.client(), place, ask).await.unwrap();
     let mut merged: Option<ObjectRow> = None;
     for bytes in replies.into_iter().filter_map(|(_, reply)| reply.row) {
@@ -52,126 +50,103 @@ async fn read(cluster: &TestCluster, key: &str) -> Option<ObjectRow> {
     merged.filter(Row::is_live)
 }
 
-#[test]
-fn what_a_replaced_version_held_goes_and_after_the_deletion_nothing_is_left() {
-    block_on(async {
-        let cluster = TestCluster::start(hasty()).await;
-        let first = cluster.put_blocks(version(1), &owner("k"), &[b"one", b"shared"]).await;
-        cluster.put(&[object("k", 10, version(1), first)]).await;
-        let second = cluster.put_blocks(version(2), &owner("k"), &[b"two", b"shared"]).await;
-        cluster.put(&[object("k", 20, version(2), second.clone())]).await;
-        cluster
-            .until_all("the replaced version's references are gone", |node| {
-                rows(node, TableId::BlockRef) == (2, 2)
-                    && keys(node, Space::BlockIndex).len() == 2
-                    && keys(node, Space::Queue).is_empty()
-            })
-            .await;
-        assert_eq!(read(&cluster, "k").await.unwrap().live().unwrap().id, version(2));
-        cluster.put(&[deleted("k", 30)]).await;
-        cluster.until_all("all is gone", is_empty).await;
-        // A gateway whose clock is behind: its write is called outdated until it is above what was deleted.
-        let late = WriteRows::new(WriteMode::Put, vec![row_bytes(&deleted("other", 29))]);
-        for node in cluster.up() {
-            let reply = cluster.client().call(node.id, &late, Body::empty(), Duration::from_secs(5)).await;
-            let outcomes = reply.unwrap().0.outcomes;
-            let floor = Stamp { micros: 30, writer: 1 };
-            assert_eq!(outcomes, [hayloft_proto::message::table::RowOutcome::Outdated(floor)]);
-        }
-    });
-}
-
-#[test]
-fn references_of_an_upload_live_as_long_as_they_are_renewed() {
-    block_on(async {
-        let cluster = TestCluster::start(hasty()).await;
-        let blocks = cluster.put_blocks(version(1), &owner("kept"), &[b"kept"]).await;
-        cluster.put_blocks(version(2), &owner("left"), &[b"left"]).await;
-        for _ in 0..20 {
-            meanwhile(Duration::from_millis(200)).await;
-            cluster.renew(version(1), &owner("kept"), &blocks).await;
-        }
-        cluster.put(&[object("kept", 10, version(1), blocks)]).await;
-        let looked_at = |node: &Arc<Node>| {
-            rows(node, TableId::BlockRef) == (1, 1)
-                && keys(node, Space::BlockIndex).len() == 1
+#[tokio::test]
+async fn what_a_replaced_version_held_goes_and_after_the_deletion_nothing_is_left() {
+    let cluster = TestCluster::start(short_delays()).await;
+    let first = cluster.put_blocks(version(1), &owner("k"), &[b"one", b"shared"]).await;
+    cluster.put(&[object("k", 10, version(1), first)]).await;
+    let second = cluster.put_blocks(version(2), &owner("k"), &[b"two", b"shared"]).await;
+    cluster.put(&[object("k", 20, version(2), second.clone())]).await;
+    cluster
+        .until_all("the replaced version's references are gone", |node| {
+            rows(node, TableId::BlockRef) == (2, 2)
+                && keys(node, Space::BlockIndex).len() == 2
                 && keys(node, Space::Queue).is_empty()
-        };
-        cluster
-            .until_all("the abandoned upload is gone and the committed one was looked at", looked_at)
-            .await;
-    });
+        })
+        .await;
+    assert_eq!(read(&cluster, "k").await.unwrap().live().unwrap().id, version(2));
+    cluster.put(&[deleted("k", 30)]).await;
+    cluster.until_all("all is gone", is_empty).await;
+    // A gateway whose clock is behind: its write is called outdated until it is above what was deleted.
+    let late = WriteRows::new(WriteMode::Put, vec![row_bytes(&deleted("other", 29))]);
+    for node in cluster.up() {
+        let reply = cluster.client().call(node.id, &late, Body::empty(), Duration::from_secs(5)).await;
+        let outcomes = reply.unwrap().0.outcomes;
+        let floor = Stamp { micros: 30, writer: 1 };
+        assert_eq!(outcomes, [hayloft_proto::message::table::RowOutcome::Outdated(floor)]);
+    }
 }
 
-#[test]
-fn a_version_that_only_one_node_has_keeps_its_references() {
-    block_on(async {
-        let settings =
-            hayloft_storage::workers::Settings { anti_entropy_interval: Duration::from_hours(1), ..hasty() };
-        let cluster = TestCluster::start(settings).await;
-        let blocks = cluster.put_blocks(version(1), &owner("k"), &[b"one"]).await;
-        // A commit that reached one node and was never answered.
-        let rows_of = vec![row_bytes(&object("k", 10, version(1), blocks))];
-        let write = WriteRows::new(WriteMode::Put, rows_of);
-        let one = cluster.machines[2].node().id;
-        cluster.client().call(one, &write, Body::empty(), Duration::from_secs(5)).await.unwrap();
-        meanwhile(Duration::from_secs(4)).await;
-        for node in cluster.up() {
-            assert_eq!(rows(node, TableId::BlockRef), (1, 1));
-            assert_eq!(keys(node, Space::BlockIndex).len(), 1);
-        }
-    });
+#[tokio::test]
+async fn references_of_an_upload_live_as_long_as_they_are_renewed() {
+    let cluster = TestCluster::start(short_delays()).await;
+    let blocks = cluster.put_blocks(version(1), &owner("kept"), &[b"kept"]).await;
+    cluster.put_blocks(version(2), &owner("left"), &[b"left"]).await;
+    for _ in 0..20 {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        cluster.renew(version(1), &owner("kept"), &blocks).await;
+    }
+    cluster.put(&[object("kept", 10, version(1), blocks)]).await;
+    let looked_at = |node: &Arc<Node>| {
+        rows(node, TableId::BlockRef) == (1, 1)
+            && keys(node, Space::BlockIndex).len() == 1
+            && keys(node, Space::Queue).is_empty()
+    };
+    cluster.until_all("the abandoned upload is gone and the committed one was looked at", looked_at).await;
+}
+
+#[tokio::test]
+async fn a_version_that_only_one_node_has_keeps_its_references() {
+    let settings = Settings { anti_entropy_interval: Duration::from_hours(1), ..short_delays() };
+    let cluster = TestCluster::start(settings).await;
+    let blocks = cluster.put_blocks(version(1), &owner("k"), &[b"one"]).await;
+    // A commit that reached one node and was never answered.
+    let rows_of = vec![row_bytes(&object("k", 10, version(1), blocks))];
+    let write = WriteRows::new(WriteMode::Put, rows_of);
+    let one = cluster.node(2).id;
+    cluster.client().call(one, &write, Body::empty(), Duration::from_secs(5)).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    for node in cluster.up() {
+        assert_eq!(rows(node, TableId::BlockRef), (1, 1));
+        assert_eq!(keys(node, Space::BlockIndex).len(), 1);
+    }
 }
 
 /// Somebody has looked at a version and is about to change it, while one node alone was told that it is deleted, by a write that
 /// failed. Either the change is refused, or the version has its blocks.
-#[test]
-fn a_kept_version_is_not_given_up_under_who_changes_it() {
-    block_on(async {
-        let settings =
-            hayloft_storage::workers::Settings { anti_entropy_interval: Duration::from_hours(1), ..hasty() };
-        let cluster = TestCluster::start(settings).await;
-        let id = VersionId::kept(Stamp { micros: 10, writer: 1 });
-        let blocks = cluster.put_blocks(id, &owner("k"), &[b"one"]).await;
-        let kept = |row: ObjectRow, stamp| ObjectRow { slot: id.slot().unwrap(), stamp, ..row };
-        let live = |stamp| kept(object("k", 0, id, blocks.clone()), stamp);
-        let newer = object_of("k", 0, version(9), 3, ObjectData::Inline(b"new".into()));
-        let head = |stamp| ObjectRow { stamp, ..newer.clone() };
-        let first = Stamp { micros: 20, writer: 1 };
-        cluster.put(&[head(first), live(first)]).await;
+#[tokio::test]
+async fn a_kept_version_is_not_given_up_under_who_changes_it() {
+    let settings = Settings { anti_entropy_interval: Duration::from_hours(1), ..short_delays() };
+    let cluster = TestCluster::start(settings).await;
+    let id = VersionId::kept(Stamp { micros: 10, writer: 1 });
+    let blocks = cluster.put_blocks(id, &owner("k"), &[b"one"]).await;
+    let kept = |row: ObjectRow, stamp| ObjectRow { slot: id.slot().unwrap(), stamp, ..row };
+    let live = |stamp| kept(object("k", 0, id, blocks.clone()), stamp);
+    let newer = object_of("k", 0, version(9), 3, ObjectData::Inline(b"new".into()));
+    let head = |stamp| ObjectRow { stamp, ..newer.clone() };
+    let first = Stamp { micros: 20, writer: 1 };
+    cluster.put(&[head(first), live(first)]).await;
 
-        let read = ReadRow {
-            table: TableId::Object,
-            partition_key: head(first).partition_key(),
-            sort_key: head(first).sort_key(),
-        };
-        let clock = HybridClock::new(Env::real());
-        let mut change = Operation::new(cluster.client(), &clock, read, Wanted::Anything, None);
-        assert_eq!(change.prepare().await.unwrap(), StepOutcome::Row);
-        let gone = vec![row_bytes(&kept(deleted("k", 0), Stamp { micros: 30, writer: 1 }))];
-        let write = WriteRows::new(WriteMode::Merge, gone);
-        let one = cluster.machines[2].node();
-        cluster.client().call(one.id, &write, Body::empty(), Duration::from_secs(5)).await.unwrap();
-        assert!(!keys(one, Space::Queue).is_empty(), "it has nothing to let go of");
-        until("the node has let go of it, or not", || keys(one, Space::Queue).is_empty()).await;
-
-        let stamp = change.stamp();
-        let found =
-            change.write(vec![row_bytes(&head(stamp)), row_bytes(&live(stamp))], Vec::new()).await.unwrap();
-        let has_blocks = cluster.up().all(|node| rows(node, TableId::BlockRef) == (1, 1));
-        assert!(found == StepOutcome::Row || has_blocks, "{found:?}");
-    });
-}
-
-fn upload(closed: bool) -> UploadRow {
-    let open = UploadState::Open {
-        metadata: ObjectMetadata::default(),
-        checksum: None,
-        class: StorageClass::Standard,
+    let read = ReadRow {
+        table: TableId::Object,
+        partition_key: head(first).partition_key(),
+        sort_key: head(first).sort_key(),
     };
-    let state = if closed { UploadState::Closed } else { open };
-    let (key, upload) = ("k".into(), UploadId([9; 16]));
-    UploadRow { bucket: BUCKET, shard: 0, key, upload, created_ms: 1, state, completed: None, sealed: None }
+    let clock = HybridClock::new(Env::real());
+    let mut change = Operation::new(cluster.client(), &clock, read, Wanted::Anything, None);
+    assert_eq!(change.prepare().await.unwrap(), StepOutcome::Row);
+    let gone = vec![row_bytes(&kept(deleted("k", 0), Stamp { micros: 30, writer: 1 }))];
+    let write = WriteRows::new(WriteMode::Merge, gone);
+    let one = cluster.node(2);
+    cluster.client().call(one.id, &write, Body::empty(), Duration::from_secs(5)).await.unwrap();
+    assert!(!keys(one, Space::Queue).is_empty(), "it has nothing to let go of");
+    until("the node has let go of it, or not", || keys(one, Space::Queue).is_empty()).await;
+
+    let stamp = change.stamp();
+    let found =
+        change.write(vec![row_bytes(&head(stamp)), row_bytes(&live(stamp))], Vec::new()).await.unwrap();
+    let has_blocks = cluster.up().all(|node| rows(node, TableId::BlockRef) == (1, 1));
+    assert!(found == StepOutcome::Row || has_blocks, "{found:?}");
 }
 
 fn part_owner(number: u16) -> BlockOwner {
@@ -181,105 +156,90 @@ fn part_owner(number: u16) -> BlockOwner {
 async fn put_part(cluster: &TestCluster, number: u16, id: u8, micros: u64) {
     let plain = format!("part {number} {id}");
     let blocks = cluster.put_blocks(version(id), &part_owner(number), &[plain.as_bytes()]).await;
-    let state = PartState::Live(PartVersion {
-        id: version(id),
-        modified_ms: 0,
-        size: plain.len() as u64,
-        md5: [0; 16],
-        checksum: None,
-        blocks,
-        manifest_chunks: 0,
-        sealed: None,
-    });
+    let state = PartState::Live(part_version(id, plain.len() as u64, blocks));
     let stamp = Stamp { micros, writer: 1 };
     let (key, upload) = ("k".into(), UploadId([9; 16]));
     cluster.put(&[PartRow { bucket: BUCKET, shard: 0, key, upload, number, stamp, state }]).await;
 }
 
-#[test]
-fn parts_of_a_closed_upload_go_also_those_that_come_late() {
-    block_on(async {
-        let cluster = TestCluster::start(hasty()).await;
-        cluster.put(&[upload(false)]).await;
-        put_part(&cluster, 1, 1, 10).await;
-        put_part(&cluster, 2, 2, 11).await;
-        put_part(&cluster, 2, 3, 12).await;
-        until("the replaced part is gone, the others were looked at", || {
-            cluster
-                .up()
-                .all(|node| rows(node, TableId::BlockRef) == (2, 2) && keys(node, Space::Queue).is_empty())
-        })
-        .await;
-        cluster.put(&[upload(true)]).await;
-        cluster.until_all("all parts are gone", is_empty).await;
-        put_part(&cluster, 3, 4, u64::from(u32::MAX)).await;
-        cluster.until_all("the late part is gone", is_empty).await;
-    });
-}
-
-#[test]
-fn block_lists_in_rows_of_their_own_go_with_their_version() {
-    block_on(async {
-        let cluster = TestCluster::start(hasty()).await;
-        let plain: Vec<Vec<u8>> = (0..70u8).map(|i| vec![i; 10]).collect();
-        let plain: Vec<&[u8]> = plain.iter().map(Vec::as_slice).collect();
-        let write = async |id: u8, blocks: &[_]| {
-            let chunks = blocks.chunks(7).enumerate();
-            let row = |(chunk, blocks): (usize, &[_])| ManifestRow {
-                version: version(id),
-                chunk: chunk as u32,
-                blocks: blocks.to_vec(),
-                deleted: false,
-                sealed: None,
-            };
-            cluster.put(&chunks.map(row).collect::<Vec<_>>()).await;
-        };
-        // The object first: nobody renews these references, and on a busy machine so many take longer than they last.
-        let entry = |plain: &&[u8]| BlockEntry { hash: Hash::of(plain), len: plain.len() as u32, key: None };
-        let blocks: Vec<_> = plain.iter().map(entry).collect();
-        let chunk_offsets = (0..10).map(|chunk| chunk * 70).collect();
-        let data = ObjectData::Manifest { chunk_offsets, first: blocks[..1].to_vec(), digests: Vec::new() };
-        cluster.put(&[object_of("k", 10, version(1), 700, data)]).await;
-        write(1, &blocks).await;
-        cluster.put_blocks(version(1), &owner("k"), &plain).await;
-        // Never committed.
-        let blocks = cluster.put_blocks(version(2), &owner("k"), &plain[..20]).await;
-        write(2, &blocks).await;
+#[tokio::test]
+async fn parts_of_a_closed_upload_go_also_those_that_come_late() {
+    let cluster = TestCluster::start(short_delays()).await;
+    cluster.put(&[upload_row(9, false)]).await;
+    put_part(&cluster, 1, 1, 10).await;
+    put_part(&cluster, 2, 2, 11).await;
+    put_part(&cluster, 2, 3, 12).await;
+    until("the replaced part is gone, the others were looked at", || {
         cluster
-            .until_all("what was not committed is gone", |node| {
-                rows(node, TableId::Manifest) == (10, 10)
-                    && rows(node, TableId::BlockRef) == (70, 70)
-                    && keys(node, Space::Queue).is_empty()
-            })
-            .await;
-        cluster.put(&[deleted("k", 20)]).await;
-        cluster.until_all("all is gone", is_empty).await;
-    });
+            .up()
+            .all(|node| rows(node, TableId::BlockRef) == (2, 2) && keys(node, Space::Queue).is_empty())
+    })
+    .await;
+    cluster.put(&[upload_row(9, true)]).await;
+    cluster.until_all("all parts are gone", is_empty).await;
+    put_part(&cluster, 3, 4, u64::from(u32::MAX)).await;
+    cluster.until_all("the late part is gone", is_empty).await;
 }
 
-#[test]
-fn a_node_that_was_away_while_an_object_was_deleted_does_not_bring_it_back() {
-    block_on(async {
-        let mut cluster = TestCluster::start(hasty()).await;
-        let blocks = cluster.put_blocks(version(1), &owner("k"), &[b"one"]).await;
-        cluster.put(&[object("k", 10, version(1), blocks)]).await;
-        until("all nodes have it", || {
-            cluster
-                .up()
-                .all(|node| rows(node, TableId::Object) == (1, 1) && rows(node, TableId::BlockRef) == (1, 1))
+#[tokio::test]
+async fn block_lists_in_rows_of_their_own_go_with_their_version() {
+    let cluster = TestCluster::start(short_delays()).await;
+    let plain: Vec<Vec<u8>> = (0..70u8).map(|i| vec![i; 10]).collect();
+    let plain: Vec<&[u8]> = plain.iter().map(Vec::as_slice).collect();
+    let write = async |id: u8, blocks: &[_]| {
+        let chunks = blocks.chunks(7).enumerate();
+        let row = |(chunk, blocks): (usize, &[_])| ManifestRow {
+            version: version(id),
+            chunk: chunk as u32,
+            blocks: blocks.to_vec(),
+            deleted: false,
+            sealed: None,
+        };
+        cluster.put(&chunks.map(row).collect::<Vec<_>>()).await;
+    };
+    // The object first: nobody renews these references, and on a busy machine so many take longer than they last.
+    let entry = |plain: &&[u8]| BlockEntry { hash: Hash::of(plain), len: plain.len() as u32, key: None };
+    let blocks: Vec<_> = plain.iter().map(entry).collect();
+    let chunk_offsets = (0..10).map(|chunk| chunk * 70).collect();
+    let data = ObjectData::Manifest { chunk_offsets, first: blocks[..1].to_vec(), digests: Vec::new() };
+    cluster.put(&[object_of("k", 10, version(1), 700, data)]).await;
+    write(1, &blocks).await;
+    cluster.put_blocks(version(1), &owner("k"), &plain).await;
+    // Never committed.
+    let blocks = cluster.put_blocks(version(2), &owner("k"), &plain[..20]).await;
+    write(2, &blocks).await;
+    cluster
+        .until_all("what was not committed is gone", |node| {
+            rows(node, TableId::Manifest) == (10, 10)
+                && rows(node, TableId::BlockRef) == (70, 70)
+                && keys(node, Space::Queue).is_empty()
         })
         .await;
-        cluster.crash(2);
-        cluster.put(&[deleted("k", 20)]).await;
-        meanwhile(Duration::from_secs(3)).await;
-        for node in cluster.up() {
-            assert_eq!(rows(node, TableId::Object), (1, 0), "the tombstone waits for the node that is down");
-        }
-        cluster.run(2).await;
-        cluster.until_connected().await;
-        cluster.until_all("all is gone", is_empty).await;
-        assert!(read(&cluster, "k").await.is_none());
-    });
+    cluster.put(&[deleted("k", 20)]).await;
+    cluster.until_all("all is gone", is_empty).await;
+}
+
+#[tokio::test]
+async fn a_node_that_was_away_while_an_object_was_deleted_does_not_bring_it_back() {
+    let mut cluster = TestCluster::start(short_delays()).await;
+    let blocks = cluster.put_blocks(version(1), &owner("k"), &[b"one"]).await;
+    cluster.put(&[object("k", 10, version(1), blocks)]).await;
+    until("all nodes have it", || {
+        cluster
+            .up()
+            .all(|node| rows(node, TableId::Object) == (1, 1) && rows(node, TableId::BlockRef) == (1, 1))
+    })
+    .await;
+    cluster.crash(2);
+    cluster.put(&[deleted("k", 20)]).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    for node in cluster.up() {
+        assert_eq!(rows(node, TableId::Object), (1, 0), "the tombstone waits for the node that is down");
+    }
+    cluster.restart(2).await;
+    cluster.until_connected().await;
+    cluster.until_all("all is gone", is_empty).await;
+    assert!(read(&cluster, "k").await.is_none());
 }
 
 /// Prints how long it takes to let go of what many deleted objects of one block each held. Run it alone, optimised:
@@ -288,12 +248,12 @@ fn a_node_that_was_away_while_an_object_was_deleted_does_not_bring_it_back() {
 #[ignore = "a measurement"]
 fn how_long_many_deleted_objects_take() {
     const OBJECTS: u64 = 5_000;
-    let settings = hayloft_storage::workers::Settings {
+    let settings = Settings {
         drop_delay: Duration::from_secs(1),
         takeover_delay: Duration::from_mins(10),
         uncommitted_age: Duration::from_hours(1),
         tombstone_delay: Duration::from_secs(1),
-        ..hasty()
+        ..short_delays()
     };
     block_on(async {
         let cluster = TestCluster::start(settings).await;
@@ -308,7 +268,7 @@ fn how_long_many_deleted_objects_take() {
             let mut groups: BTreeMap<u16, Vec<_>> = BTreeMap::new();
             for n in chunk {
                 let partition = cluster.client().layout().partition_of_key(block(*n).hash.as_bytes()).0;
-                let reference = crate::cluster_support::reference(block(*n).hash, id(*n), &owner(&key(*n)));
+                let reference = reference(block(*n).hash, id(*n), &owner(&key(*n)));
                 groups.entry(partition).or_default().push(reference);
             }
             for group in groups.into_values() {
@@ -324,11 +284,11 @@ fn how_long_many_deleted_objects_take() {
         let drops =
             |node: &Arc<Node>| queue::read(&*node.rows.engine, &Kind::DropVersion.range(), 1).unwrap().len();
         while cluster.up().any(|node| drops(node) > 0) {
-            meanwhile(Duration::from_millis(200)).await;
+            tokio::time::sleep(Duration::from_millis(200)).await;
         }
         say("references dropped");
         while cluster.up().any(|node| rows(node, TableId::Object).0 + rows(node, TableId::BlockRef).0 > 0) {
-            meanwhile(Duration::from_secs(2)).await;
+            tokio::time::sleep(Duration::from_secs(2)).await;
         }
         say("tombstones gone");
     });

@@ -1,6 +1,6 @@
 //! K2V while the layout changes: nothing acknowledged is lost, and polls see each write, from before the change to after it.
 
-use crate::nodes_support::Nodes;
+use crate::support::TestCluster;
 use bytes::Bytes;
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Context, KeyRange};
@@ -11,15 +11,6 @@ use std::time::Duration;
 
 const BUCKET: BucketId = BucketId([3; 16]);
 const LONG: Duration = Duration::from_mins(2);
-
-fn run(test: impl Future<Output = ()>) {
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .unwrap()
-        .block_on(test);
-}
 
 /// Polls until every number below `written` (once `done`) was seen.
 async fn follow(k2v: &K2v, partition_key: &str, done: &AtomicBool, written: &AtomicU32) {
@@ -43,43 +34,41 @@ async fn follow(k2v: &K2v, partition_key: &str, done: &AtomicBool, written: &Ato
     }
 }
 
-#[test]
-fn items_move_to_other_nodes_while_they_are_written_and_polled() {
-    run(async {
-        let nodes = Nodes::start(4).await;
-        nodes.apply(&[0, 1, 2], 3).await;
-        let k2v = K2v::new(nodes.node(1).control.cluster.clone(), 100);
-        let (done, written) = (AtomicBool::new(false), AtomicU32::new(0));
-        let writing = async {
-            while !done.load(Ordering::Relaxed) || written.load(Ordering::Relaxed) < 30 {
-                let n = written.load(Ordering::Relaxed);
-                let value = Some(Bytes::from(n.to_string()));
-                let write = |key| insert_of(key, &format!("{n:04}"), Context::new(), value.clone());
-                k2v.insert(BUCKET, vec![write("p"), write("q")]).await.unwrap();
-                written.store(n + 1, Ordering::Relaxed);
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        let moving = async {
-            nodes.apply(&[1, 2, 3], 3).await;
-            nodes.stable(2).await;
-            nodes.apply(&[0, 2, 3], 3).await;
-            nodes.stable(3).await;
-            done.store(true, Ordering::Relaxed);
-        };
-        tokio::join!(biased; writing, moving, follow(&k2v, "p", &done, &written), follow(&k2v, "q", &done, &written));
-        let count = written.load(Ordering::Relaxed) as usize;
-        for key in ["p", "q"] {
-            let query = RangeQuery {
-                partition_key: key.into(),
-                range: KeyRange::all(),
-                limit: None,
-                conflicts_only: false,
-                tombstones: false,
-            };
-            assert_eq!(k2v.range(BUCKET, &query, false).await.unwrap().items.len(), count);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn items_move_to_other_nodes_while_they_are_written_and_polled() {
+    let nodes = TestCluster::without_layout(4).await;
+    nodes.apply(&[0, 1, 2], 3).await;
+    let k2v = K2v::new(nodes.node(1).control.cluster.clone(), 100);
+    let (done, written) = (AtomicBool::new(false), AtomicU32::new(0));
+    let writing = async {
+        while !done.load(Ordering::Relaxed) || written.load(Ordering::Relaxed) < 30 {
+            let n = written.load(Ordering::Relaxed);
+            let value = Some(Bytes::from(n.to_string()));
+            let write = |key| insert_of(key, &format!("{n:04}"), Context::new(), value.clone());
+            k2v.insert(BUCKET, vec![write("p"), write("q")]).await.unwrap();
+            written.store(n + 1, Ordering::Relaxed);
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        nodes.equal().await;
-        assert_eq!(k2v.totals(BUCKET).await.unwrap().entries, 2 * count as u64);
-    });
+    };
+    let moving = async {
+        nodes.apply(&[1, 2, 3], 3).await;
+        nodes.until_stable(2).await;
+        nodes.apply(&[0, 2, 3], 3).await;
+        nodes.until_stable(3).await;
+        done.store(true, Ordering::Relaxed);
+    };
+    tokio::join!(biased; writing, moving, follow(&k2v, "p", &done, &written), follow(&k2v, "q", &done, &written));
+    let count = written.load(Ordering::Relaxed) as usize;
+    for key in ["p", "q"] {
+        let query = RangeQuery {
+            partition_key: key.into(),
+            range: KeyRange::all(),
+            limit: None,
+            conflicts_only: false,
+            tombstones: false,
+        };
+        assert_eq!(k2v.range(BUCKET, &query, false).await.unwrap().items.len(), count);
+    }
+    nodes.until_converged().await;
+    assert_eq!(k2v.totals(BUCKET).await.unwrap().entries, 2 * count as u64);
 }

@@ -1,6 +1,7 @@
 //! Items on one node: through the commit queue and on real files; what is counted, listed and logged beside them follows
 //! from the rows, whatever was written in which order, and goes with them.
 
+use crate::support::{block_on, scan_all, stored_rows};
 use bytes::Bytes;
 use hayloft_common::env::Env;
 use hayloft_common::id::{BucketId, ClusterId, NodeId};
@@ -13,10 +14,9 @@ use hayloft_proto::quorum::k2v::item_of;
 use hayloft_storage::commit::{CommitQueue, Config, Job};
 use hayloft_storage::meta::fjall::{Config as FjallConfig, FjallEngine};
 use hayloft_storage::meta::memory::MemoryDisk;
-use hayloft_storage::meta::{Batch, Direction, Engine, Identity, KeyRange, Space, Step, View};
+use hayloft_storage::meta::{Batch, Engine, Identity, Space, View};
 use hayloft_storage::tables::Tables;
 use hayloft_storage::tables::recount::recount;
-use hayloft_storage::tables::stored::Stored;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,10 +33,6 @@ fn insert(partition_key: &str, sort_key: &str, seen: Context, value: Option<&[u8
     K2vInsert { partition_key: partition_key.into(), sort_key: sort_key.into(), seen, value }
 }
 
-fn block_on<T>(work: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
-}
-
 fn range(engine: &Arc<dyn Engine>, queue: &CommitQueue, partition_key: &str) -> ReadK2vRangeReply {
     let ask = ReadK2vRange {
         bucket: BUCKET,
@@ -48,16 +44,6 @@ fn range(engine: &Arc<dyn Engine>, queue: &CommitQueue, partition_key: &str) -> 
     };
     let at = queue.k2v().at(&**engine).unwrap();
     TABLES().read_k2v_range(&*engine.snapshot(), &ask, at).unwrap()
-}
-
-fn count(view: &dyn View, space: Space) -> usize {
-    let mut count = 0;
-    let visit = &mut |_: &Bytes, _: &Bytes| {
-        count += 1;
-        Step::Next
-    };
-    view.scan(space, &KeyRange::all(), Direction::Forward, visit).unwrap();
-    count
 }
 
 #[test]
@@ -126,13 +112,7 @@ async fn run(engine: &Arc<dyn Engine>, queue: &CommitQueue, writes: &[Write]) {
 
 /// All rows.
 fn rows(view: &dyn View) -> Vec<K2vItemRow> {
-    let mut rows = Vec::new();
-    view.scan(Space::Table(TableId::K2vItem), &KeyRange::all(), Direction::Forward, &mut |key, value| {
-        rows.push(Stored::parse(TableId::K2vItem, key, value).unwrap().decode_short(key).unwrap());
-        Step::Next
-    })
-    .unwrap();
-    rows
+    stored_rows(view, TableId::K2vItem).iter().map(|(key, row)| row.decode_short(key).unwrap()).collect()
 }
 
 fn check(engine: &Arc<dyn Engine>) {
@@ -149,7 +129,7 @@ fn check(engine: &Arc<dyn Engine>) {
     let listed: BTreeMap<_, _> = index.into_iter().map(|(key, c)| (key, (c.entries, c.values))).collect();
     assert_eq!((listed, next), (live.clone(), None));
     // One position and one place in the log for each row, and the index.
-    assert_eq!(count(&*view, Space::K2v), 2 * rows.len() + live.len());
+    assert_eq!(scan_all(&*view, Space::K2v).len(), 2 * rows.len() + live.len());
     for partition in 0..2 {
         assert!(recount(&*view, partition).unwrap().is_empty());
     }
@@ -171,12 +151,11 @@ proptest! {
             // Somebody lost the index and the counters.
             let mut lost = Batch::new();
             for space in [Space::K2v, Space::Counters] {
-                engine.scan(space, &KeyRange::all(), Direction::Forward, &mut |key, _| {
+                for (key, _) in scan_all(&*engine, space) {
                     if space == Space::Counters || key[0] == 2 {
-                        lost.delete(space, key.clone());
+                        lost.delete(space, key);
                     }
-                    Step::Next
-                }).unwrap();
+                }
             }
             engine.commit(lost, true).unwrap();
             for partition in 0..2 {
@@ -190,7 +169,7 @@ proptest! {
             }
             let view = engine.snapshot();
             for space in [Space::Table(TableId::K2vItem), Space::K2v, Space::Counters, Space::Fingerprint] {
-                prop_assert_eq!(count(&*view, space), 0, "{:?}", space);
+                prop_assert_eq!(scan_all(&*view, space).len(), 0, "{:?}", space);
             }
             Ok(())
         })?;

@@ -1,95 +1,76 @@
 //! Changes of layout go on by themselves, also without some of the nodes: that which drives first among them.
 
-use crate::nodes_support::{Nodes, until};
+use crate::support::{TestCluster, retry, rows_of};
 use hayloft_common::layout::PartitionState;
 
-fn run(test: impl Future<Output = ()>) {
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .unwrap()
-        .block_on(test);
-}
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn queued_changes_go_on_without_the_node_that_drives_first_and_it_catches_up() {
+    let mut nodes = TestCluster::without_layout(4).await;
+    nodes.apply(&[0, 1, 2], 3).await;
+    nodes.until_stable(1).await;
+    nodes.write(0, 0..20).await;
+    // Whoever comes first in order of id would propose at once.
+    let first = (0..3).min_by_key(|i| nodes.machines[*i].id()).unwrap();
+    let rest: Vec<usize> = (0..3).filter(|i| *i != first).collect();
+    nodes.take_down(first).await;
+    // Away from it and back to it, while it sleeps. The second is applied while the first is under way.
+    nodes.apply(&[rest[0], rest[1], 3], 3).await;
+    nodes.apply(&[rest[0], rest[1], first], 3).await;
+    nodes.write(rest[0], 20..40).await;
+    nodes.until_stable(3).await;
+    let late = nodes.node(rest[0]).control.membership.progress();
+    assert!(late.get(&nodes.machines[first].id()).is_none_or(|said| said.synced < 3));
 
-#[test]
-fn queued_changes_go_on_without_the_node_that_drives_first_and_it_catches_up() {
-    run(async {
-        let mut nodes = Nodes::start(4).await;
-        nodes.apply(&[0, 1, 2], 3).await;
-        nodes.stable(1).await;
-        for n in 0..20 {
-            nodes.write(0, n).await;
-        }
-        // Whoever comes first in order of id would propose at once.
-        let first = (0..3).min_by_key(|i| nodes.0[*i].id()).unwrap();
-        let rest: Vec<usize> = (0..3).filter(|i| *i != first).collect();
-        nodes.down(first).await;
-        // Away from it and back to it, while it sleeps. The second is applied while the first is under way.
-        nodes.apply(&[rest[0], rest[1], 3], 3).await;
-        nodes.apply(&[rest[0], rest[1], first], 3).await;
-        for n in 20..40 {
-            nodes.write(rest[0], n).await;
-        }
-        nodes.stable(3).await;
-        let late = nodes.node(rest[0]).control.membership.progress();
-        assert!(late.get(&nodes.0[first].id()).is_none_or(|said| said.synced < 3));
-
-        nodes.up(first).await;
-        until("the node that slept has everything", async || {
-            let node = nodes.node(first);
-            node.control.layout_store.synced() == 3 && node.control.layout_store.leftovers().is_empty()
-        })
-        .await;
-        let holdings = nodes.node(first).control.layout_store.holdings();
-        assert!(holdings.all_in(PartitionState::Lost).is_empty());
-        nodes.equal().await;
-        nodes.check_holders_have(0..40);
-        // Now that all have everything, the node that was only passed through forgets.
-        until("leftovers are gone", async || nodes.node(3).control.layout_store.leftovers().is_empty()).await;
-        assert_eq!(crate::nodes_support::rows_of(nodes.node(3)), 0);
-    });
+    nodes.restart(first).await;
+    retry("the node that slept has everything", async || {
+        let node = nodes.node(first);
+        node.control.layout_store.synced() == 3 && node.control.layout_store.leftovers().is_empty()
+    })
+    .await;
+    let holdings = nodes.node(first).control.layout_store.holdings();
+    assert!(holdings.all_in(PartitionState::Lost).is_empty());
+    nodes.until_converged().await;
+    nodes.check_holders_have(0..40);
+    // Now that all have everything, the node that was only passed through forgets.
+    retry("leftovers are gone", async || nodes.node(3).control.layout_store.leftovers().is_empty()).await;
+    assert_eq!(rows_of(nodes.node(3)), 0);
 }
 
 /// A write that was never acknowledged may leave that, too: a reference everywhere, the block on one node.
-#[test]
-fn a_change_ends_though_the_last_copy_of_a_block_was_on_a_node_that_is_gone_for_good() {
-    run(async {
-        let mut nodes = Nodes::start(4).await;
-        nodes.apply(&[0, 1, 2], 3).await;
-        nodes.stable(1).await;
-        nodes.write(0, 1).await;
-        nodes.equal().await;
-        nodes.down(2).await;
-        for i in 0..2 {
-            nodes.lose_block(i, 1).await;
-        }
-        nodes.apply(&[0, 1, 3], 3).await;
-        nodes.skip(2).await;
-        nodes.stable(2).await;
-    });
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_ends_though_the_last_copy_of_a_block_was_on_a_node_that_is_gone_for_good() {
+    let mut nodes = TestCluster::without_layout(4).await;
+    nodes.apply(&[0, 1, 2], 3).await;
+    nodes.until_stable(1).await;
+    nodes.write(0, [1]).await;
+    nodes.until_converged().await;
+    nodes.take_down(2).await;
+    for i in 0..2 {
+        nodes.lose_block(i, 1).await;
+    }
+    nodes.apply(&[0, 1, 3], 3).await;
+    nodes.skip(2).await;
+    nodes.until_stable(2).await;
 }
 
-#[test]
-fn a_skipped_node_keeps_the_last_copy_of_a_block_until_the_members_have_fetched_it() {
-    run(async {
-        let mut nodes = Nodes::start(4).await;
-        nodes.apply(&[0, 1, 2], 3).await;
-        nodes.stable(1).await;
-        nodes.write(0, 1).await;
-        nodes.equal().await;
-        until("node 2 has the block", async || nodes.missing(2) == 0).await;
-        nodes.down(2).await;
-        for i in 0..2 {
-            nodes.lose_block(i, 1).await;
-        }
-        nodes.apply(&[0, 1, 3], 3).await;
-        nodes.skip(2).await;
-        nodes.stable(2).await;
-        assert_eq!(nodes.missing(3), 1);
-        nodes.up(2).await;
-        nodes.stable(2).await;
-        until("leftovers are gone", async || nodes.node(2).control.layout_store.leftovers().is_empty()).await;
-        assert_eq!(nodes.missing(3), 0, "the block was fetched before its partition was dropped");
-    });
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_skipped_node_keeps_the_last_copy_of_a_block_until_the_members_have_fetched_it() {
+    let mut nodes = TestCluster::without_layout(4).await;
+    nodes.apply(&[0, 1, 2], 3).await;
+    nodes.until_stable(1).await;
+    nodes.write(0, [1]).await;
+    nodes.until_converged().await;
+    retry("node 2 has the block", async || nodes.missing(2) == 0).await;
+    nodes.take_down(2).await;
+    for i in 0..2 {
+        nodes.lose_block(i, 1).await;
+    }
+    nodes.apply(&[0, 1, 3], 3).await;
+    nodes.skip(2).await;
+    nodes.until_stable(2).await;
+    assert_eq!(nodes.missing(3), 1);
+    nodes.restart(2).await;
+    nodes.until_stable(2).await;
+    retry("leftovers are gone", async || nodes.node(2).control.layout_store.leftovers().is_empty()).await;
+    assert_eq!(nodes.missing(3), 0, "the block was fetched before its partition was dropped");
 }

@@ -1,17 +1,14 @@
 //! Pulls through the leaf index read only the leaves that differ, and bring the same rows as a scan whatever state the index is in.
 
+use crate::support::{open_fjall, scan_range};
 use crate::sync_rows::{dump, object};
 use bytes::Bytes;
-use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
 use hayloft_proto::message::table::{RowBytes, WriteMode};
 use hayloft_storage::limits::DEFAULT_LEAF_INDEX_ROWS;
-use hayloft_storage::meta::fjall::{self, FjallEngine};
 use hayloft_storage::meta::memory::MemoryDisk;
-use hayloft_storage::meta::{
-    Batch, Direction, Engine, Identity, KeyRange, MetaError, Space, Step, View, Visitor,
-};
+use hayloft_storage::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, View, Visitor};
 use hayloft_storage::tables::compare::{self, Walk};
 use hayloft_storage::tables::fingerprint::LEAVES;
 use hayloft_storage::tables::leaf_index::{self, Rebuild};
@@ -109,22 +106,12 @@ impl Replica {
         }
     }
 
-    fn entries(&self, space: Space, range: &KeyRange) -> Vec<(Bytes, Bytes)> {
-        let mut entries = Vec::new();
-        let mut add = |key: &Bytes, value: &Bytes| {
-            entries.push((key.clone(), value.clone()));
-            Step::Next
-        };
-        self.engine.scan(space, range, Direction::Forward, &mut add).unwrap();
-        entries
-    }
-
     fn index_entries(&self) -> Vec<(Bytes, Bytes)> {
-        self.entries(Space::Fingerprint, &leaf_index::entries_of(PARTITION.0))
+        scan_range(&*self.engine, Space::Fingerprint, &leaf_index::entries_of(PARTITION.0))
     }
 
     fn collect_tombstones(&self) {
-        let rows = self.entries(Space::Table(TABLE), &KeyRange::all());
+        let rows = scan_range(&*self.engine, Space::Table(TABLE), &KeyRange::all());
         self.change(|overlay| {
             for (key, value) in &rows {
                 let stored = Stored::parse(TABLE, key, value).unwrap();
@@ -252,8 +239,7 @@ fn reads_follow_the_difference_in_memory() {
 #[test]
 fn reads_follow_the_difference_on_fjall() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([1; 32]) };
-    check_reads(|n| FjallEngine::open(&fjall::Config::new(dirs[n].path()), &identity).unwrap());
+    check_reads(|n| open_fjall(dirs[n].path()));
 }
 
 #[test]

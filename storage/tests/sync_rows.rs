@@ -1,28 +1,25 @@
 //! Replicas that pull from one another end equal, over several pages and questions, and little more than the difference
 //! travels. Without a network: what one side asks is given to the other.
 
-use hayloft_common::codec;
+use crate::support::{
+    Dump, ETAG, block_ref, dump_spaces, inline_object, open_fjall, row_bytes, stored_rows, transact,
+};
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
-use hayloft_common::id::{BucketId, ClusterId, NodeId, VersionId};
+use hayloft_common::id::BucketId;
 use hayloft_common::layout::Partition;
-use hayloft_common::schema::{
-    BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion,
-    Slot, StorageClass, TableId, VersionExtension,
-};
-use hayloft_common::stamp::Stamp;
+use hayloft_common::schema::TableId;
 use hayloft_proto::message;
 use hayloft_proto::message::sync::{LeavesReply, SyncRows};
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 use hayloft_storage::commit::{CommitQueue, Config, Job};
-use hayloft_storage::meta::fjall::{self, FjallEngine};
+use hayloft_storage::meta::fjall::FjallEngine;
 use hayloft_storage::meta::memory::MemoryDisk;
-use hayloft_storage::meta::{Direction, Engine, Identity, KeyRange, Space, Step, View};
+use hayloft_storage::meta::{Engine, Space, View};
+use hayloft_storage::tables::Tables;
 use hayloft_storage::tables::compare::{self, Walk};
 use hayloft_storage::tables::fingerprint::leaf_of;
-use hayloft_storage::tables::{Overlay, Tables};
 use proptest::prelude::*;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const BITS: u8 = 2;
@@ -32,46 +29,16 @@ fn tables() -> Tables {
 }
 
 pub(crate) fn object(bucket: u8, key: &str, micros: u64, inline: usize) -> RowBytes {
-    let state = if inline == 0 {
-        ObjectState::Tombstone
-    } else {
-        let data = ObjectData::Inline(vec![micros as u8; inline]);
-        let detail = ObjectDetail {
-            metadata: ObjectMetadata::default(),
-            checksum: None,
-            parts: vec![],
-            data,
-            sealed: None,
-        };
-        ObjectState::Live(Box::new(ObjectVersion {
-            id: VersionId([micros as u8; 16]),
-            modified_ms: 0,
-            size: inline as u64,
-            etag: "0123456789abcdef0123456789abcdef".into(),
-            checksum: None,
-            detail: Some(Box::new(detail)),
-            extension: VersionExtension::default(),
-        }))
-    };
-    let (slot, stamp) = (Slot::Null, Stamp { micros, writer: 1 });
-    let row = ObjectRow { bucket: BucketId([bucket; 16]), shard: 0, key: key.into(), slot, stamp, state };
-    RowBytes { table: TableId::Object, bytes: codec::encode(&row) }
+    row_bytes(&inline_object(bucket, key, micros, inline, ETAG))
 }
 
 fn reference(block: u8, version: u8, deleted: bool) -> RowBytes {
-    let owner = BlockOwner::Object { bucket: BucketId([1; 16]), shard: 0, key: "k".into() };
-    let (block, version) = (Hash([block; 32]), VersionId([version; 16]));
-    let row = BlockRefRow { block, version, created_ms: 1, owner, deleted, class: StorageClass::Standard };
-    RowBytes { table: TableId::BlockRef, bytes: codec::encode(&row) }
+    row_bytes(&block_ref(Hash([block; 32]), version, deleted))
 }
 
 fn apply(engine: &dyn Engine, rows: &[RowBytes]) {
     for rows in rows.chunks(1000) {
-        let snapshot = engine.snapshot();
-        let mut overlay = Overlay::new(&*snapshot);
-        assert!(tables().apply(&mut overlay, WriteMode::Merge, rows, 1).unwrap().kept);
-        overlay.keep();
-        engine.commit(overlay.into_batch(), true).unwrap();
+        assert!(transact(engine, |overlay| tables().apply(overlay, WriteMode::Merge, rows, 1).unwrap().kept));
     }
 }
 
@@ -135,18 +102,10 @@ fn pull(to: &dyn Engine, from: &dyn Engine) -> Taken {
 }
 
 /// All that follows from rows alone. The leaf index does not: before a rebuild it depends on their order.
-pub(crate) fn dump(view: &dyn View) -> BTreeMap<(&'static str, Vec<u8>), Vec<u8>> {
-    let mut out = BTreeMap::new();
-    for space in Space::ALL.into_iter().filter(|s| *s != Space::Queue) {
-        let mut put = |key: &bytes::Bytes, value: &bytes::Bytes| {
-            if space != Space::Fingerprint || !key.starts_with(&[0xff]) {
-                out.insert((space.name(), key.to_vec()), value.to_vec());
-            }
-            Step::Next
-        };
-        view.scan(space, &KeyRange::all(), Direction::Forward, &mut put).unwrap();
-    }
-    out
+pub(crate) fn dump(view: &dyn View) -> Dump {
+    let mut dump = dump_spaces(view, Space::ALL.into_iter().filter(|space| *space != Space::Queue));
+    dump.retain(|(space, key), _| *space != Space::Fingerprint.name() || !key.starts_with(&[0xff]));
+    dump
 }
 
 fn any_row() -> impl Strategy<Value = RowBytes> {
@@ -217,13 +176,7 @@ fn nothing_outside_of_the_range_the_leaves_and_the_partition_is_given() {
     let rows: Vec<_> =
         (0..40).flat_map(|b| (0..10).map(move |i| object(b, &format!("k{i}"), 7, 3))).collect();
     let engine = with(&rows);
-    let mut keys = Vec::new();
-    engine
-        .scan(Space::Table(TableId::Object), &KeyRange::all(), Direction::Forward, &mut |key, _| {
-            keys.push(key.to_vec());
-            Step::Next
-        })
-        .unwrap();
+    let keys: Vec<_> = stored_rows(&*engine, TableId::Object).iter().map(|(key, _)| key.to_vec()).collect();
     let partition = Partition(1);
     let ours: Vec<_> = keys.iter().filter(|key| key.starts_with(&partition.0.to_be_bytes())).collect();
     assert!(ours.len() > 40 && ours.len() < 300, "{}", ours.len());
@@ -249,10 +202,7 @@ fn nothing_outside_of_the_range_the_leaves_and_the_partition_is_given() {
 #[ignore = "a measurement"]
 async fn rows_and_bytes_for_a_thousand_of_a_hundred_thousand() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let engines = dirs.iter().map(|dir| {
-        let identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([1; 32]) };
-        Arc::new(FjallEngine::open(&fjall::Config::new(dir.path()), &identity).unwrap())
-    });
+    let engines = dirs.iter().map(|dir| Arc::new(open_fjall(dir.path())));
     let engines: Vec<Arc<FjallEngine>> = engines.collect();
     let env = Env::real();
     let rows: Vec<_> = (0..100_000).map(|i| object(1, &format!("photos/{i:06}.jpg"), 7, 1)).collect();

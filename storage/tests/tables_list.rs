@@ -1,61 +1,29 @@
 //! Listings equal a naive model for hostile keys, prefixes, delimiters and limits; paging through gives
 //! exactly the whole; a big folder is skipped over, not read.
 
+use crate::support::{deleted, live_state, row_bytes, scan_all, transact, version};
 use hayloft_common::codec;
-use hayloft_common::id::{BucketId, VersionId};
-use hayloft_common::schema::{
-    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Row, Slot, TableId,
-    VersionExtension, sort_key,
-};
+use hayloft_common::id::VersionId;
+use hayloft_common::schema::{ObjectData, ObjectRow, ObjectState, Row, Slot, TableId, sort_key};
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::message::table::{ListEntry, ListKeys, ReadRange, RowBytes, WriteMode};
+use hayloft_proto::message::table::{ListEntry, ListKeys, ReadRange, WriteMode};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
-use hayloft_storage::meta::{Direction, Engine, KeyRange, MetaError, Space, Step, View, Visitor};
-use hayloft_storage::tables::{Overlay, Tables};
+use hayloft_storage::meta::{Direction, KeyRange, MetaError, Space, View, Visitor};
+use hayloft_storage::tables::Tables;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-const BUCKET: BucketId = BucketId([1; 16]);
-
 fn row(key: &str, slot: Slot, live: bool) -> ObjectRow {
     let data = ObjectData::Inline(vec![]);
-    let detail = ObjectDetail {
-        metadata: ObjectMetadata::default(),
-        checksum: None,
-        parts: vec![],
-        data,
-        sealed: None,
-    };
-    let version = ObjectVersion {
-        id: VersionId([1; 16]),
-        modified_ms: 0,
-        size: 0,
-        etag: "e".into(),
-        checksum: None,
-        detail: Some(Box::new(detail)),
-        extension: VersionExtension::default(),
-    };
-    let state = if live { ObjectState::Live(Box::new(version)) } else { ObjectState::Tombstone };
-    ObjectRow {
-        bucket: BUCKET,
-        shard: 0,
-        key: key.into(),
-        slot,
-        stamp: Stamp { micros: 1, writer: 1 },
-        state,
-    }
+    let state = if live { live_state(version(1), 0, "e", data) } else { ObjectState::Tombstone };
+    ObjectRow { slot, state, ..deleted(key, 1) }
 }
 
 fn store(rows: &[ObjectRow]) -> (Tables, MemoryEngine) {
     let (tables, engine) = (Tables::new(8), MemoryDisk::new().open().unwrap());
-    let snapshot = engine.snapshot();
-    let mut overlay = Overlay::new(&*snapshot);
-    let encoded: Vec<_> =
-        rows.iter().map(|r| RowBytes { table: TableId::Object, bytes: codec::encode(r) }).collect();
-    tables.apply(&mut overlay, WriteMode::Merge, &encoded, 0).unwrap();
-    overlay.keep();
-    engine.commit(overlay.into_batch(), true).unwrap();
+    let encoded: Vec<_> = rows.iter().map(row_bytes).collect();
+    transact(&engine, |overlay| tables.apply(overlay, WriteMode::Merge, &encoded, 0).unwrap());
     (tables, engine)
 }
 
@@ -265,12 +233,5 @@ fn a_folder_of_tombstones_ends_the_page_early_and_is_left_out() {
     let next = first.next.unwrap().into_vec();
     let second = tables.list_keys(&engine, &ask("", Some("/"), next, 10)).unwrap();
     assert_eq!((second.entries.len(), second.next), (1, None));
-    let mut seen = 0;
-    engine
-        .scan(Space::Table(TableId::Object), &KeyRange::all(), Direction::Forward, &mut |_, _| {
-            seen += 1;
-            Step::Next
-        })
-        .unwrap();
-    assert_eq!(seen, 12_001);
+    assert_eq!(scan_all(&engine, Space::Table(TableId::Object)).len(), 12_001);
 }

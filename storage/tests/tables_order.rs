@@ -1,18 +1,20 @@
 //! Rows applied in any order and any grouping end in the same state, fingerprints and counters as merging
 //! them all; both equal what a scan of the rows gives.
 
+use crate::support::{
+    Dump, block_ref, deleted, dump_spaces, live_state, part_version, row_bytes, transact, upload_row,
+};
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, UploadId, VersionId};
 use hayloft_common::schema::{
-    BlockEntry, BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState,
-    ObjectVersion, PartRow, PartState, PartVersion, Row, Slot, StorageClass, TableId, UploadRow, UploadState,
-    VersionExtension, index_partition_key,
+    BlockEntry, BlockRefRow, ObjectData, ObjectRow, ObjectState, PartRow, PartState, PartVersion, Row, Slot,
+    TableId, UploadRow, index_partition_key,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{IndexCounters, ReadCounters, RowBytes, RowOutcome, WriteMode};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
-use hayloft_storage::meta::{Direction, Engine, KeyRange, Space, Step, View};
+use hayloft_storage::meta::{Engine, Space, View};
 use hayloft_storage::tables::fingerprint::Leaves;
 use hayloft_storage::tables::queue::{self, Kind, Work};
 use hayloft_storage::tables::{Overlay, Tables};
@@ -35,14 +37,11 @@ enum Any {
 
 impl Any {
     fn encode(&self) -> RowBytes {
-        fn bytes<R: Row>(row: &R) -> RowBytes {
-            RowBytes { table: R::TABLE, bytes: codec::encode(row) }
-        }
         match self {
-            Self::Object(row) => bytes(row),
-            Self::Upload(row) => bytes(row),
-            Self::Part(row) => bytes(row),
-            Self::Ref(row) => bytes(row),
+            Self::Object(row) => row_bytes(row),
+            Self::Upload(row) => row_bytes(row),
+            Self::Part(row) => row_bytes(row),
+            Self::Ref(row) => row_bytes(row),
         }
     }
 }
@@ -61,22 +60,7 @@ fn blocks(n: usize, seed: u8) -> Vec<BlockEntry> {
 
 fn version(id: u8, n: usize, inline: bool) -> ObjectState {
     let data = if inline { ObjectData::Inline(vec![id; 10 * n]) } else { ObjectData::Blocks(blocks(n, id)) };
-    let detail = ObjectDetail {
-        metadata: ObjectMetadata::default(),
-        checksum: None,
-        parts: vec![],
-        data,
-        sealed: None,
-    };
-    ObjectState::Live(Box::new(ObjectVersion {
-        id: VersionId([id; 16]),
-        modified_ms: 0,
-        size: 10 * n as u64,
-        etag: format!("{id}"),
-        checksum: None,
-        detail: Some(Box::new(detail)),
-        extension: VersionExtension::default(),
-    }))
+    live_state(VersionId([id; 16]), 10 * n as u64, &id.to_string(), data)
 }
 
 fn any_row() -> impl Strategy<Value = Any> {
@@ -86,44 +70,20 @@ fn any_row() -> impl Strategy<Value = Any> {
             Any::Object(ObjectRow { bucket, shard, key, slot: Slot::Null, stamp, state })
         });
     let upload = (place(), 0u8..3, any::<bool>()).prop_map(|((bucket, shard), id, closed)| {
-        let open = UploadState::Open {
-            metadata: ObjectMetadata::default(),
-            checksum: None,
-            class: StorageClass::Standard,
-        };
-        let state = if closed { UploadState::Closed } else { open };
-        let upload = UploadId([id; 16]);
-        Any::Upload(UploadRow {
-            bucket,
-            shard,
-            key: "k".into(),
-            upload,
-            created_ms: 1,
-            state,
-            completed: None,
-            sealed: None,
-        })
+        Any::Upload(UploadRow { bucket, shard, ..upload_row(id, closed) })
     });
     let part_state = prop_oneof![
         1 => Just(PartState::Tombstone),
-        3 => (0u8..6, 0usize..3).prop_map(|(id, n)| PartState::Live(PartVersion {
-            id: VersionId([id; 16]),
-            modified_ms: 0,
-            size: 10 * n as u64,
-            md5: [id; 16],
-            checksum: None,
-            blocks: blocks(n, id),
-            manifest_chunks: 0, sealed: None })),
+        3 => (0u8..6, 0usize..3).prop_map(|(id, n)| {
+            PartState::Live(PartVersion { md5: [id; 16], ..part_version(id, 10 * n as u64, blocks(n, id)) })
+        }),
     ];
     let part = (place(), 1u16..3, stamp(), part_state).prop_map(|((bucket, shard), number, stamp, state)| {
         let upload = UploadId([1; 16]);
         Any::Part(PartRow { bucket, shard, key: "k".into(), upload, number, stamp, state })
     });
-    let reference = (0u8..3, 0u8..3, any::<bool>()).prop_map(|(block, version, deleted)| {
-        let owner = BlockOwner::Object { bucket: BucketId([1; 16]), shard: 0, key: "k".into() };
-        let (block, version) = (Hash([block; 32]), VersionId([version; 16]));
-        Any::Ref(BlockRefRow { block, version, created_ms: 1, owner, deleted, class: StorageClass::Standard })
-    });
+    let reference = (0u8..3, 0u8..3, any::<bool>())
+        .prop_map(|(block, version, deleted)| Any::Ref(block_ref(Hash([block; 32]), version, deleted)));
     prop_oneof![4 => object, 1 => upload, 2 => part, 1 => reference]
 }
 
@@ -145,17 +105,8 @@ fn apply(tables: Tables, groups: &[Vec<Any>], per_batch: usize) -> MemoryEngine 
 }
 
 /// Every entry but the queue's: what was superseded on the way depends on the way.
-fn dump(engine: &dyn Engine) -> BTreeMap<(&'static str, Vec<u8>), Vec<u8>> {
-    let mut out = BTreeMap::new();
-    for space in Space::ALL.into_iter().filter(|s| *s != Space::Queue) {
-        engine
-            .scan(space, &KeyRange::all(), Direction::Forward, &mut |key, value| {
-                out.insert((space.name(), key.to_vec()), value.to_vec());
-                Step::Next
-            })
-            .unwrap();
-    }
-    out
+fn dump(engine: &dyn Engine) -> Dump {
+    dump_spaces(engine, Space::ALL.into_iter().filter(|space| *space != Space::Queue))
 }
 
 /// The merge of all rows, made without storage.
@@ -276,8 +227,7 @@ proptest! {
 }
 
 fn object(micros: u64, state: ObjectState) -> ObjectRow {
-    let stamp = Stamp { micros, writer: 1 };
-    ObjectRow { bucket: BucketId([1; 16]), shard: 0, key: "k".into(), slot: Slot::Null, stamp, state }
+    ObjectRow { state, ..deleted("k", micros) }
 }
 
 struct Node {
@@ -291,13 +241,8 @@ impl Node {
     }
 
     fn write(&self, mode: WriteMode, rows: &[ObjectRow]) -> Vec<RowOutcome> {
-        let snapshot = self.engine.snapshot();
-        let mut overlay = Overlay::new(&*snapshot);
-        let rows: Vec<_> = rows.iter().map(|r| Any::Object(r.clone()).encode()).collect();
-        let applied = self.tables.apply(&mut overlay, mode, &rows, 77).unwrap();
-        overlay.keep();
-        self.engine.commit(overlay.into_batch(), true).unwrap();
-        applied.outcomes
+        let rows: Vec<_> = rows.iter().map(row_bytes).collect();
+        transact(&self.engine, |overlay| self.tables.apply(overlay, mode, &rows, 77).unwrap().outcomes)
     }
 
     fn row(&self) -> Option<ObjectRow> {

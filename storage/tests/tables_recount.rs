@@ -1,75 +1,29 @@
 //! Wrong or damaged fingerprints and counters are put right, also when rows change between the counting and the correction.
 
-use hayloft_common::codec;
-use hayloft_common::id::{BucketId, VersionId};
-use hayloft_common::schema::{
-    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, TableId,
-    VersionExtension,
-};
-use hayloft_common::stamp::Stamp;
+use crate::support::{Dump, dump_spaces, inline_object, row_bytes, scan_all, transact};
 use hayloft_proto::message::table::{RowBytes, WriteMode};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
-use hayloft_storage::meta::{Batch, Direction, Engine, KeyRange, Space, Step, View};
+use hayloft_storage::meta::{Batch, Engine, Space, View};
 use hayloft_storage::tables::recount::{Correction, recount};
 use hayloft_storage::tables::{Overlay, Tables};
 use proptest::prelude::*;
-use std::collections::BTreeMap;
 
 const TABLES: fn() -> Tables = || Tables::new(0);
 
 fn object(key: &str, micros: u64, size: u64) -> RowBytes {
-    let state = if size == 0 {
-        ObjectState::Tombstone
-    } else {
-        let data = ObjectData::Inline(vec![1; size as usize]);
-        let detail = ObjectDetail {
-            metadata: ObjectMetadata::default(),
-            checksum: None,
-            parts: vec![],
-            data,
-            sealed: None,
-        };
-        ObjectState::Live(Box::new(ObjectVersion {
-            id: VersionId([micros as u8; 16]),
-            modified_ms: 0,
-            size,
-            etag: "e".into(),
-            checksum: None,
-            detail: Some(Box::new(detail)),
-            extension: VersionExtension::default(),
-        }))
-    };
-    let (slot, stamp) = (Slot::Null, Stamp { micros, writer: 1 });
-    let row = ObjectRow { bucket: BucketId([1; 16]), shard: 0, key: key.into(), slot, stamp, state };
-    RowBytes { table: TableId::Object, bytes: codec::encode(&row) }
-}
-
-fn change(engine: &MemoryEngine, change: impl FnOnce(&mut Overlay<'_>)) {
-    let snapshot = engine.snapshot();
-    let mut overlay = Overlay::new(&*snapshot);
-    change(&mut overlay);
-    overlay.keep();
-    engine.commit(overlay.into_batch(), true).unwrap();
+    row_bytes(&inline_object(1, key, micros, size as usize, "e"))
 }
 
 fn apply(engine: &MemoryEngine, rows: &[RowBytes]) {
-    change(engine, |overlay| assert!(TABLES().apply(overlay, WriteMode::Merge, rows, 1).unwrap().kept));
+    transact(engine, |overlay| assert!(TABLES().apply(overlay, WriteMode::Merge, rows, 1).unwrap().kept));
 }
 
 fn correct(engine: &MemoryEngine, correction: &Correction) {
-    change(engine, |overlay| TABLES().correct(overlay, correction).unwrap());
+    transact(engine, |overlay| TABLES().correct(overlay, correction).unwrap());
 }
 
-fn sums(view: &dyn View) -> BTreeMap<(&'static str, Vec<u8>), Vec<u8>> {
-    let mut out = BTreeMap::new();
-    for space in [Space::Fingerprint, Space::Counters] {
-        let mut put = |key: &bytes::Bytes, value: &bytes::Bytes| {
-            out.insert((space.name(), key.to_vec()), value.to_vec());
-            Step::Next
-        };
-        view.scan(space, &KeyRange::all(), Direction::Forward, &mut put).unwrap();
-    }
-    out
+fn sums(view: &dyn View) -> Dump {
+    dump_spaces(view, [Space::Fingerprint, Space::Counters])
 }
 
 fn rows() -> impl Strategy<Value = Vec<RowBytes>> {
@@ -93,11 +47,9 @@ proptest! {
         apply(&stranger, &other);
         let mut damage = Batch::new();
         for space in [Space::Fingerprint, Space::Counters] {
-            let mut put = |key: &bytes::Bytes, value: &bytes::Bytes| {
-                damage.put(space, key.clone(), value.clone());
-                Step::Next
-            };
-            stranger.scan(space, &KeyRange::all(), Direction::Forward, &mut put).unwrap();
+            for (key, value) in scan_all(&stranger, space) {
+                damage.put(space, key, value);
+            }
         }
         let present: Vec<_> = sums(&engine).into_keys().filter(|(space, _)| *space == "fingerprint").collect();
         damage.delete(Space::Fingerprint, remove.get(&present).1.clone());

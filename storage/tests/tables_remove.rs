@@ -1,19 +1,21 @@
 //! Removing rows, tombstones that all hold and partitions that go elsewhere, leaves sums and counts as a recount gives
 //! them, and leaves nothing else behind.
 
+use crate::support::{
+    block_ref, inline_object, part_version, row_bytes, scan_all, stored_rows, transact, upload_row,
+};
 use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, UploadId, VersionId};
 use hayloft_common::schema::{
-    BlockOwner, BlockRefRow, FloorRow, ManifestRow, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow,
-    ObjectState, ObjectVersion, PartRow, PartState, PartVersion, Row, Slot, StorageClass, TableId, UploadRow,
-    UploadState, VersionExtension, index_partition_key,
+    BlockRefRow, FloorRow, ManifestRow, ObjectRow, PartRow, PartState, Row, TableId, UploadRow,
+    index_partition_key,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{IndexCounters, ReadCounters, RowBytes, RowOutcome, WriteMode};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
-use hayloft_storage::meta::{Direction, Engine, KeyRange, Space, Step, View};
+use hayloft_storage::meta::{Engine, KeyRange, Space, View};
 use hayloft_storage::tables::fingerprint::Leaves;
 use hayloft_storage::tables::queue::{self, Kind, Work};
 use hayloft_storage::tables::stored::Stored;
@@ -29,68 +31,27 @@ fn tables() -> Tables {
     Tables::new(BITS)
 }
 
-fn bytes<R: Row>(row: &R) -> RowBytes {
-    RowBytes { table: R::TABLE, bytes: codec::encode(row) }
-}
-
 fn stamp(micros: u64) -> Stamp {
     Stamp { micros, writer: 1 }
 }
 
 fn object(bucket: u8, key: &str, micros: u64, live: bool) -> ObjectRow {
-    let data = ObjectData::Inline(vec![micros as u8; 10]);
-    let detail = ObjectDetail {
-        metadata: ObjectMetadata::default(),
-        checksum: None,
-        parts: vec![],
-        data,
-        sealed: None,
-    };
-    let version = ObjectVersion {
-        id: VersionId([micros as u8; 16]),
-        modified_ms: 0,
-        size: 10,
-        etag: "e".into(),
-        checksum: None,
-        detail: Some(Box::new(detail)),
-        extension: VersionExtension::default(),
-    };
-    let state = if live { ObjectState::Live(Box::new(version)) } else { ObjectState::Tombstone };
-    let (bucket, key, slot, stamp) = (BucketId([bucket; 16]), key.into(), Slot::Null, stamp(micros));
-    ObjectRow { bucket, shard: 0, key, slot, stamp, state }
+    inline_object(bucket, key, micros, if live { 10 } else { 0 }, "e")
 }
 
 fn upload(bucket: u8, closed: bool) -> UploadRow {
-    let open = UploadState::Open {
-        metadata: ObjectMetadata::default(),
-        checksum: None,
-        class: StorageClass::Standard,
-    };
-    let state = if closed { UploadState::Closed } else { open };
-    let (bucket, key, upload) = (BucketId([bucket; 16]), "k".into(), UploadId([bucket; 16]));
-    UploadRow { bucket, shard: 0, key, upload, created_ms: 1, state, completed: None, sealed: None }
+    UploadRow { bucket: BucketId([bucket; 16]), ..upload_row(bucket, closed) }
 }
 
 fn part(bucket: u8, number: u16, micros: u64, live: bool) -> PartRow {
-    let version = PartVersion {
-        id: VersionId([micros as u8; 16]),
-        modified_ms: 0,
-        size: 7,
-        md5: [0; 16],
-        checksum: None,
-        blocks: vec![],
-        manifest_chunks: 0,
-        sealed: None,
-    };
+    let version = part_version(micros as u8, 7, vec![]);
     let state = if live { PartState::Live(version) } else { PartState::Tombstone };
     let (bucket, key, upload) = (BucketId([bucket; 16]), "k".into(), UploadId([bucket; 16]));
     PartRow { bucket, shard: 0, key, upload, number, stamp: stamp(micros), state }
 }
 
 fn reference(block: u8, version: u8, deleted: bool) -> BlockRefRow {
-    let owner = BlockOwner::Object { bucket: BucketId([1; 16]), shard: 0, key: "k".into() };
-    let (block, version) = (Hash([block; 32]), VersionId([version; 16]));
-    BlockRefRow { block, version, created_ms: 1, owner, deleted, class: StorageClass::Standard }
+    block_ref(Hash([block; 32]), version, deleted)
 }
 
 #[derive(Clone, Debug)]
@@ -104,13 +65,13 @@ enum Op {
 fn op() -> impl Strategy<Value = Op> {
     let bucket = || proptest::sample::select(BUCKETS.to_vec());
     let rows = prop_oneof![
-        4 => (bucket(), "[ab]", 0u64..12, any::<bool>()).prop_map(|(b, k, m, l)| bytes(&object(b, &k, m, l))),
-        1 => (bucket(), any::<bool>()).prop_map(|(b, closed)| bytes(&upload(b, closed))),
-        2 => (bucket(), 1u16..3, 0u64..12, any::<bool>()).prop_map(|(b, n, m, l)| bytes(&part(b, n, m, l))),
-        2 => (0u8..6, 0u8..3, any::<bool>()).prop_map(|(b, v, deleted)| bytes(&reference(b, v, deleted))),
+        4 => (bucket(), "[ab]", 0u64..12, any::<bool>()).prop_map(|(b, k, m, l)| row_bytes(&object(b, &k, m, l))),
+        1 => (bucket(), any::<bool>()).prop_map(|(b, closed)| row_bytes(&upload(b, closed))),
+        2 => (bucket(), 1u16..3, 0u64..12, any::<bool>()).prop_map(|(b, n, m, l)| row_bytes(&part(b, n, m, l))),
+        2 => (0u8..6, 0u8..3, any::<bool>()).prop_map(|(b, v, deleted)| row_bytes(&reference(b, v, deleted))),
         1 => (0u8..4, any::<bool>()).prop_map(|(v, deleted)| {
             let version = VersionId([v; 16]);
-            bytes(&ManifestRow { version, chunk: 0, blocks: vec![], deleted, sealed: None })
+            row_bytes(&ManifestRow { version, chunk: 0, blocks: vec![], deleted, sealed: None })
         }),
     ];
     let mode = prop_oneof![Just(WriteMode::Put), Just(WriteMode::Merge)];
@@ -123,15 +84,8 @@ fn op() -> impl Strategy<Value = Op> {
 
 /// Every stored row: table, key, head.
 fn stored(view: &dyn View) -> Vec<(TableId, Bytes, Stored)> {
-    let mut out = Vec::new();
-    for table in TableId::ALL {
-        view.scan(Space::Table(table), &KeyRange::all(), Direction::Forward, &mut |key, value| {
-            out.push((table, key.clone(), Stored::parse(table, key, value).unwrap()));
-            Step::Next
-        })
-        .unwrap();
-    }
-    out
+    let of_table = |table| stored_rows(view, table).into_iter().map(move |(key, row)| (table, key, row));
+    TableId::ALL.into_iter().flat_map(of_table).collect()
 }
 
 fn recount(view: &dyn View, bucket: u8) -> IndexCounters {
@@ -169,14 +123,7 @@ fn check(engine: &MemoryEngine) {
         assert_eq!(tables().read_counters(engine, &ask).unwrap(), recount(engine, bucket));
     }
     let details = stored(engine).iter().filter(|(_, _, stored)| stored.has_detail).count();
-    let mut found = 0;
-    engine
-        .scan(Space::Detail, &KeyRange::all(), Direction::Forward, &mut |_, _| {
-            found += 1;
-            Step::Next
-        })
-        .unwrap();
-    assert_eq!(found, details, "details without rows");
+    assert_eq!(scan_all(engine, Space::Detail).len(), details, "details without rows");
     // Every tombstone is waiting to be removed, and nothing that is gone is.
     let waiting: BTreeSet<(TableId, Vec<u8>)> = queue::read(engine, &Kind::Collect.range(), 1000)
         .unwrap()
@@ -200,12 +147,7 @@ fn forget(engine: &MemoryEngine, partition: u16, limit: usize) {
         .collect();
     for round in 0.. {
         assert!(round < 1000, "it never ends");
-        let snapshot = engine.snapshot();
-        let mut overlay = Overlay::new(&*snapshot);
-        let more = tables().forget(&mut overlay, partition, limit, 5).unwrap();
-        overlay.keep();
-        engine.commit(overlay.into_batch(), true).unwrap();
-        if !more {
+        if !transact(engine, |overlay| tables().forget(overlay, partition, limit, 5).unwrap()) {
             break;
         }
     }
@@ -298,29 +240,25 @@ proptest! {
 }
 
 fn write(engine: &MemoryEngine, rows: &[RowBytes]) {
-    let snapshot = engine.snapshot();
-    let mut overlay = Overlay::new(&*snapshot);
-    tables().apply(&mut overlay, WriteMode::Merge, rows, 1).unwrap();
-    overlay.keep();
-    engine.commit(overlay.into_batch(), true).unwrap();
+    transact(engine, |overlay| tables().apply(overlay, WriteMode::Merge, rows, 1).unwrap());
 }
 
 #[test]
 fn a_part_is_queued_to_go_unless_its_upload_is_open_here() {
     let drops = |engine: &MemoryEngine| queue::read(engine, &Kind::DropParts.range(), 10).unwrap().len();
     let engine = MemoryDisk::new().open().unwrap();
-    write(&engine, &[bytes(&upload(1, false)), bytes(&part(1, 1, 5, true))]);
+    write(&engine, &[row_bytes(&upload(1, false)), row_bytes(&part(1, 1, 5, true))]);
     assert_eq!(drops(&engine), 0);
-    write(&engine, &[bytes(&upload(1, true))]);
+    write(&engine, &[row_bytes(&upload(1, true))]);
     assert_eq!(drops(&engine), 1, "closing it queues its parts");
     let entry = queue::read(&engine, &Kind::DropParts.range(), 10).unwrap();
     engine.commit(queue::done(entry.into_iter().map(|(key, _)| key)), true).unwrap();
-    write(&engine, &[bytes(&part(1, 1, 6, false))]);
+    write(&engine, &[row_bytes(&part(1, 1, 6, false))]);
     assert_eq!(drops(&engine), 0, "a deleted part needs nothing");
-    write(&engine, &[bytes(&part(1, 2, 6, true))]);
+    write(&engine, &[row_bytes(&part(1, 2, 6, true))]);
     assert_eq!(drops(&engine), 1, "a late part");
-    write(&engine, &[bytes(&part(2, 1, 6, true))]);
+    write(&engine, &[row_bytes(&part(2, 1, 6, true))]);
     assert_eq!(drops(&engine), 2, "a part of an upload that is not known here");
-    write(&engine, &[bytes(&upload(3, true))]);
+    write(&engine, &[row_bytes(&upload(3, true))]);
     assert_eq!(drops(&engine), 3, "an upload that is first heard of when it is closed");
 }

@@ -1,29 +1,22 @@
 //! What is stored with a block needs one sync, and no crash takes it.
 use crate::blocks_support::block;
-use crate::blocks_support::cluster::*;
-use bytes::Bytes;
+use crate::blocks_support::on_node::*;
+use crate::support::{Machine, deleted, live_state, read_request, row_bytes, scan_range, start_all, version};
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
-use hayloft_common::id::{BucketId, VersionId};
+use hayloft_common::id::BucketId;
 use hayloft_common::layout::compute;
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::{
-    BlockEntry, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot,
-    TableId, VersionExtension, index_partition_key,
-};
-use hayloft_common::stamp::Stamp;
+use hayloft_common::schema::{BlockEntry, ObjectData, ObjectRow, ObjectState, index_partition_key};
 use hayloft_proto::message::block::{GetBlock, PutBlock, PutWhole};
-use hayloft_proto::message::table::{ReadRow, RowBytes, RowOutcome, WriteMode, WriteRows};
+use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
 use hayloft_proto::transport::body::Body;
-use hayloft_storage::blocks::DiskConfig;
 use hayloft_storage::disk::MemoryDisk;
-use hayloft_storage::meta::{Batch, Direction, Engine, KeyRange, Space, Step};
+use hayloft_storage::meta::{Batch, Engine, KeyRange, Space};
 use hayloft_storage::node::Node;
 use hayloft_storage::workers::disks::checkpoint;
 use std::sync::Arc;
 use std::time::Duration;
-
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn key(n: u64) -> String {
     format!("key{n}")
@@ -31,26 +24,10 @@ fn key(n: u64) -> String {
 
 /// The row of an object of one block, or its tombstone.
 fn row(n: u64, micros: u64, data: Option<BlockEntry>) -> RowBytes {
-    let version = |entry: BlockEntry| ObjectVersion {
-        id: VersionId([9; 16]),
-        modified_ms: 0,
-        size: u64::from(entry.len),
-        etag: "e".into(),
-        checksum: None,
-        detail: Some(Box::new(ObjectDetail {
-            metadata: ObjectMetadata::default(),
-            checksum: None,
-            parts: Vec::new(),
-            data: ObjectData::Blocks(vec![entry]),
-            sealed: None,
-        })),
-        extension: VersionExtension::default(),
-    };
-    let state = data.map_or(ObjectState::Tombstone, |entry| ObjectState::Live(Box::new(version(entry))));
-    let stamp = Stamp { micros, writer: 1 };
-    let row =
-        ObjectRow { bucket: BucketId::default(), shard: 0, key: key(n), slot: Slot::Null, stamp, state };
-    RowBytes { table: TableId::Object, bytes: codec::encode(&row) }
+    let live =
+        |entry: BlockEntry| live_state(version(9), entry.len.into(), "e", ObjectData::Blocks(vec![entry]));
+    let state = data.map_or(ObjectState::Tombstone, live);
+    row_bytes(&ObjectRow { bucket: BucketId::default(), state, ..deleted(&key(n), micros) })
 }
 
 async fn put(node: &Arc<Node>, n: u64, micros: u64, len: usize) -> (Hash, RowOutcome) {
@@ -58,18 +35,13 @@ async fn put(node: &Arc<Node>, n: u64, micros: u64, len: usize) -> (Hash, RowOut
     let rows = vec![row(n, micros, Some(BlockEntry { hash, len: len as u32, key: None }))];
     let put = PutBlock::new(hash, reference(hash, false));
     let message = PutWhole { put, write: WriteRows::new(WriteMode::Put, rows) };
-    let done = node.control.cluster.call(node.id, &message, Body::from(envelope), TIMEOUT).await.unwrap();
+    let done = call(node, &message, Body::from(envelope)).await.unwrap();
     (hash, done.0.outcomes[0])
 }
 
 async fn stored(node: &Arc<Node>, n: u64) -> Option<ObjectRow> {
-    let partition_key = index_partition_key(&BucketId::default(), 0);
-    let ask = ReadRow {
-        table: TableId::Object,
-        partition_key,
-        sort_key: ObjectRow::sort_key_of(&key(n), Slot::Null),
-    };
-    let reply = node.control.cluster.call(node.id, &ask, Body::empty(), TIMEOUT).await.unwrap().0;
+    let ask = read_request(&ObjectRow { bucket: BucketId::default(), ..deleted(&key(n), 0) });
+    let reply = call(node, &ask, Body::empty()).await.unwrap().0;
     reply.row.map(|row| codec::decode(&row).unwrap())
 }
 
@@ -86,14 +58,10 @@ fn len_of(n: u64) -> usize {
     if n.is_multiple_of(3) { 2000 } else { 200 }
 }
 
-fn machine(disks: &[MemoryDisk]) -> Machine {
-    Machine::new(disks.iter().map(|disk| DiskConfig::disk(Arc::new(disk.clone()))).collect())
-}
-
 #[test]
 fn an_object_of_one_block_costs_one_sync() {
     let disk = MemoryDisk::new("a");
-    let mut machine = machine(std::slice::from_ref(&disk));
+    let mut machine = Machine::in_memory([&disk]);
     machine.blocks.segment_size = 1 << 20;
     run(async {
         let running = start_all(std::slice::from_ref(&machine)).await;
@@ -117,7 +85,7 @@ fn the_engine_alone_would_lose_some() {
 
 fn loses_the_last_put_without_replay() -> bool {
     let disk = MemoryDisk::new("a");
-    let mut machine = machine(std::slice::from_ref(&disk));
+    let mut machine = Machine::in_memory([&disk]);
     machine.planted = machine.planted.with_if(PlantedBug::SkipRedo, true);
     run(async {
         let running = start_all(std::slice::from_ref(&machine)).await;
@@ -138,7 +106,7 @@ fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
     for seed in 0..24_u64 {
         let disks = [MemoryDisk::new("a"), MemoryDisk::new("b")];
         disks[0].set_preallocation(seed % 2 == 0);
-        let machine = machine(&disks);
+        let machine = Machine::in_memory(&disks);
         let crash = || {
             machine.metadata.crash(seed / 3);
             for disk in &disks {
@@ -156,7 +124,7 @@ fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
                 hashes.push(put(&node, n, 5, len_of(n)).await.0);
                 if n == 20 {
                     let gone = WriteRows::new(WriteMode::Put, vec![row(3, 6, None)]);
-                    node.control.cluster.call(node.id, &gone, Body::empty(), TIMEOUT).await.unwrap();
+                    call(&node, &gone, Body::empty()).await.unwrap();
                 }
             }
             hashes
@@ -172,8 +140,7 @@ fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
                     assert_eq!(row.live().is_some(), n != 3, "seed {seed}, object {n}");
                     if n != 3 {
                         let ask = GetBlock { block: *hash };
-                        let body =
-                            node.control.cluster.call(node.id, &ask, Body::empty(), TIMEOUT).await.unwrap().1;
+                        let body = call(node, &ask, Body::empty()).await.unwrap().1;
                         assert_eq!(body.collect(1 << 20).await.unwrap(), block(n, len_of(n)).1);
                     }
                 }
@@ -188,7 +155,7 @@ fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
 /// Two nodes, of which the first lost power after it acknowledged ten objects, and starts without its data disk.
 fn without_its_disk() -> (Vec<Machine>, MemoryDisk) {
     let disk = MemoryDisk::new("a");
-    let machines = vec![machine(std::slice::from_ref(&disk)), machine(&[MemoryDisk::new("b")])];
+    let machines = vec![Machine::in_memory([&disk]), Machine::in_memory(&[MemoryDisk::new("b")])];
     run(async {
         let running = start_all(&machines).await;
         for n in 0..10 {
@@ -234,17 +201,10 @@ fn a_corrupt_checkpoint_makes_the_node_distrust_its_metadata() {
     for corrupt in corruptions {
         let (machines, disk) = without_its_disk();
         disk.plug_in();
-        let checkpoints = |engine: &dyn Engine| {
-            let mut found = Vec::new();
-            let mut visit = |key: &Bytes, value: &Bytes| {
-                found.push((key.to_vec(), value.to_vec()));
-                Step::Next
-            };
-            engine.scan(Space::Node, &KeyRange::prefix(b"notes:"), Direction::Forward, &mut visit).unwrap();
-            found
-        };
+        let checkpoints = |engine: &dyn Engine| scan_range(engine, Space::Node, &KeyRange::prefix(b"notes:"));
         let engine = machines[0].metadata.open().unwrap();
-        let (key, mut value) = checkpoints(&engine).pop().expect("the puts left a checkpoint");
+        let (key, value) = checkpoints(&engine).pop().expect("the puts left a checkpoint");
+        let mut value = value.to_vec();
         corrupt(&mut value);
         let mut batch = Batch::new();
         batch.put(Space::Node, key, value);

@@ -4,7 +4,7 @@ use crate::replicas::Replicas;
 use crate::waiting::until;
 use hayloft_common::config::K2vApiConfig;
 use hayloft_common::env::Env;
-use hayloft_common::schema::Permissions;
+use hayloft_common::schema::{KeyId, Permissions};
 use hayloft_gateway::api::auth::AuthConfig;
 use hayloft_gateway::api::k2v::K2vApi;
 use hayloft_gateway::api::s3::unknown::Unknown;
@@ -12,7 +12,7 @@ use hayloft_gateway::api::s3::{Polls, S3Api, S3Config};
 use hayloft_gateway::api::sts::WithSts;
 use hayloft_gateway::data::{Gateway, NewKey};
 use hayloft_gateway::http::observe::NoObserver;
-use hayloft_gateway::http::server::{Server, ServerConfig};
+use hayloft_gateway::http::server::{Handler, Server, ServerConfig};
 use hayloft_gateway::http::tls::Tls;
 use hayloft_gateway::limits::DomainConfig;
 use hmac::{Hmac, KeyInit as _, Mac as _};
@@ -73,12 +73,18 @@ pub(crate) async fn world() -> World {
     world_with(|_| {}).await
 }
 
+/// A gateway with an empty bucket named `bucket`.
+pub(crate) async fn with_bucket() -> World {
+    let world = world().await;
+    world.client.send(ask("PUT", "/bucket")).await.expect(200);
+    world
+}
+
 pub(crate) async fn world_with(change: impl FnOnce(&mut ServerConfig)) -> World {
     world_of(change, None).await
 }
 
 pub(crate) async fn world_of(change: impl FnOnce(&mut ServerConfig), tls: Option<Arc<Tls>>) -> World {
-    let env = Env::real();
     let config = DomainConfig {
         block_size: 64 << 10,
         inline_max: 1000,
@@ -86,38 +92,16 @@ pub(crate) async fn world_of(change: impl FnOnce(&mut ServerConfig), tls: Option
         k2v: K2vApiConfig { max_polls: MAX_POLLS, ..K2vApiConfig::default() },
         ..DomainConfig::default()
     };
-    let store = Arc::new(Replicas::new(3, 7));
-    let gateway = Gateway::new(env.clone(), store.clone(), config);
-    let key = gateway
-        .control
-        .create_key(NewKey { name: "tester".into(), create_bucket: true, ..NewKey::default() })
-        .await
-        .unwrap();
-    let auth = AuthConfig::new("s3", REGION);
-    let stop = CancellationToken::new();
-    let s3 = S3Config {
-        auth: auth.clone(),
-        root_domain: Some("s3.test".into()),
-        unknown: Unknown::default(),
-        polls: Polls::new(env.clone(), stop.clone()),
-    };
-    let api = S3Api::new(gateway.clone(), env.clone(), s3);
-    let api = Arc::new(WithSts::new(api, gateway.clone(), env.clone(), &auth));
-    let mut config = ServerConfig::new("s3");
-    change(&mut config);
-    let server = Server::bind(env, "127.0.0.1:0", config, tls, api, Arc::new(NoObserver)).await.unwrap();
-    let addr = server.local_addr();
-    let stopped = stop.clone();
-    #[expect(clippy::disallowed_methods, reason = "the test's own task")]
-    tokio::spawn(server.run(stopped));
-    let client = Client {
-        addr: addr.clone(),
-        key: key.id.0,
-        secret: key.secret,
-        region: REGION.into(),
-        service: "s3",
-    };
-    World { addr, gateway, store, client, stop }
+    start_world("s3", config, change, tls, |gateway, env, auth, stop| {
+        let s3 = S3Config {
+            auth: auth.clone(),
+            root_domain: Some("s3.test".into()),
+            unknown: Unknown::default(),
+            polls: Polls::new(env.clone(), stop),
+        };
+        Arc::new(WithSts::new(S3Api::new(gateway.clone(), env.clone(), s3), gateway, env, &auth))
+    })
+    .await
 }
 
 /// A gateway with its K2V port, its items, and a key with all rights on the bucket `bucket`.
@@ -125,31 +109,41 @@ pub(crate) async fn k2v_world(
     limits: K2vApiConfig,
     change: impl FnOnce(&mut ServerConfig),
 ) -> (World, Arc<Replicas>) {
-    let env = Env::real();
     let config = DomainConfig { block_ram_buffer_max: 64 << 20, k2v: limits, ..DomainConfig::default() };
+    let api = |gateway, env, auth, stop| Arc::new(K2vApi::new(gateway, env, auth, stop));
+    let world = start_world("k2v", config, change, None, api).await;
+    world.gateway.control.create_bucket_as(&KeyId(world.client.key.clone()), "bucket").await.unwrap();
+    let store = world.store.clone();
+    (world, store)
+}
+
+/// Starts a gateway over three in-memory replicas, and serves the handler that `api` builds.
+async fn start_world<H: Handler + 'static>(
+    service: &'static str,
+    config: DomainConfig,
+    change: impl FnOnce(&mut ServerConfig),
+    tls: Option<Arc<Tls>>,
+    api: impl FnOnce(Arc<Gateway>, Env, AuthConfig, CancellationToken) -> Arc<H>,
+) -> World {
+    let (env, stop) = (Env::real(), CancellationToken::new());
     let store = Arc::new(Replicas::new(3, 7));
     let gateway = Gateway::new(env.clone(), store.clone(), config);
     let new = NewKey { name: "tester".into(), create_bucket: true, ..NewKey::default() };
     let key = gateway.control.create_key(new).await.unwrap();
-    gateway.control.create_bucket_as(&key.id, "bucket").await.unwrap();
-    let auth = AuthConfig::new("k2v", REGION);
-    let stop = CancellationToken::new();
-    let api = Arc::new(K2vApi::new(gateway.clone(), env.clone(), auth, stop.clone()));
-    let mut config = ServerConfig::new("k2v");
+    let api = api(gateway.clone(), env.clone(), AuthConfig::new(service, REGION), stop.clone());
+    let mut config = ServerConfig::new(service);
     change(&mut config);
-    let server = Server::bind(env, "127.0.0.1:0", config, None, api, Arc::new(NoObserver)).await.unwrap();
+    let server = Server::bind(env, "127.0.0.1:0", config, tls, api, Arc::new(NoObserver)).await.unwrap();
     let addr = server.local_addr();
-    let stopped = stop.clone();
     #[expect(clippy::disallowed_methods, reason = "the test's own task")]
-    tokio::spawn(server.run(stopped));
-    let client = Client {
-        addr: addr.clone(),
-        key: key.id.0,
-        secret: key.secret,
-        region: REGION.into(),
-        service: "k2v",
-    };
-    (World { addr, gateway, store: store.clone(), client, stop }, store)
+    tokio::spawn(server.run(stop.clone()));
+    let client =
+        Client { addr: addr.clone(), key: key.id.0, secret: key.secret, region: REGION.into(), service };
+    World { addr, gateway, store, client, stop }
+}
+
+pub(crate) fn json_of(answer: &Answer) -> serde_json::Value {
+    serde_json::from_slice(&answer.body).unwrap_or_else(|_| panic!("no JSON: {}", answer.text()))
 }
 
 /// An answer.

@@ -5,6 +5,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::env::{Accepted, BackOff, BoxStream, Env, Listener, Net};
 use hayloft_common::id::NodeId;
+use hayloft_common::layout::{self, ActiveLayout, Parameters, ZoneRedundancy};
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::limits::Limits;
 use hayloft_proto::message::Class;
@@ -193,8 +194,7 @@ pub(crate) async fn tls_pair(limits: Limits) -> (Node, Node) {
 
 /// As [`tls_pair`], over in-memory streams with small buffers.
 pub(crate) async fn memory_pair(limits: Limits) -> (Node, Node) {
-    let mut env = Env::real();
-    env.net = Arc::new(MemoryNet::default());
+    let env = memory_env();
     let member = || Member::new(secret(1), Role::Storage);
     let node = |n: u8| {
         let secure = Arc::new(Plaintext(NodeId([n; 32])));
@@ -203,6 +203,20 @@ pub(crate) async fn memory_pair(limits: Limits) -> (Node, Node) {
     let (a, b) = (node(1).await, node(2).await);
     a.knows(&b);
     (a, b)
+}
+
+pub(crate) fn memory_env() -> Env {
+    Env { net: Arc::new(MemoryNet::default()), ..Env::real() }
+}
+
+/// The layout after `before`, with three copies of 16 partitions on these nodes, each given with its zone.
+pub(crate) fn layout_on(before: Option<&ActiveLayout>, nodes: [(NodeId, u8); 3]) -> ActiveLayout {
+    let parameters =
+        Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
+    let role = |zone| layout::Role { zone, capacity: 1 << 30, tags: Vec::new(), witness: false };
+    let roles = nodes.map(|(id, zone)| (id, role(format!("z{zone}")))).into();
+    let next = layout::compute(before.map(|before| &before.current), &roles, &parameters, 4).unwrap().0;
+    before.unwrap_or(&ActiveLayout::empty(parameters, 4)).introduce(next).unwrap()
 }
 
 /// Tells ids without proof.

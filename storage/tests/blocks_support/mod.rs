@@ -1,5 +1,5 @@
 //! What the tests of the block store share.
-pub(crate) mod cluster;
+pub(crate) mod on_node;
 
 use bytes::Bytes;
 use hayloft_common::block;
