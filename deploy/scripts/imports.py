@@ -4,7 +4,7 @@
 The third column of a table under "Modules" names what a module may import: modules of its own crate (`codec id`; the name
 of its own folder may be left out), of others (`common::{env, id}`, or `common` for all of it), "all above" for every row
 above it, "all" for everything. What stands in brackets is for readers. What is "free for all" may be imported by every
-module. Tests may import what they like.
+module. A crate's `http` includes `proto::http`, on which it is built. Tests may import what they like.
 
 An import is a path, in a `use` or elsewhere. A name that a module passes on is an import of the file in which it stands.
 
@@ -322,6 +322,8 @@ def table(crate: str) -> tuple[dict[Path, Rule], set[Path]]:
                 else:
                     sibling = (*modules[0][:2], *path)
                     allowed.add(sibling if sibling[:3] in rules and (crate, path[0]) not in rules else (crate, *path))
+        if (crate, "http") in allowed:
+            allowed.add(("proto", "http"))
         everything = re.search(r"\ball\b(?! above)", text) is not None
         rules.update({name: Rule(allowed, everything) for name in modules})
     return rules, free

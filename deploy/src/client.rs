@@ -6,10 +6,15 @@ use crate::http::{HttpClient, HttpError, Limits, SetupError};
 use bytes::Bytes;
 use hayloft_common::config::Secret;
 use hayloft_common::env::Env;
-use hayloft_proto::admin::{Endpoint, ErrorBody};
+use hayloft_common::id::BucketId;
+use hayloft_proto::admin::{
+    BucketInfo, BucketKeyPermissions, BucketPermissions, ClusterHealth, ClusterStatus, CreateBucket,
+    Endpoint, ErrorBody, KeyInfo, KeySettings, RosterInfo, UpdateBucket,
+};
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -88,8 +93,38 @@ pub struct Client {
     limits: Limits,
 }
 
+/// A response as the gateway sent it, and parsed.
+pub type Parsed<T> = Result<(Value, T), ClientError>;
+
+/// Turns "not found" into `None`.
+pub(crate) fn found<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Repeats `attempt` until it succeeds. After `limit` it returns the last error, if any attempt has finished.
+pub(crate) async fn poll<T>(
+    limit: Duration,
+    interval: Duration,
+    mut attempt: impl AsyncFnMut() -> anyhow::Result<T>,
+) -> Result<T, Option<anyhow::Error>> {
+    let mut last = None;
+    let attempts = async {
+        loop {
+            match attempt().await {
+                Ok(value) => return value,
+                Err(error) => last = Some(error),
+            }
+            tokio::time::sleep(interval).await;
+        }
+    };
+    tokio::time::timeout(limit, attempts).await.map_err(|_| last)
+}
+
 /// Reads `value` as `T`, or says which answer was not understood.
-pub fn read<T: serde::de::DeserializeOwned>(endpoint: Endpoint, value: &Value) -> Result<T, ClientError> {
+pub fn read<T: DeserializeOwned>(endpoint: Endpoint, value: &Value) -> Result<T, ClientError> {
     T::deserialize(value)
         .map_err(|error| ClientError::Shape { endpoint: endpoint.name(), reason: error.to_string() })
 }
@@ -161,6 +196,23 @@ impl Client {
         self.call(endpoint, query, body.into()).await
     }
 
+    /// As [`Client::get`], and also parses the response.
+    pub async fn get_as<T: DeserializeOwned>(&self, endpoint: Endpoint, query: &[(&str, &str)]) -> Parsed<T> {
+        let json = self.get(endpoint, query).await?;
+        read(endpoint, &json).map(|parsed| (json, parsed))
+    }
+
+    /// As [`Client::post`], and also parses the response.
+    pub async fn post_as<T: DeserializeOwned>(
+        &self,
+        endpoint: Endpoint,
+        query: &[(&str, &str)],
+        body: &impl Serialize,
+    ) -> Parsed<T> {
+        let json = self.post(endpoint, query, body).await?;
+        read(endpoint, &json).map(|parsed| (json, parsed))
+    }
+
     async fn call(
         &self,
         endpoint: Endpoint,
@@ -205,8 +257,65 @@ impl Client {
         if !body.is_empty() {
             request = request.header(CONTENT_TYPE, "application/json");
         }
-        let response = self.http.send(request.body(body).map_err(HttpError::from)?, self.limits).await?;
+        let response = self.http.send(self.http.build(request, body)?, self.limits).await?;
         Ok((response.status(), response.into_body()))
+    }
+}
+
+/// Calls that several commands make.
+impl Client {
+    pub(crate) async fn status(&self) -> Result<ClusterStatus, ClientError> {
+        Ok(self.get_as(Endpoint::GetClusterStatus, &[]).await?.1)
+    }
+
+    pub(crate) async fn cluster_health(&self) -> Result<ClusterHealth, ClientError> {
+        Ok(self.get_as(Endpoint::GetClusterHealth, &[]).await?.1)
+    }
+
+    pub(crate) async fn roster(&self) -> Result<RosterInfo, ClientError> {
+        Ok(self.get_as(Endpoint::GetRoster, &[]).await?.1)
+    }
+
+    pub(crate) async fn bucket_named(&self, name: &str) -> Result<BucketInfo, ClientError> {
+        Ok(self.get_as(Endpoint::GetBucketInfo, &[("globalAlias", name)]).await?.1)
+    }
+
+    pub(crate) async fn create_bucket(&self, name: &str) -> Result<BucketInfo, ClientError> {
+        let body = CreateBucket { global_alias: Some(name.to_owned()), ..CreateBucket::default() };
+        Ok(self.post_as(Endpoint::CreateBucket, &[], &body).await?.1)
+    }
+
+    pub(crate) async fn update_bucket(&self, id: BucketId, change: &UpdateBucket) -> Result<(), ClientError> {
+        self.post(Endpoint::UpdateBucket, &[("id", &id.to_string())], change).await.map(drop)
+    }
+
+    pub(crate) async fn put_setting(
+        &self,
+        id: BucketId,
+        name: &str,
+        value: Value,
+    ) -> Result<(), ClientError> {
+        let settings = [(name.to_owned(), value)].into();
+        self.update_bucket(id, &UpdateBucket { settings, ..UpdateBucket::default() }).await
+    }
+
+    pub(crate) async fn allow(
+        &self,
+        bucket_id: BucketId,
+        key: &str,
+        permissions: BucketPermissions,
+    ) -> Result<(), ClientError> {
+        let body = BucketKeyPermissions { bucket_id, access_key_id: key.to_owned(), permissions };
+        self.post(Endpoint::AllowBucketKey, &[], &body).await.map(drop)
+    }
+
+    /// Creates a key that can read and write the bucket, but not change its settings.
+    pub(crate) async fn create_bucket_key(&self, name: &str, bucket: BucketId) -> Parsed<KeyInfo> {
+        let settings = KeySettings { name: Some(name.to_owned()), ..KeySettings::default() };
+        let (json, key) = self.post_as::<KeyInfo>(Endpoint::CreateKey, &[], &settings).await?;
+        let permissions = BucketPermissions { read: true, write: true, owner: false };
+        self.allow(bucket, &key.access_key_id, permissions).await?;
+        Ok((json, key))
     }
 }
 

@@ -5,7 +5,7 @@
 //! [`server`] runs one machine in the foreground, [`dev`] runs a whole cluster on this machine, and
 //! [`drill`] takes part of one offline to measure the effect. [`lock`] keeps distributed locks in S3 objects, [`k2v`]
 //! reads and writes key-value items, [`watch`] prints a bucket's events, and [`rotate_secret`] rotates the cluster secret. All of
-//! them share one HTTP client ([`http`]) and one request signer ([`sigv4`]).
+//! them send their requests through [`http`].
 
 pub mod bandwidth;
 pub mod client;
@@ -22,6 +22,5 @@ pub mod rotate_secret;
 pub mod s3;
 pub mod server;
 pub mod setup;
-pub mod sigv4;
 pub mod supervisor;
 pub mod watch;

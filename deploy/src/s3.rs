@@ -2,12 +2,12 @@
 
 use crate::cluster_file::ClusterFile;
 use crate::http::{self, HttpClient, HttpError, Limits, SetupError, encode};
-use crate::sigv4::Credentials;
 use anyhow::Context as _;
 use bytes::Bytes;
 use clap::Args;
-use hayloft_common::config::Secret;
+use hayloft_common::config::EnvVars;
 use hayloft_common::env::Env;
+use hayloft_proto::http::signer::Credentials;
 use hyper::header::{CONTENT_TYPE, HeaderValue, IF_NONE_MATCH};
 use hyper::{Request, StatusCode};
 use std::path::Path;
@@ -35,9 +35,6 @@ pub struct AccessOptions {
     region: Option<String>,
 }
 
-/// How to look up a variable of the environment; a test has its own.
-type EnvVars<'a> = &'a dyn Fn(&str) -> Option<String>;
-
 impl AccessOptions {
     /// The endpoint and the key to use. `cluster`: the file of a cluster that `hayloft dev` runs.
     pub(crate) fn access(&self, cluster: Option<&Path>) -> anyhow::Result<Access> {
@@ -63,10 +60,7 @@ impl AccessOptions {
             .or_else(|| Some((env("AWS_ACCESS_KEY_ID")?, env("AWS_SECRET_ACCESS_KEY")?)));
         let (access_key, secret_key) =
             key.context("no access key is given: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
-        Ok(Access {
-            endpoint,
-            credentials: Credentials { region, access_key, secret_key: Secret::new(secret_key) },
-        })
+        Ok(Access { endpoint, credentials: Credentials::new(&region, &access_key, &secret_key) })
     }
 }
 
@@ -82,9 +76,7 @@ pub(crate) enum S3Error {
 /// A client of one small object.
 #[derive(Clone)]
 pub struct S3Object {
-    env: Env,
     http: HttpClient,
-    credentials: Credentials,
     /// Encoded: `/bucket/key`.
     path: String,
     limits: Limits,
@@ -101,9 +93,7 @@ impl S3Object {
     ) -> Result<Self, SetupError> {
         let segments: Vec<_> = std::iter::once(bucket).chain(key.split('/')).map(encode).collect();
         Ok(Self {
-            http: HttpClient::new(env.clone(), &access.endpoint, ca_cert)?,
-            env,
-            credentials: access.credentials,
+            http: HttpClient::new(env, &access.endpoint, ca_cert)?.signing(access.credentials, "s3"),
             path: format!("/{}", segments.join("/")),
             limits: Limits { timeout, max_response_bytes: MAX_RESPONSE_BYTES },
         })
@@ -131,8 +121,7 @@ impl S3Object {
         condition: Option<(&'static str, &str)>,
         body: Vec<u8>,
     ) -> Result<(StatusCode, Option<String>, Bytes), HttpError> {
-        let mut request = self.http.request(method, &self.path, &[]).body(body.into())?;
-        self.credentials.sign(&mut request, "s3", self.env.wall_millis())?;
+        let mut request = self.http.build(self.http.request(method, &self.path, &[]), body.into())?;
         if let Some((name, value)) = condition {
             let headers = request.headers_mut();
             headers.insert(name, HeaderValue::from_str(value).map_err(hyper::http::Error::from)?);
@@ -149,8 +138,7 @@ impl S3Object {
     ) -> Result<(StatusCode, Option<String>, Bytes), HttpError> {
         let request = self.http.request("GET", &self.path, &[]);
         let request = request.header(IF_NONE_MATCH, etag).header("x-hayloft-wait", seconds);
-        let mut request = request.body(Bytes::new())?;
-        self.credentials.sign(&mut request, "s3", self.env.wall_millis())?;
+        let request = self.http.build(request, Bytes::new())?;
         let timeout = self.limits.timeout + Duration::from_secs(seconds);
         self.exchange(request, Limits { timeout, ..self.limits }).await
     }

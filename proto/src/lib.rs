@@ -7,7 +7,7 @@
 //! 5. [`quorum`]: operations on several replicas.
 //! 6. [`membership`]: gossip, and consensus on the next layout.
 //!
-//! [`admin`] has the JSON types of the admin API.
+//! [`admin`] has the JSON types of the admin API, and [`http`] the HTTP client and request signer of the gateway and the CLI.
 
 /// The oldest protocol version that this release speaks. The crate's README lists the versions.
 pub const PROTOCOL_MIN: u16 = 1;
@@ -17,11 +17,11 @@ pub const PROTOCOL_MAX: u16 = 2;
 pub mod admin;
 pub mod cluster;
 pub mod error;
+pub mod http;
 pub mod limits;
 pub mod membership;
 pub mod message;
 pub mod quorum;
 pub mod roster;
-pub mod server_trust;
 pub mod transport;
 pub mod watched;

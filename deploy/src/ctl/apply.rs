@@ -2,10 +2,9 @@
 
 use super::layout_text::{lines, show_current, show_warnings};
 use super::report::Report;
-use crate::client::{Client, read};
-use hayloft_common::config::size::{parse_duration, parse_size};
+use crate::client::Client;
+use hayloft_common::config::size::parse_size;
 use hayloft_proto::admin::{AppliedLayout, AppliedState, ApplyClusterLayout, Endpoint, Node};
-use std::time::Duration;
 
 pub(super) fn parse_capacity(text: &str) -> Result<u64, String> {
     match parse_size(text) {
@@ -19,18 +18,19 @@ pub(super) fn parse_capacity(text: &str) -> Result<u64, String> {
 
 /// The capacity of a node that is given none: the free space on its data disks, rounded down to three digits.
 pub(super) fn capacity_of_disks(node: &Node) -> Option<u64> {
-    let free = node.data_partition?.available;
-    let unit = 10_u64.pow(free.checked_ilog10()?.saturating_sub(2));
-    Some(free / unit * unit)
+    three_digits(node.data_partition?.available)
 }
 
-pub(super) fn parse_timeout(text: &str) -> Result<Duration, String> {
-    parse_duration(text).map_err(|error| error.to_string())
+/// Rounds down to three significant digits; `None` for 0.
+pub(crate) fn three_digits(bytes: u64) -> Option<u64> {
+    let unit = 10_u64.pow(bytes.checked_ilog10()?.saturating_sub(2));
+    Some(bytes / unit * unit)
 }
 
 pub(super) async fn apply(client: &Client, version: u64) -> anyhow::Result<Report> {
-    let json = client.post(Endpoint::ApplyClusterLayout, &[], &ApplyClusterLayout { version }).await?;
-    let applied: AppliedLayout = read(Endpoint::ApplyClusterLayout, &json)?;
+    let (json, applied) = client
+        .post_as::<AppliedLayout>(Endpoint::ApplyClusterLayout, &[], &ApplyClusterLayout { version })
+        .await?;
     let text = lines(&applied.message)
         + "\n"
         + &show_current(&applied.layout)

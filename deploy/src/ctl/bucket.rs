@@ -10,7 +10,7 @@ use super::replicate::{self, ReplicateOptions};
 use super::report::{Report, warn};
 use super::setting::{self, Switch, VersioningOptions, WebsiteOptions};
 use super::snapshot::{self, SnapshotOptions};
-use crate::client::{Client, read};
+use crate::client::Client;
 use anyhow::Context as _;
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand, ValueEnum};
@@ -20,8 +20,8 @@ use hayloft_common::policy;
 use hayloft_common::schema::StorageClass;
 use hayloft_common::schema::setting::SETTINGS;
 use hayloft_proto::admin::{
-    Alias, BucketAlias, BucketInfo, BucketKeyPermissions, BucketListItem, BucketPermissions, CreateBucket,
-    Endpoint, Quotas, SetStorageClass, UpdateBucket,
+    Alias, BucketAlias, BucketInfo, BucketKeyPermissions, BucketPermissions, CreateBucket, Endpoint, Quotas,
+    SetStorageClass, UpdateBucket,
 };
 use serde_json::{Value, json};
 
@@ -282,8 +282,8 @@ pub struct Rights {
 pub(super) async fn run(client: &Client, command: &BucketCommand) -> anyhow::Result<Report> {
     match command {
         BucketCommand::List => {
-            let json = client.get(Endpoint::ListBuckets, &[("sizes", "true"), ("access", "true")]).await?;
-            let buckets: Vec<BucketListItem> = read(Endpoint::ListBuckets, &json)?;
+            let query = [("sizes", "true"), ("access", "true")];
+            let (json, buckets) = client.get_as::<Vec<_>>(Endpoint::ListBuckets, &query).await?;
             Ok(Report::new(json, show_list(&buckets)))
         }
         BucketCommand::Info { bucket } => Ok(report(find_bucket_access(client, bucket).await?)),
@@ -355,8 +355,7 @@ pub(super) async fn run(client: &Client, command: &BucketCommand) -> anyhow::Res
 async fn create(client: &Client, options: &CreateOptions) -> anyhow::Result<Report> {
     let (name, protect, index_shards) = (options.name.as_str(), options.protect, options.index_shards);
     let body = CreateBucket { global_alias: Some(name.to_owned()), local_alias: None, index_shards };
-    let json = client.post(Endpoint::CreateBucket, &[], &body).await?;
-    let bucket: BucketInfo = read(Endpoint::CreateBucket, &json)?;
+    let (json, bucket) = client.post_as::<BucketInfo>(Endpoint::CreateBucket, &[], &body).await?;
     // An older gateway ignores the field, and gives every bucket one shard.
     if index_shards.is_some_and(|shards| shards != bucket.index_shards.unwrap_or(1)) {
         anyhow::bail!(
@@ -368,7 +367,7 @@ async fn create(client: &Client, options: &CreateOptions) -> anyhow::Result<Repo
         return protect::protect(client, name, &bucket, days, options.with_key).await;
     }
     if options.with_key {
-        let (key_json, key) = bucket_key::create(client, name, &bucket).await?;
+        let (key_json, key) = client.create_bucket_key(name, bucket.id).await?;
         let text =
             format!("# Bucket {name} is created, with a key.\n{}", bucket_key::settings(client, name, &key));
         return Ok(Report::new(json!({"bucket": json, "key": key_json}), text));
@@ -466,8 +465,7 @@ async fn local_bucket(client: &Client, key: &str, name: &str) -> anyhow::Result<
         anyhow::bail!("key {} has no local alias `{name}`: see `hayloft key info`", key.access_key_id);
     };
     let id = bucket.id.to_string();
-    let json = client.get(Endpoint::GetBucketInfo, &[("id", &id)]).await?;
-    Ok(read(Endpoint::GetBucketInfo, &json)?)
+    Ok(client.get_as(Endpoint::GetBucketInfo, &[("id", &id)]).await?.1)
 }
 
 async fn alias(

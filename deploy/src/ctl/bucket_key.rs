@@ -1,27 +1,8 @@
-//! Creates the key of a new bucket, and shows the settings with which a client uses both.
+//! The settings with which a client uses a new bucket and its key.
 
 use super::table::quoted;
-use crate::client::{Client, read};
-use hayloft_proto::admin::{
-    BucketInfo, BucketKeyPermissions, BucketPermissions, Endpoint, KeyInfo, KeySettings,
-};
-use serde_json::Value;
-
-/// Creates a key that can read and write the bucket, but not change its settings.
-pub(super) async fn create(
-    client: &Client,
-    name: &str,
-    bucket: &BucketInfo,
-) -> anyhow::Result<(Value, KeyInfo)> {
-    let settings = KeySettings { name: Some(name.to_owned()), ..KeySettings::default() };
-    let json = client.post(Endpoint::CreateKey, &[], &settings).await?;
-    let key: KeyInfo = read(Endpoint::CreateKey, &json)?;
-    let permissions = BucketPermissions { read: true, write: true, owner: false };
-    let allow =
-        BucketKeyPermissions { bucket_id: bucket.id, access_key_id: key.access_key_id.clone(), permissions };
-    client.post(Endpoint::AllowBucketKey, &[], &allow).await?;
-    Ok((json, key))
-}
+use crate::client::Client;
+use hayloft_proto::admin::KeyInfo;
 
 /// Lines for a shell, which the AWS CLI, restic and most SDKs understand.
 pub(super) fn settings(client: &Client, bucket: &str, key: &KeyInfo) -> String {

@@ -235,11 +235,8 @@ fn access(bucket: &BucketInfo) -> String {
             table.row(without_rights(&key.access_key_id, &key.name, &key.access.summary));
         }
     }
-    if !table.is_empty() {
-        return table.to_string();
-    }
     let state = if bucket.access.is_some() { "Access: no keys." } else { "Key rights: none." };
-    format!("{state} Grant access with `hayloft bucket allow`.\n")
+    table.or_if_empty(&format!("{state} Grant access with `hayloft bucket allow`.\n"))
 }
 
 /// Each setting as indented JSON that `bucket set` takes back.

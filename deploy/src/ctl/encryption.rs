@@ -7,14 +7,13 @@ use super::layout_text::show_warnings;
 use super::report::{ProgressLine, Report, ago, fields, show_steps, warn};
 use super::signer::Signer;
 use super::table::{Table, shown};
-use crate::client::{Client, read};
+use crate::client::Client;
 use anyhow::Context as _;
 use clap::Args;
 use hayloft_common::config::size::human_size;
 use hayloft_common::crypt::{Generation, KeyState, PLAINTEXT};
 use hayloft_proto::admin::{
-    ClusterHealth, EncryptionInfo, EncryptionProgress, EncryptionStage, EncryptionState, EncryptionStatus,
-    Endpoint,
+    EncryptionInfo, EncryptionProgress, EncryptionStage, EncryptionState, EncryptionStatus, Endpoint,
 };
 use serde_json::Value;
 use std::fmt::Write as _;
@@ -71,8 +70,8 @@ struct Answer {
 
 impl Answer {
     async fn get(client: &Client) -> anyhow::Result<Self> {
-        let json = client.get(Endpoint::GetEncryption, &[]).await?;
-        Ok(Self { info: read(Endpoint::GetEncryption, &json)?, json })
+        let (json, info) = client.get_as(Endpoint::GetEncryption, &[]).await?;
+        Ok(Self { json, info })
     }
 
     fn keys(&self) -> KeyState {
@@ -139,8 +138,7 @@ pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Res
 async fn check_space(client: &Client) -> anyhow::Result<()> {
     // This makes the gateway count the buckets now.
     client.get(Endpoint::GetClusterStatistics, &[]).await?;
-    let health: ClusterHealth =
-        read(Endpoint::GetClusterHealth, &client.get(Endpoint::GetClusterHealth, &[]).await?)?;
+    let health = client.cluster_health().await?;
     let (Some(stored), Some(capacity)) = (health.stored, health.capacity) else {
         anyhow::bail!(
             "cannot tell whether the encrypted objects would fit. Check `hayloft status`, or add --ignore-space"

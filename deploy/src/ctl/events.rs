@@ -2,7 +2,7 @@
 
 use super::report::Report;
 use super::table::Table;
-use crate::client::{Client, read};
+use crate::client::Client;
 use clap::Args;
 use hayloft_proto::admin::{Endpoint, Event, EventKind, EventList};
 use serde_json::Value;
@@ -28,7 +28,7 @@ pub(super) async fn run(client: &Client, options: &EventOptions) -> anyhow::Resu
         let limit = PAGE.min(if wanted.is_empty() { options.limit } else { PAGE }).to_string();
         let mut query = vec![("limit", limit.as_str())];
         query.extend(before.as_deref().map(|before| ("before", before)));
-        let page: EventList = read(Endpoint::ListEvents, &client.get(Endpoint::ListEvents, &query).await?)?;
+        let (_, page) = client.get_as::<EventList>(Endpoint::ListEvents, &query).await?;
         found
             .events
             .extend(page.events.into_iter().filter(|event| sentence(event).to_lowercase().contains(&wanted)));
@@ -53,14 +53,11 @@ fn sentence(event: &Event) -> String {
 }
 
 fn show(found: &EventList) -> String {
-    if found.events.is_empty() {
-        return "No events.\n".into();
-    }
     let mut table = Table::new(&["When (UTC)", "Event"]);
     for event in &found.events {
         table.row([event.at.get(..19).unwrap_or(&event.at).replace('T', " "), sentence(event)]);
     }
-    table.to_string()
+    table.or_if_empty("No events.\n")
 }
 
 #[cfg(test)]

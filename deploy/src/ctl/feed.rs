@@ -3,13 +3,12 @@
 use super::bucket_text::{deliveries, stored};
 use super::find::{find_bucket, find_exact_bucket};
 use super::key::lifetime;
-use super::report::{Report, fields};
+use super::report::{Report, fields, span};
 use super::setting;
 use super::table::{Table, shown};
 use super::target::{event_text, explain_refusal};
 use crate::client::{Client, read};
 use clap::Args;
-use hayloft_common::config::size::human_duration;
 use hayloft_common::schema::setting::{EventSet, Notification, Setting};
 use hayloft_proto::admin::{
     BucketFeed, Endpoint, FeedSubscriber, ReplicationProgress, SubscriberKind, UpdateBucketFeed,
@@ -138,13 +137,9 @@ pub(super) async fn feed(client: &Client, options: &FeedOptions) -> anyhow::Resu
     Ok(Report::new(json, show(&feed)))
 }
 
-fn duration(secs: u64) -> String {
-    human_duration(Duration::from_secs(secs))
-}
-
 fn state(subscriber: &FeedSubscriber) -> String {
     let mut parts = Vec::new();
-    parts.extend(subscriber.failing_secs.map(|secs| format!("FAILING for {}", duration(secs))));
+    parts.extend(subscriber.failing_secs.map(|secs| format!("FAILING for {}", span(secs))));
     parts.extend(subscriber.lost_events.then(|| "EVENTS LOST".to_owned()));
     if let Some(replication) = &subscriber.replication {
         let failed = replication.failed_objects;
@@ -177,7 +172,7 @@ fn lag_table(feeds: &[BucketFeed], max_rows: usize) -> String {
             if one.kind == SubscriberKind::Notification { "notifications" } else { "replicas" }.into(),
             format!("{}{}", one.target, remote.unwrap_or_default()),
             format!("{}{}", one.backlog, if one.backlog_capped { "+" } else { "" }),
-            one.oldest_secs.map(duration).unwrap_or_default(),
+            one.oldest_secs.map(span).unwrap_or_default(),
             state(one),
         ]);
     }
@@ -203,7 +198,7 @@ fn show(feed: &BucketFeed) -> String {
     }
     let mut pairs = vec![(
         "Undelivered events",
-        format!("kept for {}, at most {} in each index shard", duration(feed.keep_secs), feed.max_events),
+        format!("kept for {}, at most {} in each index shard", span(feed.keep_secs), feed.max_events),
     )];
     for subscriber in &feed.subscribers {
         pairs.extend(

@@ -4,7 +4,7 @@
 //! something already deleted, would select another object.
 
 use super::table::shown;
-use crate::client::{Client, ClientError, read};
+use crate::client::{Client, ClientError, Parsed};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{BucketInfo, ClusterLayout, ClusterStatus, Endpoint, KeyInfo, Node, RoleChange};
 use serde_json::Value;
@@ -71,17 +71,14 @@ pub(super) async fn require_exact_node(client: &Client, text: &str) -> anyhow::R
     require_exact("node", &text.to_ascii_lowercase(), &id.to_string(), &names)
 }
 
-pub(super) async fn get_layout(client: &Client) -> anyhow::Result<(Value, ClusterLayout)> {
-    let json = client.get(Endpoint::GetClusterLayout, &[]).await?;
-    let layout = read(Endpoint::GetClusterLayout, &json)?;
-    Ok((json, layout))
+pub(super) async fn get_layout(client: &Client) -> Parsed<ClusterLayout> {
+    client.get_as(Endpoint::GetClusterLayout, &[]).await
 }
 
 /// The layout, and the ids that a prefix may mean.
 pub(super) async fn known_nodes(client: &Client) -> anyhow::Result<(ClusterLayout, ClusterStatus)> {
     let (_, layout) = get_layout(client).await?;
-    let json = client.get(Endpoint::GetClusterStatus, &[]).await?;
-    Ok((layout, read(Endpoint::GetClusterStatus, &json)?))
+    Ok((layout, client.status().await?))
 }
 
 /// The only node among `known` whose id starts with `prefix`; a full id need not be known.
@@ -143,11 +140,8 @@ pub(super) async fn find_key(
     pattern: &str,
     more: &[(&str, &str)],
 ) -> anyhow::Result<(Value, KeyInfo)> {
-    let endpoint = Endpoint::GetKeyInfo;
-    let found = client.get(endpoint, &[&[("search", pattern)], more].concat()).await;
-    let value = found.map_err(|error| with_advice(error, "key"))?;
-    let key = read(endpoint, &value)?;
-    Ok((value, key))
+    let query = [&[("search", pattern)], more].concat();
+    client.get_as(Endpoint::GetKeyInfo, &query).await.map_err(|error| with_advice(error, "key"))
 }
 
 /// The key that a command is about to change.
@@ -177,16 +171,14 @@ pub(super) async fn find_bucket_access(client: &Client, name: &str) -> anyhow::R
 async fn search_bucket(client: &Client, name: &str, access: &str) -> anyhow::Result<(Value, BucketInfo)> {
     let endpoint = Endpoint::GetBucketInfo;
     // A full name wins over the start of another bucket's id.
-    let exact = client.get(endpoint, &[("globalAlias", name), ("access", access)]).await;
-    let value = match exact {
+    let exact = client.get_as(endpoint, &[("globalAlias", name), ("access", access)]).await;
+    match exact {
         Err(ClientError::Refused { status, .. }) if status.is_client_error() => {
-            client.get(endpoint, &[("search", name), ("access", access)]).await
+            client.get_as(endpoint, &[("search", name), ("access", access)]).await
         }
         other => other,
     }
-    .map_err(|error| with_advice(error, "bucket"))?;
-    let bucket = read(endpoint, &value)?;
-    Ok((value, bucket))
+    .map_err(|error| with_advice(error, "bucket"))
 }
 
 #[cfg(test)]

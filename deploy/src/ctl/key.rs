@@ -3,7 +3,7 @@
 use super::find::{confirm, find_exact_key, find_key, key_label};
 use super::report::{Report, UNKNOWN_ACCESS, fields, rights, warn};
 use super::table::Table;
-use crate::client::{Client, read};
+use crate::client::Client;
 use anyhow::Context as _;
 use clap::Subcommand;
 use hayloft_common::config::size::{TimeUnit, parse_duration_in};
@@ -96,8 +96,7 @@ pub enum KeyCommand {
 pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result<Report> {
     match command {
         KeyCommand::List => {
-            let json = client.get(Endpoint::ListKeys, &[]).await?;
-            let keys: Vec<KeyListItem> = read(Endpoint::ListKeys, &json)?;
+            let (json, keys) = client.get_as::<Vec<KeyListItem>>(Endpoint::ListKeys, &[]).await?;
             Ok(Report::new(json, show_list(&keys)))
         }
         KeyCommand::Info { key, show_secret } => {
@@ -109,8 +108,7 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
             let allow = allow_create_bucket.then_some(KeyPermissions { create_bucket: true });
             let expiration = expires_in.map(expiry_after);
             let body = KeySettings { name: Some(name.clone()), allow, expiration, ..KeySettings::default() };
-            let json = client.post(Endpoint::CreateKey, &[], &body).await?;
-            let key = read(Endpoint::CreateKey, &json)?;
+            let (json, key) = client.post_as(Endpoint::CreateKey, &[], &body).await?;
             warn_of_namesakes(client, &key).await;
             Ok(Report::new(json, show(&key)))
         }
@@ -134,8 +132,7 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
                 None => read_secret()?,
             };
             let body = ImportKey { access_key_id: id.clone(), secret_access_key, name: name.clone() };
-            let json = client.post(Endpoint::ImportKey, &[], &body).await?;
-            let key = read(Endpoint::ImportKey, &json)?;
+            let (json, key) = client.post_as(Endpoint::ImportKey, &[], &body).await?;
             warn_of_namesakes(client, &key).await;
             Ok(Report::new(json, show(&key)))
         }
@@ -171,8 +168,7 @@ pub(super) fn expiry(date: Option<&str>, is_expired: bool) -> String {
 /// Names need not be unique, but one that is not can no longer select a key.
 async fn warn_of_namesakes(client: &Client, key: &KeyInfo) {
     // The token may lack ListKeys, and the command must still show the new secret.
-    let Ok(json) = client.get(Endpoint::ListKeys, &[]).await else { return };
-    let keys: Vec<KeyListItem> = read(Endpoint::ListKeys, &json).unwrap_or_default();
+    let (_, keys) = client.get_as::<Vec<KeyListItem>>(Endpoint::ListKeys, &[]).await.unwrap_or_default();
     let others = keys.iter().filter(|other| other.name == key.name && other.id != key.access_key_id);
     let ids: Vec<&str> = others.map(|other| other.id.as_str()).collect();
     if !ids.is_empty() && !key.name.is_empty() {
@@ -208,15 +204,12 @@ async fn update(client: &Client, key: &str, settings: KeySettings) -> anyhow::Re
 }
 
 fn show_list(keys: &[KeyListItem]) -> String {
-    if keys.is_empty() {
-        return "There are no keys: create one with `hayloft key create NAME`.\n".into();
-    }
     let mut table = Table::new(&["ID", "Name", "Created", "Expires"]);
     for key in keys {
         let expires = expiry(key.expiration.as_deref(), key.expired);
         table.row([key.id.clone(), key.name.clone(), key.created.clone().unwrap_or_default(), expires]);
     }
-    table.to_string()
+    table.or_if_empty("There are no keys: create one with `hayloft key create NAME`.\n")
 }
 
 fn show(key: &KeyInfo) -> String {
@@ -258,11 +251,8 @@ fn buckets(key: &KeyInfo) -> String {
             effective.map_or_else(missing, |bucket| bucket.access.summary.clone()),
         ]);
     }
-    if !table.is_empty() {
-        return table.to_string();
-    }
     let state = if key.access.is_some() { "Access: no buckets." } else { "Rights: none." };
-    format!("{state} Grant access with `hayloft bucket allow`.\n")
+    table.or_if_empty(&format!("{state} Grant access with `hayloft bucket allow`.\n"))
 }
 
 #[cfg(test)]

@@ -1,14 +1,15 @@
 //! `hayloft layout`: stage changes, look at what they would do, apply them.
 
-use super::apply::{apply, capacity_of_disks, parse_capacity, parse_timeout};
+use super::apply::{apply, capacity_of_disks, parse_capacity};
 use super::find::{confirm, find_node, get_layout, known_nodes};
 use super::layout_init::{self, InitOptions};
 use super::layout_text::{has_staged, lines, show_current, show_preview, show_staged, show_warnings};
 use super::progress;
 use super::report::Report;
-use crate::client::{Client, read};
+use crate::client::{Client, Parsed};
 use anyhow::Context as _;
 use clap::{Args, Subcommand, value_parser};
+use hayloft_common::config::size::parse_duration;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::partition_bits_for;
 use hayloft_common::limits::MAX_PLANNED_NODES;
@@ -16,7 +17,7 @@ use hayloft_proto::admin::{
     ClusterLayout, ClusterStatus, Endpoint, LayoutParameters, LayoutPreview, NodeRole, RoleChange,
     SkipDeadNodes, SkippedDeadNodes, UpdateClusterLayout, ZoneRedundancy,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ pub enum LayoutCommand {
     /// Wait until all layout changes have finished, showing progress
     Wait {
         /// Fail after this time, such as 30s or 2h; the layout change continues
-        #[arg(long, value_parser = parse_timeout, value_name = "TIME")]
+        #[arg(long, value_parser = parse_duration, value_name = "TIME")]
         timeout: Option<Duration>,
     },
     /// Continue a layout change without unreachable nodes that will not return
@@ -172,8 +173,8 @@ pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Res
         LayoutCommand::Apply { version: None, copies: None } => preview_only(client).await,
         LayoutCommand::Revert { yes } => {
             confirm(*yes, "discard all staged changes")?;
-            let json = client.post(Endpoint::RevertClusterLayout, &[], &json!({})).await?;
-            let layout: ClusterLayout = read(Endpoint::RevertClusterLayout, &json)?;
+            let (json, layout) =
+                client.post_as::<ClusterLayout>(Endpoint::RevertClusterLayout, &[], &json!({})).await?;
             Ok(Report::new(
                 json,
                 format!("No changes are staged. The layout remains at version {}.\n", layout.version),
@@ -183,8 +184,8 @@ pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Res
         LayoutCommand::Wait { timeout } => progress::wait(client, *timeout).await,
         LayoutCommand::SkipDeadNodes { version, allow_missing_data } => {
             let skip = SkipDeadNodes { version: *version, allow_missing_data: *allow_missing_data };
-            let json = client.post(Endpoint::ClusterLayoutSkipDeadNodes, &[], &skip).await?;
-            let skipped: SkippedDeadNodes = read(Endpoint::ClusterLayoutSkipDeadNodes, &json)?;
+            let (json, skipped) =
+                client.post_as::<SkippedDeadNodes>(Endpoint::ClusterLayoutSkipDeadNodes, &[], &skip).await?;
             Ok(Report::new(json, lines(&skipped.message)))
         }
     }
@@ -253,8 +254,7 @@ fn assignments(
 }
 
 pub(super) async fn staged(client: &Client, update: &UpdateClusterLayout) -> anyhow::Result<Report> {
-    let json = client.post(Endpoint::UpdateClusterLayout, &[], update).await?;
-    let layout: ClusterLayout = read(Endpoint::UpdateClusterLayout, &json)?;
+    let (json, layout) = client.post_as::<ClusterLayout>(Endpoint::UpdateClusterLayout, &[], update).await?;
     let text = show_staged(&layout)
         + &show_warnings(&layout.warnings)
         + "\nNothing is applied yet: see `hayloft layout show`, then `hayloft layout apply`.\n";
@@ -308,10 +308,8 @@ pub(super) async fn apply_copies(
     apply(client, next).await.context("the number of copies is staged, but the layout was not applied")
 }
 
-async fn preview(client: &Client) -> anyhow::Result<(Value, LayoutPreview)> {
-    let json = client.post(Endpoint::PreviewClusterLayoutChanges, &[], &json!({})).await?;
-    let preview = read(Endpoint::PreviewClusterLayoutChanges, &json)?;
-    Ok((json, preview))
+async fn preview(client: &Client) -> Parsed<LayoutPreview> {
+    client.post_as(Endpoint::PreviewClusterLayoutChanges, &[], &json!({})).await
 }
 
 async fn show_all(client: &Client) -> anyhow::Result<Report> {

@@ -1,11 +1,11 @@
 //! `hayloft layout init`: the first layout of a new cluster in one step, for scripts and platforms that start it.
 
-use super::apply::{apply, capacity_of_disks, parse_capacity, parse_timeout};
+use super::apply::{apply, capacity_of_disks, parse_capacity};
 use super::report::Report;
-use crate::client::{Client, ClientError, read};
+use crate::client::{Client, poll, read};
 use anyhow::Context as _;
 use clap::{Args, value_parser};
-use hayloft_common::config::size::format_duration;
+use hayloft_common::config::size::{format_duration, parse_duration};
 use hayloft_common::layout::partition_bits_for;
 use hayloft_common::limits::MAX_PLANNED_NODES;
 use hayloft_proto::admin::{
@@ -36,27 +36,22 @@ pub struct InitOptions {
     #[arg(long, value_parser = value_parser!(u16).range(1..=i64::from(MAX_PLANNED_NODES)), value_name = "NODES")]
     plan_for: Option<u16>,
     /// Give up after this time
-    #[arg(long, value_parser = parse_timeout, default_value = "10m", value_name = "TIME")]
+    #[arg(long, value_parser = parse_duration, default_value = "10m", value_name = "TIME")]
     timeout: Duration,
 }
 
 /// Waits for the nodes, then applies the layout; a cluster that has one keeps it.
 pub(super) async fn run(client: &Client, options: &InitOptions) -> anyhow::Result<Report> {
-    let mut last = "no answer yet".to_owned();
-    let seen = async {
-        loop {
-            match status(client).await {
-                Ok(status) if status.layout_version > 0 => return status,
-                Ok(status) if up(&status).count() >= options.nodes => return status,
-                Ok(status) => last = format!("{} of {} nodes are up", up(&status).count(), options.nodes),
-                Err(error) => last = error.to_string(),
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+    let is_ready = async || {
+        let status = client.status().await?;
+        let (count, wanted) = (up(&status).count(), options.nodes);
+        anyhow::ensure!(status.layout_version > 0 || count >= wanted, "{count} of {wanted} nodes are up");
+        Ok(status)
     };
-    let Ok(status) = tokio::time::timeout(options.timeout, seen).await else {
-        anyhow::bail!("timed out after {} waiting for the nodes: {last}", format_duration(options.timeout));
-    };
+    let status = poll(options.timeout, POLL_INTERVAL, is_ready).await.map_err(|last| {
+        let last = last.map_or("no answer yet".to_owned(), |error| error.to_string());
+        anyhow::anyhow!("timed out after {} waiting for the nodes: {last}", format_duration(options.timeout))
+    })?;
     if status.layout_version > 0 {
         let json = client.get(Endpoint::GetClusterLayout, &[]).await?;
         let mut text =
@@ -71,10 +66,6 @@ pub(super) async fn run(client: &Client, options: &InitOptions) -> anyhow::Resul
     }
     client.post(Endpoint::UpdateClusterLayout, &[], &update(options, up(&status))?).await?;
     apply(client, 1).await
-}
-
-async fn status(client: &Client) -> Result<ClusterStatus, ClientError> {
-    read(Endpoint::GetClusterStatus, &client.get(Endpoint::GetClusterStatus, &[]).await?)
 }
 
 fn up(status: &ClusterStatus) -> impl Iterator<Item = &Node> {

@@ -2,16 +2,16 @@
 //!
 //! The gateway checks every request. What only the recovery key may sign is checked in a dry run and signed here.
 
-use super::apply::parse_timeout;
 use super::find::{confirm, known_nodes};
 use super::layout::apply_copies;
 use super::layout_text::show_warnings;
 use super::report::{Report, show_steps, warn};
 use super::signer::Signer;
 use super::table::{Table, shown};
-use crate::client::{Client, read};
+use crate::client::{Client, Parsed};
 use anyhow::Context as _;
 use clap::Args;
+use hayloft_common::config::size::parse_duration;
 use hayloft_common::crypt::KeyState;
 use hayloft_common::date::read_iso;
 use hayloft_common::env::Env;
@@ -52,7 +52,7 @@ pub struct Invite {
     #[arg(long, conflicts_with = "bridge")]
     witness: bool,
     /// Time for which the token is valid, up to 30d
-    #[arg(long, value_parser = parse_timeout, default_value = "24h", value_name = "TIME")]
+    #[arg(long, value_parser = parse_duration, default_value = "24h", value_name = "TIME")]
     expires_in: Duration,
     /// Address at which the new machine reaches the node on the gateway's machine, or the node that announces it; may be
     /// repeated [default: the address of a reachable node]
@@ -80,13 +80,8 @@ pub struct Remove {
     recovery_key_file: Option<PathBuf>,
 }
 
-async fn create(
-    client: &Client,
-    request: &CreateInvitation,
-) -> anyhow::Result<(serde_json::Value, CreatedInvitation)> {
-    let json = client.post(Endpoint::CreateInvitation, &[], request).await?;
-    let created = read(Endpoint::CreateInvitation, &json)?;
-    Ok((json, created))
+async fn create(client: &Client, request: &CreateInvitation) -> Parsed<CreatedInvitation> {
+    client.post_as(Endpoint::CreateInvitation, &[], request).await
 }
 
 pub(super) async fn invite(client: &Client, options: &Invite) -> anyhow::Result<Report> {
@@ -136,10 +131,6 @@ pub(crate) async fn apply_joined(client: &Client, names: &[String]) -> anyhow::R
     let nodes = status.nodes.iter().filter(|node| node.role.is_some() || node.staged_role.is_some()).count();
     let copies = layout.parameters.replication_factor.unwrap_or(1).max(nodes.min(RECOMMENDED_COPIES));
     Ok(apply_copies(client, copies, None).await?.text)
-}
-
-pub(crate) async fn roster_info(client: &Client) -> anyhow::Result<RosterInfo> {
-    Ok(read(Endpoint::GetRoster, &client.get(Endpoint::GetRoster, &[]).await?)?)
 }
 
 /// Invites a machine with a gateway, for the token that `seed` gives.
@@ -282,8 +273,7 @@ fn show_invitation(created: &CreatedInvitation, is_member: bool) -> String {
 pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<Report> {
     let request =
         RemoveMachine { name: options.name.clone(), force: options.force, dry_run: true, roster: None };
-    let json = client.post(Endpoint::RemoveMachine, &[], &request).await?;
-    let plan: RemovedMachine = read(Endpoint::RemoveMachine, &json)?;
+    let (json, plan) = client.post_as::<RemovedMachine>(Endpoint::RemoveMachine, &[], &request).await?;
     let name = shown(&plan.name);
     let risks = plan.risks.iter().fold(String::new(), |text, risk| text + "- " + &shown(risk) + "\n");
     let is_confirmed = options.force && options.yes;
@@ -313,9 +303,8 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
         .filter(|_| plan.keys.len() == 1 || !plan.is_invitation)
         .map_or(request.name, NodeId::to_string);
     let request = RemoveMachine { name, force: options.force, dry_run: false, roster };
-    let json = client.post(Endpoint::RemoveMachine, &[], &request).await?;
-    let text = show_removal(&read(Endpoint::RemoveMachine, &json)?);
-    Ok(Report::new(json, text))
+    let (json, info) = client.post_as(Endpoint::RemoveMachine, &[], &request).await?;
+    Ok(Report::new(json, show_removal(&info)))
 }
 
 /// The removal of a gateway also rotates the keys, so that nothing written afterwards is readable with its key.
@@ -371,9 +360,8 @@ fn show_removal(removed: &RemovedMachine) -> String {
 }
 
 pub(super) async fn list(client: &Client) -> anyhow::Result<Report> {
-    let json = client.get(Endpoint::GetRoster, &[]).await?;
-    let text = show_roster(&read(Endpoint::GetRoster, &json)?);
-    Ok(Report::new(json, text))
+    let (json, info) = client.get_as(Endpoint::GetRoster, &[]).await?;
+    Ok(Report::new(json, show_roster(&info)))
 }
 
 fn node_kind(bridge_only: bool, witness: bool) -> &'static str {

@@ -34,17 +34,18 @@ pub mod table;
 mod target;
 mod token;
 
+pub(crate) use apply::three_digits;
 pub use report::Report;
 pub(crate) use signer::Signer;
 use table::shown;
 
-use crate::client::{Client, read};
+use crate::client::{Client, ClientError};
 use crate::cluster_file::ClusterFile;
 use crate::local;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use hayloft_common::config::{EnvVars, GatewayConfig, Secret, StorageConfig, read_secret_file};
-use hayloft_proto::admin::{ClusterHealth, Endpoint, HealthStatus};
+use hayloft_proto::admin::HealthStatus;
 use std::path::{Path, PathBuf};
 
 /// Where the admin interface is used when nothing says otherwise.
@@ -328,13 +329,13 @@ pub struct Health {
 
 async fn health(client: &Client, options: &Health) -> anyhow::Result<Report> {
     // First, since it refreshes what `/health` answers. It fails on a storage node, and without a token.
-    let details = client.get(Endpoint::GetClusterHealth, &[]).await;
+    let details = client.cluster_health().await;
     let (status, said) = client.health().await?;
     let details = match details {
-        Err(error) if options.strict => return Err(error.into()),
-        details => {
-            details.ok().and_then(|json| read::<ClusterHealth>(Endpoint::GetClusterHealth, &json).ok())
+        Err(error) if options.strict && !matches!(error, ClientError::Shape { .. }) => {
+            return Err(error.into());
         }
+        details => details.ok(),
     };
     let healthy = status.is_success();
     let json = serde_json::json!({

@@ -1,17 +1,17 @@
 //! `hayloft repair`, `worker`, `block`, `meta`, `verify`: what concerns nodes from inside, on one of them or on all.
 
 use super::find::{confirm, require_exact_node};
-use super::report::{Report, ago};
+use super::report::{Report, ago, span};
 use super::table::{Table, shown};
-use crate::client::{Client, read};
+use crate::client::{Client, Parsed};
 use clap::{Args, Subcommand, ValueEnum};
-use hayloft_common::config::size::{human_duration, human_size};
+use hayloft_common::config::size::human_size;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Share;
 use hayloft_common::schema::BlockOwner;
 use hayloft_proto::admin::{
-    BlockDetails, BlockError, BucketListItem, ClusterHealth, Endpoint, GetBlockInfo, GetWorkerVariable,
+    BlockDetails, BlockError, BucketListItem, Endpoint, GetBlockInfo, GetWorkerVariable,
     LaunchRepairOperation, ListWorkersRequest, MetadataTrustPreview, NodeState, PerNode, PurgedBlocks,
     RepairType, Retried, RetryBlockResync, ScrubCommand, SetWorkerVariable, Snapshot, Worker, WorkerList,
     WorkerState,
@@ -21,7 +21,6 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::time::Duration;
 
 mod verify;
 
@@ -33,6 +32,12 @@ pub struct OnNodes {
     /// Only this storage node: its machine name, host name, id, or id prefix (8 digits or more for a change) [default: all nodes]
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
+}
+
+impl OnNodes {
+    fn query(&self) -> [(&str, &str); 1] {
+        [("node", self.node.as_deref().unwrap_or("*"))]
+    }
 }
 
 /// Starts a background repair; `hayloft worker list` shows its progress.
@@ -185,15 +190,8 @@ pub struct Verify {
     on: OnNodes,
 }
 
-async fn get<T: DeserializeOwned>(
-    client: &Client,
-    endpoint: Endpoint,
-    on: &OnNodes,
-) -> anyhow::Result<(Value, PerNode<T>)> {
-    let node = on.node.as_deref().unwrap_or("*");
-    let json = client.get(endpoint, &[("node", node)]).await?;
-    let answers = read(endpoint, &json)?;
-    Ok((json, answers))
+async fn get<T: DeserializeOwned>(client: &Client, endpoint: Endpoint, on: &OnNodes) -> Parsed<PerNode<T>> {
+    client.get_as(endpoint, &on.query()).await
 }
 
 async fn post<T: DeserializeOwned>(
@@ -201,11 +199,8 @@ async fn post<T: DeserializeOwned>(
     endpoint: Endpoint,
     on: &OnNodes,
     body: &(impl Serialize + Sync),
-) -> anyhow::Result<(Value, PerNode<T>)> {
-    let node = on.node.as_deref().unwrap_or("*");
-    let json = client.post(endpoint, &[("node", node)], body).await?;
-    let answers = read(endpoint, &json)?;
-    Ok((json, answers))
+) -> Parsed<PerNode<T>> {
+    client.post_as(endpoint, &on.query(), body).await
 }
 
 /// As [`post`], for a request that changes the nodes.
@@ -218,7 +213,7 @@ async fn change<T: DeserializeOwned>(
     if let Some(node) = &on.node {
         require_exact_node(client, node).await?;
     }
-    post(client, endpoint, on, body).await
+    Ok(post(client, endpoint, on, body).await?)
 }
 
 /// Says on which nodes `what` was done; empty if there are none.
@@ -232,9 +227,9 @@ fn done_on<T>(what: &str, answers: &PerNode<T>) -> String {
 }
 
 /// A report that fails if a node did not answer.
-fn report<T>(json: Value, text: String, answers: &PerNode<T>) -> Report {
-    let refusal = (!answers.error.is_empty()).then(|| {
-        let errors = answers.error.iter().map(|(node, error)| format!("\n  {}: {error}", node.short()));
+fn report(json: Value, text: String, errors: &BTreeMap<NodeId, String>) -> Report {
+    let refusal = (!errors.is_empty()).then(|| {
+        let errors = errors.iter().map(|(node, error)| format!("\n  {}: {error}", node.short()));
         format!("the command failed on these nodes:{}", errors.collect::<String>())
     });
     Report { json, text, refusal }
@@ -267,14 +262,14 @@ pub(super) async fn repair(client: &Client, repair: &Repair) -> anyhow::Result<R
     };
     let advice = if answers.success.is_empty() { "" } else { "See `hayloft worker list` for progress.\n" };
     let text = done_on(what, &answers) + advice;
-    Ok(report(json, text, &answers))
+    Ok(report(json, text, &answers.error))
 }
 
 pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::Result<Report> {
     match command {
         WorkerCommand::List { busy, errors, on } => {
             let request = ListWorkersRequest { busy_only: *busy, error_only: *errors };
-            let (json, answers) = post::<Vec<Worker>>(client, Endpoint::ListWorkers, on, &request).await?;
+            let (json, list) = client.post_as(Endpoint::ListWorkers, &on.query(), &request).await?;
             let mut table = Table::new(&[
                 "Node",
                 "Worker",
@@ -285,26 +280,26 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
                 ">Errors",
                 "Last error",
             ]);
-            for (host, worker) in workers_by_host(&json)? {
-                table.row(line(&host, &worker));
+            for (host, worker) in workers_by_host(&list) {
+                table.row(line(&host, worker));
             }
-            Ok(report(json, table.to_string(), &answers))
+            Ok(report(json, table.to_string(), &list.error))
         }
         WorkerCommand::Info { name, on } => {
             let request = ListWorkersRequest::default();
-            let (json, answers) = post::<Vec<Worker>>(client, Endpoint::ListWorkers, on, &request).await?;
-            let named = workers_by_host(&json)?.into_iter().filter(|(_, worker)| worker.name == *name);
-            let text: String = named.map(|(host, worker)| details(&host, &worker)).collect();
+            let (json, list) = client.post_as(Endpoint::ListWorkers, &on.query(), &request).await?;
+            let named = workers_by_host(&list).filter(|(_, worker)| worker.name == *name);
+            let text: String = named.map(|(host, worker)| details(&host, worker)).collect();
             anyhow::ensure!(
                 !text.is_empty(),
                 "no node that was asked has a worker `{name}`: see `hayloft worker list`"
             );
-            Ok(report(json, text, &answers))
+            Ok(report(json, text, &list.error))
         }
         WorkerCommand::Get { variable, on } => {
             let request = GetWorkerVariable { variable: variable.clone() };
             let (json, answers) = post(client, Endpoint::GetWorkerVariable, on, &request).await?;
-            Ok(report(json, variables(&answers), &answers))
+            Ok(report(json, variables(&answers), &answers.error))
         }
         WorkerCommand::Set { variable, value, on } => {
             let request = SetWorkerVariable { variable: variable.clone(), value: value.clone() };
@@ -313,19 +308,16 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
             for values in answers.success.values_mut() {
                 values.retain(|name, _| name == variable);
             }
-            Ok(report(json, variables(&answers), &answers))
+            Ok(report(json, variables(&answers), &answers.error))
         }
     }
 }
 
 /// The workers of a `ListWorkers` response, each with the name of the daemon that runs it.
-fn workers_by_host(json: &Value) -> anyhow::Result<Vec<(String, Worker)>> {
-    let list: WorkerList = read(Endpoint::ListWorkers, json)?;
-    let nodes = list.success.into_iter().map(|(node, workers)| (node.short(), workers));
-    let hosts = nodes.chain([("gateway".to_owned(), list.gateway)]);
-    Ok(hosts
-        .flat_map(|(host, workers)| workers.into_iter().map(move |worker| (host.clone(), worker)))
-        .collect())
+fn workers_by_host(list: &WorkerList) -> impl Iterator<Item = (String, &Worker)> {
+    let nodes = list.success.iter().map(|(node, workers)| (node.short(), workers));
+    let hosts = nodes.chain([("gateway".to_owned(), &list.gateway)]);
+    hosts.flat_map(|(host, workers)| workers.iter().map(move |worker| (host.clone(), worker)))
 }
 
 fn state(worker: &Worker) -> &'static str {
@@ -334,10 +326,6 @@ fn state(worker: &Worker) -> &'static str {
         WorkerState::Idle => "idle",
         WorkerState::Paused => "paused",
     }
-}
-
-fn span(secs: u64) -> String {
-    human_duration(Duration::from_secs(secs))
 }
 
 fn line(node: &str, worker: &Worker) -> [String; 8] {
@@ -407,12 +395,8 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
                     ]);
                 }
             }
-            let text = if table.is_empty() {
-                "No blocks have resync errors.\n".to_owned()
-            } else {
-                table.to_string()
-            };
-            Ok(report(json, text, &answers))
+            let text = table.or_if_empty("No blocks have resync errors.\n");
+            Ok(report(json, text, &answers.error))
         }
         BlockCommand::Info { hash, on } => {
             let request = GetBlockInfo { block_hash: *hash };
@@ -421,20 +405,19 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
             for (node, info) in &answers.success {
                 text += &block_details(&node.short(), info);
             }
-            Ok(report(json, text, &answers))
+            Ok(report(json, text, &answers.error))
         }
         BlockCommand::Retry { all, hashes, on } => {
             let request = RetryBlockResync { all: *all, block_hashes: hashes.clone() };
             let (json, answers) = change::<Retried>(client, Endpoint::RetryBlockResync, on, &request).await?;
             let count: u64 = answers.success.values().map(|retried| retried.count).sum();
-            Ok(report(json, done_on(&format!("Retrying {count} blocks"), &answers), &answers))
+            Ok(report(json, done_on(&format!("Retrying {count} blocks"), &answers), &answers.error))
         }
         BlockCommand::Purge { hashes, yes } => {
             if !yes {
                 confirm(false, &purge_preview(client, hashes).await?)?;
             }
-            let json = client.post(Endpoint::PurgeBlocks, &[], hashes).await?;
-            let done: PurgedBlocks = read(Endpoint::PurgeBlocks, &json)?;
+            let (json, done) = client.post_as::<PurgedBlocks>(Endpoint::PurgeBlocks, &[], hashes).await?;
             let mut text = format!(
                 "{} blocks purged: {} objects deleted, {} uploads aborted.\n",
                 done.blocks_purged, done.objects_deleted, done.uploads_deleted
@@ -457,8 +440,8 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
     let buckets = bucket_names(client).await;
     let (mut keys, mut silent) = (BTreeSet::new(), absent_nodes(client).await);
     for hash in hashes {
-        let json = client.post(Endpoint::GetBlockInfo, &[], &GetBlockInfo { block_hash: *hash }).await?;
-        let answers: PerNode<BlockDetails> = read(Endpoint::GetBlockInfo, &json)?;
+        let request = GetBlockInfo { block_hash: *hash };
+        let answers: PerNode<BlockDetails> = client.post_as(Endpoint::GetBlockInfo, &[], &request).await?.1;
         silent.extend(answers.error.keys().map(NodeId::short));
         for version in
             answers.success.into_values().flat_map(|info| info.versions).filter(|one| !one.ref_deleted)
@@ -488,9 +471,7 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
 /// The nodes that cannot be asked for a block. They include former replicas, which `GetBlockInfo` leaves out. A token that may not read the
 /// health gets none.
 async fn absent_nodes(client: &Client) -> BTreeSet<String> {
-    let health = client.get(Endpoint::GetClusterHealth, &[]).await;
-    let health = health.and_then(|json| read::<ClusterHealth>(Endpoint::GetClusterHealth, &json));
-    let nodes = health.into_iter().flat_map(|health| health.nodes);
+    let nodes = client.cluster_health().await.into_iter().flat_map(|health| health.nodes);
     nodes
         .filter(|node| matches!(node.state, NodeState::Down | NodeState::Unreachable))
         .map(|node| node.id.short())
@@ -499,9 +480,7 @@ async fn absent_nodes(client: &Client) -> BTreeSet<String> {
 
 /// Names by bucket ID. A token that may not list buckets gets none, and the report shows the IDs.
 async fn bucket_names(client: &Client) -> BTreeMap<String, String> {
-    let listed = client.get(Endpoint::ListBuckets, &[]).await;
-    let buckets: Vec<BucketListItem> =
-        listed.and_then(|json| read(Endpoint::ListBuckets, &json)).unwrap_or_default();
+    let (_, buckets) = client.get_as::<Vec<_>>(Endpoint::ListBuckets, &[]).await.unwrap_or_default();
     let name =
         |bucket: BucketListItem| Some((bucket.id.to_string(), bucket.global_aliases.into_iter().next()?));
     buckets.into_iter().filter_map(name).collect()
@@ -560,7 +539,7 @@ pub(super) async fn meta(client: &Client, command: &MetaCommand) -> anyhow::Resu
             let request = LaunchRepairOperation { repair_type: RepairType::TrustLost };
             let (json, answers) =
                 change::<()>(client, Endpoint::LaunchRepairOperation, &on, &request).await?;
-            return Ok(report(json, done_on("Metadata marked as complete", &answers), &answers));
+            return Ok(report(json, done_on("Metadata marked as complete", &answers), &answers.error));
         }
     };
     let (json, answers) =
@@ -569,5 +548,5 @@ pub(super) async fn meta(client: &Client, command: &MetaCommand) -> anyhow::Resu
     for (node, taken) in &answers.success {
         table.row([node.short(), taken.path.clone(), human_size(taken.bytes), taken.entries.to_string()]);
     }
-    Ok(report(json, table.to_string(), &answers))
+    Ok(report(json, table.to_string(), &answers.error))
 }

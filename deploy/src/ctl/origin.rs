@@ -11,7 +11,7 @@ use hayloft_proto::admin::{
     BucketOrigin, Comparison, Endpoint, ExportObjects, ExportedObjects, OtherStore, RemoveBucketOrigin,
     ReplicaComparison, SetBucketOrigin, VerifyBucketOrigin, VerifyReplica,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -165,8 +165,10 @@ pub(super) async fn run(client: &Client, command: &OriginCommand) -> anyhow::Res
         OriginCommand::Set { bucket, store, dry_run } => {
             let (_, info) = find_exact_bucket(client, bucket).await?;
             let body = SetBucketOrigin { bucket_id: info.id, origin: store.read(bucket)?, dry_run: *dry_run };
-            let json = client.without_timeout().post(Endpoint::SetBucketOrigin, &[], &body).await?;
-            let status: BucketOrigin = read(Endpoint::SetBucketOrigin, &json)?;
+            let (json, status) = client
+                .without_timeout()
+                .post_as::<BucketOrigin>(Endpoint::SetBucketOrigin, &[], &body)
+                .await?;
             let bucket = info.global_aliases.first().unwrap_or(bucket);
             let from = format!("{} at {}", shown(&body.origin.bucket), shown(&body.origin.endpoint));
             let text = if *dry_run {
@@ -183,8 +185,7 @@ pub(super) async fn run(client: &Client, command: &OriginCommand) -> anyhow::Res
         OriginCommand::Status { bucket } => {
             let (_, info) = find_bucket(client, bucket).await?;
             let id = info.id.to_string();
-            let json = client.get(Endpoint::GetBucketOrigin, &[("id", &id)]).await?;
-            let origin = read(Endpoint::GetBucketOrigin, &json)?;
+            let (json, origin) = client.get_as(Endpoint::GetBucketOrigin, &[("id", &id)]).await?;
             Ok(Report::new(json, show(&origin)))
         }
         OriginCommand::Verify { bucket, deep } => verify(client, bucket, *deep).await,
@@ -256,8 +257,7 @@ async fn verify(client: &Client, bucket: &str, deep: bool) -> anyhow::Result<Rep
         (client.without_timeout(), VerifyBucketOrigin { bucket_id: info.id, deep, after: None });
     let (mut all, mut cursors) = (Comparison::default(), BTreeSet::new());
     loop {
-        let json = client.post(Endpoint::VerifyBucketOrigin, &[], &request).await?;
-        all.add(read(Endpoint::VerifyBucketOrigin, &json)?);
+        all.add(client.post_as(Endpoint::VerifyBucketOrigin, &[], &request).await?.1);
         request.after = advance(&mut cursors, all.next.take())?;
         if request.after.is_none() {
             break;
@@ -291,8 +291,7 @@ pub(super) async fn verify_replica(client: &Client, options: &VerifyOptions) -> 
     let (client, mut all, mut cursors) =
         (client.without_timeout(), ReplicaComparison::default(), BTreeSet::new());
     loop {
-        let json = client.post(Endpoint::VerifyReplica, &[], &request).await?;
-        all.add(read(Endpoint::VerifyReplica, &json)?);
+        all.add(client.post_as(Endpoint::VerifyReplica, &[], &request).await?.1);
         request.after = advance(&mut cursors, all.next.take())?;
         if request.after.is_none() {
             break;
@@ -335,8 +334,7 @@ struct Exporter {
 
 impl Exporter {
     async fn call(&mut self, request: &ExportObjects) -> anyhow::Result<ExportedObjects> {
-        let json = self.client.post(Endpoint::ExportObjects, &[], request).await?;
-        let page: ExportedObjects = read(Endpoint::ExportObjects, &json)?;
+        let (_, page) = self.client.post_as::<ExportedObjects>(Endpoint::ExportObjects, &[], request).await?;
         for warning in &page.warnings {
             // With --follow there is no final report to put it in.
             if self.warnings.insert(warning.clone()) && request.follow {
@@ -441,16 +439,6 @@ fn line(done: &ExportedObjects, is_done: bool) -> String {
         done.deleted,
         done.same
     )
-}
-
-/// Sets a bucket's origin for `hayloft import`.
-pub(super) async fn fill(
-    client: &Client,
-    bucket_id: hayloft_common::id::BucketId,
-    origin: OtherStore,
-) -> anyhow::Result<Value> {
-    let body = SetBucketOrigin { bucket_id, origin, dry_run: false };
-    Ok(client.post(Endpoint::SetBucketOrigin, &[], &body).await?)
 }
 
 #[cfg(test)]

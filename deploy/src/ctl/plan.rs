@@ -5,7 +5,6 @@ mod text;
 
 use super::table::shown;
 use super::{Connection, Report};
-use crate::client::read;
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use hayloft_common::config::size::{TimeUnit, UnitError, human_size, parse_duration_in, parse_size};
@@ -105,8 +104,7 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
 }
 
 async fn cluster_plan(connection: &Connection) -> anyhow::Result<Plan> {
-    let json = connection.client()?.post(Endpoint::PlanCluster, &[], &json!({})).await?;
-    Ok(read(Endpoint::PlanCluster, &json)?)
+    Ok(connection.client()?.post_as(Endpoint::PlanCluster, &[], &json!({})).await?.1)
 }
 
 /// Errors quote the options, which may hold control characters.

@@ -2,12 +2,11 @@
 
 use super::report::{ProgressLine, Report, ago, fields};
 use super::table::Table;
-use crate::client::{Client, read};
+use crate::client::{Client, Parsed};
 use hayloft_common::config::size::human_duration;
 use hayloft_proto::admin::{
     ClusterLayoutHistory, Endpoint, LayoutNodeProgress, LayoutPhase, LayoutVersion, LayoutVersionStatus,
 };
-use serde_json::Value;
 use std::fmt::Write as _;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -21,10 +20,8 @@ const BAR: u64 = 20;
 /// How many nodes a line names.
 const NAMED: usize = 3;
 
-pub(super) async fn get_history(client: &Client) -> anyhow::Result<(Value, ClusterLayoutHistory)> {
-    let json = client.get(Endpoint::GetClusterLayoutHistory, &[]).await?;
-    let history = read(Endpoint::GetClusterLayoutHistory, &json)?;
-    Ok((json, history))
+pub(super) async fn get_history(client: &Client) -> Parsed<ClusterLayoutHistory> {
+    client.get_as(Endpoint::GetClusterLayoutHistory, &[]).await
 }
 
 pub(super) async fn history(client: &Client) -> anyhow::Result<Report> {

@@ -3,14 +3,13 @@
 use super::find::{bucket_label, find_exact_bucket};
 use super::key::lifetime;
 use super::report::Report;
-use crate::client::{Client, read};
+use crate::client::Client;
 use anyhow::Context as _;
 use clap::Args;
 use hayloft_common::config::size::{TimeUnit, format_duration, parse_whole};
 use hayloft_common::date::{read_iso, write_iso};
-use hayloft_proto::admin::{
-    BucketInfo, DeletedObjects, Endpoint, RestoreObjects, RestoredObjects, UpdateBucket,
-};
+use hayloft_common::id::BucketId;
+use hayloft_proto::admin::{BucketInfo, DeletedObjects, Endpoint, RestoreObjects, RestoredObjects};
 use serde_json::{Value, json};
 
 /// Options of `hayloft bucket restore`.
@@ -96,14 +95,14 @@ pub(super) async fn protect(
     shows_settings: bool,
 ) -> anyhow::Result<Report> {
     let id = bucket.id.to_string();
-    if let Err(error) = set_up(client, name, &id, days).await {
+    if let Err(error) = set_up(client, name, bucket.id, days).await {
         // Nobody is to take it for a protected one.
         client.post(Endpoint::DeleteBucket, &[("id", &id)], &json!({})).await.with_context(|| {
             format!("bucket {name} is not protected ({error:#}) and could not be deleted again")
         })?;
         return Err(error.context("the bucket could not be protected, and was deleted again"));
     }
-    let (json, key) = super::bucket_key::create(client, name, bucket).await?;
+    let (json, key) = client.create_bucket_key(name, bucket.id).await?;
     let text = if shows_settings {
         format!(
             "# Bucket {name} is created, with a key. Deleted and overwritten objects can be restored for {days} days.\n{}",
@@ -122,11 +121,9 @@ pub(super) async fn protect(
     Ok(Report::new(json!({"bucket": bucket, "key": json}), text))
 }
 
-async fn set_up(client: &Client, name: &str, id: &str, days: u32) -> anyhow::Result<()> {
+async fn set_up(client: &Client, name: &str, id: BucketId, days: u32) -> anyhow::Result<()> {
     for (setting, value) in protection(name, days)? {
-        let settings = [(setting.to_owned(), value)].into();
-        let body = UpdateBucket { settings, ..UpdateBucket::default() };
-        client.post(Endpoint::UpdateBucket, &[("id", id)], &body).await?;
+        client.put_setting(id, setting, value).await?;
     }
     Ok(())
 }
@@ -143,8 +140,7 @@ pub(super) async fn restore(client: &Client, options: &RestoreOptions) -> anyhow
     };
     let mut sum = RestoredObjects::default();
     loop {
-        let json = client.post(Endpoint::RestoreObjects, &[], &request).await?;
-        let done: RestoredObjects = read(Endpoint::RestoreObjects, &json)?;
+        let (_, done) = client.post_as::<RestoredObjects>(Endpoint::RestoreObjects, &[], &request).await?;
         sum.restored += done.restored;
         sum.removed += done.removed;
         sum.still_deleted = sum.still_deleted.into_iter().chain(done.still_deleted).reduce(|a, b| {

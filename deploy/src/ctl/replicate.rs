@@ -76,9 +76,10 @@ pub(super) async fn run(client: &Client, options: &ReplicateOptions) -> anyhow::
 async fn check_access(client: &Client, bucket: &BucketInfo, rules: &Replication) -> anyhow::Result<()> {
     let request =
         TestTarget { remote_bucket: Some(rules.destination().to_owned()), source_bucket_id: Some(bucket.id) };
-    let json =
-        client.without_timeout().post(Endpoint::TestTarget, &[("name", rules.target())], &request).await?;
-    let test: TargetTest = read(Endpoint::TestTarget, &json)?;
+    let (_, test) = client
+        .without_timeout()
+        .post_as::<TargetTest>(Endpoint::TestTarget, &[("name", rules.target())], &request)
+        .await?;
     anyhow::ensure!(
         test.success,
         "replication was not changed. {}\nCorrect the destination or the target, or add --force to set the rule anyway",
@@ -93,8 +94,7 @@ async fn check_other_buckets(
     bucket: &BucketInfo,
     rules: &Replication,
 ) -> anyhow::Result<()> {
-    let targets: Vec<TargetInfo> =
-        read(Endpoint::ListTargets, &client.get(Endpoint::ListTargets, &[]).await?)?;
+    let (_, targets) = client.get_as::<Vec<TargetInfo>>(Endpoint::ListTargets, &[]).await?;
     let address = targets.iter().find(|target| target.name == rules.target()).map(|target| &target.address);
     for target in targets.iter().filter(|target| Some(&target.address) == address) {
         for user in target.used_by.iter().filter(|user| user.id != bucket.id) {

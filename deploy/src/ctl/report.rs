@@ -71,8 +71,12 @@ impl ProgressLine {
     }
 }
 
+pub(super) fn span(seconds: u64) -> String {
+    human_duration(Duration::from_secs(seconds))
+}
+
 pub(super) fn ago(seconds: u64) -> String {
-    format!("{} ago", human_duration(Duration::from_secs(seconds)))
+    format!("{} ago", span(seconds))
 }
 
 /// Lines of `name: value`, aligned.

@@ -7,7 +7,7 @@ use super::report::{Report, fields, warn};
 use crate::client::Client;
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
-use hayloft_proto::admin::{BucketInfo, Endpoint, FeatureState, UpdateBucket, WebsiteAccess};
+use hayloft_proto::admin::{BucketInfo, FeatureState, UpdateBucket, WebsiteAccess};
 use serde_json::{Map, Value, json};
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,7 +158,7 @@ pub(super) async fn update(
     change: &UpdateBucket,
 ) -> anyhow::Result<(Value, BucketInfo)> {
     let id = bucket.id.to_string();
-    client.post(Endpoint::UpdateBucket, &[("id", &id)], change).await?;
+    client.update_bucket(bucket.id, change).await?;
     let (json, after) =
         find_bucket_access(client, &id).await.context("the bucket was changed, but cannot be shown")?;
     if is_protected(bucket) && !is_protected(&after) {

@@ -1,13 +1,13 @@
 //! Signs roster entries with the recovery key, which never leaves this process.
 
-use crate::client::{Client, read};
+use crate::client::Client;
 use crate::recovery_key;
 use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hayloft_common::crypt::Generation;
 use hayloft_common::env::Env;
-use hayloft_proto::admin::{Endpoint, ImportRoster, RosterDelivery, RosterInfo};
+use hayloft_proto::admin::{Endpoint, ImportRoster, RosterDelivery};
 use hayloft_proto::roster::{RecoveryKey, Roster, RosterError, Statement};
 use std::path::Path;
 
@@ -22,7 +22,7 @@ impl Signer {
     pub(crate) async fn new(client: &Client, file: Option<&Path>) -> anyhow::Result<Self> {
         // The roster is fetched after the prompt, which may take long.
         let key = recovery_key::read(file)?;
-        let info: RosterInfo = read(Endpoint::GetRoster, &client.get(Endpoint::GetRoster, &[]).await?)?;
+        let info = client.roster().await?;
         let roster = Roster::decode(&BASE64.decode(info.roster.context("this cluster has no roster")?)?)?;
         anyhow::ensure!(
             roster.authority().root == key.root_key().id(),
@@ -61,7 +61,6 @@ impl Signer {
 
     /// Sends the new entries to the cluster.
     pub(crate) async fn import(&self, client: &Client) -> anyhow::Result<RosterDelivery> {
-        let json = client.post(Endpoint::ImportRoster, &[], &ImportRoster { roster: self.encode()? }).await?;
-        Ok(read(Endpoint::ImportRoster, &json)?)
+        Ok(client.post_as(Endpoint::ImportRoster, &[], &ImportRoster { roster: self.encode()? }).await?.1)
     }
 }

@@ -1,9 +1,10 @@
 //! `hayloft bucket snapshot`: names for moments of a bucket.
 
+use super::bucket_text::stored;
 use super::find::{bucket_label, confirm, find_bucket, find_exact_bucket};
 use super::report::Report;
 use super::table::Table;
-use crate::client::{Client, read};
+use crate::client::Client;
 use clap::{Args, Subcommand};
 use hayloft_common::config::size::{TimeUnit, parse_whole};
 use hayloft_common::schema::setting::{Schedule, Snapshots};
@@ -70,8 +71,8 @@ pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::R
             let bucket = info.global_aliases.first().unwrap_or(bucket);
             let (name, at) = (options.name.clone(), options.at.clone());
             let body = CreateBucketSnapshot { bucket_id: info.id, name, at };
-            let json = client.post(Endpoint::CreateBucketSnapshot, &[], &body).await?;
-            let BucketSnapshot { name, at } = read(Endpoint::CreateBucketSnapshot, &json)?;
+            let (json, BucketSnapshot { name, at }) =
+                client.post_as(Endpoint::CreateBucketSnapshot, &[], &body).await?;
             let text = format!(
                 "Snapshot {name} of bucket {bucket} created, as of {at}.\n\
                  S3 clients can read it as the bucket `{bucket}_{name}`; `hayloft bucket restore {bucket} --at {name}` restores it.\n"
@@ -82,17 +83,14 @@ pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::R
         (Some(SnapshotCommand::List { bucket }), _) => {
             let (_, info) = find_bucket(client, bucket).await?;
             let json = info.settings.get("snapshots").cloned().unwrap_or(Value::Null);
-            let kept: Option<Snapshots> = serde_json::from_value(json.clone())?;
-            Ok(Report::new(json, show(&kept.unwrap_or_default())))
+            Ok(Report::new(json, show(&stored(&info)?.unwrap_or_default())))
         }
         (Some(SnapshotCommand::Drop { bucket, name, yes }), _) => {
             let (_, info) = find_exact_bucket(client, bucket).await?;
             let bucket = bucket_label(&info);
-            let kept: Option<Snapshots> =
-                serde_json::from_value(info.settings.get("snapshots").cloned().unwrap_or_default())?;
+            let kept: Snapshots = stored(&info)?.unwrap_or_default();
             // A confirmed drop is left to the gateway, whose answer scripts rely on.
-            if !yes && !kept.is_some_and(|kept| kept.snapshots.iter().any(|snapshot| snapshot.name == *name))
-            {
+            if !yes && kept.named(name).is_none() {
                 anyhow::bail!("bucket {bucket} has no snapshot {name:?}: see `hayloft bucket snapshot list`");
             }
             let loss = "after which lifecycle rules and clients can permanently delete the versions that only it retains";
@@ -118,19 +116,15 @@ pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::R
 }
 
 fn show(kept: &Snapshots) -> String {
-    let mut text = match kept.schedule {
+    let text = match kept.schedule {
         Some(Schedule { every_hours, keep }) => {
             format!("Schedule: a snapshot every {every_hours} hours; the newest {keep} are kept.\n")
         }
         None => String::new(),
     };
-    if kept.snapshots.is_empty() {
-        return text + "There are no snapshots.\n";
-    }
     let mut table = Table::new(&["Name", "Time"]);
     for snapshot in &kept.snapshots {
         table.row([snapshot.name.clone(), snapshot.at.clone()]);
     }
-    text += &table.to_string();
-    text
+    text + &table.or_if_empty("There are no snapshots.\n")
 }

@@ -2,11 +2,11 @@
 
 use super::layout_text::show_warnings;
 use super::progress::{get_history, one_line};
-use super::report::{Report, ago, fields, show_steps};
+use super::report::{Report, ago, fields, show_steps, span};
 use super::table::{Table, shown};
 use super::{encryption, feed, status_bandwidth};
 use crate::client::{Client, read};
-use hayloft_common::config::size::{human_duration, human_size};
+use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
     Capacity, ClusterHealth, ClusterLayoutHistory, ClusterStatus, Endpoint, HealthStatus, Node, NodeState,
@@ -14,7 +14,6 @@ use hayloft_proto::admin::{
 };
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::time::Duration;
 
 pub(super) async fn run(client: &Client) -> anyhow::Result<Report> {
     let mut json = client.get(Endpoint::GetClusterStatus, &[]).await?;
@@ -41,9 +40,7 @@ fn state(node: &Node, health: &ClusterHealth) -> String {
     let blocks = node.resync_queue_len.unwrap_or(0);
     match (node.is_up, node.last_seen_secs_ago) {
         (true, _) if blocks > 0 => {
-            let left = node
-                .resync_secs_left
-                .map(|secs| format!(", about {}", human_duration(Duration::from_secs(secs))));
+            let left = node.resync_secs_left.map(|secs| format!(", about {}", span(secs)));
             format!("{up}, resyncing {blocks} blocks{}", left.unwrap_or_default())
         }
         (true, _) if node.draining => format!("{up}, draining"),
@@ -84,7 +81,7 @@ fn nodes(status: &ClusterStatus, health: &ClusterHealth) -> String {
             node.garage_version.clone().unwrap_or_default(),
         ]);
     }
-    if table.is_empty() { "No storage node is known yet.\n".to_owned() } else { table.to_string() }
+    table.or_if_empty("No storage node is known yet.\n")
 }
 
 /// Who is reached through whom; nothing if every connection is direct.
@@ -233,7 +230,7 @@ fn spool(witness: &WitnessStatus) -> String {
     if witness.spool_state == SpoolState::Full {
         text += "; FULL";
     } else if let Some(secs) = witness.full_in_secs {
-        let _ = write!(text, "; full in about {}", human_duration(Duration::from_secs(secs)));
+        let _ = write!(text, "; full in about {}", span(secs));
     }
     text
 }

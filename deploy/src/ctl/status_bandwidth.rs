@@ -1,11 +1,10 @@
 //! The table of `hayloft status` about the traffic between zones.
 
+use super::report::span;
 use super::table::{Table, shown};
 use hayloft_common::config::bandwidth::human_rate;
-use hayloft_common::config::size::human_duration;
 use hayloft_proto::admin::{CatchUp, MachineBandwidth, TransferRate, ZoneBandwidth};
 use std::fmt::Write as _;
-use std::time::Duration;
 
 /// Nothing for a cluster of one zone, which has no such traffic, unless a machine has limits.
 pub(super) fn section(zones: &[ZoneBandwidth]) -> String {
@@ -56,7 +55,7 @@ fn cells(rate: Option<TransferRate>, is_up: bool) -> [String; 2] {
 
 fn catch_up(CatchUp { blocks, secs, is_syncing }: CatchUp) -> String {
     let left = format!("{blocks} {}", if blocks == 1 { "block" } else { "blocks" });
-    match secs.map(|secs| human_duration(Duration::from_secs(secs.max(1)))) {
+    match secs.map(|secs| span(secs.max(1))) {
         _ if blocks == 0 && is_syncing => "syncing".into(),
         _ if blocks == 0 => "up to date".into(),
         Some(time) => format!("{} {time} ({left})", if is_syncing { "at least" } else { "about" }),

@@ -39,6 +39,11 @@ impl Table {
         self.rows.push(cells.into_iter().map(|cell| shown(&cell).into_owned()).collect());
     }
 
+    /// The table as text, or `message` if it has no rows.
+    pub fn or_if_empty(&self, message: &str) -> String {
+        if self.is_empty() { message.to_owned() } else { self.to_string() }
+    }
+
     /// Whether there are no rows under the head.
     pub fn is_empty(&self) -> bool {
         self.rows.len() == 1

@@ -5,7 +5,7 @@ use super::find::{confirm, find_exact_bucket};
 use super::origin::certificates;
 use super::report::{Report, fields};
 use super::table::{Table, shown};
-use crate::client::{Client, read};
+use crate::client::{Client, Parsed};
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{ArgGroup, Args, Subcommand};
 use hayloft_common::config::{SecretError, read_secret_file};
@@ -226,8 +226,7 @@ impl Removals {
 pub(super) async fn run(client: &Client, command: &TargetCommand) -> anyhow::Result<Report> {
     match command {
         TargetCommand::List => {
-            let json = client.get(Endpoint::ListTargets, &[]).await?;
-            let targets: Vec<TargetInfo> = read(Endpoint::ListTargets, &json)?;
+            let (json, targets) = client.get_as::<Vec<TargetInfo>>(Endpoint::ListTargets, &[]).await?;
             Ok(Report::new(json, show_list(&targets)))
         }
         TargetCommand::Show { name } => {
@@ -239,8 +238,7 @@ pub(super) async fn run(client: &Client, command: &TargetCommand) -> anyhow::Res
             let settings = options.settings()?;
             let settings =
                 TargetSettings { buckets: Some(bucket_ids(client, &options.buckets).await?), ..settings };
-            let json = client.post(Endpoint::CreateTarget, &[("name", name)], &settings).await?;
-            let target = read(Endpoint::CreateTarget, &json)?;
+            let (json, target) = client.post_as(Endpoint::CreateTarget, &[("name", name)], &settings).await?;
             Ok(Report::new(
                 json,
                 format!("Target {name} added.\n\n{}\n{}\n", show(&target), next_step(&target)),
@@ -257,8 +255,8 @@ pub(super) async fn run(client: &Client, command: &TargetCommand) -> anyhow::Res
         }
         TargetCommand::Test { name, remote_bucket } => {
             let body = TestTarget { remote_bucket: remote_bucket.clone(), source_bucket_id: None };
-            let json = client.without_timeout().post(Endpoint::TestTarget, &[("name", name)], &body).await?;
-            let TargetTest { success, message } = read(Endpoint::TestTarget, &json)?;
+            let (json, TargetTest { success, message }) =
+                client.without_timeout().post_as(Endpoint::TestTarget, &[("name", name)], &body).await?;
             let message = shown(&message).into_owned();
             Ok(if success {
                 Report::new(json, message + "\n")
@@ -272,8 +270,8 @@ pub(super) async fn run(client: &Client, command: &TargetCommand) -> anyhow::Res
             if !yes {
                 confirm(false, &describe_skip(client, bucket, &request).await?)?;
             }
-            let json = client.without_timeout().post(Endpoint::SkipFeedEvents, &[], &request).await?;
-            let skipped = read(Endpoint::SkipFeedEvents, &json)?;
+            let (json, skipped) =
+                client.without_timeout().post_as(Endpoint::SkipFeedEvents, &[], &request).await?;
             Ok(Report::new(json, show_skipped(&skipped)))
         }
     }
@@ -286,8 +284,9 @@ pub(super) fn event_text(event: &FeedEvent) -> String {
 
 /// What the request would drop.
 async fn describe_skip(client: &Client, bucket: &str, request: &SkipFeedEvents) -> anyhow::Result<String> {
-    let json = client.get(Endpoint::GetBucketFeed, &[("id", &request.bucket_id.to_string())]).await?;
-    let feed: BucketFeed = read(Endpoint::GetBucketFeed, &json)?;
+    let (_, feed) = client
+        .get_as::<BucketFeed>(Endpoint::GetBucketFeed, &[("id", &request.bucket_id.to_string())])
+        .await?;
     let of_target = feed.subscribers.into_iter().find(|one| one.target == request.target);
     let which = match (request.all, of_target.and_then(|one| one.failing_event)) {
         (true, Some(event)) => format!("all waiting notifications (the oldest is {})", event_text(&event)),
@@ -315,9 +314,8 @@ pub(super) async fn explain_refusal(
     bucket: &str,
     id: BucketId,
 ) -> Option<anyhow::Error> {
-    match client.get(Endpoint::GetTargetInfo, &[("name", name)]).await {
-        Ok(json) => {
-            let target: TargetInfo = read(Endpoint::GetTargetInfo, &json).ok()?;
+    match get(client, name).await {
+        Ok((_, target)) => {
             let is_allowed = target.all_buckets || target.buckets.iter().any(|allowed| allowed.id == id);
             (!is_allowed).then(|| {
                 anyhow::anyhow!(
@@ -329,10 +327,8 @@ pub(super) async fn explain_refusal(
     }
 }
 
-async fn get(client: &Client, name: &str) -> anyhow::Result<(Value, TargetInfo)> {
-    let json = client.get(Endpoint::GetTargetInfo, &[("name", name)]).await?;
-    let target = read(Endpoint::GetTargetInfo, &json)?;
-    Ok((json, target))
+async fn get(client: &Client, name: &str) -> Parsed<TargetInfo> {
+    client.get_as(Endpoint::GetTargetInfo, &[("name", name)]).await
 }
 
 async fn bucket_ids(client: &Client, names: &[String]) -> anyhow::Result<Vec<BucketId>> {
@@ -366,8 +362,7 @@ async fn update(
         "nothing to change: see `hayloft target update --help`"
     );
     let query = [("name", name), ("force", if force { "true" } else { "false" })];
-    let json = client.post(Endpoint::UpdateTarget, &query, &settings).await?;
-    let target = read(Endpoint::UpdateTarget, &json)?;
+    let (json, target) = client.post_as(Endpoint::UpdateTarget, &query, &settings).await?;
     Ok(Report::new(json, show(&target)))
 }
 
@@ -425,11 +420,7 @@ fn show_list(targets: &[TargetInfo]) -> String {
             names(&target.used_by),
         ]);
     }
-    if table.is_empty() {
-        "There are no targets: add one with `hayloft target add`.\n".into()
-    } else {
-        table.to_string()
-    }
+    table.or_if_empty("There are no targets: add one with `hayloft target add`.\n")
 }
 
 fn show(target: &TargetInfo) -> String {

@@ -4,7 +4,7 @@ use super::find::{confirm, label, require_exact};
 use super::key::{expiry, expiry_after, lifetime};
 use super::report::{Report, fields};
 use super::table::Table;
-use crate::client::{Client, read};
+use crate::client::Client;
 use anyhow::Context as _;
 use clap::Subcommand;
 use hayloft_proto::admin::{AdminToken, AdminTokenSettings, Endpoint};
@@ -48,8 +48,7 @@ pub enum TokenCommand {
 pub(super) async fn run(client: &Client, command: &TokenCommand) -> anyhow::Result<Report> {
     match command {
         TokenCommand::List => {
-            let json = client.get(Endpoint::ListAdminTokens, &[]).await?;
-            let tokens: Vec<AdminToken> = read(Endpoint::ListAdminTokens, &json)?;
+            let (json, tokens) = client.get_as::<Vec<AdminToken>>(Endpoint::ListAdminTokens, &[]).await?;
             let mut table = Table::new(&["ID", "Name", "Expires", "Scope"]);
             for token in tokens {
                 let expires = expiry(token.expiration.as_deref(), token.expired);
@@ -58,9 +57,8 @@ pub(super) async fn run(client: &Client, command: &TokenCommand) -> anyhow::Resu
             Ok(Report::new(json, table.to_string()))
         }
         TokenCommand::Info { token: None } => {
-            let json = client.get(Endpoint::GetCurrentAdminTokenInfo, &[]).await?;
-            let text = show(&read(Endpoint::GetCurrentAdminTokenInfo, &json)?);
-            Ok(Report::new(json, text))
+            let (json, info) = client.get_as(Endpoint::GetCurrentAdminTokenInfo, &[]).await?;
+            Ok(Report::new(json, show(&info)))
         }
         TokenCommand::Info { token: Some(token) } => {
             let (json, token) = find(client, token).await?;
@@ -73,8 +71,7 @@ pub(super) async fn run(client: &Client, command: &TokenCommand) -> anyhow::Resu
                 never_expires: false,
                 scope: Some(scope.iter().map(|name| name.trim().to_owned()).collect()),
             };
-            let json = client.post(Endpoint::CreateAdminToken, &[], &body).await?;
-            let token: AdminToken = read(Endpoint::CreateAdminToken, &json)?;
+            let (json, token) = client.post_as::<AdminToken>(Endpoint::CreateAdminToken, &[], &body).await?;
             let secret = token.secret_token.as_deref().context("the gateway sent no secret for the token")?;
             let text = if *quiet {
                 format!("{secret}\n")
@@ -102,14 +99,12 @@ fn without_secret(text: &str) -> &str {
 }
 
 async fn find(client: &Client, text: &str) -> anyhow::Result<(Value, AdminToken)> {
-    let json = match client.get(Endpoint::GetAdminTokenInfo, &[("search", without_secret(text))]).await {
+    match client.get_as(Endpoint::GetAdminTokenInfo, &[("search", without_secret(text))]).await {
         Err(error) if error.is_not_found() => anyhow::bail!(
             "{error}: see `hayloft token list`. Tokens without an id are changed in the gateway's configuration"
         ),
-        found => found?,
-    };
-    let token = read(Endpoint::GetAdminTokenInfo, &json)?;
-    Ok((json, token))
+        found => Ok(found?),
+    }
 }
 
 fn show(token: &AdminToken) -> String {

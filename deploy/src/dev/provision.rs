@@ -4,15 +4,14 @@
 
 use super::plan::{CAPACITY, Key, Node, State};
 use super::process::daemon;
-use crate::client::{Client, ClientError, read};
+use crate::client::{Client, poll};
 use crate::supervisor::Fleet;
 use anyhow::Context as _;
 use hayloft_common::config::Secret;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
-    ApplyClusterLayout, BucketInfo, BucketKeyPermissions, BucketPermissions, ClusterStatus, CreateBucket,
-    Endpoint, KeyInfo, KeyPermissions, KeySettings, LayoutParameters, NodeRole, RoleChange,
-    UpdateClusterLayout, ZoneRedundancy,
+    ApplyClusterLayout, BucketPermissions, Endpoint, KeyInfo, KeyPermissions, KeySettings, LayoutParameters,
+    NodeRole, RoleChange, UpdateClusterLayout, ZoneRedundancy,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -68,12 +67,9 @@ pub(super) async fn make_ready(
     }
     let gateway = state.gateways().next().context("the cluster has no gateway")?;
     let client = Client::new(&admin_url(gateway), Some(&Secret::new(state.admin_token.as_str())), None)?;
-    let mut version = 0;
-    wait(fleet, "all storage nodes to be seen by the gateway", async || {
-        version = all_up(&client, ids).await?;
-        Ok(())
-    })
-    .await?;
+    let version =
+        wait(fleet, "all storage nodes to be seen by the gateway", async || all_up(&client, ids).await)
+            .await?;
     if version == 0 {
         wait(fleet, "the layout to be applied", async || apply_layout(&client, state, ids).await).await?;
     }
@@ -87,13 +83,7 @@ pub(super) async fn make_ready(
         .await?;
     }
     if state.key.is_none() {
-        let mut key = None;
-        wait(fleet, "a key to be created", async || {
-            key = Some(make_key(&client).await?);
-            Ok(())
-        })
-        .await?;
-        state.key = key;
+        state.key = Some(wait(fleet, "a key to be created", async || make_key(&client).await).await?);
         state.save(dir)?;
     }
     if let (false, Some(key)) = (state.bucket_made, &state.key) {
@@ -110,34 +100,26 @@ fn admin_url(node: &Node) -> String {
 }
 
 /// Retries `step` until it succeeds. Fails if a daemon exits, or with the last error after the timeout.
-async fn wait(
+async fn wait<T>(
     fleet: &mut Fleet,
     what: &str,
-    mut step: impl AsyncFnMut() -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
+    mut step: impl AsyncFnMut() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let limit = STEP_TIMEOUT * fleet.count().div_ceil(10).max(1) as u32;
-    let mut last = None;
-    let attempts = async {
-        loop {
-            fleet.check()?;
-            match step().await {
-                Ok(()) => return Ok(()),
-                Err(error) => last = Some(error),
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
+    // The inner error ends the polling.
+    let attempt = async || match fleet.check() {
+        Ok(()) => step().await.map(Ok),
+        Err(exit) => Ok(Err(exit)),
     };
-    if let Ok(result) = tokio::time::timeout(limit, attempts).await {
-        return result;
-    }
-    let error = last.unwrap_or_else(|| anyhow::anyhow!("no answer"));
-    Err(error.context(format!("waited {} s for {what}", limit.as_secs())))
+    poll(limit, PAUSE, attempt).await.map_err(|last| {
+        let error = last.unwrap_or_else(|| anyhow::anyhow!("no answer"));
+        error.context(format!("waited {} s for {what}", limit.as_secs()))
+    })?
 }
 
 /// The version of the layout, once every node is up.
 async fn all_up(client: &Client, ids: &[String]) -> anyhow::Result<u64> {
-    let json = client.get(Endpoint::GetClusterStatus, &[]).await?;
-    let status: ClusterStatus = read(Endpoint::GetClusterStatus, &json)?;
+    let status = client.status().await?;
     let down: Vec<&str> = ids
         .iter()
         .filter(|id| !status.nodes.iter().any(|node| node.is_up && node.id.to_string() == **id))
@@ -178,25 +160,15 @@ async fn apply_layout(client: &Client, state: &State, ids: &[String]) -> anyhow:
 async fn make_key(client: &Client) -> anyhow::Result<Key> {
     let allow = Some(KeyPermissions { create_bucket: true });
     let settings = KeySettings { name: Some(KEY_NAME.into()), allow, ..KeySettings::default() };
-    let json = client.post(Endpoint::CreateKey, &[], &settings).await?;
-    let key: KeyInfo = read(Endpoint::CreateKey, &json)?;
+    let (_, key) = client.post_as::<KeyInfo>(Endpoint::CreateKey, &[], &settings).await?;
     let secret = key.secret_access_key.context("the response to CreateKey has no secret")?;
     Ok(Key { id: key.access_key_id, secret })
 }
 
 async fn make_bucket(client: &Client, name: &str, key: &str) -> anyhow::Result<()> {
-    let create = CreateBucket { global_alias: Some(name.to_owned()), ..CreateBucket::default() };
-    let bucket: Result<BucketInfo, ClientError> =
-        match client.post(Endpoint::CreateBucket, &[], &create).await {
-            Ok(json) => read(Endpoint::CreateBucket, &json),
-            Err(error) if error.is_conflict() => {
-                let json = client.get(Endpoint::GetBucketInfo, &[("globalAlias", name)]).await?;
-                read(Endpoint::GetBucketInfo, &json)
-            }
-            Err(error) => Err(error),
-        };
-    let permissions = BucketPermissions { read: true, write: true, owner: true };
-    let allow = BucketKeyPermissions { bucket_id: bucket?.id, access_key_id: key.to_owned(), permissions };
-    client.post(Endpoint::AllowBucketKey, &[], &allow).await?;
-    Ok(())
+    let bucket = match client.create_bucket(name).await {
+        Err(error) if error.is_conflict() => client.bucket_named(name).await?,
+        created => created?,
+    };
+    Ok(client.allow(bucket.id, key, BucketPermissions { read: true, write: true, owner: true }).await?)
 }

@@ -6,20 +6,17 @@
 mod page;
 mod probe;
 
-use crate::client::{Client, read};
+use crate::client::Client;
 use crate::cluster_file::{ClusterFile, Process};
 use crate::ctl::{Connection, Report};
 use crate::s3::{Access, S3Object};
-use crate::sigv4::Credentials;
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
 use hayloft_common::config::Secret;
 use hayloft_common::config::size::parse_duration;
 use hayloft_common::env::Env;
-use hayloft_proto::admin::{
-    BucketInfo, BucketKeyPermissions, BucketPermissions, ClusterHealth, ClusterStatus, CreateBucket,
-    Endpoint, HealthStatus, KeyInfo, KeySettings,
-};
+use hayloft_proto::admin::{BucketInfo, ClusterHealth, Endpoint, HealthStatus, KeyInfo};
+use hayloft_proto::http::signer::Credentials;
 use page::Page;
 use probe::Probe;
 use rustix::process::{Pid, Signal, kill_process};
@@ -161,16 +158,8 @@ struct TestBucket {
 impl TestBucket {
     async fn prepare(client: &Client, env: &Env) -> anyhow::Result<Self> {
         let name = format!("drill-{:016x}", env.random_u64());
-        let body = CreateBucket { global_alias: Some(name.clone()), ..CreateBucket::default() };
-        let bucket: BucketInfo =
-            read(Endpoint::CreateBucket, &client.post(Endpoint::CreateBucket, &[], &body).await?)?;
-        let settings = KeySettings { name: Some(name.clone()), ..KeySettings::default() };
-        let key: KeyInfo =
-            read(Endpoint::CreateKey, &client.post(Endpoint::CreateKey, &[], &settings).await?)?;
-        let permissions = BucketPermissions { read: true, write: true, owner: false };
-        let access_key_id = key.access_key_id.clone();
-        let allow = BucketKeyPermissions { bucket_id: bucket.id, access_key_id, permissions };
-        client.post(Endpoint::AllowBucketKey, &[], &allow).await?;
+        let bucket = client.create_bucket(&name).await?;
+        let (_, key) = client.create_bucket_key(&name, bucket.id).await?;
         Ok(Self { bucket, key, name })
     }
 
@@ -188,16 +177,11 @@ impl TestBucket {
     }
 }
 
-async fn health(client: &Client) -> anyhow::Result<ClusterHealth> {
-    Ok(read(Endpoint::GetClusterHealth, &client.get(Endpoint::GetClusterHealth, &[]).await?)?)
-}
-
 /// Whether the cluster is healthy and all resync queues are empty.
 async fn has_recovered(client: &Client) -> anyhow::Result<bool> {
-    let status: ClusterStatus =
-        read(Endpoint::GetClusterStatus, &client.get(Endpoint::GetClusterStatus, &[]).await?)?;
+    let status = client.status().await?;
     let left: u64 = status.nodes.iter().filter_map(|node| node.resync_queue_len).sum();
-    Ok(left == 0 && health(client).await?.status == HealthStatus::Healthy)
+    Ok(left == 0 && client.cluster_health().await?.status == HealthStatus::Healthy)
 }
 
 /// Polls until `done` is true, and returns how long that took.
@@ -235,7 +219,7 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     let (env, client) = (Env::real(), connection.client()?);
     let cluster = connection.cluster.as_deref().map(ClusterFile::read).transpose()?;
     let outage = Outage::of(options, cluster.as_ref())?;
-    let found = health(&client).await?;
+    let found = client.cluster_health().await?;
     let what = format!("{:?} {}", options.kind, options.name).to_lowercase();
     check_start(options, &what, &found)?;
     let test_bucket = TestBucket::prepare(&client, &env).await?;
@@ -267,7 +251,7 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     let taken = env.now();
     let away = async {
         page.noticed = until(&env, options.lasts, async || {
-            health(&client).await.is_ok_and(|health| health.status != HealthStatus::Healthy)
+            client.cluster_health().await.is_ok_and(|health| health.status != HealthStatus::Healthy)
         })
         .await;
         tokio::time::sleep(options.lasts.saturating_sub(env.now().saturating_sub(taken))).await;

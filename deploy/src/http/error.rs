@@ -1,6 +1,7 @@
 //! Errors of the HTTP client, and what each proves about the request.
 
 use hayloft_common::config::size::format_duration;
+use rustls::{CertificateError, Error};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -63,4 +64,29 @@ impl From<hyper::http::Error> for HttpError {
     fn from(error: hyper::http::Error) -> Self {
         Self::InvalidRequest(error.to_string())
     }
+}
+
+/// Explains a failed handshake with the server at `url`.
+pub(super) fn handshake_error(url: String, error: &std::io::Error) -> HttpError {
+    use CertificateError as E;
+    let problem = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(Error::InvalidCertificate(problem)) => problem,
+        Some(Error::InvalidMessage(_)) => return HttpError::NotTls { url },
+        _ => return HttpError::Unreachable { url, reason: format!("the TLS handshake failed: {error}") },
+    };
+    let advice = match problem {
+        // `Other` is what an unknown self-signed certificate yields.
+        E::UnknownIssuer | E::BadSignature | E::Other(_) => return HttpError::UntrustedCertificate { url },
+        E::NotValidForName | E::NotValidForNameContext { .. } => {
+            format!("{problem}. Use a host name that the certificate lists, or reissue it with this one")
+        }
+        E::Expired | E::ExpiredContext { .. } => {
+            "it has expired. Renew it, or correct this machine's clock".into()
+        }
+        E::NotValidYet | E::NotValidYetContext { .. } => {
+            "it is not valid yet. Check this machine's clock".into()
+        }
+        _ => format!("{problem}. Replace the server's certificate"),
+    };
+    HttpError::InvalidCertificate { url, advice }
 }

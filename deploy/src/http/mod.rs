@@ -1,34 +1,26 @@
-//! The HTTP client of every command: HTTP/1.1, plain or over TLS.
+//! How commands use [`hayloft_proto::http`]: their timeouts, and error messages that name their options.
 //!
 //! Each request gets its own connection and is never retried. A failure before the connection is established therefore
 //! proves that the server did not see the request ([`HttpError::may_have_been_sent`]), which `hayloft lock` relies on.
 
 mod error;
-mod streaming;
-mod tls;
 
 pub use error::{HttpError, SetupError};
-pub use streaming::Streaming;
 
 use bytes::Bytes;
 use hayloft_common::config::size::format_duration;
-use hayloft_common::env::{BoxStream, Env};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1;
-use hyper::header::{HOST, HeaderValue};
+use hayloft_common::env::Env;
+use hayloft_common::percent;
+use hayloft_proto::http::body::Body;
+use hayloft_proto::http::client::{CONNECT_TIMEOUT, Client, ConnectError, Connection, Remote};
+use hayloft_proto::http::signer::{Coverage, Credentials};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::header::HOST;
 use hyper::http::request::Builder;
 use hyper::{Request, Response, Uri};
-use hyper_util::rt::TokioIo;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::path::Path;
 use std::time::Duration;
-use tls::Tls;
 use tokio::time::{Instant, timeout};
-
-/// Limit for the TCP and TLS handshakes together.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Everything but the unreserved characters of RFC 3986, which is also what Signature Version 4 encodes.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Bounds on one request.
 #[derive(Clone, Copy, Debug)]
@@ -43,10 +35,10 @@ pub struct Limits {
 pub struct HttpClient {
     env: Env,
     url: String,
-    host_header: HeaderValue,
-    /// `HOST:PORT`, with the scheme's default port filled in.
-    address: String,
-    tls: Option<Tls>,
+    remote: Remote,
+    client: Client,
+    /// The key and the service name with which requests are signed.
+    signing: Option<(Credentials, &'static str)>,
 }
 
 impl HttpClient {
@@ -64,47 +56,83 @@ impl HttpClient {
         {
             return Err(invalid());
         }
-        let (tls, default_port) = match uri.scheme_str() {
-            Some("http") => (None, 80),
-            Some("https") => {
-                let name = host.trim_matches(['[', ']']).to_owned().try_into().map_err(|_| invalid())?;
-                (Some(Tls::new(name, ca_cert)?), 443)
+        let tls = uri.scheme_str() == Some("https");
+        let remote = Remote { tls, host: authority.to_string(), path: String::new() };
+        let is_valid = if tls { remote.server_name().is_ok() } else { uri.scheme_str() == Some("http") };
+        if !is_valid {
+            return Err(invalid());
+        }
+        let client = match ca_cert.filter(|_| tls) {
+            None => Client::new(env.clone()),
+            Some(path) => {
+                let unusable = |reason| SetupError::CaCert { path: path.to_owned(), reason };
+                let pem = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
+                Client::also_trusting(env.clone(), &pem).map_err(|error| unusable(error.reason))?
             }
-            _ => return Err(invalid()),
         };
-        Ok(Self {
-            env,
-            url: url.to_owned(),
-            host_header: HeaderValue::from_str(authority.as_str()).map_err(|_| invalid())?,
-            address: format!("{host}:{}", authority.port_u16().unwrap_or(default_port)),
-            tls,
-        })
+        Ok(Self { env, url: url.to_owned(), remote, client, signing: None })
+    }
+
+    /// Makes [`HttpClient::build`] sign requests for `service`, which is `s3` or `k2v`.
+    pub fn signing(self, credentials: Credentials, service: &'static str) -> Self {
+        Self { signing: Some((credentials, service)), ..self }
     }
 
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// Starts a request to this server. `path` must be encoded already. The query is sorted, as signing requires.
+    /// Starts a request to this server. `path` must be encoded already. The query is encoded and sorted.
     pub fn request(&self, method: &str, path: &str, query: &[(&str, &str)]) -> Builder {
         let mut pairs: Vec<_> = query.iter().map(|(name, value)| (encode(name), encode(value))).collect();
         pairs.sort();
         let pairs: Vec<_> = pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let uri = if pairs.is_empty() { path.to_owned() } else { format!("{path}?{}", pairs.join("&")) };
-        Request::builder().method(method).uri(uri).header(HOST, self.host_header.clone())
+        Request::builder().method(method).uri(uri).header(HOST, &self.remote.host)
+    }
+
+    /// Completes a request, and signs it if the client has a key.
+    pub fn build(&self, request: Builder, body: Bytes) -> Result<Request<Bytes>, HttpError> {
+        let mut request = request.body(body.clone())?;
+        if let Some((credentials, service)) = &self.signing {
+            let now_secs = self.env.wall_millis() / 1000;
+            credentials.sign(&mut request, &self.remote.host, service, Coverage::Full(&body), now_secs)?;
+        }
+        Ok(request)
     }
 
     /// Sends a request and reads the whole response, whatever its status.
     pub async fn send(&self, request: Request<Bytes>, limits: Limits) -> Result<Response<Bytes>, HttpError> {
         let start = Instant::now();
         let connect_limit = CONNECT_TIMEOUT.min(limits.timeout);
-        let stream = timeout(connect_limit, self.connect()).await.map_err(|_| {
+        let connection = timeout(connect_limit, self.connect()).await.map_err(|_| {
             self.unreachable(format!("no connection within {}", format_duration(connect_limit)))
         })??;
-        let exchange = self.exchange(stream, request, limits.max_response_bytes);
-        timeout(limits.timeout.saturating_sub(start.elapsed()), exchange)
-            .await
-            .map_err(|_| HttpError::Timeout { url: self.url.clone(), limit: limits.timeout })?
+        let exchange = async {
+            let (head, body) = self.exchange(connection, request).await?.into_parts();
+            let body = Limited::new(body, limits.max_response_bytes).collect().await;
+            let body = body.map_err(|error| self.interrupted(root_cause(&*error)))?;
+            Ok(Response::from_parts(head, body.to_bytes()))
+        };
+        let remaining = limits.timeout.saturating_sub(start.elapsed());
+        timeout(remaining, exchange).await.map_err(|_| self.timed_out(limits.timeout))?
+    }
+
+    /// Sends a request whose response may never end, and returns when its head has arrived. Dropping the body closes the connection.
+    pub async fn open(&self, request: Request<Bytes>, limit: Duration) -> Result<Response<Body>, HttpError> {
+        let open = async { self.exchange(self.connect().await?, request).await };
+        timeout(limit, open).await.map_err(|_| self.timed_out(limit))?
+    }
+
+    /// The next chunk of a body from [`HttpClient::open`], or `None` at its end.
+    pub async fn next_chunk(&self, body: &mut Body, limit: Duration) -> Result<Option<Bytes>, HttpError> {
+        let frame = timeout(limit, body.frame()).await.map_err(|_| self.timed_out(limit))?;
+        let frame = frame.transpose().map_err(|error| self.interrupted(root_cause(&error)))?;
+        Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
+    }
+
+    fn timed_out(&self, limit: Duration) -> HttpError {
+        HttpError::Timeout { url: self.url.clone(), limit }
     }
 
     fn unreachable(&self, reason: String) -> HttpError {
@@ -120,54 +148,25 @@ impl HttpClient {
             return HttpError::NotHttp { url: self.url.clone() };
         }
         // Some TLS servers close the connection without an alert when they receive plain text.
-        let hint = if self.tls.is_none() { " (if this port has TLS, use https://)" } else { "" };
+        let hint = if self.remote.tls { "" } else { " (if this port has TLS, use https://)" };
         self.interrupted(root_cause(error) + hint)
     }
 
-    async fn connect(&self) -> Result<BoxStream, HttpError> {
-        let stream = self.env.net.dial(&self.address).await;
-        let stream = stream.map_err(|error| self.unreachable(error.to_string()))?;
-        let Some(tls) = &self.tls else { return Ok(stream) };
-        tls.connect(stream).await.map_err(|error| tls::handshake_error(self.url.clone(), &error))
+    async fn connect(&self) -> Result<Connection, HttpError> {
+        self.client.connect(&self.remote).await.map_err(|error| match error {
+            ConnectError::Dial(reason) => self.unreachable(reason),
+            ConnectError::Tls(error) => error::handshake_error(self.url.clone(), &error),
+        })
     }
 
-    async fn exchange(
-        &self,
-        stream: BoxStream,
-        request: Request<Bytes>,
-        max_response_bytes: usize,
-    ) -> Result<Response<Bytes>, HttpError> {
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| self.unreachable(root_cause(&error)))?;
-        let receive = async {
-            let response = sender
-                .send_request(request.map(Full::new))
-                .await
-                .map_err(|error| self.no_response(&error))?;
-            let (head, body) = response.into_parts();
-            let body = Limited::new(body, max_response_bytes).collect().await;
-            Ok(Response::from_parts(
-                head,
-                body.map_err(|error| self.interrupted(root_cause(&*error)))?.to_bytes(),
-            ))
-        };
-        // Driven here and not in a task, so that a timeout closes the socket and nothing more is sent afterwards.
-        let drive = async {
-            // A connection error also reaches `receive`, which reports it.
-            let _ = connection.await;
-            std::future::pending().await
-        };
-        tokio::select! {
-            response = receive => response,
-            never = drive => never,
-        }
+    async fn exchange(&self, to: Connection, request: Request<Bytes>) -> Result<Response<Body>, HttpError> {
+        to.send_once(request.map(Body::from)).await.map_err(|error| self.no_response(&error))
     }
 }
 
 /// Percent-encodes a path segment, or a name or value of a query.
 pub fn encode(text: &str) -> String {
-    utf8_percent_encode(text, ESCAPED).to_string()
+    percent::encode(text, true)
 }
 
 /// A header of a response, if it is present and ASCII.
@@ -191,7 +190,8 @@ mod tests {
 
     #[test]
     fn addresses_get_a_default_port_and_invalid_ones_are_rejected() {
-        let address = |url| HttpClient::new(Env::real(), url, None).ok().map(|client| client.address);
+        let address =
+            |url| HttpClient::new(Env::real(), url, None).ok().map(|client| client.remote.address());
         for (url, expected) in
             [("http://a/", "a:80"), ("http://[::1]", "[::1]:80"), ("https://[::1]:1", "[::1]:1")]
         {
@@ -231,5 +231,29 @@ mod tests {
     async fn a_timeout_after_connecting_leaves_the_outcome_unknown() {
         let error = error_of_silent_server("http").await;
         assert!(matches!(error, HttpError::Timeout { .. }) && error.may_have_been_sent(), "{error}");
+    }
+
+    /// The signature of a GET with the key, host and date of AWS's examples.
+    fn signature(path: &str, query: &[(&str, &str)]) -> String {
+        let credentials =
+            Credentials::new("us-east-1", "AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY");
+        let client = HttpClient::new(Env::real(), "http://examplebucket.s3.amazonaws.com", None).unwrap();
+        let mut request = client.request("GET", path, query).body(Bytes::new()).unwrap();
+        credentials
+            .sign(&mut request, &client.remote.host, "s3", Coverage::Full(b""), 1_369_353_600)
+            .unwrap();
+        request.headers()["authorization"].to_str().unwrap().rsplit('=').next().unwrap().to_owned()
+    }
+
+    #[test]
+    fn signatures_match_those_of_aws() {
+        assert_eq!(
+            signature("/test.txt", &[]),
+            "df548e2ce037944d03f3e68682813b093763996d597cf890ca3d9037fd231eb4"
+        );
+        assert_eq!(
+            signature("/", &[("prefix", "J"), ("max-keys", "2")]),
+            "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7"
+        );
     }
 }

@@ -1,10 +1,10 @@
 //! The client of the K2V API.
 
 use crate::http::{self, HttpClient, HttpError, Limits, SetupError, encode};
-use crate::sigv4::Credentials;
 use bytes::Bytes;
 use hayloft_common::env::Env;
 use hayloft_proto::admin::ErrorBody;
+use hayloft_proto::http::signer::Credentials;
 use hyper::{Request, StatusCode};
 use serde_json::Value;
 use std::path::Path;
@@ -27,8 +27,7 @@ pub struct Access {
 
 /// A client of one bucket.
 pub struct K2vClient {
-    env: Env,
-    access: Access,
+    bucket: String,
     http: HttpClient,
 }
 
@@ -95,7 +94,8 @@ impl Answer {
 impl K2vClient {
     /// See [`HttpClient::new`] for `ca_cert`.
     pub fn new(env: Env, access: Access, ca_cert: Option<&Path>) -> Result<Self, SetupError> {
-        Ok(Self { http: HttpClient::new(env.clone(), &access.endpoint, ca_cert)?, env, access })
+        let http = HttpClient::new(env, &access.endpoint, ca_cert)?.signing(access.credentials, "k2v");
+        Ok(Self { bucket: access.bucket, http })
     }
 
     pub fn url(&self) -> &str {
@@ -122,14 +122,12 @@ impl K2vClient {
 
     fn request(&self, call: Call<'_>) -> Result<Request<Bytes>, HttpError> {
         let key = call.partition_key.map(|key| format!("/{}", encode(key))).unwrap_or_default();
-        let path = format!("/{}{key}", encode(&self.access.bucket));
+        let path = format!("/{}{key}", encode(&self.bucket));
         let mut request = self.http.request(call.method, &path, &call.query);
         if let Some(token) = call.token {
             request = request.header(TOKEN, token);
         }
-        let mut request = request.body(call.body.into())?;
-        self.access.credentials.sign(&mut request, "k2v", self.env.wall_millis())?;
-        Ok(request)
+        self.http.build(request, call.body.into())
     }
 }
 

@@ -2,11 +2,11 @@
 
 use super::client::Access;
 use crate::cluster_file::ClusterFile;
-use crate::sigv4::Credentials;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use hayloft_common::config::size::{TimeUnit, parse_whole};
 use hayloft_common::config::{EnvVars, Secret};
+use hayloft_proto::http::signer::Credentials;
 use std::path::{Path, PathBuf};
 
 /// The gateways' default region.

@@ -78,9 +78,9 @@ impl Object for S3Object {
 mod tests {
     use super::*;
     use crate::s3::Access;
-    use crate::sigv4::Credentials;
     use hayloft_common::config::Secret;
     use hayloft_common::env::Env;
+    use hayloft_proto::http::signer::Credentials;
     use std::time::Duration;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

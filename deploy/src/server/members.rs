@@ -4,8 +4,8 @@
 //! them from the admin token.
 
 use super::options::{secret, variable};
-use crate::client::{Client, read};
-use crate::ctl::machines::{self, roster_info};
+use crate::client::Client;
+use crate::ctl::machines;
 use crate::local;
 use crate::setup::unattended::Settings;
 use crate::setup::{self, Address};
@@ -14,7 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use futures::future::join_all;
 use hayloft_common::config::Secret;
-use hayloft_proto::admin::{ClusterStatus, Endpoint, RosterInfo};
+use hayloft_proto::admin::RosterInfo;
 use hayloft_proto::roster::{Roster, Token};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
@@ -80,9 +80,8 @@ impl Members {
     async fn roster_at(&self, member: &Address, settings: &Settings) -> anyhow::Result<RosterInfo> {
         let url = format!("http://{}:{}", member.host(), settings.admin_port);
         let client = Client::new(&url, Some(&self.admin_token), None)?;
-        tokio::time::timeout(ANSWER_TIMEOUT, roster_info(&client))
-            .await
-            .with_context(|| format!("{url} does not answer"))?
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, client.roster()).await;
+        Ok(answer.with_context(|| format!("{url} does not answer"))??)
     }
 
     /// A founder that has lost its directory must not create a second cluster.
@@ -115,15 +114,14 @@ impl Members {
     /// Succeeds once the members are in the layout. On the founder, it also performs the steps that add them.
     pub(super) async fn assemble(&self, client: &Client, settings: &Settings) -> anyhow::Result<()> {
         if !self.is_founder() {
-            let status: ClusterStatus =
-                read(Endpoint::GetClusterStatus, &client.get(Endpoint::GetClusterStatus, &[]).await?)?;
+            let status = client.status().await?;
             let is_pending = status.nodes.iter().any(|node| {
                 node.name() == Some(self.own_name()) && node.role.is_none() && node.staged_role.is_some()
             });
             ensure!(!is_pending, "{} has not applied the layout yet", self.names[0]);
             return Ok(());
         }
-        let (info, key_file) = (roster_info(client).await?, settings.dir.join(local::RECOVERY_KEY));
+        let (info, key_file) = (client.roster().await?, settings.dir.join(local::RECOVERY_KEY));
         let mut expected = Vec::new();
         for name in &self.names[1..] {
             let machine = info.machines.iter().find(|machine| machine.name == *name);

@@ -1,12 +1,11 @@
 //! Creates what is declared and missing. It deletes nothing, revokes nothing and replaces no setting, so it can run at every start.
 
 use super::declared::{Anonymous, Bucket, Declared, Key};
-use crate::client::{Client, ClientError, read};
+use crate::client::{Client, ClientError, found};
 use anyhow::{Context as _, ensure};
 use hayloft_common::config::Secret;
 use hayloft_proto::admin::{
-    BucketInfo, BucketKeyPermissions, BucketPermissions, CreateBucket, Endpoint, ImportKey, KeyInfo,
-    KeyPermissions, KeySettings, UpdateBucket,
+    BucketInfo, BucketPermissions, Endpoint, ImportKey, KeyInfo, KeyPermissions, KeySettings, UpdateBucket,
 };
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,10 +31,8 @@ pub(super) async fn apply(client: &Client, declared: &Declared) -> anyhow::Resul
 }
 
 async fn find_key(client: &Client, id: &str) -> Result<Option<KeyInfo>, ClientError> {
-    match client.get(Endpoint::GetKeyInfo, &[("id", id), ("showSecretKey", "true")]).await {
-        Err(error) if error.is_not_found() => Ok(None),
-        found => read(Endpoint::GetKeyInfo, &found?).map(Some),
-    }
+    let key = client.get_as(Endpoint::GetKeyInfo, &[("id", id), ("showSecretKey", "true")]).await;
+    found(key.map(|(_, key)| key))
 }
 
 async fn apply_key(client: &Client, key: &Key) -> anyhow::Result<()> {
@@ -71,19 +68,12 @@ async fn apply_key(client: &Client, key: &Key) -> anyhow::Result<()> {
 }
 
 async fn find_or_create(client: &Client, name: &str) -> Result<BucketInfo, ClientError> {
-    let query = [("globalAlias", name)];
-    match client.get(Endpoint::GetBucketInfo, &query).await {
-        Err(error) if error.is_not_found() => {}
-        found => return read(Endpoint::GetBucketInfo, &found?),
+    if let Some(bucket) = found(client.bucket_named(name).await)? {
+        return Ok(bucket);
     }
-    let create = CreateBucket { global_alias: Some(name.to_owned()), ..CreateBucket::default() };
-    match client.post(Endpoint::CreateBucket, &[], &create).await {
-        Err(error) if error.is_conflict() => {
-            read(Endpoint::GetBucketInfo, &client.get(Endpoint::GetBucketInfo, &query).await?)
-        }
-        created => {
-            read(Endpoint::CreateBucket, &created?).inspect(|_| eprintln!("Created the bucket {name}."))
-        }
+    match client.create_bucket(name).await {
+        Err(error) if error.is_conflict() => client.bucket_named(name).await,
+        created => created.inspect(|_| eprintln!("Created the bucket {name}.")),
     }
 }
 
@@ -107,14 +97,7 @@ async fn apply_bucket(client: &Client, bucket: &Bucket) -> anyhow::Result<()> {
                 .map(|known| known.permissions)
                 .unwrap_or_default();
             if !has.read || write && !has.write || owner && !has.owner {
-                let permissions = BucketPermissions { read: true, write, owner };
-                client
-                    .post(
-                        Endpoint::AllowBucketKey,
-                        &[],
-                        &BucketKeyPermissions { bucket_id: info.id, access_key_id: id.clone(), permissions },
-                    )
-                    .await?;
+                client.allow(info.id, id, BucketPermissions { read: true, write, owner }).await?;
             }
         }
     }
@@ -141,13 +124,7 @@ async fn apply_bucket(client: &Client, bucket: &Bucket) -> anyhow::Result<()> {
         missing.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
     let becomes_public = settings.contains_key("policy");
     if !settings.is_empty() {
-        client
-            .post(
-                Endpoint::UpdateBucket,
-                &[("id", &info.id.to_string())],
-                &UpdateBucket { settings, ..UpdateBucket::default() },
-            )
-            .await?;
+        client.update_bucket(info.id, &UpdateBucket { settings, ..UpdateBucket::default() }).await?;
     }
     if becomes_public {
         eprintln!("The bucket {name} is now open to requests without a key, as declared.");

@@ -8,7 +8,7 @@ use super::outcome::Outcome;
 use super::paths::{self, Kind, NODE_KEY, Paths};
 use super::services::{self, Started};
 use super::{config, install, local_api, names, new_key};
-use crate::client::{Client, read};
+use crate::client::Client;
 use crate::ctl::Connection;
 use crate::ctl::table::shown;
 use crate::recovery_key;
@@ -43,7 +43,7 @@ impl Gateway {
             "`hayloft init --existing` runs on a gateway's machine, and needs its configuration (--config)",
         )?;
         let client = local_api::gateway(&config, connection)?;
-        let info = crate::ctl::machines::roster_info(&client).await?;
+        let info = client.roster().await?;
         anyhow::ensure!(
             config.rpc_secret().is_none_or(|secret| secret.cluster_id() == info.cluster_id),
             "the gateway at {} belongs to another cluster than {}: check --admin-url and --config",
@@ -59,8 +59,8 @@ impl Gateway {
     /// Returns the nodes that have not saved the roster, each with the reason.
     async fn import(&self, roster: &Roster) -> anyhow::Result<Vec<String>> {
         let request = ImportRoster { roster: BASE64.encode(roster.encode()) };
-        let json = self.client.post(Endpoint::ImportRoster, &[], &request).await?;
-        let delivery: RosterDelivery = read(Endpoint::ImportRoster, &json)?;
+        let (_, delivery) =
+            self.client.post_as::<RosterDelivery>(Endpoint::ImportRoster, &[], &request).await?;
         Ok(delivery.unconfirmed.iter().map(|node| format!("{} ({})", node.name, node.error)).collect())
     }
 
@@ -82,7 +82,7 @@ pub(super) async fn run(options: &InitOptions, connection: &Connection) -> anyho
     let gateway = Gateway::ask(options, connection, paths).await?;
     let key_file = gateway.key_file();
     let mut key = files::exists(&key_file)?.then(|| Identity::load(&key_file)).transpose()?;
-    let nodes = local_api::status(&gateway.client).await?.nodes;
+    let nodes = gateway.client.status().await?.nodes;
     anyhow::ensure!(
         nodes.iter().any(|node| node.is_up),
         "the gateway reaches no storage node: see `hayloft status`"

@@ -5,6 +5,7 @@ use super::options::MachineOptions;
 use super::outcome::Outcome;
 use super::paths::{self, Paths};
 use super::services;
+use crate::ctl::three_digits;
 use hayloft_common::config::size::human_size;
 use rustix::fs::{Access, access, statvfs};
 use std::fs;
@@ -180,12 +181,6 @@ fn unmounted(fstab: &str, root: &Path) -> anyhow::Result<Vec<PathBuf>> {
 fn mount_points(table: &str) -> impl Iterator<Item = PathBuf> {
     let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));
     lines.filter_map(|line| line.split_whitespace().nth(1)).map(|point| point.replace(r"\040", " ").into())
-}
-
-/// Rounds down; `None` for 0.
-fn three_digits(bytes: u64) -> Option<u64> {
-    let unit = 10_u64.pow(bytes.checked_ilog10()?.saturating_sub(2));
-    Some(bytes / unit * unit)
 }
 
 #[cfg(test)]

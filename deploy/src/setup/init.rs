@@ -243,7 +243,7 @@ async fn start_with_layout(
 
 /// Succeeds once the cluster has a layout.
 async fn apply(client: &Client, id: NodeId, role: &NodeRole, plan_for: Option<u16>) -> anyhow::Result<()> {
-    let status = local_api::status(client).await?;
+    let status = client.status().await?;
     anyhow::ensure!(
         status.nodes.iter().any(|node| node.id == id && node.is_up),
         "the storage node is not up"

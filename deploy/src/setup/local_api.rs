@@ -1,11 +1,10 @@
 //! Reaches the admin ports of this machine's daemons, and waits for daemons that are starting.
 
-use crate::client::{Client, ClientError, read};
+use crate::client::{Client, poll};
 use crate::ctl::Connection;
 use crate::local::from_this_machine;
 use anyhow::Context as _;
 use hayloft_common::config::GatewayConfig;
-use hayloft_proto::admin::{ClusterStatus, Endpoint};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -31,25 +30,11 @@ pub(super) fn gateway(config: &GatewayConfig, given: &Connection) -> anyhow::Res
     connection.client()
 }
 
-pub(super) async fn status(client: &Client) -> Result<ClusterStatus, ClientError> {
-    read(Endpoint::GetClusterStatus, &client.get(Endpoint::GetClusterStatus, &[]).await?)
-}
-
 /// Repeats `attempt` until it succeeds. After `limit` it returns the last error.
 pub(super) async fn retry<T>(
     limit: Duration,
     attempt: impl AsyncFn() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let mut last = None;
-    let attempts = async {
-        loop {
-            match attempt().await {
-                Ok(value) => return value,
-                Err(error) => last = Some(error),
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    let result = tokio::time::timeout(limit, attempts).await;
-    result.map_err(|_| last.unwrap_or_else(|| anyhow::anyhow!("no answer within {} s", limit.as_secs())))
+    let result = poll(limit, POLL_INTERVAL, attempt).await;
+    result.map_err(|last| last.unwrap_or_else(|| anyhow::anyhow!("no answer within {} s", limit.as_secs())))
 }

@@ -6,9 +6,8 @@
 mod line;
 
 use crate::ctl::table::shown;
-use crate::http::{HttpClient, HttpError, Streaming, encode};
+use crate::http::{HttpClient, HttpError, encode};
 use crate::s3::{AccessOptions, describe, is_transient};
-use crate::sigv4::Credentials;
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::Args;
@@ -16,6 +15,7 @@ use clap::builder::PossibleValuesParser;
 use hayloft_common::env::{BackOff, Env};
 use hayloft_common::file;
 use hayloft_common::schema::setting::EventSet;
+use hayloft_proto::http::body::Body;
 use hyper::StatusCode;
 use hyper::header::CONTENT_TYPE;
 use line::{Line, LineBuffer};
@@ -97,9 +97,8 @@ pub async fn run(
 ) -> anyhow::Result<End> {
     let (access, env) = (options.s3.access(cluster)?, Env::real());
     let mut watcher = Watcher {
-        http: HttpClient::new(env.clone(), &access.endpoint, ca_cert)?,
+        http: HttpClient::new(env.clone(), &access.endpoint, ca_cert)?.signing(access.credentials, "s3"),
         env,
-        credentials: access.credentials,
         options,
         as_json,
         cursor: options.resume.as_deref().map(load_cursor).transpose()?.flatten(),
@@ -138,7 +137,6 @@ fn load_cursor(path: &Path) -> anyhow::Result<Option<String>> {
 struct Watcher<'a> {
     env: Env,
     http: HttpClient,
-    credentials: Credentials,
     options: &'a Options,
     as_json: bool,
     /// The position after the last event that was printed.
@@ -152,7 +150,7 @@ impl Watcher<'_> {
     async fn listen(&mut self) -> Result<End, Interruption> {
         let mut body = self.connect().await?;
         let mut buffer = LineBuffer::default();
-        while let Some(piece) = body.next().await? {
+        while let Some(piece) = self.http.next_chunk(&mut body, SILENCE).await? {
             if let Some(end) = self.print(&buffer.push(&piece)?)? {
                 return Ok(end);
             }
@@ -160,7 +158,7 @@ impl Watcher<'_> {
         Err(Interruption::Transient(format!("{} closed the connection", self.http.url())))
     }
 
-    async fn connect(&self) -> Result<Streaming, Interruption> {
+    async fn connect(&self) -> Result<Body, Interruption> {
         let Options { location: (bucket, prefix), suffix, event, .. } = self.options;
         let is_wanted = |word: &str| event.is_empty() || event.iter().any(|wanted| wanted == word);
         let mut query = vec![("prefix", prefix.as_str()), ("ping", PING)];
@@ -169,9 +167,8 @@ impl Watcher<'_> {
         );
         query.extend(suffix.as_deref().map(|suffix| ("suffix", suffix)));
         query.extend(self.cursor.as_deref().map(|cursor| ("hayloft-after", cursor)));
-        let request = self.http.request("GET", &format!("/{}", encode(bucket)), &query).body(Bytes::new());
-        let mut request = request.map_err(HttpError::from)?;
-        self.credentials.sign(&mut request, "s3", self.env.wall_millis())?;
+        let request = self.http.request("GET", &format!("/{}", encode(bucket)), &query);
+        let request = self.http.build(request, Bytes::new())?;
         let (head, mut body) = self.http.open(request, SILENCE).await?.into_parts();
         if head.status == StatusCode::OK {
             if head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind == "application/x-ndjson") {
@@ -184,7 +181,7 @@ impl Watcher<'_> {
         }
         let mut document = Vec::new();
         while document.len() < MAX_ERROR_BYTES
-            && let Some(piece) = body.next().await?
+            && let Some(piece) = self.http.next_chunk(&mut body, SILENCE).await?
         {
             document.extend_from_slice(&piece);
         }

@@ -2,25 +2,16 @@
 //! functions.
 
 pub use hayloft_common::date::write_iso as iso;
+pub use hayloft_proto::http::sigv4::amz_date as amz;
 use jiff::Timestamp;
 use jiff::fmt::strtime;
-use jiff::tz::{Offset, TimeZone};
+use jiff::tz::TimeZone;
 
 /// `Sun, 06 Nov 1994 08:49:37 GMT`; fractions are truncated. Times after the year 9999 are clamped.
 pub fn http(millis: u64) -> String {
     jiff::fmt::rfc2822::DateTimePrinter::new()
         .timestamp_to_rfc9110_string(&moment(millis))
         .unwrap_or_default()
-}
-
-/// `19941106T084937Z`, as in `x-amz-date`.
-pub fn amz(secs: u64) -> String {
-    let at = Offset::UTC.to_datetime(moment(secs.saturating_mul(1000)));
-    let digits =
-        |high: i16, middle: i8, low: i8| i32::from(high) * 10_000 + i32::from(middle) * 100 + i32::from(low);
-    let (day, time) =
-        (digits(at.year(), at.month(), at.day()), digits(at.hour().into(), at.minute(), at.second()));
-    format!("{day:08}T{time:06}Z")
 }
 
 fn moment(millis: u64) -> Timestamp {

@@ -1,5 +1,7 @@
 //! Maps a host name to a bucket: `<bucket>.<root domain>` (virtual-host style), or none (path style).
 
+pub use hayloft_proto::http::client::without_port;
+
 /// The bucket named by `host` (as in the `Host` header, with or without port), if the host lies directly
 /// below `root_domain` (with or without a leading dot). Names are compared without regard to case.
 pub fn bucket_of_host(host: &str, root_domain: Option<&str>) -> Option<String> {
@@ -10,14 +12,6 @@ pub fn bucket_of_host(host: &str, root_domain: Option<&str>) -> Option<String> {
     let name = without_port(host).trim_end_matches('.').to_ascii_lowercase();
     let bucket = name.strip_suffix(&root.to_ascii_lowercase())?.strip_suffix('.')?;
     (!bucket.is_empty()).then(|| bucket.to_owned())
-}
-
-/// A host without its port; an IPv6 address keeps its brackets.
-pub fn without_port(host: &str) -> &str {
-    match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) && !name.ends_with(':') => name,
-        _ => host,
-    }
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ pub(super) async fn plan(client: &Client, options: &Options) -> anyhow::Result<P
     let token = Secret::new(read_secret_file(&options.token_file, false)?);
     let garage = client.for_other(&options.url, &token)?;
     let mut plan = Plan::default();
-    let keys: Vec<KeyListItem> = read(Endpoint::ListKeys, &garage.get(Endpoint::ListKeys, &[]).await?)?;
+    let (_, keys) = garage.get_as::<Vec<KeyListItem>>(Endpoint::ListKeys, &[]).await?;
     for key in keys {
         if key.expired {
             plan.left.push(format!("key {} ({}): it has expired", key.id, key.name));
@@ -73,7 +73,7 @@ pub(super) async fn plan(client: &Client, options: &Options) -> anyhow::Result<P
             None => plan.left.push(format!("key {}: its secret is not shown", key.id)),
         }
     }
-    let buckets: Vec<Listed> = read(Endpoint::ListBuckets, &garage.get(Endpoint::ListBuckets, &[]).await?)?;
+    let (_, buckets) = garage.get_as::<Vec<Listed>>(Endpoint::ListBuckets, &[]).await?;
     let mut all: Vec<Shown> = Vec::new();
     for Listed { id } in buckets {
         let mut json = garage.get(Endpoint::GetBucketInfo, &[("id", &id)]).await?;

@@ -1,14 +1,13 @@
 //! Checks a plan against this cluster and the old store before anything is changed. The dry run includes these checks.
 
 use super::plan::{Bucket, Key, Plan, Reader};
-use crate::client::{Client, ClientError, read};
+use crate::client::{Client, ClientError, found};
 use crate::http::HttpError;
 use crate::s3::{Access, S3Error, S3Object};
-use crate::sigv4::Credentials;
-use hayloft_common::config::Secret;
 use hayloft_common::env::Env;
 use hayloft_common::schema::KeyId;
 use hayloft_proto::admin::{BucketInfo, Endpoint, KeyInfo};
+use hayloft_proto::http::signer::Credentials;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -26,14 +25,6 @@ pub(super) enum Target {
     InUse,
     /// A bucket with objects or keys that do not come from the old store.
     Unrelated,
-}
-
-fn found(answer: Result<Value, ClientError>) -> Result<Option<Value>, ClientError> {
-    match answer {
-        Ok(json) => Ok(Some(json)),
-        Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(error),
-    }
 }
 
 /// The statements of a bucket's policy.
@@ -68,18 +59,14 @@ async fn obstacle(client: &Client, key: &Key) -> Result<Option<&'static str>, Cl
     if found(client.get(Endpoint::GetKeyInfo, &[("id", &key.id)]).await)?.is_none() {
         return Ok(None);
     }
-    let json = client.get(Endpoint::GetKeyInfo, &[("id", &key.id), ("showSecretKey", "true")]).await?;
-    let existing: KeyInfo = read(Endpoint::GetKeyInfo, &json)?;
+    let (_, existing) =
+        client.get_as::<KeyInfo>(Endpoint::GetKeyInfo, &[("id", &key.id), ("showSecretKey", "true")]).await?;
     let is_other = existing.secret_access_key.as_ref() != Some(&key.secret);
     Ok(is_other.then_some("a key with this id and another secret exists here; it gets no rights"))
 }
 
 pub(super) async fn target(client: &Client, bucket: &Bucket, keys: &[Key]) -> anyhow::Result<Target> {
-    let Some(json) = found(client.get(Endpoint::GetBucketInfo, &[("globalAlias", &bucket.name)]).await)?
-    else {
-        return Ok(Target::Empty);
-    };
-    let info: BucketInfo = read(Endpoint::GetBucketInfo, &json)?;
+    let Some(info) = found(client.bucket_named(&bucket.name).await)? else { return Ok(Target::Empty) };
     let id = info.id.to_string();
     let has_origin = found(client.get(Endpoint::GetBucketOrigin, &[("id", &id)]).await)?.is_some();
     let is_granted = |id: &str| bucket.rights.contains_key(id) || bucket.statements.contains_key(id);
@@ -110,11 +97,7 @@ pub(super) async fn probe<'a>(
     for reader in &bucket.readers {
         let access = Access {
             endpoint: endpoint.to_owned(),
-            credentials: Credentials {
-                region: region.to_owned(),
-                access_key: reader.key.id.clone(),
-                secret_key: Secret::new(reader.key.secret.clone()),
-            },
+            credentials: Credentials::new(region, &reader.key.id, &reader.key.secret),
         };
         // A GET without an object key is a listing. `--ca-cert` does not apply, because the gateways will not have it.
         let listing = S3Object::new(Env::real(), access, None, (&reader.bucket, ""), PROBE_TIMEOUT)

@@ -2,17 +2,16 @@
 
 use super::plan::{Bucket, EVERYBODY, Key, Plan};
 use super::preflight::{self, NO_READER, Target};
-use crate::client::{Client, ClientError, read};
-use crate::ctl::origin;
+use crate::client::{Client, ClientError};
 use crate::ctl::report::{Report, rights};
 use crate::ctl::table::shown;
 use clap::Args;
 use hayloft_common::id::BucketId;
 use hayloft_proto::admin::{
-    Alias, BucketAlias, BucketInfo, BucketKeyPermissions, CreateBucket, Endpoint, ImportKey, KeyPermissions,
-    KeySettings, OtherStore, Quotas, UpdateBucket,
+    Alias, BucketAlias, BucketInfo, Endpoint, ImportKey, KeyPermissions, KeySettings, OtherStore, Quotas,
+    SetBucketOrigin, UpdateBucket,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -73,7 +72,7 @@ fn describe(plan: &Plan, fills: &Fills) -> String {
 }
 
 /// Whether something was done, or was there already.
-fn new(done: Result<Value, ClientError>) -> Result<bool, ClientError> {
+fn new<T>(done: Result<T, ClientError>) -> Result<bool, ClientError> {
     match done {
         Ok(_) => Ok(true),
         Err(error) if error.is_conflict() => Ok(false),
@@ -138,8 +137,7 @@ pub(super) async fn carry_out(client: &Client, mut plan: Plan, how: &How) -> any
         keys += usize::from(import_key(client, key).await?);
     }
     for bucket in &plan.buckets {
-        let body = CreateBucket { global_alias: Some(bucket.name.clone()), ..CreateBucket::default() };
-        buckets += usize::from(new(client.post(Endpoint::CreateBucket, &[], &body).await)?);
+        buckets += usize::from(new(client.create_bucket(&bucket.name).await)?);
         let id = configure(client, bucket, &mut problems).await?;
         if let Some(endpoint) = how.fill_from.as_ref().filter(|_| fills.contains_key(&bucket.name))
             && let Err(why) = fill(client, id, bucket, endpoint, &how.region).await
@@ -174,18 +172,9 @@ async fn import_key(client: &Client, key: &Key) -> Result<bool, ClientError> {
     Ok(is_new)
 }
 
-async fn bucket_info(client: &Client, name: &str) -> Result<BucketInfo, ClientError> {
-    read(Endpoint::GetBucketInfo, &client.get(Endpoint::GetBucketInfo, &[("globalAlias", name)]).await?)
-}
-
-async fn set(client: &Client, bucket: BucketId, setting: &str, value: Value) -> Result<Value, ClientError> {
-    let update = UpdateBucket { settings: [(setting.to_owned(), value)].into(), ..UpdateBucket::default() };
-    client.post(Endpoint::UpdateBucket, &[("id", &bucket.to_string())], &update).await
-}
-
 async fn configure(client: &Client, bucket: &Bucket, problems: &mut Vec<String>) -> anyhow::Result<BucketId> {
     let name = &bucket.name;
-    let info = bucket_info(client, name).await?;
+    let info = client.bucket_named(name).await?;
     add_aliases(client, bucket, &info, problems).await?;
     let update = UpdateBucket {
         quotas: (bucket.quotas != Quotas::default()).then_some(bucket.quotas),
@@ -193,32 +182,29 @@ async fn configure(client: &Client, bucket: &Bucket, problems: &mut Vec<String>)
         ..UpdateBucket::default()
     };
     if update != UpdateBucket::default() {
-        client.post(Endpoint::UpdateBucket, &[("id", &info.id.to_string())], &update).await?;
+        client.update_bucket(info.id, &update).await?;
     }
     // Object lock needs versioning.
     let (first, others): (Vec<_>, Vec<_>) =
         bucket.settings.iter().partition(|(name, _)| *name == "versioning");
     for (setting, value) in first.into_iter().chain(others) {
-        if let Err(error) = set(client, info.id, setting, value.clone()).await {
+        if let Err(error) = client.put_setting(info.id, setting, value.clone()).await {
             problems.push(format!("bucket {name}: {setting}: {error}"));
         }
     }
     // The policy may limit a right, so it comes first.
     if !bucket.statements.is_empty() {
-        let policy = bucket.policy(preflight::policy_statements(&bucket_info(client, name).await?)?);
-        if let Err(error) = set(client, info.id, "policy", json!({"Bucket": name, "Policy": policy})).await {
+        let policy = bucket.policy(preflight::policy_statements(&client.bucket_named(name).await?)?);
+        if let Err(error) =
+            client.put_setting(info.id, "policy", json!({"Bucket": name, "Policy": policy})).await
+        {
             problems
                 .push(format!("bucket {name}: no access was granted, because its policy failed: {error}"));
             return Ok(info.id);
         }
     }
     for (key, permissions) in &bucket.rights {
-        let body = BucketKeyPermissions {
-            bucket_id: info.id,
-            access_key_id: key.clone(),
-            permissions: *permissions,
-        };
-        client.post(Endpoint::AllowBucketKey, &[], &body).await?;
+        client.allow(info.id, key, *permissions).await?;
     }
     Ok(info.id)
 }
@@ -265,7 +251,8 @@ async fn fill(
             secret_access_key: reader.key.secret.clone(),
             ..OtherStore::default()
         };
-        match origin::fill(client, id, store).await {
+        let body = SetBucketOrigin { bucket_id: id, origin: store, dry_run: false };
+        match client.post(Endpoint::SetBucketOrigin, &[], &body).await {
             Ok(_) => return Ok(()),
             Err(error) => why = format!("{error:#}"),
         }

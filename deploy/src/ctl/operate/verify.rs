@@ -78,7 +78,7 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
     let request = LaunchRepairOperation { repair_type: RepairType::Verify };
     let (json, started) = post::<()>(client, Endpoint::LaunchRepairOperation, &verify.on, &request).await?;
     if started.success.is_empty() {
-        return Ok(report(json, String::new(), &started));
+        return Ok(report(json, String::new(), &started.error));
     }
     let round = |node: &NodeId| before.success.get(node).map_or(0, |findings| findings.round);
     let (mut polls, mut reported) = (0, BTreeSet::new());
@@ -124,7 +124,7 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
             });
             json.insert("isLostListComplete".into(), (!is_cut).into());
         }
-        let mut report = report(json, text, &answers);
+        let mut report = report(json, text, &answers.error);
         if wrong > 0 && report.refusal.is_none() {
             report.refusal = Some(format!("verification found {wrong} problems"));
         }

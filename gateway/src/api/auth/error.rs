@@ -1,5 +1,7 @@
 //! Why a request was not authenticated. Each API maps these to its own codes.
 
+pub use hayloft_proto::http::sigv4::Signed;
+
 /// Why authentication failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum AuthError {
@@ -55,13 +57,6 @@ pub enum AuthError {
     /// The key couldn't be looked up.
     #[error("the access key could not be looked up: {0}")]
     Lookup(crate::data::DomainError),
-}
-
-/// What was signed: for error messages.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Signed {
-    pub canonical_request: Vec<u8>,
-    pub string_to_sign: String,
 }
 
 /// The details that a client needs to debug a signature mismatch.

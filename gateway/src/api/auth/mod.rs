@@ -5,11 +5,9 @@
 //! Parsing, canonical forms and signing are pure; only [`verify::authenticate`] waits, to look up the key. The caller supplies
 //! the time. No part of a request is trusted before its signature is verified.
 
-pub mod canonical;
 pub mod chunked;
 pub mod error;
 pub mod form;
-pub mod outgoing;
 pub mod payload;
 pub mod presigned;
 mod public_url;
@@ -19,6 +17,7 @@ pub mod sigv4;
 pub mod verify;
 
 pub use error::{AuthError, names_customer_key};
+pub use hayloft_proto::http::canonical;
 pub use payload::Payload;
 pub use public_url::PublicUrl;
 pub use verify::{AuthConfig, Caller, KeyLookup, Proof, RequestHead, SignatureVersion, authenticate};

@@ -1,51 +1,12 @@
-//! Signature version 4: the credential scope, the `Authorization` header, the string to sign, the key.
-//! Pure functions; the names follow AWS's documents.
+//! The parts of signature version 4 that only verification needs: parsing the `Authorization` header, and a cache of signing keys.
 
-use super::error::{AuthError, Signed};
-use crate::http::date;
-use hmac::{Hmac, KeyInit as _, Mac as _};
+use super::error::AuthError;
 use lru::LruCache;
 use parking_lot::Mutex;
-use sha2::{Digest as _, Sha256};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-/// The only algorithm.
-pub const ALGORITHM: &str = "AWS4-HMAC-SHA256";
-
-/// `AKID/20130524/us-east-1/s3/aws4_request`.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Credential {
-    pub access_key: String,
-    /// `yyyymmdd`.
-    pub date: String,
-    pub region: String,
-    pub service: String,
-}
-
-impl Credential {
-    /// Parses a credential. The access key may hold slashes, and the region may be empty, as MinIO's SDKs leave it for STS.
-    pub fn parse(text: &str) -> Option<Self> {
-        let mut parts = text.rsplitn(5, '/');
-        let (end, service, region, date, access_key) =
-            (parts.next()?, parts.next()?, parts.next()?, parts.next()?, parts.next()?);
-        let well_formed = end == "aws4_request"
-            && date.len() == 8
-            && date.bytes().all(|b| b.is_ascii_digit())
-            && !access_key.is_empty();
-        well_formed.then(|| Self {
-            access_key: access_key.into(),
-            date: date.into(),
-            region: region.into(),
-            service: service.into(),
-        })
-    }
-
-    /// `20130524/us-east-1/s3/aws4_request`.
-    pub fn scope(&self) -> String {
-        [&self.date, &self.region, &self.service, "aws4_request"].join("/")
-    }
-}
+pub use hayloft_proto::http::sigv4::{ALGORITHM, Credential, SigningKey, hmac, sha256_hex};
 
 /// A parsed `Authorization: AWS4-HMAC-SHA256 …` header.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,43 +75,6 @@ pub fn parse_signature(text: &str) -> Option<String> {
     (text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit())).then(|| text.to_ascii_lowercase())
 }
 
-/// HMAC-SHA256.
-pub fn hmac(key: &[u8], data: &[u8]) -> [u8; 32] {
-    // HMAC takes keys of any length: the empty fallback is never reached.
-    let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(key) else { return [0; 32] };
-    mac.update(data);
-    mac.finalize().into_bytes().into()
-}
-
-/// SHA-256 in hex.
-pub fn sha256_hex(data: &[u8]) -> String {
-    hex::encode(Sha256::digest(data))
-}
-
-/// A key that signs for one day, region and service. Not printed.
-#[derive(Clone, PartialEq, Eq)]
-pub struct SigningKey([u8; 32]);
-
-impl SigningKey {
-    pub fn derive(secret: &str, credential: &Credential) -> Self {
-        let day = hmac(format!("AWS4{secret}").as_bytes(), credential.date.as_bytes());
-        let region = hmac(&day, credential.region.as_bytes());
-        let service = hmac(&region, credential.service.as_bytes());
-        Self(hmac(&service, b"aws4_request"))
-    }
-
-    /// The signature of a string to sign, in hex.
-    pub fn sign(&self, string_to_sign: &str) -> String {
-        hex::encode(hmac(&self.0, string_to_sign.as_bytes()))
-    }
-}
-
-impl std::fmt::Debug for SigningKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("SigningKey")
-    }
-}
-
 /// An LRU cache of signing keys, with their secrets. Each key is valid for a day.
 #[derive(Debug, Clone)]
 pub struct SigningKeys(Arc<Mutex<LruCache<Credential, (String, SigningKey)>>>);
@@ -173,16 +97,6 @@ impl SigningKeys {
         let key = SigningKey::derive(secret, credential);
         self.0.lock().put(credential.clone(), (secret.to_owned(), key.clone()));
         key
-    }
-}
-
-impl Signed {
-    /// The string to sign for a canonical request.
-    pub fn new(canonical_request: Vec<u8>, request_secs: u64, credential: &Credential) -> Self {
-        let string_to_sign =
-            [ALGORITHM, &date::amz(request_secs), &credential.scope(), &sha256_hex(&canonical_request)]
-                .join("\n");
-        Self { canonical_request, string_to_sign }
     }
 }
 
@@ -238,20 +152,6 @@ mod tests {
         for other in ["AWS AKID:signature", "Basic abc", "Bearer x", "", "AWS4-HMAC-SHA256x Credential=a"] {
             assert!(matches!(Authorization::parse(other), Err(AuthError::UnsupportedMechanism)), "{other}");
         }
-    }
-
-    #[test]
-    fn an_access_key_may_hold_slashes() {
-        let credential = Credential::parse("a/b/20130524/eu/s3/aws4_request").unwrap();
-        assert_eq!(credential.access_key, "a/b");
-    }
-
-    /// AWS, "Examples of how to derive a signing key".
-    #[test]
-    fn the_documented_signing_key_is_derived() {
-        let credential = Credential::parse("AKID/20150830/us-east-1/iam/aws4_request").unwrap();
-        let key = SigningKey::derive("wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY", &credential);
-        assert_eq!(hex::encode(key.0), "c4afb1cc5771d871763a393e44b703571b55cc28424d1a5e86da6ed3c154a4b9");
     }
 
     #[test]

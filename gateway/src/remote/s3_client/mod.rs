@@ -8,8 +8,6 @@ mod reply;
 mod transport;
 mod upload;
 
-use crate::api::auth::outgoing::Signer;
-use crate::api::auth::sigv4::SigningKeys;
 use crate::api::s3::headers::BUCKET_ID;
 use crate::data::overlay::remote::{repeated_token, unexpected};
 use crate::data::{
@@ -21,6 +19,7 @@ use async_trait::async_trait;
 use futures::StreamExt as _;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{self, TagSet};
+use hayloft_proto::http::signer::Credentials;
 use http::{HeaderMap, Method, Response, StatusCode};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -37,7 +36,6 @@ type Buckets = BTreeMap<(Remote, String), Arc<Mutex<Learned>>>;
 /// Connects to other stores over HTTP.
 pub struct S3Connector {
     env: Env,
-    keys: SigningKeys,
     part_size: u64,
     /// Keyed by trusted CA certificates; `None` for the system's.
     clients: Mutex<BTreeMap<Option<String>, Client>>,
@@ -51,13 +49,7 @@ impl S3Connector {
     }
 
     pub fn with_part_size(env: Env, part_size: u64) -> Self {
-        Self {
-            env,
-            keys: SigningKeys::default(),
-            part_size,
-            clients: Mutex::default(),
-            learned: Mutex::default(),
-        }
+        Self { env, part_size, clients: Mutex::default(), learned: Mutex::default() }
     }
 
     fn client(&self, certificates: Option<&String>) -> Result<Client, DomainError> {
@@ -90,12 +82,7 @@ impl S3Connector {
             endpoint,
             bucket: to.bucket.clone(),
             virtual_host: to.virtual_host,
-            signer: Signer {
-                access_key: to.access_key_id.clone(),
-                secret: to.secret_access_key.clone(),
-                region: to.region.clone(),
-                keys: self.keys.clone(),
-            },
+            credentials: Credentials::new(&to.region, &to.access_key_id, &to.secret_access_key),
             session_token: to.session_token.clone(),
             is_replica: false,
             learned,

@@ -1,13 +1,13 @@
 //! Requests to one bucket of another store: addressing, signatures, retries and region redirects.
 
 use super::reply;
-use crate::api::auth::outgoing::Signer;
 use crate::data::DomainError;
 use crate::data::overlay::remote::unexpected;
 use crate::http::body::ResponseBody;
 use crate::http::client::{Client, Received, Remote, read_all};
 use crate::http::percent;
 use hayloft_common::env::Env;
+use hayloft_proto::http::signer::{Coverage, Credentials};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -137,7 +137,7 @@ pub(super) struct Transport {
     pub(super) endpoint: Remote,
     pub(super) bucket: String,
     pub(super) virtual_host: bool,
-    pub(super) signer: Signer,
+    pub(super) credentials: Credentials,
     pub(super) session_token: Option<String>,
     pub(super) is_replica: bool,
     pub(super) learned: Arc<Mutex<Learned>>,
@@ -159,10 +159,10 @@ impl Transport {
         call: &Call<'_>,
         body: ResponseBody,
     ) -> Result<Response<Received>, DomainError> {
-        let (mut remote, mut signer) = (self.endpoint.clone(), self.signer.clone());
+        let (mut remote, mut credentials) = (self.endpoint.clone(), self.credentials.clone());
         if let Some(region) = self.learned.lock().region.clone() {
             remote.host = host_in_region(&remote.host, &region);
-            signer.region = region;
+            credentials.region = region;
         }
         let mut uri = format!("{}/", remote.path);
         if self.virtual_host {
@@ -186,7 +186,9 @@ impl Transport {
                 .headers_mut()
                 .append(name, HeaderValue::from_bytes(value.as_bytes()).map_err(unexpected)?);
         }
-        signer.sign(&mut request, &remote.host, self.env.wall_millis() / 1000);
+        let now_secs = self.env.wall_millis() / 1000;
+        // A key with control characters leaves the request unsigned, and the store's refusal is reported.
+        let _ = credentials.sign(&mut request, &remote.host, "s3", Coverage::UnsignedPayload, now_secs);
         self.client.send(&remote, request).await.map_err(unexpected)
     }
 
@@ -197,7 +199,7 @@ impl Transport {
             return false;
         };
         let mut learned = self.learned.lock();
-        learned.region.replace(region.clone()).unwrap_or_else(|| self.signer.region.clone()) != region
+        learned.region.replace(region.clone()).unwrap_or_else(|| self.credentials.region.clone()) != region
     }
 
     /// Sends a request, and repeats it with backoff after a connection failure or a transient error. A response for which `streams`

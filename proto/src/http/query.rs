@@ -1,6 +1,6 @@
 //! The query string: every parameter, in order, decoded once. Duplicates are visible, nothing is dropped.
 
-use super::percent::{self, PercentError};
+use hayloft_common::percent::{self, PercentError};
 
 /// A parsed query string.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

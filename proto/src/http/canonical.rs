@@ -1,8 +1,8 @@
 //! The canonical request of signature version 4, as S3 defines it (no path normalisation, one level of
 //! percent-encoding). Pure: the same input gives the same bytes.
 
-use crate::http::percent;
-use crate::http::query::Query;
+use super::query::Query;
+use hayloft_common::percent;
 use http::HeaderMap;
 
 /// The parts of a request that a signature can cover.

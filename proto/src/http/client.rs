@@ -1,39 +1,44 @@
-//! The HTTP/1.1 client for other servers: plain or TLS, over `Env`'s network, with a pool of reusable connections.
+//! The HTTP/1.1 client for other servers: plain or TLS, over `Env`'s network.
+//!
+//! [`Client::send`] uses a connection pool, and may repeat a request. [`Client::connect`] and [`Connection::send_once`] never do.
 
-use super::body::ResponseBody;
+use super::body::Body;
+use super::trust::{self, ExactMatch, InvalidCertificates};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
+use futures::{FutureExt as _, TryStreamExt as _};
 use hayloft_common::env::{BoxStream as Stream, Env};
-use hayloft_proto::server_trust::{self, ExactMatch, InvalidCertificates};
 use http::{HeaderValue, Request, Response, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::client::conn::http1::{self, SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{InvalidDnsNameError, ServerName};
+use rustls::{ClientConfig, RootCertStore};
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-const CONNECTING: Duration = Duration::from_secs(10);
+/// Limit for the TCP and TLS handshakes together.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A request fails after this long without progress in either direction. Stores may take long before they answer.
 const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 /// A request's body is handed to the connection in chunks of at most this size, so that progress shows on a slow link too.
-const PIECE: usize = 64 << 10;
+const MAX_CHUNK: usize = 64 << 10;
 /// The limits on idle connections per server and on their age. Most servers close theirs after a minute.
-const KEPT: usize = 64;
-const KEPT_FOR: Duration = Duration::from_secs(25);
+const MAX_IDLE: usize = 64;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// An HTTP(S) server.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Remote {
-    tls: bool,
+    pub tls: bool,
     /// The value of the `Host` header.
     pub host: String,
     /// The base path, without a trailing slash.
@@ -51,26 +56,42 @@ impl Remote {
             _ => return None,
         };
         let (host, path) = rest.split_once('/').map_or((rest, ""), |(host, path)| (host, path));
-        let is_possible = |c: char| c.is_ascii_alphanumeric() || ".-_:[]".contains(c);
+        let is_host_char = |c: char| c.is_ascii_alphanumeric() || ".-_:[]".contains(c);
         let path = path.trim_end_matches('/');
-        (!host.is_empty() && host.chars().all(is_possible) && !path.contains(['?', '#'])).then(|| Self {
+        (!host.is_empty() && host.chars().all(is_host_char) && !path.contains(['?', '#'])).then(|| Self {
             tls,
             host: host.to_owned(),
             path: if path.is_empty() { String::new() } else { format!("/{path}") },
         })
     }
 
-    /// Its name without a port.
-    fn name(&self) -> &str {
-        super::vhost::without_port(&self.host)
+    /// The name that the server's certificate must list.
+    pub fn server_name(&self) -> Result<ServerName<'static>, InvalidDnsNameError> {
+        without_port(&self.host).trim_matches(['[', ']']).to_owned().try_into()
     }
 
-    fn address(&self) -> String {
-        if self.name().len() < self.host.len() {
+    /// `HOST:PORT`, with the scheme's default port filled in.
+    pub fn address(&self) -> String {
+        if without_port(&self.host).len() < self.host.len() {
             return self.host.clone();
         }
         format!("{}:{}", self.host, if self.tls { 443 } else { 80 })
     }
+}
+
+/// A host without its port; an IPv6 address keeps its brackets.
+pub fn without_port(host: &str) -> &str {
+    match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) && !name.ends_with(':') => name,
+        _ => host,
+    }
+}
+
+/// Why no connection was established. The server has not seen a request.
+#[derive(Debug)]
+pub enum ConnectError {
+    Dial(String),
+    Tls(io::Error),
 }
 
 /// Why no response arrived.
@@ -87,7 +108,7 @@ pub enum ClientError {
 /// A response body. It ends with an error if truncated.
 pub type Received = BoxStream<'static, io::Result<Bytes>>;
 
-type Sender = SendRequest<ResponseBody>;
+type Sender = SendRequest<Body>;
 type Idle = Mutex<BTreeMap<Remote, Vec<(Duration, Sender)>>>;
 
 /// Sends requests. Cheap to clone; clones share their connections.
@@ -100,23 +121,37 @@ pub struct Client {
     trust_advice: &'static str,
 }
 
-/// Trusts the system's CA certificates.
-static TLS: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
-    let mut roots = rustls::RootCertStore::empty();
-    let found = rustls_native_certs::load_native_certs();
-    for error in &found.errors {
-        tracing::warn!(%error, "cannot load some of the system's CA certificates");
+/// An established connection that has carried no request yet.
+pub struct Connection {
+    sender: Sender,
+    driver: http1::Connection<TokioIo<Stream>, Body>,
+}
+
+impl Connection {
+    /// Sends one request, without a timeout. No task is spawned, so dropping this future or the response closes the socket, and
+    /// nothing more is sent afterwards.
+    pub async fn send_once(mut self, request: Request<Body>) -> hyper::Result<Response<Body>> {
+        // A connection error also reaches the response or its body, which reports it.
+        let mut driver = self.driver.then(|_| std::future::pending::<Infallible>()).boxed();
+        let response = tokio::select! {
+            biased;
+            response = self.sender.send_request(request) => response?,
+            never = &mut driver => match never {},
+        };
+        Ok(response.map(|body| {
+            // The driver never completes: `take_until` only polls it along with the body.
+            let stream = body.into_data_stream().map_err(io::Error::other).take_until(driver).boxed();
+            Body::Stream { stream, left: None }
+        }))
     }
-    roots.add_parsable_certificates(found.certs);
-    Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())
-});
+}
 
 /// Clones a request, unless its body is a stream.
-fn copy(request: &Request<ResponseBody>) -> Option<Request<ResponseBody>> {
+fn try_clone(request: &Request<Body>) -> Option<Request<Body>> {
     let body = match request.body() {
-        ResponseBody::Empty => ResponseBody::Empty,
-        ResponseBody::Full(bytes) => ResponseBody::Full(bytes.clone()),
-        ResponseBody::Stream { .. } => return None,
+        Body::Empty => Body::Empty,
+        Body::Full(bytes) => Body::Full(bytes.clone()),
+        Body::Stream { .. } => return None,
     };
     let mut copy = Request::new(body);
     *copy.method_mut() = request.method().clone();
@@ -143,16 +178,16 @@ fn tls_failure(error: &io::Error, advice: &str) -> String {
 }
 
 /// Wraps a body to set `has_progressed` whenever the connection takes a chunk.
-fn watched(body: ResponseBody, has_progressed: Arc<AtomicBool>) -> ResponseBody {
-    let ResponseBody::Stream { stream, left } = body else { return body };
-    let split = |piece: io::Result<Bytes>| {
-        stream::iter(match piece {
-            Ok(bytes) => bytes.chunks(PIECE).map(|chunk| Ok(bytes.slice_ref(chunk))).collect(),
+fn track_progress(body: Body, has_progressed: Arc<AtomicBool>) -> Body {
+    let Body::Stream { stream, left } = body else { return body };
+    let split = |chunk: io::Result<Bytes>| {
+        stream::iter(match chunk {
+            Ok(bytes) => bytes.chunks(MAX_CHUNK).map(|chunk| Ok(bytes.slice_ref(chunk))).collect(),
             Err(error) => vec![Err(error)],
         })
     };
     let stream = stream.flat_map(split).inspect(move |_| has_progressed.store(true, Ordering::Relaxed));
-    ResponseBody::Stream { stream: stream.boxed(), left }
+    Body::Stream { stream: stream.boxed(), left }
 }
 
 impl Client {
@@ -168,43 +203,49 @@ impl Client {
 
     /// A client that trusts these PEM certificates and no others.
     pub fn trusting(env: Env, pem: &str) -> Result<Self, InvalidCertificates> {
-        let config = server_trust::client_config(Vec::new(), Some(pem.as_bytes()), ExactMatch::Pinned)?;
-        Ok(Self { tls: Some(Arc::new(config)), ..Self::new(env) })
+        let config = trust::client_config(RootCertStore::empty(), pem.as_bytes(), ExactMatch::Pinned)?;
+        Ok(Self { tls: Some(config), ..Self::new(env) })
+    }
+
+    /// A client that trusts these PEM certificates and the system's CAs, and always checks names and dates.
+    pub fn also_trusting(env: Env, pem: &[u8]) -> Result<Self, InvalidCertificates> {
+        let config = trust::client_config(trust::system_roots(), pem, ExactMatch::NameAndDates)?;
+        Ok(Self { tls: Some(config), ..Self::new(env) })
     }
 
     /// Sends a request whose URI is a path and query. The server may have just closed a pooled connection, so a replayable request is retried.
     pub async fn send(
         &self,
         remote: &Remote,
-        mut request: Request<ResponseBody>,
+        mut request: Request<Body>,
     ) -> Result<Response<Received>, ClientError> {
         if !request.headers().contains_key(header::HOST)
             && let Ok(host) = HeaderValue::from_str(&remote.host)
         {
             request.headers_mut().insert(header::HOST, host);
         }
-        while let Some(mut sender) = self.kept(remote) {
+        while let Some(mut sender) = self.take_idle(remote) {
             if sender.ready().await.is_err() {
                 continue;
             }
-            let Some(again) = copy(&request) else {
+            let Some(retry) = try_clone(&request) else {
                 // A stream cannot be replayed, so it needs a new connection.
                 break;
             };
             match timeout(STALL_TIMEOUT, sender.send_request(request)).await {
-                Ok(Ok(response)) => return Ok(self.received(remote, sender, response)),
-                Ok(Err(_)) => request = again,
+                Ok(Ok(response)) => return Ok(self.release_after_body(remote, sender, response)),
+                Ok(Err(_)) => request = retry,
                 Err(_) => return Err(ClientError::Silent { host: remote.host.clone() }),
             }
         }
-        let mut sender = self.connect(remote).await?;
+        let mut sender = self.connect_pooled(remote).await?;
         let has_progressed = Arc::new(AtomicBool::new(false));
-        let request = request.map(|body| watched(body, has_progressed.clone()));
+        let request = request.map(|body| track_progress(body, has_progressed.clone()));
         let mut response = Box::pin(sender.send_request(request));
         let host = remote.host.clone();
         loop {
             match timeout(STALL_TIMEOUT, &mut response).await {
-                Ok(Ok(response)) => return Ok(self.received(remote, sender, response)),
+                Ok(Ok(response)) => return Ok(self.release_after_body(remote, sender, response)),
                 Ok(Err(error)) => return Err(ClientError::Broken { host, reason: error.to_string() }),
                 Err(_) if has_progressed.swap(false, Ordering::Relaxed) => {}
                 Err(_) => return Err(ClientError::Silent { host }),
@@ -212,34 +253,37 @@ impl Client {
         }
     }
 
-    fn kept(&self, remote: &Remote) -> Option<Sender> {
+    fn take_idle(&self, remote: &Remote) -> Option<Sender> {
         let (mut idle, now) = (self.idle.lock(), self.env.now());
         let senders = idle.get_mut(remote)?;
-        senders.retain(|(since, _)| now.saturating_sub(*since) < KEPT_FOR);
+        senders.retain(|(since, _)| now.saturating_sub(*since) < IDLE_TIMEOUT);
         senders.pop().map(|(_, sender)| sender)
     }
 
-    async fn connect(&self, remote: &Remote) -> Result<Sender, ClientError> {
+    /// Opens a connection outside the pool, without a timeout.
+    pub async fn connect(&self, remote: &Remote) -> Result<Connection, ConnectError> {
+        let failed = |error: &dyn std::error::Error| ConnectError::Dial(error.to_string());
+        let mut stream = self.env.net.dial(&remote.address()).await.map_err(|e| failed(&e))?;
+        if remote.tls {
+            let name = remote.server_name().map_err(|e| failed(&e))?;
+            let connector = TlsConnector::from(self.tls.clone().unwrap_or_else(|| trust::SYSTEM.clone()));
+            stream = Box::new(connector.connect(name, stream).await.map_err(ConnectError::Tls)?);
+        }
+        let (sender, driver) = handshake(TokioIo::new(stream)).await.map_err(|e| failed(&e))?;
+        Ok(Connection { sender, driver })
+    }
+
+    /// Opens a connection that a task drives, so that it outlives its first request.
+    async fn connect_pooled(&self, remote: &Remote) -> Result<Sender, ClientError> {
         let unreachable = |reason: String| ClientError::Unreachable { host: remote.host.clone(), reason };
-        let connecting = async {
-            let stream = self.env.net.dial(&remote.address()).await.map_err(|e| e.to_string())?;
-            let stream: Stream = if remote.tls {
-                let name = remote.name().trim_matches(['[', ']']).to_owned();
-                let name = ServerName::try_from(name).map_err(|e| e.to_string())?;
-                let connected = TlsConnector::from(self.tls.clone().unwrap_or_else(|| TLS.clone()))
-                    .connect(name, stream)
-                    .await;
-                Box::new(connected.map_err(|e| tls_failure(&e, self.trust_advice))?)
-            } else {
-                stream
-            };
-            handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())
-        };
-        let connected = timeout(CONNECTING, connecting).await;
+        let connected = timeout(CONNECT_TIMEOUT, self.connect(remote)).await;
         let connected = connected.map_err(|_| unreachable("the connection attempt timed out".into()))?;
-        let (sender, connection) = connected.map_err(unreachable)?;
+        let Connection { sender, driver } = connected.map_err(|error| match error {
+            ConnectError::Dial(reason) => unreachable(reason),
+            ConnectError::Tls(error) => unreachable(tls_failure(&error, self.trust_advice)),
+        })?;
         self.env.spawn("http client", async move {
-            if let Err(error) = connection.await {
+            if let Err(error) = driver.await {
                 tracing::debug!(%error, "an outgoing HTTP connection failed");
             }
         });
@@ -247,19 +291,24 @@ impl Client {
     }
 
     /// Returns the connection to the pool once the body has been read.
-    fn received(&self, remote: &Remote, sender: Sender, response: Response<Incoming>) -> Response<Received> {
+    fn release_after_body(
+        &self,
+        remote: &Remote,
+        sender: Sender,
+        response: Response<Incoming>,
+    ) -> Response<Received> {
         let (env, idle, remote) = (self.env.clone(), self.idle.clone(), remote.clone());
         response.map(|body| {
-            let pieces = stream::unfold(Some((body, sender)), move |state| {
+            let chunks = stream::unfold(Some((body, sender)), move |state| {
                 let (env, idle, remote) = (env.clone(), idle.clone(), remote.clone());
                 async move {
                     let (mut body, sender) = state?;
                     match timeout(STALL_TIMEOUT, body.frame()).await {
                         Ok(None) => {
                             let mut idle = idle.lock();
-                            let kept = idle.entry(remote).or_default();
-                            if kept.len() < KEPT {
-                                kept.push((env.now(), sender));
+                            let senders = idle.entry(remote).or_default();
+                            if senders.len() < MAX_IDLE {
+                                senders.push((env.now(), sender));
                             }
                             None
                         }
@@ -271,18 +320,18 @@ impl Client {
                     }
                 }
             });
-            pieces.boxed()
+            chunks.boxed()
         })
     }
 }
 
 /// Reads a short body.
-pub async fn read_all(mut body: Received, most: usize) -> io::Result<Vec<u8>> {
+pub async fn read_all(mut body: Received, limit: usize) -> io::Result<Vec<u8>> {
     let mut all = Vec::new();
-    while let Some(piece) = body.next().await {
-        all.extend_from_slice(&piece?);
-        if all.len() > most {
-            return Err(io::Error::other(format!("the response is longer than {most} bytes")));
+    while let Some(chunk) = body.next().await {
+        all.extend_from_slice(&chunk?);
+        if all.len() > limit {
+            return Err(io::Error::other(format!("the response is longer than {limit} bytes")));
         }
     }
     Ok(all)
@@ -329,7 +378,7 @@ mod tests {
         });
         let client = Client::new(env);
         for _ in 0..6 {
-            let response = client.send(&remote, Request::new(ResponseBody::Empty)).await.unwrap();
+            let response = client.send(&remote, Request::new(Body::Empty)).await.unwrap();
             assert_eq!(read_all(response.into_body(), 9).await.unwrap(), b"hi");
         }
         assert_eq!(*accepted.lock(), 3);

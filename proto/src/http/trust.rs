@@ -8,7 +8,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -21,35 +21,55 @@ pub struct InvalidCertificates {
 /// What is checked when a server presents one of the operator's certificates itself, as one with a self-signed certificate does. The
 /// handshake always proves that the server holds its private key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExactMatch {
+pub(super) enum ExactMatch {
     /// Nothing else. For unattended connections: the default certificate of a NAS seldom has its name, and its expiry must not stop backups.
     Pinned,
     /// The host name and the validity period, as for any certificate.
     NameAndDates,
 }
 
-/// Returns a configuration that trusts the CAs in `system`, and the certificates in `pem` as CAs or as a server's own.
-pub fn client_config(
-    system: Vec<CertificateDer<'static>>,
-    pem: Option<&[u8]>,
-    exact_match: ExactMatch,
-) -> Result<ClientConfig, InvalidCertificates> {
-    let invalid = |error: &dyn std::error::Error| InvalidCertificates { reason: error.to_string() };
-    let given: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.unwrap_or_default()).collect();
-    let given = given.map_err(|error| invalid(&error))?;
-    if pem.is_some() && given.is_empty() {
-        return Err(InvalidCertificates { reason: "it contains no certificate".into() });
+/// Loads the system's CAs. Those that cannot be parsed stay untrusted.
+pub(super) fn system_roots() -> RootCertStore {
+    let found = rustls_native_certs::load_native_certs();
+    for error in &found.errors {
+        tracing::warn!(%error, "cannot load some of the system's CA certificates");
     }
     let mut roots = RootCertStore::empty();
-    // System certificates that cannot be parsed stay untrusted.
-    roots.add_parsable_certificates(system);
+    roots.add_parsable_certificates(found.certs);
+    roots
+}
+
+/// Trusts only the system's CAs.
+pub(super) static SYSTEM: LazyLock<Arc<ClientConfig>> =
+    LazyLock::new(|| config(system_roots(), Vec::new(), ExactMatch::NameAndDates));
+
+/// Returns a configuration that trusts the CAs in `roots`, and the certificates in `pem` as CAs or as a server's own.
+pub(super) fn client_config(
+    mut roots: RootCertStore,
+    pem: &[u8],
+    exact_match: ExactMatch,
+) -> Result<Arc<ClientConfig>, InvalidCertificates> {
+    let invalid = |error: &dyn std::error::Error| InvalidCertificates { reason: error.to_string() };
+    let given: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let given = given.map_err(|error| invalid(&error))?;
+    if given.is_empty() {
+        return Err(InvalidCertificates { reason: "it contains no certificate".into() });
+    }
     for certificate in &given {
         roots.add(certificate.clone()).map_err(|error| invalid(&error))?;
     }
+    Ok(config(roots, given, exact_match))
+}
+
+fn config(
+    roots: RootCertStore,
+    given: Vec<CertificateDer<'static>>,
+    exact_match: ExactMatch,
+) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder();
     let algorithms = builder.crypto_provider().signature_verification_algorithms;
     let verifier = Verifier { roots, given, exact_match, algorithms };
-    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
+    Arc::new(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
 }
 
 /// `openssl req -x509` marks a self-signed certificate as a CA, and rustls's own verifier rejects a CA as a server certificate.

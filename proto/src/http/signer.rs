@@ -1,0 +1,81 @@
+//! Signs outgoing requests with Signature Version 4. A request's URI must be a path with its query.
+
+use super::canonical::{CanonicalForm, Signable, canonical_request};
+use super::query::Query;
+use super::sigv4::{ALGORITHM, Credential, Signed, SigningKey, amz_date, sha256_hex};
+use hayloft_common::config::Secret;
+use hayloft_common::percent;
+use http::{HeaderName, Request, header};
+
+/// An access key, and the region that it signs for.
+#[derive(Clone, Debug)]
+pub struct Credentials {
+    pub region: String,
+    pub access_key: String,
+    pub secret_key: Secret,
+}
+
+/// What a signature covers besides the method, the host and the query.
+#[derive(Clone, Copy)]
+pub enum Coverage<'a> {
+    /// The re-encoded path and the `x-amz-` headers. The body is not hashed, to avoid reading it twice.
+    UnsignedPayload,
+    /// This body, all headers, and the path as sent, in which a K2V partition key may have an encoded slash.
+    Full(&'a [u8]),
+}
+
+impl Credentials {
+    pub fn new(region: &str, access_key: &str, secret_key: &str) -> Self {
+        Self { region: region.into(), access_key: access_key.into(), secret_key: Secret::new(secret_key) }
+    }
+
+    /// Adds the date and the signature. `service` is `s3` or `k2v`. Fails if the access key or the region has control characters.
+    pub fn sign<B>(
+        &self,
+        request: &mut Request<B>,
+        host: &str,
+        service: &str,
+        coverage: Coverage<'_>,
+        now_secs: u64,
+    ) -> http::Result<()> {
+        let (payload_hash, form, signed_prefix) = match coverage {
+            Coverage::UnsignedPayload => ("UNSIGNED-PAYLOAD".to_owned(), CanonicalForm::Encoded, "x-amz-"),
+            Coverage::Full(body) => (sha256_hex(body), CanonicalForm::Raw, ""),
+        };
+        let date = amz_date(now_secs);
+        let credential = Credential {
+            access_key: self.access_key.clone(),
+            date: date[..8].to_owned(),
+            region: self.region.clone(),
+            service: service.to_owned(),
+        };
+        request.headers_mut().insert("x-amz-date", date.parse()?);
+        request.headers_mut().insert("x-amz-content-sha256", payload_hash.parse()?);
+        let present = request.headers().keys().map(HeaderName::as_str);
+        let mut names: Vec<&str> =
+            present.filter(|name| name.starts_with(signed_prefix)).chain(["host"]).collect();
+        names.sort_unstable();
+        names.dedup();
+        let signable = Signable {
+            method: request.method().as_str(),
+            raw_path: request.uri().path(),
+            path: &percent::decode(request.uri().path(), false).unwrap_or_default(),
+            query: &Query::parse(request.uri().query().unwrap_or_default()).unwrap_or_default(),
+            headers: request.headers(),
+            host,
+        };
+        // Cannot fail: every signed header is present.
+        let canonical = canonical_request(signable, form, &names, &payload_hash).unwrap_or_default();
+        let signed = Signed::new(canonical, now_secs, &credential);
+        let signature =
+            SigningKey::derive(self.secret_key.expose(), &credential).sign(&signed.string_to_sign);
+        let authorization = format!(
+            "{ALGORITHM} Credential={}/{}, SignedHeaders={}, Signature={signature}",
+            self.access_key,
+            credential.scope(),
+            names.join(";")
+        );
+        request.headers_mut().insert(header::AUTHORIZATION, authorization.parse()?);
+        Ok(())
+    }
+}
