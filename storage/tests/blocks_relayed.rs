@@ -21,7 +21,7 @@ async fn put_blocks(relay: &Relay, count: u8, len: usize) {
         let plain = Bytes::from(vec![n; len]);
         let hash = Hash::of(&plain);
         let reference = row_bytes(&reference(hash, version(n), &owner("key")));
-        relay.put(PutBlock::new(hash, reference), block::seal(&plain, None)).await.unwrap();
+        relay.put(PutBlock::new(hash, reference), block::encode(&plain, None)).await.unwrap();
     }
 }
 

@@ -69,7 +69,7 @@ async fn records_inside_a_block_are_not_taken_for_records() {
     // One byte of envelope stands before the plain block: pad so that records in it are aligned.
     let plain = [vec![0; 63], copy[..len].to_vec()].concat();
     let hash = Hash::of(&plain);
-    let location = store.put(hash, envelope::seal(&plain, None)).await.unwrap();
+    let location = store.put(hash, envelope::encode(&plain, None)).await.unwrap();
     index.insert(hash, location);
     assert_eq!(rebuild(&store).0.entries(), index.entries());
     // Damage the outer record's header.

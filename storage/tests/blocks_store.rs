@@ -95,8 +95,8 @@ async fn compressed_and_raw_envelopes_of_one_block_replace_each_other() {
     let plain = vec![5; 100_000];
     let hash = Hash::of(&plain);
     for (first, second) in [(None, None), (None, Some(-1)), (Some(-1), None)] {
-        let old = store.put(hash, block::seal(&plain, first)).await.unwrap();
-        let new = store.put(hash, block::seal(&plain, second)).await.unwrap();
+        let old = store.put(hash, block::encode(&plain, first)).await.unwrap();
+        let new = store.put(hash, block::encode(&plain, second)).await.unwrap();
         for location in [old, new] {
             let envelope = store.get(&hash, &location).await.unwrap();
             assert_eq!(block::open(&envelope, &hash, 1 << 20).unwrap(), plain);

@@ -89,7 +89,7 @@ pub(crate) fn open_store(
 pub(crate) fn block(seed: u64, len: usize) -> (Hash, Bytes) {
     let mut plain = vec![0; len];
     blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut plain);
-    (Hash::of(&plain), block::seal(&plain, None))
+    (Hash::of(&plain), block::encode(&plain, None))
 }
 
 /// Puts a block and commits its location, as the daemon does.

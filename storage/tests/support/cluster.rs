@@ -17,7 +17,7 @@ use hayloft_storage::tables::queue::{self, Kind};
 use hayloft_storage::workers::Settings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 /// The partition bits of the layouts from [`join`] and [`TestCluster::apply`].
@@ -42,9 +42,11 @@ pub(crate) fn short_delays() -> Settings {
 /// An unshared loopback address, so that a restarted node finds its port free. Linux answers on all of 127.0.0.0/8, and
 /// outgoing connections use 127.0.0.1.
 fn own_address() -> String {
-    static NEXT: AtomicU16 = AtomicU16::new(1);
-    let [high, low] = NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
-    if cfg!(target_os = "linux") { format!("127.77.{high}.{low}:0") } else { "127.0.0.1:0".into() }
+    static NEXT: AtomicU8 = AtomicU8::new(0);
+    // Tests run in threads of one process, or each in its own.
+    let [.., high, low] = std::process::id().to_be_bytes();
+    let own = 1 + NEXT.fetch_add(1, Ordering::Relaxed) % 254;
+    if cfg!(target_os = "linux") { format!("127.{own}.{high}.{low}:0") } else { "127.0.0.1:0".into() }
 }
 
 fn role(zone: usize) -> Role {

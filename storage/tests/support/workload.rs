@@ -36,7 +36,7 @@ async fn put_block(
 ) -> Result<BlockEntry, QuorumError<()>> {
     let hash = Hash::of(plain);
     let put = PutBlock::new(hash, row_bytes(&reference(hash, version, owner)));
-    let envelope = block::seal(&Bytes::copy_from_slice(plain), None);
+    let envelope = block::encode(&Bytes::copy_from_slice(plain), None);
     quorum::write(client, Hash::of(hash.as_bytes()), put, envelope, |()| Verdict::Accept).await?;
     Ok(BlockEntry { hash, len: plain.len() as u32, key: None })
 }
