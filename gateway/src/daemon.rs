@@ -158,8 +158,6 @@ const OPERATOR_PORTS: [&str; 2] = ["admin", "console"];
 struct Observed(ApiMetrics, Arc<Traffic>);
 
 impl Observer for Observed {
-    fn started(&self, _api: &'static str) {}
-
     fn finished(&self, request: &Finished) {
         self.0.observe(request.endpoint, request.status, request.latency.as_secs_f64());
         self.0.observe_bytes(request.bytes_received, request.bytes_sent);
@@ -422,12 +420,10 @@ async fn operator_ports(
     env.spawn("health of the nodes", admin.clone().watch_nodes());
     sample_cluster(&ports.metrics, &admin, config)?;
     let console = Arc::new(Console::new(Setup {
-        gateway: core.gateway.clone(),
         env: core.env.clone(),
         admin: admin.clone(),
         s3,
         k2v: k2v(config, core, &ports.stop),
-        tls: tls.is_some(),
         config,
         traffic: ports.traffic.clone(),
     }));

@@ -1,6 +1,6 @@
 //! Reports of effective access, for a bucket and for a key. What a caller can do is decided by [`crate::api::authorize::effective`].
 
-use super::{Admin, AdminError, Call};
+use super::{Admin, AdminError};
 use crate::api::authorize::effective;
 use crate::data::control::known::Settings;
 use crate::data::{Bucket, CallerAccess, DomainError, VersioningMode};
@@ -14,10 +14,6 @@ use hayloft_proto::admin::{
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-pub(super) fn is_requested(call: &Call) -> bool {
-    call.query.get("access") == Some("true")
-}
 
 /// A key that no policy or ACL names. Where a policy uses a key's name or id in a pattern, the variable shows through.
 fn unnamed_key() -> Arc<KeyRow> {

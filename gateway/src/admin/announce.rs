@@ -103,10 +103,7 @@ impl Announcer {
 
     /// Announces the gateway before it reports that it is ready, so that the others do not take it for stopped until its first sample.
     pub async fn announce_start(&self) {
-        let bandwidth = Some(self.bandwidth.report());
-        let announcement =
-            AnnounceGateway { info: self.info.clone(), traffic: TrafficSamples::new(), bandwidth };
-        self.announce(&announcement, &mut Reached::default()).await;
+        self.announce(TrafficSamples::new(), &mut Reached::default()).await;
     }
 
     /// Runs for as long as the gateway does.
@@ -128,14 +125,13 @@ impl Announcer {
             *sample = sample.plus(&totals.minus(&before));
             before = totals;
             traffic.retain(|other, _| other.abs_diff(step) < ANNOUNCED_SAMPLES);
-            let bandwidth = Some(self.bandwidth.report());
-            let announcement =
-                AnnounceGateway { info: self.info.clone(), traffic: traffic.clone(), bandwidth };
-            self.announce(&announcement, &mut reached).await;
+            self.announce(traffic.clone(), &mut reached).await;
         }
     }
 
-    async fn announce(&self, announcement: &AnnounceGateway, reached: &mut Reached) {
+    async fn announce(&self, traffic: TrafficSamples, reached: &mut Reached) {
+        let bandwidth = Some(self.bandwidth.report());
+        let announcement = &AnnounceGateway { info: self.info.clone(), traffic, bandwidth };
         self.own.record(announcement.clone(), self.env.now());
         let nodes = self.membership.connected_nodes();
         let is_small = self.membership.peers().len() <= NODES_READ;

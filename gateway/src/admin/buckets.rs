@@ -33,7 +33,7 @@ fn shown_conversion(record: &data::ClassConversion) -> ClassConversion {
     ClassConversion { converted, converted_bytes, failed, done: is_done }
 }
 
-fn no_such_bucket(text: &str) -> AdminError {
+pub(super) fn no_such_bucket(text: &str) -> AdminError {
     AdminError::not_found("NoSuchBucket", format!("there is no bucket `{text}`"))
 }
 
@@ -47,7 +47,7 @@ impl Admin {
             buckets.retain(|row| wanted.contains(&*row.id.to_string()));
         }
         let mut sizes = Vec::new();
-        if call.query.get("sizes") == Some("true") {
+        if call.flag("sizes") {
             for some in buckets.chunks(FAN_OUT) {
                 let counted = some.iter().map(|row| self.gateway.control.counters(row));
                 sizes.extend(futures::future::try_join_all(counted).await?);
@@ -57,7 +57,7 @@ impl Admin {
             let BucketCounters { objects, bytes, .. } = *sizes.get(i)?;
             Some(BucketSize { objects, bytes, quotas: shown_quotas(row) })
         };
-        let mut settings = if access::is_requested(call) { Some(self.all_settings().await?) } else { None };
+        let mut settings = if call.flag("access") { Some(self.all_settings().await?) } else { None };
         let items = buckets.iter().enumerate().map(|(i, row)| BucketListItem {
             id: row.id,
             created: date::iso(row.created_ms),
@@ -95,7 +95,7 @@ impl Admin {
             _ => return Err(AdminError::bad("give one of `id`, `globalAlias` and `search`")),
         };
         let mut info = self.shown_bucket(id).await?;
-        if access::is_requested(call) {
+        if call.flag("access") {
             info.access = Some(self.bucket_access(id).await?);
         }
         Ok(info)
@@ -265,7 +265,7 @@ impl Admin {
         if kind.number == Versioning::NUMBER {
             // Waits for all gateways to see the setting, so that every write after the response is versioned.
             tokio::time::sleep(CONTROL_TOLD).await;
-            let bucket = Bucket { name: id.to_string(), row: self.gateway.control.bucket_row(id).await? };
+            let bucket = self.stored_bucket(id).await?;
             self.gateway.objects.versioning_began(&bucket).await?;
         }
         Ok(())
@@ -311,8 +311,7 @@ impl Admin {
 
     pub(super) async fn delete_bucket(&self, id: &str) -> Result<(), AdminError> {
         let row = self.gateway.control.bucket_row(bucket_id(id)?).await?;
-        let name = row.names().into_iter().next().unwrap_or_else(|| row.id.to_string());
-        Ok(self.gateway.overlay.delete_bucket(&Bucket { name, row }).await?)
+        Ok(self.gateway.overlay.delete_bucket(&Bucket { name: data::bucket_name(&row), row }).await?)
     }
 
     pub(super) async fn add_alias(&self, request: BucketAlias) -> Result<BucketInfo, AdminError> {

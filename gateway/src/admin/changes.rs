@@ -282,7 +282,7 @@ impl Admin {
             };
             buckets.push(row.map_or_else(|| text(id), |row| bucket_name(&row)));
         }
-        let force = if call.query.get("force") == Some("true") { ", with force" } else { "" };
+        let force = if call.flag("force") { ", with force" } else { "" };
         let name = call.query.get("name").unwrap_or_default();
         Some(format!("{verb} the target \"{name}\"{force}{}", target_details(body, &buckets)))
     }

@@ -8,7 +8,6 @@ use hayloft_common::layout::{ActiveLayout, Role};
 use hayloft_proto::admin::{ClusterStatus, Disk, DiskSpace, ForgetClusterNode, Node, NodeRole, NodeState};
 use hayloft_proto::message::membership::{DiskStatus, NodeStatus, ReadStatus};
 use hayloft_proto::transport::body::Body;
-use http::StatusCode;
 use std::time::Duration;
 
 /// The timeout of a node's status request.
@@ -62,9 +61,9 @@ impl Admin {
         let name = self.name_of(id);
         let refuse = |why: &str| {
             let text = format!("node {name} cannot be forgotten: {why}");
-            Err(AdminError::new(StatusCode::CONFLICT, "NodeInUse", text))
+            Err(AdminError::conflict("NodeInUse", text))
         };
-        if matches!(self.membership.cluster().pool().trust().role_of(id), Ok(Some(_))) {
+        if matches!(self.trust().role_of(id), Ok(Some(_))) {
             return refuse("it is in the roster; run `hayloft remove` instead");
         }
         if layout.newest().roles.contains_key(&id) {

@@ -6,7 +6,6 @@ use hayloft_common::capability::{Capability, Requirement, UpgradeRequired};
 use hayloft_common::crypt::KeyState;
 use hayloft_proto::admin::{EncryptionInfo, NextStep};
 use hayloft_proto::roster::{Invitation, InvitationState, Roster};
-use http::StatusCode;
 
 /// Expired ones count too, because only the registrar enforces the expiry.
 fn unused_gateway_invitations(roster: &Roster) -> impl Iterator<Item = &Invitation> {
@@ -47,7 +46,7 @@ fn roster_prerequisites(roster: Option<&Roster>) -> Vec<NextStep> {
 /// Refuses a roster that was signed for a key state other than the cluster's.
 fn check_key_order(before: Option<&Roster>, after: &Roster) -> Result<(), AdminError> {
     let keys: KeyState = before.map(Roster::key_state).unwrap_or_default();
-    let refuse = |text: &str| Err(AdminError::new(StatusCode::CONFLICT, "KeysChanged", text));
+    let refuse = |text: &str| Err(AdminError::conflict("KeysChanged", text));
     if after.key_state().oldest > keys.oldest {
         return refuse(
             "the roster was not imported, because it would make existing data unreadable: only a gateway may retire a key generation, \
@@ -68,7 +67,7 @@ fn check_key_order(before: Option<&Roster>, after: &Roster) -> Result<(), AdminE
 
 impl Admin {
     pub(super) async fn encryption_info(&self, call: &Call) -> Result<EncryptionInfo, AdminError> {
-        if call.query.get("recheck") == Some("true") {
+        if call.flag("recheck") {
             self.monitor.recheck_encryption();
         }
         // Another gateway may have changed the keys. If no node answers, the last known state is shown.
@@ -79,7 +78,7 @@ impl Admin {
                 "the state of encryption is unknown, because no surviving node has accepted this recovered machine: see `hayloft status`",
             ));
         }
-        let roster = self.membership.cluster().pool().trust().roster();
+        let roster = self.trust().roster();
         Ok(EncryptionInfo {
             status: encryption_status(&facts),
             rejections: rejected_rows(&facts),
@@ -122,7 +121,7 @@ impl Admin {
             "the cluster cannot be encrypted yet. {} `hayloft encryption` shows the commands",
             steps.join(" ")
         );
-        Err(AdminError::new(StatusCode::CONFLICT, "EncryptionNotReady", text))
+        Err(AdminError::conflict("EncryptionNotReady", text))
     }
 }
 

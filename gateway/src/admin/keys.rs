@@ -3,7 +3,8 @@
 use super::delegation::KEY_SECRETS;
 use super::search::find_one;
 use super::state::Holder;
-use super::{Admin, AdminError, Call, access};
+use super::tokens::expiration;
+use super::{Admin, AdminError, Call};
 use crate::data::{KeyChange, NewKey};
 use crate::http::date;
 use hayloft_common::id::BucketId;
@@ -32,7 +33,7 @@ impl Admin {
     }
 
     pub(super) async fn key_info(&self, call: &Call) -> Result<KeyInfo, AdminError> {
-        let show = call.query.get("showSecretKey") == Some("true");
+        let show = call.flag("showSecretKey");
         if show {
             call.holder.require(KEY_SECRETS, "show secret keys")?;
         }
@@ -43,7 +44,7 @@ impl Admin {
         };
         let row = self.gateway.control.key_info(&id).await?;
         let mut info = self.shown_key(&row, show).await?;
-        if access::is_requested(call) {
+        if call.flag("access") {
             info.access = Some(self.key_access(KeyRow::clone(&row)).await?);
         }
         Ok(info)
@@ -63,7 +64,7 @@ impl Admin {
     ) -> Result<KeyInfo, AdminError> {
         let new = NewKey {
             name: settings.name.clone().unwrap_or_default(),
-            expires_ms: expiration(&settings)?.flatten(),
+            expires_ms: expiration(settings.expiration.as_deref(), settings.never_expires)?.flatten(),
             create_bucket: settings.allow.is_some_and(|allow| allow.create_bucket),
         };
         if new.create_bucket {
@@ -112,7 +113,11 @@ impl Admin {
         if settings.name.as_deref().is_some_and(is_new_address) {
             holder.require(KEY_SECRETS, "rename a key to an e-mail address")?;
         }
-        let change = KeyChange { expires_ms: expiration(&settings)?, name: settings.name, create_bucket };
+        let change = KeyChange {
+            expires_ms: expiration(settings.expiration.as_deref(), settings.never_expires)?,
+            name: settings.name,
+            create_bucket,
+        };
         let row = self.gateway.control.update_key(&id, change).await?;
         self.shown_key(&row, false).await
     }
@@ -172,11 +177,6 @@ impl Admin {
 
 fn authorize_create_bucket(holder: &Holder) -> Result<(), AdminError> {
     Ok(holder.require(Endpoint::CreateBucket.name(), "allow a key to create buckets")?)
-}
-
-#[expect(clippy::option_option, reason = "leave it, remove it, or set it")]
-fn expiration(settings: &KeySettings) -> Result<Option<Option<u64>>, AdminError> {
-    super::tokens::expiration(settings.expiration.as_deref(), settings.never_expires)
 }
 
 pub(super) fn permissions(rights: Permissions) -> BucketPermissions {

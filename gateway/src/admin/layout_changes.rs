@@ -270,7 +270,11 @@ impl LayoutManager {
     /// Whether a number of partitions may be staged or applied. Release 0.2 ignores a staged number, and its gateways cannot
     /// serve a cluster that has more than 256. Nodes without a role count too, because no node has one yet.
     pub fn may_choose_partitions(&self) -> Result<(), UpgradeRequired> {
-        let capability = Capability::PartitionCount;
+        self.require_on_all_nodes(Capability::PartitionCount)
+    }
+
+    /// As [`Cluster::require`], but nodes without a role must have the capability too.
+    pub(super) fn require_on_all_nodes(&self, capability: Capability) -> Result<(), UpgradeRequired> {
         let refusal = self.cluster().require(capability).err();
         let mut old: BTreeSet<OldMember> = refusal.into_iter().flat_map(|refusal| refusal.members).collect();
         for peer in self.membership.peers() {

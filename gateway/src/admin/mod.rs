@@ -126,6 +126,14 @@ impl AdminError {
         Self::new(StatusCode::FORBIDDEN, "Forbidden", message)
     }
 
+    fn conflict(code: &'static str, message: impl Into<String>) -> Self {
+        Self::new(StatusCode::CONFLICT, code, message)
+    }
+
+    fn internal(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", message)
+    }
+
     /// Whether a retry may succeed.
     pub(crate) fn is_outage(&self) -> bool {
         self.status.is_server_error()
@@ -150,7 +158,7 @@ impl From<DomainError> for AdminError {
             // The messages of `data` address an access key, but an operator owns no bucket.
             E::BucketAlreadyExists { name } | E::BucketAlreadyOwnedByYou { name } => {
                 let text = format!("a bucket named `{name}` already exists: use it, or choose another name");
-                return Self::new(StatusCode::CONFLICT, "BucketAlreadyExists", text);
+                return Self::conflict("BucketAlreadyExists", text);
             }
             E::BucketState { .. } | E::Locked { .. } => (StatusCode::CONFLICT, "Conflict"),
             E::QuotaExceeded { .. } => (StatusCode::CONFLICT, "QuotaExceeded"),
@@ -220,6 +228,16 @@ impl Call {
         strict::read(&self.body).map_err(AdminError::bad)
     }
 
+    /// The body as JSON, for endpoints at which it is optional.
+    fn json_or_default<T: DeserializeOwned + Default>(&self) -> Result<T, AdminError> {
+        if self.body.is_empty() { Ok(T::default()) } else { self.json() }
+    }
+
+    /// Whether a query parameter is `true`.
+    fn flag(&self, name: &str) -> bool {
+        self.query.get(name) == Some("true")
+    }
+
     /// A required query parameter.
     fn need(&self, name: &str) -> Result<&str, AdminError> {
         self.query
@@ -236,10 +254,7 @@ impl Handler for Admin {
     ) -> BoxFuture<'_, Response<ResponseBody>> {
         Box::pin(async move {
             let path = request.uri().path().to_owned();
-            match self.route(&path, request).await {
-                Ok(response) => response,
-                Err(error) => self.error(&path, &error),
-            }
+            self.route(&path, request).await.unwrap_or_else(|error| self.error(&path, &error))
         })
     }
 
@@ -249,17 +264,12 @@ impl Handler for Admin {
         _: &RequestInfo,
         why: Refusal,
     ) -> Response<ResponseBody> {
-        let error = match why {
-            Refusal::Overloaded => {
-                AdminError::new(StatusCode::SERVICE_UNAVAILABLE, "SlowDown", "too many requests at once")
-            }
-            Refusal::HeadersTooLarge => AdminError::new(
-                StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-                "RequestHeaderSectionTooLarge",
-                "the headers are too large",
-            ),
+        let code = match why {
+            Refusal::Overloaded => "SlowDown",
+            Refusal::HeadersTooLarge => "RequestHeaderSectionTooLarge",
         };
-        self.error(request.uri.path(), &error)
+        let (status, message) = why.status_and_message();
+        self.error(request.uri.path(), &AdminError::new(status, code, message))
     }
 }
 
@@ -314,7 +324,7 @@ impl Admin {
         }
         let query = Query::parse(request.uri().query().unwrap_or_default())
             .map_err(|_| AdminError::bad("the query string is malformed"))?;
-        let only_known = strict::wants_only_known(request.headers(), &query);
+        let omits_extensions = strict::omits_extensions(request.headers(), &query);
         let body = read_body(request.into_body()).await?;
         let call = Call { query, body, holder };
         let change = self.change(endpoint, &call).await;
@@ -322,8 +332,8 @@ impl Admin {
         if let Some(what) = change.and_then(|what| self.with_outcome(endpoint, what, &call, &response)) {
             self.log_change(endpoint, &call, what).await;
         }
-        if only_known {
-            strict::leave_out_ours(endpoint, &mut response);
+        if omits_extensions {
+            strict::remove_extensions(endpoint, &mut response);
         }
         response.extensions_mut().insert(EndpointName(endpoint.name()));
         Ok(response)
@@ -428,15 +438,9 @@ impl Admin {
             }
         };
         if !allowed && !self.holder(given).await.is_ok_and(|holder| holder.covers(delegation::METRICS)) {
-            return Err(AdminError::new(
-                StatusCode::FORBIDDEN,
-                "Forbidden",
-                "the metrics token is missing or wrong",
-            ));
+            return Err(AdminError::forbidden("the metrics token is missing or wrong"));
         }
-        let text = self.metrics.render().map_err(|e| {
-            AdminError::new(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", e.to_string())
-        })?;
+        let text = self.metrics.render().map_err(|e| AdminError::internal(e.to_string()))?;
         Ok(response(StatusCode::OK, CONTENT_TYPE, text.into()))
     }
 
@@ -497,8 +501,7 @@ async fn read_body(mut body: RequestBody) -> Result<Bytes, AdminError> {
 }
 
 fn json<T: Serialize>(value: &T) -> Result<Response<ResponseBody>, AdminError> {
-    let body = serde_json::to_vec(value)
-        .map_err(|e| AdminError::new(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", e.to_string()))?;
+    let body = serde_json::to_vec(value).map_err(|e| AdminError::internal(e.to_string()))?;
     Ok(response(StatusCode::OK, "application/json", body.into()))
 }
 

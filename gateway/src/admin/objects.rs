@@ -64,7 +64,7 @@ impl Admin {
         self.membership.cluster().env().wall_millis()
     }
 
-    async fn stored_bucket(&self, id: BucketId) -> Result<Arc<Bucket>, AdminError> {
+    pub(super) async fn stored_bucket(&self, id: BucketId) -> Result<Arc<Bucket>, AdminError> {
         let row = self.gateway.control.bucket_row(id).await?;
         Ok(Arc::new(Bucket { name: row.id.to_string(), row }))
     }

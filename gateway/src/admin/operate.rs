@@ -76,9 +76,8 @@ impl Admin {
             Some(wanted) => wanted,
         };
         // A machine's name comes first, since machines often share a host name. A removed one cannot be asked.
-        let trust = self.membership.cluster().pool().trust();
         let is_machine = |id: &NodeId| {
-            trust.role_of(*id).is_ok()
+            self.trust().role_of(*id).is_ok()
                 && self.machine_name(*id).is_some_and(|name| name.eq_ignore_ascii_case(wanted))
         };
         if let [id] = known.keys().copied().filter(is_machine).collect::<Vec<_>>()[..] {
@@ -152,9 +151,7 @@ impl Admin {
         let facts = self.monitor.facts();
         let mut out = PerNode { success: BTreeMap::new(), error: BTreeMap::new() };
         for id in nodes {
-            if let Some(node) = facts.nodes.get(&id)
-                && let Some(report) = node.current()
-            {
+            if let Some(report) = facts.report(id) {
                 // Any of the node's rows may be missing, so it does not count as a copy.
                 let loss = facts.loss_without(&[id].into());
                 out.success.insert(id, trust_preview(report.not_serving.len(), loss));
@@ -166,8 +163,7 @@ impl Admin {
     }
 
     pub(super) async fn list_workers(&self, call: &Call) -> Result<WorkerList, AdminError> {
-        let request: ListWorkersRequest =
-            if call.body.is_empty() { ListWorkersRequest::default() } else { call.json()? };
+        let request: ListWorkersRequest = call.json_or_default()?;
         let wanted = |worker: &Worker| {
             (!request.busy_only || worker.state == WorkerState::Busy)
                 && (!request.error_only || worker.errors > 0)
@@ -201,8 +197,7 @@ impl Admin {
         &self,
         call: &Call,
     ) -> Result<PerNode<BTreeMap<String, String>>, AdminError> {
-        let request: GetWorkerVariable =
-            if call.body.is_empty() { GetWorkerVariable::default() } else { call.json()? };
+        let request: GetWorkerVariable = call.json_or_default()?;
         let chosen = |mut variables: wire::Variables| {
             if let Some(name) = &request.variable {
                 variables.values.retain(|known, _| known == name);

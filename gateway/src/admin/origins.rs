@@ -10,7 +10,6 @@ use hayloft_proto::admin::{
     BucketOrigin, Comparison, ExportObjects, ExportedObjects, RemoveBucketOrigin, ReplicaComparison,
     SetBucketOrigin, VerifyBucketOrigin, VerifyReplica,
 };
-use http::StatusCode;
 use std::sync::Arc;
 
 impl From<MigrationError> for AdminError {
@@ -18,7 +17,7 @@ impl From<MigrationError> for AdminError {
         match error {
             MigrationError::NoOrigin => Self::not_found("NoSuchOrigin", error.to_string()),
             MigrationError::NotFilled | MigrationError::NotVerified { .. } => {
-                Self::new(StatusCode::CONFLICT, "Conflict", error.to_string())
+                Self::conflict("Conflict", error.to_string())
             }
             MigrationError::Domain(error) => error.into(),
         }

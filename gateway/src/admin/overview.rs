@@ -9,7 +9,6 @@ use hayloft_common::telemetry::totals::RequestTotals;
 use hayloft_proto::admin::{ClusterTopology, ClusterTraffic, GatewayStatus, TrafficPoint, TrafficScope};
 use hayloft_proto::membership::gateways::{MAX_SAMPLES, STEP};
 use hayloft_proto::message::membership::GatewayRecord;
-use std::collections::BTreeSet;
 
 impl Admin {
     pub(super) async fn cluster_topology(&self) -> ClusterTopology {
@@ -28,9 +27,7 @@ impl Admin {
         });
         let facts = self.monitor.facts();
         // Gateways before 0.3 do not announce themselves, but the nodes report their connections.
-        let old: BTreeSet<&OldMember> =
-            facts.unavailable.iter().flat_map(|refusal| &refusal.members).collect();
-        let old = old.into_iter().filter_map(|member| match member {
+        let old = facts.old_members().into_iter().filter_map(|member| match member {
             OldMember::Gateway { id, host } => Some(GatewayStatus {
                 id: *id,
                 hostname: host.clone(),

@@ -9,6 +9,19 @@ use http::{HeaderMap, Response};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+/// The extension fields of both a layout and its preview.
+const LAYOUT_EXTENSIONS: &[&str] = &[
+    "hostnames",
+    "warnings",
+    "coding",
+    "witness",
+    "usableBytes",
+    "codedUsableBytes",
+    "codedCapacity",
+    "codedCapacityBound",
+    "changedShares",
+];
+
 /// Parses a request body, and rejects unknown fields by name.
 pub(super) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     let mut unknown = Vec::new();
@@ -23,7 +36,7 @@ pub(super) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
 }
 
 /// Whether to omit extension fields: generated clients are recognized by user agent; others can send `extended=false`.
-pub(super) fn wants_only_known(headers: &HeaderMap, query: &Query) -> bool {
+pub(super) fn omits_extensions(headers: &HeaderMap, query: &Query) -> bool {
     let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
     match query.get("extended") {
         Some(extended) => extended == "false",
@@ -32,9 +45,9 @@ pub(super) fn wants_only_known(headers: &HeaderMap, query: &Query) -> bool {
 }
 
 /// The extension fields of an endpoint's response.
-fn ours(endpoint: Endpoint) -> &'static [&'static str] {
+fn extension_fields(endpoint: Endpoint) -> Vec<&'static str> {
     use Endpoint as E;
-    match endpoint {
+    let names: &[&str] = match endpoint {
         E::GetBucketInfo
         | E::ListBucketsInfo
         | E::CreateBucket
@@ -88,54 +101,34 @@ fn ours(endpoint: Endpoint) -> &'static [&'static str] {
         E::ListBlockErrors => &["lastError"],
         E::PurgeBlocks => &["versionsKept"],
         E::GetBlockInfo => &["fragment"],
-        E::GetClusterLayout | E::UpdateClusterLayout | E::RevertClusterLayout | E::ApplyClusterLayout => &[
-            "replicationFactor",
-            "partitionBits",
-            "state",
-            "hostnames",
-            "warnings",
-            "coding",
-            "witness",
-            "usableBytes",
-            "codedUsableBytes",
-            "codedCapacity",
-            "codedCapacityBound",
-            "changedShares",
-        ],
-        E::PreviewClusterLayoutChanges => &[
-            "hostnames",
-            "warnings",
-            "coding",
-            "witness",
-            "usableBytes",
-            "codedUsableBytes",
-            "codedCapacity",
-            "codedCapacityBound",
-            "changedShares",
-        ],
+        E::GetClusterLayout | E::UpdateClusterLayout | E::RevertClusterLayout | E::ApplyClusterLayout => {
+            return [LAYOUT_EXTENSIONS, &["replicationFactor", "partitionBits", "state"]].concat();
+        }
+        E::PreviewClusterLayoutChanges => LAYOUT_EXTENSIONS,
         _ => &[],
-    }
+    };
+    names.to_vec()
 }
 
-fn leave_out(value: &mut Value, names: &[&str]) {
+fn remove_fields(value: &mut Value, names: &[&str]) {
     match value {
         Value::Object(fields) => {
             fields.retain(|name, _| !names.contains(&name.as_str()));
-            fields.values_mut().for_each(|value| leave_out(value, names));
+            fields.values_mut().for_each(|value| remove_fields(value, names));
         }
-        Value::Array(items) => items.iter_mut().for_each(|value| leave_out(value, names)),
+        Value::Array(items) => items.iter_mut().for_each(|value| remove_fields(value, names)),
         _ => {}
     }
 }
 
-pub(super) fn leave_out_ours(endpoint: Endpoint, response: &mut Response<ResponseBody>) {
-    let names = ours(endpoint);
+pub(super) fn remove_extensions(endpoint: Endpoint, response: &mut Response<ResponseBody>) {
+    let names = extension_fields(endpoint);
     let ResponseBody::Full(text) = response.body() else { return };
     let is_variable = endpoint == Endpoint::SetWorkerVariable;
     if (is_variable || !names.is_empty())
         && let Ok(mut value) = serde_json::from_slice::<Value>(text)
     {
-        leave_out(&mut value, names);
+        remove_fields(&mut value, &names);
         if let Some(nodes) = value.get_mut("success").and_then(Value::as_object_mut).filter(|_| is_variable) {
             for fields in nodes.values_mut().filter_map(Value::as_object_mut) {
                 fields.retain(|name, _| name == "variable" || name == "value");
@@ -175,7 +168,7 @@ mod tests {
                 fields.iter().filter(|(_, field)| is_extension(field)).map(|(name, _)| name).collect();
             assert!(extensions.len() > 1);
             for name in extensions {
-                assert!(ours(endpoint).contains(&name.as_str()), "{schema}.{name}");
+                assert!(extension_fields(endpoint).contains(&name.as_str()), "{schema}.{name}");
             }
         }
     }
@@ -184,7 +177,7 @@ mod tests {
     fn fields_of_ours_are_left_out_wherever_they_stand() {
         let bucket = r#"[{"id": "1", "items": 3, "keys": [{"name": "items"}]}]"#;
         let mut response = Response::new(ResponseBody::from(bucket));
-        leave_out_ours(Endpoint::ListBucketsInfo, &mut response);
+        remove_extensions(Endpoint::ListBucketsInfo, &mut response);
         let ResponseBody::Full(text) = response.into_body() else { panic!() };
         assert_eq!(text, r#"[{"id":"1","keys":[{"name":"items"}]}]"#);
     }

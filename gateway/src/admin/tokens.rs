@@ -93,7 +93,7 @@ impl Admin {
         let access = self.access.load();
         let configured = [
             access.admin_token.is_some().then(|| Self::configured("admin_token", "*")),
-            access.metrics_token.is_some().then(|| Self::configured("metrics_token", "Metrics")),
+            access.metrics_token.is_some().then(|| Self::configured("metrics_token", METRICS)),
         ];
         Ok(configured.into_iter().flatten().chain(rows.iter().map(|row| self.shown_token(row))).collect())
     }

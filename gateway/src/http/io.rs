@@ -174,10 +174,10 @@ pub struct ConnectionIo {
     /// The request count when these two timers were last disarmed.
     begun: usize,
     /// The matched bytes of the HTTP/2 preface. HTTP/2 has no header timeout.
-    greeting: usize,
+    preface_matched: usize,
     writing: StallTimer,
     linger: Watchdog,
-    swallowed: usize,
+    discarded: usize,
     write_closed: bool,
 }
 
@@ -189,24 +189,24 @@ impl ConnectionIo {
             idling: Watchdog::new(limits.idle),
             head: Watchdog::new(limits.head),
             begun: 0,
-            greeting: 0,
+            preface_matched: 0,
             writing: StallTimer::new(limits.stall),
             linger: Watchdog::new(LINGER),
-            swallowed: 0,
+            discarded: 0,
             write_closed: false,
         }
     }
 
     /// Compares the first bytes with [`HTTP_2`].
-    fn note_greeting(&mut self, came: &[u8]) {
-        if self.begun == 0 && self.greeting < HTTP_2.len() {
-            let same = came.iter().zip(&HTTP_2[self.greeting..]).take_while(|(a, b)| a == b).count();
-            self.greeting += same;
+    fn match_preface(&mut self, came: &[u8]) {
+        if self.begun == 0 && self.preface_matched < HTTP_2.len() {
+            let same = came.iter().zip(&HTTP_2[self.preface_matched..]).take_while(|(a, b)| a == b).count();
+            self.preface_matched += same;
         }
     }
 
     fn is_http_2(&self) -> bool {
-        self.greeting == HTTP_2.len()
+        self.preface_matched == HTTP_2.len()
     }
 
     fn watch_write<T>(&mut self, cx: &mut Context<'_>, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
@@ -254,7 +254,7 @@ impl AsyncRead for ConnectionIo {
         }
         if result.is_ready() {
             let came = &buf.filled()[before..];
-            this.note_greeting(came);
+            this.match_preface(came);
             if !came.is_empty() && !this.is_http_2() {
                 this.head.arm();
             }
@@ -321,12 +321,12 @@ impl AsyncWrite for ConnectionIo {
         }
         let mut scratch = [0; 4096];
         loop {
-            if this.swallowed >= LINGER_BYTES || this.linger.poll(cx).is_ready() {
+            if this.discarded >= LINGER_BYTES || this.linger.poll(cx).is_ready() {
                 return Poll::Ready(Ok(()));
             }
             let mut buf = ReadBuf::new(&mut scratch);
             match ready!(Pin::new(&mut this.inner).poll_read(cx, &mut buf)) {
-                Ok(()) if !buf.filled().is_empty() => this.swallowed += buf.filled().len(),
+                Ok(()) if !buf.filled().is_empty() => this.discarded += buf.filled().len(),
                 // The end, or an error: either way the client is gone.
                 _ => return Poll::Ready(Ok(())),
             }

@@ -23,9 +23,7 @@ pub struct Finished {
 
 /// Receives a server's request events. It must not block.
 pub trait Observer: Send + Sync + 'static {
-    /// A request's headers were read.
-    fn started(&self, api: &'static str);
-    /// The request is over. Called once for each `started`.
+    /// Called once for each request, when it is over.
     fn finished(&self, request: &Finished);
 }
 
@@ -52,7 +50,6 @@ impl Traffic {
 pub struct NoObserver;
 
 impl Observer for NoObserver {
-    fn started(&self, _api: &'static str) {}
     fn finished(&self, _request: &Finished) {}
 }
 

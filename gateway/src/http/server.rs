@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use hayloft_common::env::{Accepted, BoxStream, Env, Listener, Socket};
 use hayloft_common::network::Network;
 use hayloft_common::telemetry;
-use http::{HeaderName, HeaderValue, Request, Response, header};
+use http::{HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -116,6 +116,18 @@ pub enum Refusal {
     /// Too many requests are in progress.
     Overloaded,
     HeadersTooLarge,
+}
+
+impl Refusal {
+    /// For the admin API and the console. S3 has errors of its own.
+    pub(crate) fn status_and_message(self) -> (StatusCode, &'static str) {
+        match self {
+            Self::Overloaded => (StatusCode::SERVICE_UNAVAILABLE, "too many requests at once"),
+            Self::HeadersTooLarge => {
+                (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the headers are too large")
+            }
+        }
+    }
 }
 
 /// Handles the requests of a port. The future is dropped if the client disconnects.
@@ -371,7 +383,6 @@ async fn serve_request(
         info.tls_version = None;
     }
     let began = shared.env.now();
-    shared.observer.started(config.api);
     let mut report = Report {
         shared: Arc::clone(&shared),
         began,

@@ -34,18 +34,10 @@ const ENCRYPTED_LIST: (&str, &str) =
 /// Keys that such an entry names. Further ones are only counted.
 const MAX_OMITTED_NAMES: usize = 1000;
 
-/// The browser closed the connection.
-struct Gone;
-
 enum Ended {
-    Gone,
+    /// The browser closed the connection.
+    Disconnected,
     Failed(DomainError),
-}
-
-impl From<Gone> for Ended {
-    fn from(Gone: Gone) -> Self {
-        Self::Gone
-    }
 }
 
 impl From<DomainError> for Ended {
@@ -172,8 +164,8 @@ async fn open(
     }
 }
 
-async fn send(to: &Sender<io::Result<Bytes>>, bytes: impl Into<Bytes>) -> Result<(), Gone> {
-    to.send(Ok(bytes.into())).await.map_err(|_| Gone)
+async fn send(to: &Sender<io::Result<Bytes>>, bytes: impl Into<Bytes>) -> Result<(), Ended> {
+    to.send(Ok(bytes.into())).await.map_err(|_| Ended::Disconnected)
 }
 
 async fn write(
@@ -206,7 +198,7 @@ async fn write(
     let (denied, encrypted) = (std::mem::take(&mut archive.denied), std::mem::take(&mut archive.encrypted));
     archive.add_list(DENIED_LIST, denied, now_ms).await?;
     archive.add_list(ENCRYPTED_LIST, encrypted, now_ms).await?;
-    Ok(send(to, archive.zip.finish()).await?)
+    send(to, archive.zip.finish()).await
 }
 
 /// An archive that is being sent.
@@ -291,6 +283,6 @@ impl Archive<'_> {
                 begin = end;
             }
         }
-        Ok(send(self.to, self.zip.end(crc.finalize() as u32)).await?)
+        send(self.to, self.zip.end(crc.finalize() as u32)).await
     }
 }

@@ -53,14 +53,11 @@ const OF_ADMIN: [&str; 3] = ["/health", "/metrics", "/check"];
 
 /// The console's dependencies.
 pub struct Setup<'a> {
-    pub gateway: Arc<Gateway>,
     /// Uses the cluster's time.
     pub env: Env,
     pub admin: Arc<Admin>,
     pub s3: S3Config,
     pub k2v: K2vApi,
-    /// Whether the ports for clients have TLS.
-    pub tls: bool,
     pub config: &'a GatewayConfig,
     pub traffic: Arc<Traffic>,
 }
@@ -93,7 +90,8 @@ async fn read<T: serde::de::DeserializeOwned>(mut body: RequestBody) -> Result<T
 
 impl Console {
     pub fn new(setup: Setup<'_>) -> Self {
-        let Setup { gateway, env, admin, mut s3, k2v, tls, config, traffic } = setup;
+        let Setup { env, admin, mut s3, k2v, config, traffic } = setup;
+        let (gateway, tls) = (admin.gateway.clone(), admin.tls.is_some());
         // Buckets are addressed by path only.
         s3.root_domain = None;
         s3.auth.root_domain = None;

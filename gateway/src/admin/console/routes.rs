@@ -90,14 +90,12 @@ impl Console {
             "isPrivate": info.tls || is_loopback,
         });
         let Some(user) = user else { return about };
-        let (name, key) = match user {
-            User::Operator(holder) => (holder.name(), None),
-            User::Key(key) => (key.name.value.clone(), Some(key.id.0.clone())),
-        };
-        let scope = match user {
-            User::Operator(Holder::Master | Holder::Person(_)) => json!(["*"]),
-            User::Operator(Holder::Token(row)) => json!(row.scope.value),
-            User::Key(_) => json!([]),
+        let (name, key, scope) = match user {
+            User::Operator(holder @ (Holder::Master | Holder::Person(_))) => {
+                (holder.name(), None, json!(["*"]))
+            }
+            User::Operator(holder @ Holder::Token(row)) => (holder.name(), None, json!(row.scope.value)),
+            User::Key(key) => (key.name.value.clone(), Some(key.id.0.clone()), json!([])),
         };
         about["scope"] = scope;
         about["name"] = name.into();
@@ -126,12 +124,7 @@ impl Handler for Console {
     }
 
     fn refuse(&self, _: &Parts, _: &RequestInfo, why: Refusal) -> Answer {
-        let (status, message) = match why {
-            Refusal::Overloaded => (StatusCode::SERVICE_UNAVAILABLE, "too many requests at once"),
-            Refusal::HeadersTooLarge => {
-                (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the headers are too large")
-            }
-        };
+        let (status, message) = why.status_and_message();
         answer(status, &json!({ "message": message }))
     }
 }

@@ -6,6 +6,7 @@ use super::session::{self, Subject};
 use super::sign_on::{self, SignOn};
 use super::{Console, read};
 use crate::admin::Holder;
+use crate::api::auth::sigv4::{equal, sha256_hex};
 use crate::data::DomainError;
 use crate::http::body::RequestBody;
 use crate::http::server::RequestInfo;
@@ -61,13 +62,8 @@ impl Console {
                     Err(DomainError::NoSuchKeyId { .. }) => None,
                     Err(error) => return Err(error.into()),
                 };
-                let sent = crate::api::auth::sigv4::sha256_hex(secret_access_key.trim().as_bytes());
-                let is_right = |key: &Arc<KeyRow>| {
-                    crate::api::auth::sigv4::equal(
-                        &crate::api::auth::sigv4::sha256_hex(key.secret.as_bytes()),
-                        &sent,
-                    )
-                };
+                let sent = sha256_hex(secret_access_key.trim().as_bytes());
+                let is_right = |key: &Arc<KeyRow>| equal(&sha256_hex(key.secret.as_bytes()), &sent);
                 let subject =
                     key.filter(is_right).map(|key| (Subject::Key(key.id.0.clone()), key.secret.clone()));
                 ("the access key ID or the secret is wrong", subject)

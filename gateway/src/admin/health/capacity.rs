@@ -58,12 +58,11 @@ pub(super) fn capacity(facts: &Facts) -> Option<Capacity> {
     let layout = &facts.layout.current;
     let (free_bytes, total_bytes, fullest) = space(facts, StorageClass::Standard)?;
     let coded = if layout.parameters.coding { space(facts, StorageClass::Coded) } else { None };
-    let answered = |id: &NodeId| facts.nodes.get(id).is_some_and(|node| node.current().is_some());
     Some(Capacity {
         free_bytes,
         total_bytes,
         limited_by: facts.name(fullest),
-        estimated: !layout.roles.keys().all(|id| layout.is_witness(*id) || answered(id)),
+        estimated: !layout.roles.keys().all(|id| layout.is_witness(*id) || facts.report(*id).is_some()),
         coded: coded.map(|(free_bytes, total_bytes, _)| CodedCapacity { free_bytes, total_bytes }),
     })
 }

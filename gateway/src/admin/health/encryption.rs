@@ -236,9 +236,9 @@ fn remedy(facts: &Facts, wait: &Wait) -> Option<String> {
         Wait::Node { node, .. } if facts.is_removed(*node) => Some(
             "Apply the layout without it: follow the next steps at the end of `hayloft status`.".to_owned(),
         ),
-        Wait::Node { node, reason } if facts.nodes.get(node).is_some_and(|node| node.connected) => Some(
-            format!("The node is up, and the work continues by itself when it is ready. Reason: {reason}"),
-        ),
+        Wait::Node { node, reason } if facts.is_connected(*node) => Some(format!(
+            "The node is up, and the work continues by itself when it is ready. Reason: {reason}"
+        )),
         Wait::Node { node, reason } => Some(format!(
             "It needs every node of the layout, and continues by itself. If this one is gone for good, run `hayloft remove {} --yes`. \
              Reason: {reason}",

@@ -3,11 +3,11 @@
 use super::spool_trend::SpoolTrend;
 use crate::http::tls::Renewal;
 use crate::jobs::reseal::Progress;
-use hayloft_common::capability::UpgradeRequired;
+use hayloft_common::capability::{OldMember, UpgradeRequired};
 use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
-    ActiveLayout, ConsistencyMode, Loss, Phase, Remains, StagedChanges, is_forced_since,
+    ActiveLayout, ConsistencyMode, Loss, Phase, Remains, Role, StagedChanges, is_forced_since,
 };
 use hayloft_proto::admin::{BucketFeed, FailedLink, NodeState, StoredData};
 use hayloft_proto::error::Refusal;
@@ -130,6 +130,10 @@ impl NodeFacts {
     }
 }
 
+pub(super) fn zones_of(roles: &BTreeMap<NodeId, Role>) -> BTreeSet<&str> {
+    roles.values().map(|role| role.zone.as_str()).collect()
+}
+
 /// The data disks of a node that take writes.
 pub(super) fn writable_disks(report: &NodeReport) -> impl Iterator<Item = &DiskStatus> {
     report.status.disks.iter().filter(|disk| disk.healthy)
@@ -173,6 +177,42 @@ impl Facts {
         name.filter(|name| is_plain_name(name) && is_unique(name)).map_or(id.short(), str::to_owned)
     }
 
+    pub(crate) fn is_connected(&self, id: NodeId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| node.connected)
+    }
+
+    pub(crate) fn is_any_connected(&self) -> bool {
+        self.nodes.values().any(|node| node.connected)
+    }
+
+    pub(super) fn is_bridge_only(&self, id: NodeId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| node.bridge_only)
+    }
+
+    /// Whether a node belongs to a machine in the roster.
+    pub(super) fn is_machine(&self, id: NodeId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| node.machine.is_some())
+    }
+
+    /// A node's report, if it is connected and answered the last poll.
+    pub(crate) fn report(&self, id: NodeId) -> Option<&NodeReport> {
+        self.nodes.get(&id)?.current()
+    }
+
+    pub(super) fn reports(&self) -> impl Iterator<Item = &NodeReport> {
+        self.nodes.values().filter_map(NodeFacts::current)
+    }
+
+    /// The members whose release keeps a capability unavailable.
+    pub(crate) fn old_members(&self) -> BTreeSet<&OldMember> {
+        self.unavailable.iter().flat_map(|refusal| &refusal.members).collect()
+    }
+
+    /// The node, if it has no role but may hold data from an earlier one, and is still allowed to connect.
+    fn former_member(&self, id: NodeId) -> Option<&NodeFacts> {
+        self.nodes.get(&id).filter(|node| !(node.removed || node.bridge_only || self.layout.has_role(id)))
+    }
+
     pub(super) fn is_removed(&self, id: NodeId) -> bool {
         self.nodes.get(&id).is_some_and(|node| node.removed)
     }
@@ -182,7 +222,7 @@ impl Facts {
         let refusal = Refusal::Removed.to_string();
         let mut errors =
             self.nodes.values().filter(|node| !node.removed).filter_map(|node| node.dial_error.as_ref());
-        !self.nodes.values().any(|node| node.connected) && errors.any(|error| error.contains(&refusal))
+        !self.is_any_connected() && errors.any(|error| error.contains(&refusal))
     }
 
     /// Whether all nodes of this gateway's forced layout have gone back to the earlier one.
@@ -193,10 +233,9 @@ impl Facts {
 
     /// What giving up a node may lose if it has not been seen to follow a forced layout.
     pub fn abandoned_writes(&self, id: NodeId) -> Option<&'static str> {
-        let node =
-            self.nodes.get(&id).filter(|node| !(node.connected || node.removed || node.bridge_only))?;
+        let node = self.former_member(id).filter(|node| !node.connected)?;
         let last_epoch = node.report.as_ref().map_or(1, |report| report.status.epoch);
-        (!self.layout.has_role(id) && is_forced_since(last_epoch, self.layout.epoch)).then_some(
+        is_forced_since(last_epoch, self.layout.epoch).then_some(
             "If `force-new-cluster` left it behind, it may have writes that this cluster lacks, and giving it up loses them.",
         )
     }
@@ -234,8 +273,7 @@ impl Facts {
         let with_secret = self.secret_gateway_zones.iter().map(Option::as_deref);
         let gateways: BTreeSet<Option<&str>> =
             running.map(|(_, zone)| Some(zone)).chain(with_secret).collect();
-        let zones: BTreeSet<&str> =
-            self.layout.current.roles.values().map(|role| role.zone.as_str()).collect();
+        let zones = zones_of(&self.layout.current.roles);
         (*gateways.first()?).filter(|zone| gateways.len() == 1 && zones.len() > 1 && zones.contains(zone))
     }
 
@@ -313,20 +351,15 @@ impl Facts {
     /// Whether a node without a role is unreachable, and may have kept data that the members lack.
     pub(super) fn may_have_last_copies(&self, id: NodeId) -> bool {
         let lacks_blocks = |report: &NodeReport| report.lost_blocks + stuck_blocks(report) > 0;
-        self.nodes.get(&id).is_some_and(|node| {
-            let is_former = !(node.connected || node.removed || node.bridge_only || self.layout.has_role(id));
-            is_former
-                && (node.split.is_some()
-                    || self.nodes.values().filter_map(NodeFacts::current).any(lacks_blocks))
-        })
+        self.former_member(id)
+            .is_some_and(|node| !node.connected && (node.split.is_some() || self.reports().any(lacks_blocks)))
     }
 
     /// Whether a connected node without a role has blocks, while the members have lost some.
     pub(super) fn may_offer_lost_blocks(&self, id: NodeId) -> bool {
-        self.nodes.get(&id).is_some_and(|node| {
-            let is_former = !(node.removed || node.bridge_only || self.layout.has_role(id));
+        self.former_member(id).is_some_and(|node| {
             let has_blocks = node.current().is_none_or(|report| report.used_bytes != Some(0));
-            node.connected && is_former && has_blocks && self.lost_blocks() > 0
+            node.connected && has_blocks && self.lost_blocks() > 0
         })
     }
 
@@ -347,7 +380,7 @@ impl Facts {
 
     /// The highest count of lost blocks on any one node. Nodes mostly lack the same ones, so the counts are not added.
     pub(super) fn lost_blocks(&self) -> u64 {
-        self.nodes.values().filter_map(NodeFacts::current).map(|report| report.lost_blocks).max().unwrap_or(0)
+        self.reports().map(|report| report.lost_blocks).max().unwrap_or(0)
     }
 
     pub(super) fn state(&self, id: NodeId) -> NodeState {

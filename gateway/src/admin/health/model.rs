@@ -6,7 +6,7 @@
 
 use super::capacity::capacity;
 use super::encryption::{self, encryption_status};
-use super::facts::{Facts, NodeFacts, is_writable, withholds_only_keys};
+use super::facts::{Facts, is_writable, withholds_only_keys};
 use super::problems::problems;
 use super::routes::indispensable_zone;
 use super::shares::{cluster_shares, node_shares, unreadable_summary};
@@ -51,8 +51,7 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
     problems.extend(encryption::stalled_change(facts));
     let status = status(facts, &tally, !problems.is_empty());
     let members = facts.layout.storage_nodes();
-    let is_up = |id: &&NodeId| facts.nodes.get(id).is_some_and(|node| node.connected);
-    let up: Vec<NodeId> = members.iter().filter(is_up).copied().collect();
+    let up: Vec<NodeId> = members.iter().copied().filter(|id| facts.is_connected(*id)).collect();
     let zones = |nodes: &[NodeId]| nodes.iter().map(|id| facts.zone(*id)).collect::<BTreeSet<_>>().len();
     let redundancy = tally.fewest_copies.map(|copies| Redundancy {
         replication_factor: facts.layout.read_layout().parameters.replication_factor,
@@ -187,7 +186,7 @@ fn spare_zones(copies: &[&str], quorum: usize) -> usize {
 fn without_layout(facts: &Facts) -> &'static str {
     if facts.is_recovering {
         "No surviving node has accepted this recovered machine yet."
-    } else if facts.nodes.values().any(|node| node.connected) {
+    } else if facts.is_any_connected() {
         "No layout has been applied yet, so the cluster cannot store data."
     } else {
         "No layout is known, because this gateway cannot reach any storage node. Check that the nodes are \
@@ -197,10 +196,9 @@ fn without_layout(facts: &Facts) -> &'static str {
 
 /// What can be read while every partition has a quorum and no block is reported as lost.
 fn available_data(facts: &Facts) -> &'static str {
-    let reports = || facts.nodes.values().filter_map(NodeFacts::current);
-    if reports().any(withholds_only_keys) {
+    if facts.reports().any(withholds_only_keys) {
         "The keys of interrupted uploads may be unreadable. All other data"
-    } else if reports().any(|report| report.has_acknowledged_losses) {
+    } else if facts.reports().any(|report| report.has_acknowledged_losses) {
         "Some versions were acknowledged as lost; `hayloft verify` lists them. All other data"
     } else {
         "All data"

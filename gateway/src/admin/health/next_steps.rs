@@ -1,7 +1,7 @@
 //! The commands that are due after machines have joined or were removed.
 
 use super::capacity::size_of_disks;
-use super::facts::{Facts, is_plain_name};
+use super::facts::{Facts, is_plain_name, zones_of};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
     Acks, ConsistencyMode, Layout, Partition, Role, ZoneRedundancy, read_quorum, risk,
@@ -27,7 +27,7 @@ pub(super) fn has_majority(facts: &Facts, gone: impl Fn(NodeId) -> bool) -> bool
 
 /// Whether the nodes that are up could agree on another layout.
 pub(super) fn has_live_majority(facts: &Facts) -> bool {
-    has_majority(facts, |id| !facts.nodes.get(&id).is_some_and(|node| node.connected))
+    has_majority(facts, |id| !facts.is_connected(id))
 }
 
 fn step(text: impl Into<String>, commands: Vec<String>) -> NextStep {
@@ -62,12 +62,11 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
                     surviving node, use `hayloft storage force-new-cluster`: see \"Recover from the loss of quorum\" in the manual.";
         return vec![step(text, Vec::new())];
     }
-    let is_down = |id: NodeId| !facts.nodes.get(&id).is_some_and(|node| node.connected);
     if !removed.is_empty() && !has_live_majority(facts) {
         let nodes = layout.storage_nodes();
         let down: Vec<String> = nodes
             .iter()
-            .filter(|id| is_down(**id) && !removed.contains(*id))
+            .filter(|id| !facts.is_connected(**id) && !removed.contains(*id))
             .map(|id| facts.name(*id))
             .collect();
         let text = format!(
@@ -90,15 +89,11 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
     let mut roles = facts.staged.apply_to(newest);
     let unstaged: Vec<NodeId> = removed.iter().copied().filter(|id| roles.contains_key(id)).collect();
     roles.retain(|id, _| !facts.is_removed(*id));
-    let is_machine = |id: &NodeId| facts.nodes.get(id).is_some_and(|node| node.machine.is_some());
     let joined: Vec<NodeId> =
-        roles.keys().copied().filter(|id| !newest.roles.contains_key(id) && is_machine(id)).collect();
+        roles.keys().copied().filter(|id| !newest.roles.contains_key(id) && facts.is_machine(*id)).collect();
     let is_leaving = removed.iter().any(|id| newest.roles.contains_key(id));
-    let not_started: Vec<String> = joined
-        .iter()
-        .filter(|id| !facts.nodes.get(id).is_some_and(|node| node.connected))
-        .map(|id| facts.name(*id))
-        .collect();
+    let not_started: Vec<String> =
+        joined.iter().filter(|id| !facts.is_connected(**id)).map(|id| facts.name(*id)).collect();
     if !not_started.is_empty() {
         let text = format!(
             "Start the storage node on {}: it has joined, but is not connected.",
@@ -157,18 +152,14 @@ fn after_recovery(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextS
     Some(step(text, assign.into_iter().chain(removals).collect()))
 }
 
-fn zones(roles: &BTreeMap<NodeId, Role>) -> usize {
-    roles.values().map(|role| &role.zone).collect::<BTreeSet<_>>().len()
-}
-
 /// The commands that apply the staged changes with this replication factor.
 fn apply_commands(facts: &Facts, roles: &BTreeMap<NodeId, Role>, copies: usize) -> Vec<String> {
     let parameters = facts.staged.parameters_for(facts.layout.newest());
     let redundancy = parameters.zone_redundancy;
     let is_too_strict =
-        matches!(redundancy, ZoneRedundancy::AtLeast(needed) if needed > copies.min(zones(roles)));
+        matches!(redundancy, ZoneRedundancy::AtLeast(needed) if needed > copies.min(zones_of(roles).len()));
     let relax = is_too_strict.then(|| "hayloft layout config --zone-redundancy maximum".to_owned());
-    let cannot_code = parameters.coding && zones(roles) < RECOMMENDED_COPIES;
+    let cannot_code = parameters.coding && zones_of(roles).len() < RECOMMENDED_COPIES;
     let stop_coding = cannot_code.then(|| "hayloft layout config --coding off".to_owned());
     relax.into_iter().chain(stop_coding).chain([format!("hayloft layout apply --copies {copies}")]).collect()
 }
@@ -189,7 +180,7 @@ fn without_misplaced_witnesses(
     let (mut witnesses, mut kept): (BTreeMap<NodeId, Role>, BTreeMap<NodeId, Role>) =
         roles.clone().into_iter().partition(|(_, role)| role.witness);
     let stays = witnesses.keys().copied().min_by_key(|id| facts.layout.newest().is_witness(*id));
-    if zones(&kept) == 2 {
+    if zones_of(&kept).len() == 2 {
         kept.extend(stays.and_then(|id| witnesses.remove_entry(&id)));
     }
     (kept, witnesses.keys().map(|id| format!("hayloft layout remove {}", id.short())).collect())
@@ -197,7 +188,7 @@ fn without_misplaced_witnesses(
 
 fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextStep> {
     let (usable, removals) = without_misplaced_witnesses(facts, roles);
-    if !removals.is_empty() && zones(&usable) < 2 {
+    if !removals.is_empty() && zones_of(&usable).len() < 2 {
         return Some(step(
             "A witness needs storage nodes in 2 other zones: invite a machine at another site.",
             Vec::new(),
@@ -212,7 +203,8 @@ fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextSt
         };
         return Some(step(text, [removals, apply_commands(facts, &usable, RECOMMENDED_COPIES)].concat()));
     }
-    let (now, zones) = (facts.staged.parameters_for(facts.layout.newest()).replication_factor, zones(roles));
+    let (now, zones) =
+        (facts.staged.parameters_for(facts.layout.newest()).replication_factor, zones_of(roles).len());
     // One copy spread over several nodes is less safe than on one.
     let wanted = now.max(zones.min(RECOMMENDED_COPIES)).max(if now == 1 {
         roles.len().min(RECOMMENDED_COPIES)

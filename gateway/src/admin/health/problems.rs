@@ -74,10 +74,9 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
             ),
         )
     }));
-    let stores_data = |id: &NodeId| facts.nodes.get(id).is_some_and(|node| !node.bridge_only);
     all.extend(
         reports()
-            .filter(|(id, _)| stores_data(id))
+            .filter(|(id, _)| !facts.is_bridge_only(*id))
             .flat_map(|(id, report)| disks(&facts.name(id), report, free_space_advice(facts, id))),
     );
     all.extend(facts.nodes.iter().filter_map(|(id, node)| clock(&facts.name(*id), node.clock_ahead_ms)));
@@ -111,7 +110,7 @@ fn lost_blocks(facts: &Facts) -> Option<Problem> {
     ))
 }
 
-fn advice_while_down(facts: &Facts, id: NodeId, is_machine: bool) -> &'static str {
+fn advice_while_down(facts: &Facts, id: NodeId) -> &'static str {
     if facts.nodes.keys().any(|other| facts.is_member(*other) && lost_bridges(facts, *other).contains(&id)) {
         "Other nodes need it as their bridge. Check this site's internet connection, then bring it back. If it is gone for good, \
          reconnect those nodes before you remove it."
@@ -127,7 +126,7 @@ fn advice_while_down(facts: &Facts, id: NodeId, is_machine: bool) -> &'static st
     } else if !has_live_majority(facts) {
         "Check that the machine and its network are up, and keep its disks: without a majority, no node can be replaced. If the nodes \
          that are down are destroyed, see \"Recover from the loss of quorum\" in the manual."
-    } else if is_machine {
+    } else if facts.is_machine(id) {
         "Check that the machine, its network and any bridge that it needs are up; the node catches up by itself when it \
          returns. If it is gone for good, run `hayloft remove NAME --yes`."
     } else {
@@ -163,7 +162,7 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
             } else {
                 "Storage node"
             };
-            (format!("{kind} {name} is down."), advice_while_down(facts, id, node.machine.is_some()))
+            (format!("{kind} {name} is down."), advice_while_down(facts, id))
         }
         NodeState::Unreachable if node.address.is_none() => (
             format!(

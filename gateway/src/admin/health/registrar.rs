@@ -52,12 +52,11 @@ impl AddressScope {
 }
 
 /// How many members dial a node directly, and how many have failed to.
-fn witnesses(facts: &Facts, id: NodeId, node: &NodeFacts) -> (usize, usize) {
+fn dial_counts(facts: &Facts, id: NodeId, node: &NodeFacts) -> (usize, usize) {
     // A bridge may have joined through a tunnel, which looks like an open port for as long as it lasts.
-    let is_bridge = |from: &NodeId| facts.nodes.get(from).is_some_and(|other| other.bridge_only);
     let direct = facts
         .links_to(id)
-        .filter(|(from, link)| link.connected && link.via.is_none() && !is_bridge(from))
+        .filter(|(from, link)| link.connected && link.via.is_none() && !facts.is_bridge_only(*from))
         .count();
     let failed =
         facts.links_to(id).filter(|(_, link)| link.via.is_some() || link.dial_error.is_some()).count();
@@ -78,7 +77,7 @@ pub(crate) fn choose_registrar(
     };
     let ranked = members().filter_map(|(id, node, name)| {
         let address = node.address.as_ref()?;
-        let (direct, failed) = witnesses(facts, id, node);
+        let (direct, failed) = dial_counts(facts, id, node);
         // If no member has dialled it, a bridge is the most likely to have an open port, since that is its purpose.
         let is_doubtful = direct == 0 && !node.bridge_only;
         let rank = (

@@ -2,7 +2,7 @@
 //!
 //! A removal cannot be undone, so a node that is down is treated like one that is up: it may hold a needed copy.
 
-use super::facts::{Facts, NodeFacts};
+use super::facts::Facts;
 use super::next_steps::{change_commands, has_majority};
 use super::routes::{list_ends, sole_bridges};
 use super::shares::{is_needed, shares_of};
@@ -22,7 +22,7 @@ pub(crate) fn removal_risks(facts: &Facts, node: NodeId) -> Vec<String> {
 
 /// Whether the nodes that are left could never agree on another layout.
 pub(crate) fn removal_ends_majority(facts: &Facts, node: NodeId) -> bool {
-    facts.layout.has_role(node) && !has_majority(facts, |id| id == node || facts.is_removed(id))
+    facts.layout.has_role(node) && !has_majority(facts, |id| id == node)
 }
 
 fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
@@ -95,13 +95,7 @@ fn backlog_risk(facts: &Facts, node: NodeId) -> Option<String> {
     let layout = &facts.layout.current;
     let partitions = layout.partitions_of(node).into_iter().filter(|partition| layout.has_shares(*partition));
     let mut peers = partitions.flat_map(|partition| layout.nodes_of(partition).unwrap_or_default());
-    let is_fetching = |id: &NodeId| {
-        facts
-            .nodes
-            .get(id)
-            .and_then(NodeFacts::current)
-            .is_some_and(|report| report.status.to_fetch.is_some())
-    };
+    let is_fetching = |id: &NodeId| facts.report(*id).is_some_and(|report| report.status.to_fetch.is_some());
     let peer = peers.find(|id| *id != node && is_fetching(id))?;
     Some(format!(
         "{} is still fetching blocks, and may need this machine to rebuild them. First wait until `hayloft status` shows no resync.",

@@ -32,7 +32,7 @@ fn dialled_by(facts: &Facts, from: Option<NodeId>) -> Option<BTreeSet<NodeId>> {
         let direct = facts.nodes.iter().filter(|(_, node)| node.connected && node.via.is_none());
         return Some(direct.map(|(id, _)| *id).collect());
     };
-    let links = &facts.nodes.get(&from)?.current()?.peers;
+    let links = &facts.report(from)?.peers;
     Some(links.iter().filter(|link| link.connected && link.via.is_none()).map(|link| link.id).collect())
 }
 
@@ -45,7 +45,7 @@ fn alternatives(facts: &Facts) -> Vec<(BridgedRoute, Vec<NodeId>)> {
         routes.iter().flat_map(|route| [route.from, Some(route.to)]).collect();
     let dialled: BTreeMap<_, _> =
         ends.into_iter().filter_map(|end| Some((end, dialled_by(facts, end)?))).collect();
-    let is_bridge_only = |id: NodeId| facts.nodes.get(&id).is_some_and(|node| node.bridge_only);
+    let is_bridge_only = |id: NodeId| facts.is_bridge_only(id);
     let mut found = Vec::new();
     for BridgedRoute { from, to, via } in routes {
         let (Some(ours), Some(theirs)) = (dialled.get(&from), dialled.get(&Some(to))) else { continue };

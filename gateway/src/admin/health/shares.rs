@@ -2,7 +2,7 @@
 //!
 //! A quorum says nothing about them: two of three nodes may serve every row and still hold no spare byte of a block.
 
-use super::facts::{Facts, NodeFacts, stuck_blocks};
+use super::facts::{Facts, stuck_blocks};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Layout, Loss, Partition, Share};
 use hayloft_common::schema::StorageClass;
@@ -45,8 +45,7 @@ pub(super) fn is_needed(facts: &Facts, id: NodeId) -> bool {
 pub(super) fn unreadable_summary(facts: &Facts, data: &str) -> String {
     let needed: Vec<String> =
         facts.nodes.keys().filter(|id| is_needed(facts, **id)).map(|id| facts.name(*id)).collect();
-    let is_certain =
-        facts.nodes.values().filter_map(NodeFacts::current).any(|report| stuck_blocks(report) > 0);
+    let is_certain = facts.reports().any(|report| stuck_blocks(report) > 0);
     let verb = if is_certain { "cannot be read" } else { "may be unreadable" };
     let has_removed = facts.layout.read_layout().roles.keys().any(|id| facts.is_removed(*id));
     match needed.as_slice() {
@@ -61,7 +60,7 @@ pub(super) fn unreadable_summary(facts: &Facts, data: &str) -> String {
 }
 
 pub(super) fn node_shares(facts: &Facts, id: NodeId) -> Option<NodeShares> {
-    let report = facts.nodes.get(&id).and_then(NodeFacts::current).filter(|_| uses_shares(facts))?;
+    let report = facts.report(id).filter(|_| uses_shares(facts))?;
     let stats = report.shares.clone().unwrap_or_default();
     Some(NodeShares {
         fragments: stats.fragments,

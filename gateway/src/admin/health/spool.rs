@@ -1,12 +1,11 @@
 //! The witness: whether the cluster should have one, how full its spool is, and for which nodes.
 
-use super::facts::Facts;
+use super::facts::{Facts, zones_of};
 use super::problems::{Problem, problem};
 use super::shares::node_shares;
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{NextStep, NodeState, SpoolState, WitnessStatus};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 const SPOOL_FULL: &str = "troubleshooting.md#a-witness-spool-is-full";
@@ -28,7 +27,7 @@ fn state(used: u64, limit: u64) -> SpoolState {
 /// For a settled cluster that is replicated across two zones.
 pub(crate) fn suggest_witness(facts: &Facts) -> Option<NextStep> {
     let layout = &facts.layout.current;
-    let zones: BTreeSet<&str> = layout.roles.values().map(|role| role.zone.as_str()).collect();
+    let zones = zones_of(&layout.roles);
     let is_settled = !facts.layout.is_changing() && facts.staged.apply_to(layout) == layout.roles;
     (is_settled && zones.len() == 2 && layout.parameters.replication_factor > 1).then(|| NextStep {
         text: "With 2 zones, a zone's failure can stop writes. A witness, a small machine at a third site, keeps them going: see \

@@ -2,7 +2,7 @@
 
 use super::capacity::size_of_disks;
 use super::encryption;
-use super::facts::Facts;
+use super::facts::{Facts, zones_of};
 use super::feeds::feed_problems;
 use super::problems::{NODE_DOWN, Problem, connection};
 use super::routes::{list_ends, sole_bridges};
@@ -32,8 +32,8 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     for (id, state) in states.iter().filter(|(id, _)| !facts.matters(**id)) {
         if *state == NodeState::Down && !facts.layout.has_role(*id) {
             // The next steps say to start a machine that has just joined.
-            let is_machine = facts.nodes.get(id).is_some_and(|node| node.machine.is_some());
-            if is_machine && facts.staged.roles().any(|(node, role)| node == *id && role.is_some()) {
+            if facts.is_machine(*id) && facts.staged.roles().any(|(node, role)| node == *id && role.is_some())
+            {
                 continue;
             }
             let cause = facts.failed_links_to(*id).first().map(|link| format!(" ({})", link.error));
@@ -85,8 +85,8 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
 }
 
 fn down_without_role(facts: &Facts, id: NodeId, cause: &str) -> String {
-    let (name, node) = (facts.name(id), facts.nodes.get(&id));
-    let what = if node.is_some_and(|node| node.bridge_only) {
+    let name = facts.name(id);
+    let what = if facts.is_bridge_only(id) {
         format!("Bridge {name} is down")
     } else {
         format!("Node {name} has no role and is down")
@@ -96,11 +96,7 @@ fn down_without_role(facts: &Facts, id: NodeId, cause: &str) -> String {
             "{what}{cause}. It may have blocks that the other nodes lack: bring it back, and keep its disks."
         );
     }
-    let (command, flag) = if node.is_some_and(|node| node.machine.is_some()) {
-        ("remove", " --yes")
-    } else {
-        ("node forget", "")
-    };
+    let (command, flag) = if facts.is_machine(id) { ("remove", " --yes") } else { ("node forget", "") };
     let loss = facts.abandoned_writes(id).map(|loss| format!(" {loss}")).unwrap_or_default();
     format!(
         "{what}{cause}.{loss} If it is gone for good, run `hayloft {command} {}{flag}`.",
@@ -128,12 +124,12 @@ fn conversion_warning(facts: &Facts) -> String {
 /// Warns if the layout puts two copies into one zone although there are enough zones for one each.
 fn shared_zone(layout: &Layout) -> Option<String> {
     let copies = layout.parameters.replication_factor;
-    let zones_of =
+    let count_zones =
         |nodes: &[NodeId]| nodes.iter().map(|id| layout.zone_of(*id)).collect::<BTreeSet<_>>().len();
     let all: Vec<NodeId> = layout.roles.keys().copied().collect();
     let is_shared =
-        |p: usize| layout.nodes_of(Partition(p as u16)).is_ok_and(|nodes| zones_of(&nodes) < nodes.len());
-    (zones_of(&all) >= copies && (0..layout.partitions()).any(is_shared)).then(|| {
+        |p: usize| layout.nodes_of(Partition(p as u16)).is_ok_and(|nodes| count_zones(&nodes) < nodes.len());
+    (count_zones(&all) >= copies && (0..layout.partitions()).any(is_shared)).then(|| {
         "The layout keeps several copies of some data in one zone, so that zone's failure can interrupt service. To spread them, run \
          `hayloft layout config --zone-redundancy maximum` and apply it."
             .to_owned()
@@ -141,8 +137,7 @@ fn shared_zone(layout: &Layout) -> Option<String> {
 }
 
 fn upgrade_warning(facts: &Facts) -> Option<String> {
-    let members: BTreeSet<_> = facts.unavailable.iter().flat_map(|refusal| &refusal.members).collect();
-    let members: Vec<OldMember> = members.into_iter().cloned().collect();
+    let members: Vec<OldMember> = facts.old_members().into_iter().cloned().collect();
     let waiting: Vec<&str> =
         facts.unavailable.iter().map(|refusal| refusal.requirement.capability.description()).collect();
     (!members.is_empty()).then(|| {
@@ -161,7 +156,7 @@ pub(crate) fn layout_warnings(
     replication_factor: usize,
 ) -> Vec<String> {
     let mut all = Vec::new();
-    let zones = roles.values().map(|role| &role.zone).collect::<BTreeSet<_>>().len();
+    let zones = zones_of(roles).len();
     let raise = |copies: usize| {
         format!("To keep {copies}, run `hayloft layout config --replication-factor {copies}` and apply it.")
     };
@@ -203,7 +198,7 @@ fn capacity_warning(facts: &Facts, id: NodeId, role: &Role) -> Option<String> {
     if capacity < MIN_LIKELY_CAPACITY {
         return Some(format!("{subject}. A number without a unit means bytes: write 500G or 2T."));
     }
-    let report = facts.nodes.get(&id)?.current()?;
+    let report = facts.report(id)?;
     // A spool that is too full has a problem of its own.
     if let Some(used) = report.used_bytes.filter(|used| *used > capacity && !role.witness) {
         return Some(format!("{subject}, but already stores {}. Raise it, or add a node.", human_size(used)));

@@ -1,6 +1,6 @@
 //! CreateInvitation.
 
-use super::{FULL_SCOPE, conflict, gateway_machines, list};
+use super::{FULL_SCOPE, gateway_machines, list};
 use crate::admin::health::{AddressScope, choose_registrar, encryption_state, is_plain_name};
 use crate::admin::state::Holder;
 use crate::admin::{Admin, AdminError};
@@ -67,13 +67,13 @@ fn validate(request: &CreateInvitation) -> Result<(Grant, Duration), AdminError>
 fn check_roster(roster: &Roster, grant: &Grant) -> Result<(), AdminError> {
     if !roster.is_secret_retired() {
         let text = "machines cannot be invited while rpc_secret is accepted: finish the conversion with `hayloft init --existing --finish`";
-        return Err(conflict("ConversionUnfinished", text));
+        return Err(AdminError::conflict("ConversionUnfinished", text));
     }
     if roster.entries().len() >= MAX_ENTRIES_TO_INVITE {
         let text = format!(
             "no more machines can be invited: the roster has reached {MAX_ENTRIES_TO_INVITE} entries"
         );
-        return Err(conflict("RosterFull", text));
+        return Err(AdminError::conflict("RosterFull", text));
     }
     // A gateway that is added to a member keeps the member's name, so that one removal revokes both keys.
     let name = &grant.name;
@@ -83,7 +83,7 @@ fn check_roster(roster: &Roster, grant: &Grant) -> Result<(), AdminError> {
         let text = format!(
             "a machine named `{name}` is already a member: choose another name, or first run `hayloft remove {name}`"
         );
-        return Err(conflict("MachineAlreadyExists", text));
+        return Err(AdminError::conflict("MachineAlreadyExists", text));
     }
     Ok(())
 }
@@ -171,7 +171,7 @@ impl Admin {
         let registrar = choose_registrar(&facts, &gateway_machines(&roster), &request.addresses).ok_or_else(|| {
             let text = "no connected node has an address that a new machine could reach: start one, or forward a node's RPC port \
                         and set its rpc_public_addr (HAYLOFT_PUBLIC_ADDRESS in a container), or give the address with --address (`addresses`)";
-            conflict("NoRegistrar", text)
+            AdminError::conflict("NoRegistrar", text)
         })?;
         let earlier: Vec<&Invitation> = list::unused(&roster)
             .map(|invited| &invited.invitation)
@@ -199,7 +199,7 @@ impl Admin {
         }
         if created.needs_recovery_key {
             let text = "only the recovery key can invite a machine with a gateway, or replace such an invitation: use `hayloft invite`";
-            return Err(conflict("NeedsRecoveryKey", text));
+            return Err(AdminError::conflict("NeedsRecoveryKey", text));
         }
         let (random, registrar) = (self.membership.cluster().env().random_bytes(), created.registrar.id);
         let token = Token::new(random, roster.authority().root, created.registrar.addresses.clone());

@@ -11,7 +11,7 @@ use super::{Admin, AdminError};
 use crate::data::DomainError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use hayloft_common::capability::{Capability, OldMember, Release, UpgradeRequired};
+use hayloft_common::capability::{Capability, OldMember};
 use hayloft_common::crypt::{KeyState, PLAINTEXT};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{ImportRoster, RosterDelivery, RosterInfo, SecretUser, UnconfirmedNode};
@@ -25,10 +25,6 @@ use std::sync::Arc;
 /// A new member can obtain all data, and a first roster decides who owns the cluster. So no narrower scope may add either.
 const FULL_SCOPE: &str = "*";
 
-fn conflict(code: &'static str, message: impl Into<String>) -> AdminError {
-    AdminError::new(StatusCode::CONFLICT, code, message)
-}
-
 impl From<RosterError> for AdminError {
     fn from(error: RosterError) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "InvalidRoster", error.to_string())
@@ -39,15 +35,19 @@ impl From<TrustError> for AdminError {
     fn from(error: TrustError) -> Self {
         match error {
             TrustError::Roster(error) => error.into(),
-            TrustError::NoRoster => conflict("NoRoster", error.to_string()),
-            TrustError::NotEnrolled => conflict("NeedsRecoveryKey", error.to_string()),
-            other => Self::new(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", other.to_string()),
+            TrustError::NoRoster => Self::conflict("NoRoster", error.to_string()),
+            TrustError::NotEnrolled => Self::conflict("NeedsRecoveryKey", error.to_string()),
+            other => Self::internal(other.to_string()),
         }
     }
 }
 
 fn decode_base64(text: &str) -> Result<Vec<u8>, AdminError> {
     BASE64.decode(text).map_err(|_| AdminError::bad("`roster` is not standard base 64"))
+}
+
+fn decode_roster(encoded: &str) -> Option<Roster> {
+    Roster::decode(&BASE64.decode(encoded).ok()?).ok()
 }
 
 fn gateway_machines(roster: &Roster) -> BTreeSet<&str> {
@@ -73,11 +73,11 @@ fn refuse_if_secret_is_needed(outside: &[String]) -> Result<(), AdminError> {
          machines, and restart the daemons there",
         outside.join(", ")
     );
-    Err(conflict("SecretInUse", text))
+    Err(AdminError::conflict("SecretInUse", text))
 }
 
 impl Admin {
-    fn trust(&self) -> &Arc<Trust> {
+    pub(super) fn trust(&self) -> &Arc<Trust> {
         self.membership.cluster().pool().trust()
     }
 
@@ -137,10 +137,8 @@ impl Admin {
         };
         info.using_secret.retain(|daemon| self.trust().role_of(daemon.id) == Ok(None));
         if let Some(roster) = roster {
-            let is_up = |id: NodeId| {
-                facts.nodes.get(&id).is_some_and(|node| node.connected)
-                    || gateways.iter().any(|gateway| gateway.id == id)
-            };
+            let is_up =
+                |id: NodeId| facts.is_connected(id) || gateways.iter().any(|gateway| gateway.id == id);
             info.roster = Some(BASE64.encode(roster.encode()));
             info.machines = list::machines(&roster, is_up);
             info.machines.retain(|machine| {
@@ -167,7 +165,7 @@ impl Admin {
         let bytes = decode_base64(&request.roster)?;
         // A node may hold a roster that this gateway has not seen, and two with different root keys never merge.
         let (before, facts) = self.refresh().await;
-        if !facts.nodes.values().any(|node| node.connected) {
+        if !facts.is_any_connected() {
             return Err(AdminError::unavailable(
                 "no storage node is reachable, so the roster was not imported",
             ));
@@ -184,7 +182,7 @@ impl Admin {
     }
 
     fn first_roster(&self, bytes: &[u8]) -> Result<Roster, AdminError> {
-        let (roster, cluster) = (Roster::decode(bytes)?, self.membership.cluster());
+        let roster = Roster::decode(bytes)?;
         if roster.authority().cluster != self.trust().cluster() {
             return Err(RosterError::OtherAuthority.into());
         }
@@ -192,23 +190,8 @@ impl Admin {
             return Err(AdminError::bad("the first roster must have a member"));
         }
         // The capability ignores nodes without a role, but they too could not read a handshake with a credential.
-        let old_nodes = self.membership.peers().into_iter().filter(|peer| {
-            Release::of(&peer.program).is_some_and(|release| release < Capability::Roster.since())
-        });
-        let mut members: BTreeSet<OldMember> = old_nodes
-            .map(|peer| OldMember::Node { id: peer.id, host: peer.hostname, version: peer.program })
-            .collect();
-        members.extend(
-            cluster.require(Capability::Roster).err().into_iter().flat_map(|refusal| refusal.members),
-        );
-        if members.is_empty() {
-            return Ok(roster);
-        }
-        let refusal = UpgradeRequired {
-            requirement: Capability::Roster.into(),
-            members: members.into_iter().collect(),
-        };
-        Err(DomainError::from(refusal).into())
+        self.layout.require_on_all_nodes(Capability::Roster).map_err(DomainError::from)?;
+        Ok(roster)
     }
 
     /// Retiring the secret cannot be undone, so it must not cut off this gateway or a node that holds data.
@@ -245,14 +228,13 @@ impl Admin {
 
     /// Whether this gateway's roster has every entry of an encoded one.
     pub(super) fn has_roster(&self, encoded: &str) -> bool {
-        let imported = BASE64.decode(encoded).ok().and_then(|bytes| Roster::decode(&bytes).ok());
-        let both = imported.zip(self.trust().roster());
+        let both = decode_roster(encoded).zip(self.trust().roster());
         both.is_some_and(|(imported, known)| imported.entries().all(|entry| known.contains(entry)))
     }
 
     /// What an encoded roster adds to this gateway's, for the event log.
     pub(super) fn roster_news(&self, encoded: &str) -> Vec<String> {
-        let Some(imported) = BASE64.decode(encoded).ok().and_then(|bytes| Roster::decode(&bytes).ok()) else {
+        let Some(imported) = decode_roster(encoded) else {
             return Vec::new();
         };
         let (known, keys) = (self.trust().roster(), self.trust().key_state());

@@ -1,7 +1,7 @@
 //! RemoveMachine.
 
 use super::list::{self, FindError, Target};
-use super::{FULL_SCOPE, conflict, decode_base64};
+use super::{FULL_SCOPE, decode_base64};
 use crate::admin::health::{Facts, encryption_state, next_steps, removal_ends_majority, removal_risks};
 use crate::admin::state::Holder;
 use crate::admin::{Admin, AdminError};
@@ -80,7 +80,7 @@ impl Admin {
                 "{name} was not removed. {} To remove it anyway, use `force`.",
                 removed.risks.join(" ")
             );
-            return Err(conflict("RemovalUnsafe", text));
+            return Err(AdminError::conflict("RemovalUnsafe", text));
         }
         if !removed.risks.is_empty() {
             holder.require(FULL_SCOPE, "force a removal that can lose data")?;
@@ -93,7 +93,7 @@ impl Admin {
             removed.new_generation =
                 Some(merged.key_state().newest).filter(|new| *new > roster.key_state().newest);
         } else if removed.needs_recovery_key {
-            return Err(conflict(
+            return Err(AdminError::conflict(
                 "NeedsRecoveryKey",
                 format!("only the recovery key can remove {name}: use `hayloft remove`"),
             ));

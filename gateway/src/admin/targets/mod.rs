@@ -2,6 +2,7 @@
 
 mod settings;
 
+use super::buckets::no_such_bucket;
 use super::{Admin, AdminError, Call};
 use crate::data::{Control, DomainError, bucket_name};
 use crate::http::date;
@@ -9,7 +10,6 @@ use crate::jobs::delivery::{WebhookClient, replicate};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Destination, RemoteStore, Replication, Setting as _, Target, Webhook};
 use hayloft_proto::admin::{TargetBucket, TargetInfo, TargetKind, TargetTest, TestTarget};
-use http::StatusCode;
 use serde_json::json;
 use settings::{changed_target, new_target, shown_format};
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,7 +82,7 @@ impl Usage {
             |bucket: &TargetBucket| old.allows(bucket.id) && !new.is_some_and(|new| new.allows(bucket.id));
         let buckets: Vec<String> =
             self.users_of(name).into_iter().filter(is_cut_off).map(|bucket| bucket.name).collect();
-        if buckets.is_empty() || call.query.get("force") == Some("true") {
+        if buckets.is_empty() || call.flag("force") {
             return Ok(());
         }
         let done = if new.is_some() { "changed" } else { "removed" };
@@ -91,7 +91,7 @@ impl Usage {
              replication off first, or use --force",
             buckets.join(", ")
         );
-        Err(AdminError::new(StatusCode::CONFLICT, "TargetInUse", text))
+        Err(AdminError::conflict("TargetInUse", text))
     }
 }
 
@@ -135,7 +135,7 @@ impl Admin {
         let target = new_target(call.json()?)?;
         if self.gateway.control.targets().await?.0.contains_key(name) {
             let text = format!("a target named `{name}` already exists: update it, or choose another name");
-            return Err(AdminError::new(StatusCode::CONFLICT, "TargetAlreadyExists", text));
+            return Err(AdminError::conflict("TargetAlreadyExists", text));
         }
         self.store_target(call, None, target).await
     }
@@ -156,7 +156,7 @@ impl Admin {
         let (name, usage) = (call.need("name")?, self.usage().await?);
         let is_new = |id: &BucketId| old.is_none_or(|old| !old.buckets.contains(id));
         if let Some(id) = target.buckets.iter().find(|id| is_new(id) && !usage.names.contains_key(id)) {
-            return Err(AdminError::not_found("NoSuchBucket", format!("there is no bucket `{id}`")));
+            return Err(no_such_bucket(&id.to_string()));
         }
         target.buckets.retain(|id| usage.names.contains_key(id));
         if let Some(old) = old {
@@ -181,7 +181,7 @@ impl Admin {
 
     pub(super) async fn test_target(&self, call: &Call) -> Result<TargetTest, AdminError> {
         let name = call.need("name")?;
-        let request: TestTarget = if call.body.is_empty() { TestTarget::default() } else { call.json()? };
+        let request: TestTarget = call.json_or_default()?;
         match (self.target(name).await?.destination, request.remote_bucket) {
             (Destination::Webhook(webhook), None) => self.test_webhook(name, &webhook).await,
             (Destination::Webhook(_), Some(_)) => {
