@@ -16,7 +16,7 @@ use crate::http::server::{Handler, Refusal, RequestInfo};
 use futures::future::BoxFuture;
 use hayloft_common::env::Env;
 use http::request::Parts;
-use http::{HeaderMap, Method, Request, Response, Version, header};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Version, header};
 use std::sync::Arc;
 
 /// An API that the pipeline serves.
@@ -60,6 +60,15 @@ pub enum FrontError {
     HeadersTooLarge,
     #[error("Missing required header for this request: Host")]
     NoHost,
+}
+
+impl From<Refusal> for FrontError {
+    fn from(why: Refusal) -> Self {
+        match why {
+            Refusal::Overloaded => Self::Overloaded,
+            Refusal::HeadersTooLarge => Self::HeadersTooLarge,
+        }
+    }
 }
 
 /// The request details in an error response.
@@ -188,6 +197,13 @@ impl<A: Api> Front<A> {
     }
 }
 
+/// A response without a body.
+pub(crate) fn empty(status: StatusCode) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::Empty);
+    *response.status_mut() = status;
+    response
+}
+
 pub(crate) fn host_of(parts: &Parts) -> String {
     if let Some(ForwardedHost(host)) = parts.extensions.get() {
         return host.clone();
@@ -224,10 +240,6 @@ impl<A: Api> Handler for Front<A> {
     }
 
     fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {
-        let error = match why {
-            Refusal::Overloaded => FrontError::Overloaded,
-            Refusal::HeadersTooLarge => FrontError::HeadersTooLarge,
-        };
-        self.answer(error.into(), request.uri.path(), &info.id, &request.method)
+        self.answer(FrontError::from(why).into(), request.uri.path(), &info.id, &request.method)
     }
 }

@@ -228,8 +228,7 @@ fn folder_location(folder: &str) -> String {
 }
 
 fn moved(status: StatusCode, to: &str) -> Response<ResponseBody> {
-    let mut response = Response::new(ResponseBody::Empty);
-    *response.status_mut() = status;
+    let mut response = pipeline::empty(status);
     if let Ok(to) = HeaderValue::from_str(to) {
         response.headers_mut().insert(header::LOCATION, to);
     }
@@ -284,10 +283,6 @@ impl Handler for Web {
     }
 
     fn refuse(&self, _: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {
-        let error = match why {
-            Refusal::Overloaded => FrontError::Overloaded,
-            Refusal::HeadersTooLarge => FrontError::HeadersTooLarge,
-        };
-        page(&error.into(), info)
+        page(&FrontError::from(why).into(), info)
     }
 }

@@ -171,6 +171,10 @@ impl DomainError {
         Self::Unavailable { detail: detail.into(), is_unknown: false }
     }
 
+    pub(crate) fn invalid_argument(reason: impl std::fmt::Display) -> Self {
+        Self::InvalidArgument { reason: reason.to_string() }
+    }
+
     /// Whether the same request may succeed later, with nothing changed by the client.
     pub fn is_retryable(&self) -> bool {
         matches!(

@@ -440,9 +440,9 @@ fn check_signature(
             .map_err(|missing| AuthError::SignedHeaderMissing(missing.0))?;
         Ok(Signed::new(canonical, claim.date_secs, &claim.credential))
     };
-    let sign = |form| sign_as(request, form);
-    let signed = sign(CanonicalForm::Encoded)?;
-    if sigv4::equal(&key.sign(&signed.string_to_sign), &claim.signature) {
+    let is_valid = |signed: &Signed| sigv4::equal(&key.sign(&signed.string_to_sign), &claim.signature);
+    let signed = sign_as(request, CanonicalForm::Encoded)?;
+    if is_valid(&signed) {
         return Ok(());
     }
     let others: &[CanonicalForm] = if claim.credential.service == "s3" {
@@ -451,7 +451,7 @@ fn check_signature(
         &[CanonicalForm::Raw, CanonicalForm::Twice]
     };
     for form in others {
-        if sigv4::equal(&key.sign(&sign(*form)?.string_to_sign), &claim.signature) {
+        if is_valid(&sign_as(request, *form)?) {
             return Ok(());
         }
     }
@@ -463,7 +463,7 @@ fn check_signature(
         let (raw_path, decoded) = (format!("{path}{}", request.raw_path), format!("{path}{}", request.path));
         let public = Signable { raw_path: &raw_path, path: &decoded, host, ..request };
         for form in [CanonicalForm::Encoded, CanonicalForm::Raw, CanonicalForm::ValuesAsSent] {
-            if sigv4::equal(&key.sign(&sign_as(public, form)?.string_to_sign), &claim.signature) {
+            if is_valid(&sign_as(public, form)?) {
                 return Ok(());
             }
         }

@@ -5,6 +5,7 @@ use super::error::{K2vFailure, K2vResult, TOKEN};
 use super::json;
 use super::request::{K2vRequest, header_text};
 use super::route::Operation;
+use crate::api::pipeline::empty;
 use crate::data::{Bucket, Claimed, DomainError, Gateway, K2vDelete, K2vSearch};
 use crate::http::body::ResponseBody;
 use crate::limits::{K2V_INDEX_PAGE, MAX_K2V_INDEX_PAGE};
@@ -66,12 +67,6 @@ impl K2vRequest {
 /// A poll's timeout. Capping it is safe, because a poll may always end early.
 fn poll_time(asked: Option<u64>) -> Duration {
     Duration::from_secs(asked.unwrap_or(POLL_SECS).min(MAX_POLL_SECS))
-}
-
-fn empty(status: StatusCode) -> Response<ResponseBody> {
-    let mut response = Response::new(ResponseBody::Empty);
-    *response.status_mut() = status;
-    response
 }
 
 fn json_answer(body: Bytes) -> Response<ResponseBody> {

@@ -98,7 +98,7 @@ impl Control {
     #[tracing::instrument(level = "debug", name = "bucket get", skip_all)]
     pub async fn bucket_row(&self, id: BucketId) -> Result<BucketRow, DomainError> {
         let asked = self.rows.env.now();
-        let read = self.rows.read::<BucketRow>(control_partition_key(TableId::Bucket), id.0.to_vec());
+        let read = self.control_row::<BucketRow>(&id.0);
         let (row, _) = tokio::try_join!(read, self.read_settings(id))?;
         match row {
             Some(row) if !row.deleted => {
@@ -110,6 +110,11 @@ impl Control {
                 Err(no_such_bucket(id))
             }
         }
+    }
+
+    /// A live bucket, read by quorum. Its id stands in for its name.
+    pub(crate) async fn bucket_by_id(&self, id: BucketId) -> Result<Bucket, DomainError> {
+        Ok(Bucket { name: id.to_string(), row: self.bucket_row(id).await? })
     }
 
     /// A bucket's name for messages. The id stands in if it has no global alias or cannot be read.
@@ -251,21 +256,15 @@ impl Control {
 
     /// Turns monotonic reads of a bucket on or off; other gateways follow when they refresh their cache. Two round trips.
     pub async fn set_monotonic_reads(&self, id: BucketId, on: bool) -> Result<BucketRow, DomainError> {
-        self.change_bucket(id, |row| {
-            row.monotonic_reads = Lww::new(self.rows.clock.above(row.monotonic_reads.stamp), on);
-        })
-        .await
+        self.change_bucket(id, |row| self.overwrite(&mut row.monotonic_reads, on)).await
     }
 
     /// Sets the bucket's quotas; other gateways follow when they refresh their cache. Two round trips.
     pub async fn set_quotas(&self, id: BucketId, quotas: Quotas) -> Result<BucketRow, DomainError> {
-        self.change_bucket(id, |row| {
-            row.quotas = Lww::new(self.rows.clock.above(row.quotas.stamp), quotas);
-        })
-        .await
+        self.change_bucket(id, |row| self.overwrite(&mut row.quotas, quotas)).await
     }
 
-    async fn change_bucket(
+    pub(super) async fn change_bucket(
         &self,
         id: BucketId,
         change: impl FnOnce(&mut BucketRow) + Send,
@@ -350,8 +349,9 @@ impl Control {
     ) -> Result<(), DomainError> {
         self.bucket_row(bucket).await?;
         self.change_key(key, |row| {
-            let have = row.buckets.get(&bucket).cloned().unwrap_or_default();
-            row.buckets.insert(bucket, Lww::new(self.rows.clock.above(have.stamp), change(have.value)));
+            let rights = row.buckets.entry(bucket).or_default();
+            let changed = change(rights.value);
+            self.overwrite(rights, changed);
         })
         .await?;
         Ok(())

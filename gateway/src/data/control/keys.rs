@@ -11,7 +11,7 @@ use super::types::{KeyChange, NewKey};
 use crate::data::error::DomainError;
 use crate::limits::MEMORY_WAIT;
 use hayloft_common::crdt::{Lww, LwwMap};
-use hayloft_common::schema::{KeyId, KeyRow, Row as _, TableId, control_partition_key};
+use hayloft_common::schema::{KeyId, KeyRow, Row as _};
 use std::sync::Arc;
 
 impl Control {
@@ -55,7 +55,7 @@ impl Control {
     #[tracing::instrument(level = "debug", name = "key get", skip_all)]
     pub async fn key_info(&self, id: &KeyId) -> Result<KeyRow, DomainError> {
         let asked = self.rows.env.now();
-        match self.stored_key(id).await? {
+        match self.control_row::<KeyRow>(id.0.as_bytes()).await? {
             Some(row) if !row.deleted => {
                 self.keys.put(asked, id.clone(), Arc::new(row.clone()));
                 Ok(row)
@@ -65,10 +65,6 @@ impl Control {
                 Err(Self::no_such_key(id))
             }
         }
-    }
-
-    async fn stored_key(&self, id: &KeyId) -> Result<Option<KeyRow>, DomainError> {
-        self.rows.read(control_partition_key(TableId::Key), id.0.as_bytes().to_vec()).await
     }
 
     /// All keys that are not deleted, in order of their ids.
@@ -83,7 +79,7 @@ impl Control {
 
     /// Imports an existing key. Fails with `KeyExists` if its id was ever used.
     pub async fn import_key(&self, id: KeyId, secret: String, new: NewKey) -> Result<KeyRow, DomainError> {
-        if self.stored_key(&id).await?.is_some() {
+        if self.control_row::<KeyRow>(id.0.as_bytes()).await?.is_some() {
             return Err(DomainError::KeyExists { id: id.to_string() });
         }
         self.write_new_key(id, secret, new).await
@@ -103,7 +99,7 @@ impl Control {
             local_aliases: LwwMap::new(),
             sealed: None,
         };
-        row.validate().map_err(|e| DomainError::InvalidArgument { reason: e.to_string() })?;
+        row.validate().map_err(DomainError::invalid_argument)?;
         self.rows.write_merge(&row).await?;
         Ok(row)
     }
@@ -116,7 +112,7 @@ impl Control {
     ) -> Result<KeyRow, DomainError> {
         let mut row = self.key_info(id).await?;
         change(&mut row);
-        row.validate().map_err(|e| DomainError::InvalidArgument { reason: e.to_string() })?;
+        row.validate().map_err(DomainError::invalid_argument)?;
         self.rows.write_merge(&row).await?;
         self.keys.put(self.rows.env.now(), id.clone(), Arc::new(row.clone()));
         Ok(row)
@@ -125,13 +121,13 @@ impl Control {
     pub async fn update_key(&self, id: &KeyId, change: KeyChange) -> Result<KeyRow, DomainError> {
         self.change_key(id, |row| {
             if let Some(name) = change.name {
-                row.name = Lww::new(self.rows.clock.above(row.name.stamp), name);
+                self.overwrite(&mut row.name, name);
             }
             if let Some(expires) = change.expires_ms {
-                row.expires_ms = Lww::new(self.rows.clock.above(row.expires_ms.stamp), expires);
+                self.overwrite(&mut row.expires_ms, expires);
             }
             if let Some(is_allowed) = change.create_bucket {
-                row.create_bucket = Lww::new(self.rows.clock.above(row.create_bucket.stamp), is_allowed);
+                self.overwrite(&mut row.create_bucket, is_allowed);
             }
         })
         .await

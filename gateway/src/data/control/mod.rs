@@ -25,6 +25,7 @@ use crate::data::rows::Rows;
 use crate::data::rows::read::Reading;
 use crate::limits::{CONTROL_REFRESH, DomainConfig, KEY_LOOKUPS};
 use cache::Aged;
+use hayloft_common::crdt::Lww;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::Targets;
 use hayloft_common::schema::{AdminTokenRow, BucketRow, KeyId, KeyRow, Row, control_partition_key};
@@ -95,6 +96,16 @@ impl Control {
             control.keep_fresh();
         }
         control
+    }
+
+    /// Sets a last-writer-wins register, with a stamp above that of its present value.
+    fn overwrite<T>(&self, register: &mut Lww<T>, value: T) {
+        *register = Lww::new(self.rows.clock.above(register.stamp), value);
+    }
+
+    /// Reads one row of a control table, which may be a tombstone. One round trip.
+    async fn control_row<R: Row>(&self, sort_key: &[u8]) -> Result<Option<R>, DomainError> {
+        self.rows.read(control_partition_key(R::TABLE), sort_key.to_vec()).await
     }
 
     /// All live rows of a control table.

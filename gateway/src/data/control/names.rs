@@ -11,7 +11,6 @@ use hayloft_common::id::BucketId;
 use hayloft_common::schema::{AliasRow, BucketRow, KeyId, Row as _, TableId, control_partition_key};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::ReadRow;
-use std::sync::Arc;
 
 /// S3's rules for bucket names, as far as they keep DNS and other tools working.
 pub(crate) fn check_name(name: &str) -> Result<(), DomainError> {
@@ -38,7 +37,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), DomainError> {
     Ok(())
 }
 
-fn meaning(row: Option<&CasRow>) -> Option<BucketId> {
+fn target_of(row: Option<&CasRow>) -> Option<BucketId> {
     match row {
         Some(CasRow::Alias(row)) => row.target.value,
         _ => None,
@@ -62,8 +61,7 @@ impl Control {
     /// The alias row of a name, by quorum.
     pub(crate) async fn read_alias(&self, name: &str) -> Result<Option<AliasRow>, DomainError> {
         let asked = self.rows.env.now();
-        let row: Option<AliasRow> =
-            self.rows.read(control_partition_key(TableId::Alias), name.as_bytes().to_vec()).await?;
+        let row: Option<AliasRow> = self.control_row(name.as_bytes()).await?;
         match row.as_ref().and_then(|r| r.target.value) {
             Some(id) => self.names.put(asked, name.to_owned(), id),
             None => self.names.remove(&name.to_owned()),
@@ -88,31 +86,28 @@ impl Control {
         target: Option<BucketId>,
     ) -> Result<Option<BucketId>, DomainError> {
         let row = |stamp| AliasRow { name: name.to_owned(), target: Lww::new(stamp, target) };
-        row(Stamp::ZERO).validate().map_err(|e| DomainError::InvalidArgument { reason: e.to_string() })?;
+        row(Stamp::ZERO).validate().map_err(DomainError::invalid_argument)?;
         let read = ReadRow {
             table: TableId::Alias,
             partition_key: control_partition_key(TableId::Alias),
             sort_key: name.as_bytes().to_vec(),
         };
         let wanted = if from.is_none() { Wanted::Nothing } else { Wanted::Something };
-        let holds = |row: Option<&CasRow>| meaning(row) == from;
+        let holds = |row: Option<&CasRow>| target_of(row) == from;
         let ended =
             self.rows.compare_and_set(read, wanted, holds, |stamp| vec![row_bytes(&row(stamp))]).await;
         self.names.remove(&name.to_owned());
         match ended? {
             Ended::Written => Ok(None),
-            Ended::Failed(row) => Ok(meaning(row.as_ref()).filter(|is| Some(*is) != target)),
+            Ended::Failed(row) => Ok(target_of(row.as_ref()).filter(|is| Some(*is) != target)),
         }
     }
 
     /// Adds or removes a name in the bucket's row.
-    async fn note_name(&self, bucket: BucketId, name: &str, on: bool) -> Result<(), DomainError> {
-        let mut row: BucketRow = self.bucket_row(bucket).await?;
-        let above = row.aliases.get(name).map_or(Stamp::ZERO, |a| a.stamp);
-        row.aliases.insert(name.to_owned(), Lww::new(self.rows.clock.above(above), on));
-        self.rows.write_merge(&row).await?;
-        self.buckets.put(self.rows.env.now(), bucket, Arc::new(row));
-        Ok(())
+    async fn record_alias(&self, bucket: BucketId, name: &str, on: bool) -> Result<(), DomainError> {
+        let change =
+            |row: &mut BucketRow| self.overwrite(row.aliases.entry(name.to_owned()).or_default(), on);
+        self.change_bucket(bucket, change).await.map(drop)
     }
 
     /// Gives a bucket a global name. The alias row is authoritative: only one of several concurrent requests gets a free name.
@@ -122,7 +117,7 @@ impl Control {
         if self.set_alias(name, None, Some(bucket)).await?.is_some() {
             return Err(DomainError::BucketAlreadyExists { name: name.to_owned() });
         }
-        self.note_name(bucket, name, true).await
+        self.record_alias(bucket, name, true).await
     }
 
     /// Removes a global name, unless it is the bucket's last name.
@@ -135,7 +130,7 @@ impl Control {
             return Err(DomainError::LastAlias { name: name.to_owned() });
         }
         self.release_name(bucket, name).await?;
-        self.note_name(bucket, name, false).await
+        self.record_alias(bucket, name, false).await
     }
 
     async fn has_local_alias(&self, bucket: BucketId) -> Result<bool, DomainError> {
@@ -185,8 +180,7 @@ impl Control {
         target: Option<BucketId>,
     ) -> Result<(), DomainError> {
         self.change_key(key, |row| {
-            let above = row.local_aliases.get(name).map_or(Stamp::ZERO, |a| a.stamp);
-            row.local_aliases.insert(name.to_owned(), Lww::new(self.rows.clock.above(above), target));
+            self.overwrite(row.local_aliases.entry(name.to_owned()).or_default(), target);
         })
         .await?;
         Ok(())

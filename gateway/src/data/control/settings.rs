@@ -10,13 +10,12 @@ use super::subscribers::SubscriberKind;
 use super::types::{Bucket, VersioningMode};
 use crate::data::error::DomainError;
 use hayloft_common::capability::{Capability, Requirement, UpgradeRequired};
-use hayloft_common::crdt::Lww;
 use hayloft_common::id::BucketId;
+use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::TARGETS;
 use hayloft_common::schema::setting::{
     self, BucketEncryption, DefaultClass, Lifecycle, Notification, Origin, Setting,
 };
-use hayloft_common::schema::{SettingsRow, TableId, control_partition_key};
 use serde::Serialize;
 use std::sync::Arc;
 
@@ -42,7 +41,7 @@ impl Control {
     /// Reads the settings from a quorum. One round trip.
     pub async fn read_settings(&self, bucket: BucketId) -> Result<Arc<Settings>, DomainError> {
         let asked = self.rows.env.now();
-        let row = self.rows.read(control_partition_key(TableId::Settings), bucket.0.to_vec()).await?;
+        let row = self.control_row(&bucket.0).await?;
         let row = row.unwrap_or_else(|| SettingsRow { bucket, ..SettingsRow::default() });
         let settings = match self.settings.peek(&bucket) {
             // Keeps the values already parsed.
@@ -116,14 +115,13 @@ impl Control {
         if have.value == document {
             return Ok(());
         }
-        *have = Lww::new(self.rows.clock.above(have.stamp), document);
+        self.overwrite(have, document);
         let mut next = Settings::from(settings);
         known.check_next(&next)?;
         if number == BucketEncryption::NUMBER
             && let Some(setting) = next.get::<BucketEncryption>()?
         {
-            self.check_default_encryption(&setting)
-                .map_err(|error| DomainError::InvalidArgument { reason: error.to_string() })?;
+            self.check_default_encryption(&setting).map_err(DomainError::invalid_argument)?;
         }
         let subscribers = SubscriberKind::of_setting(number);
         if let Some(kind) = subscribers {
@@ -161,8 +159,7 @@ impl Control {
         let discard = async {
             let mut settings = self.read_settings(bucket).await?.row.clone();
             let set = settings.documents.values_mut().filter(|document| document.value.is_some());
-            let changed =
-                set.map(|document| *document = Lww::new(self.rows.clock.above(document.stamp), None));
+            let changed = set.map(|document| self.overwrite(document, None));
             if changed.count() > 0 { self.rows.write_merge(&settings).await } else { Ok(()) }
         };
         if let Err(error) = discard.await {

@@ -96,8 +96,7 @@ impl Control {
             if !change(&mut kept)? {
                 return Ok(());
             }
-            let document =
-                encode(&kept).map_err(|e| DomainError::InvalidArgument { reason: e.to_string() })?;
+            let document = encode(&kept).map_err(DomainError::invalid_argument)?;
             self.set_setting(bucket, Snapshots::NUMBER, Some(document)).await?;
             tokio::time::sleep(SETTLE).await;
         }

@@ -8,7 +8,6 @@ use super::known::Settings;
 use crate::data::error::DomainError;
 use crate::data::feed::Shard;
 use futures::future::BoxFuture;
-use hayloft_common::crdt::Lww;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::REPLICATION_STATE;
@@ -136,7 +135,7 @@ impl Control {
                 && let Some(state) = next.row.documents.get_mut(&REPLICATION_STATE)
             {
                 // A new subscriber has missed changes, so it must not inherit the result of an earlier comparison.
-                *state = Lww::new(self.rows.clock.above(state.stamp), None);
+                self.overwrite(state, None);
             }
             if wanted.is_empty() {
                 return Ok(());

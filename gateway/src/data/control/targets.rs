@@ -50,8 +50,7 @@ impl Control {
                 Some(target) => targets.0.insert(name.to_owned(), target.clone()),
                 None => targets.0.remove(name),
             };
-            let json =
-                targets.encode().map_err(|e| DomainError::InvalidArgument { reason: e.to_string() })?;
+            let json = targets.encode().map_err(DomainError::invalid_argument)?;
             self.set_setting(Targets::BUCKET, TARGETS, (!targets.0.is_empty()).then_some(json)).await?;
             tokio::time::sleep(SETTLE).await;
         }

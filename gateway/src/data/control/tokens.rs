@@ -8,7 +8,7 @@ use crate::data::error::DomainError;
 use hayloft_common::capability::Capability;
 use hayloft_common::crdt::Lww;
 use hayloft_common::hash::Hash;
-use hayloft_common::schema::{AdminTokenRow, Row as _, TableId, control_partition_key};
+use hayloft_common::schema::{AdminTokenRow, Row as _};
 use hayloft_common::stamp::Stamp;
 use std::sync::Arc;
 
@@ -42,8 +42,7 @@ impl Control {
         if let Some(row) = self.tokens.get(asked, &id.to_owned()) {
             return Ok(Some(row));
         }
-        let row: Option<AdminTokenRow> =
-            self.rows.read(control_partition_key(TableId::AdminToken), id.as_bytes().to_vec()).await?;
+        let row: Option<AdminTokenRow> = self.control_row(id.as_bytes()).await?;
         let row = row.filter(|row| !row.deleted).map(Arc::new);
         if let Some(row) = &row {
             self.tokens.put(asked, id.to_owned(), row.clone());
@@ -83,7 +82,7 @@ impl Control {
     }
 
     async fn write_admin_token(&self, row: &AdminTokenRow) -> Result<(), DomainError> {
-        row.validate().map_err(|e| DomainError::InvalidArgument { reason: e.to_string() })?;
+        row.validate().map_err(DomainError::invalid_argument)?;
         self.rows.write_merge(row).await?;
         self.tokens.remove(&row.id);
         Ok(())
@@ -94,15 +93,15 @@ impl Control {
         row: &AdminTokenRow,
         change: TokenChange,
     ) -> Result<AdminTokenRow, DomainError> {
-        let (mut row, clock) = (row.clone(), &self.rows.clock);
+        let mut row = row.clone();
         if let Some(name) = change.name {
-            row.name = Lww::new(clock.above(row.name.stamp), name);
+            self.overwrite(&mut row.name, name);
         }
         if let Some(expires) = change.expires_ms {
-            row.expires_ms = Lww::new(clock.above(row.expires_ms.stamp), expires);
+            self.overwrite(&mut row.expires_ms, expires);
         }
         if let Some(scope) = change.scope {
-            row.scope = Lww::new(clock.above(row.scope.stamp), scope);
+            self.overwrite(&mut row.scope, scope);
         }
         self.write_admin_token(&row).await?;
         Ok(row)
@@ -135,9 +134,7 @@ impl Control {
         if self.require(Capability::AdminTokens).is_err() {
             return Ok(false);
         }
-        let id = sign_out_id(user, nonce).into_bytes();
-        let row: Option<AdminTokenRow> =
-            self.rows.read(control_partition_key(TableId::AdminToken), id).await?;
+        let row: Option<AdminTokenRow> = self.control_row(sign_out_id(user, nonce).as_bytes()).await?;
         Ok(row.is_some_and(|row| row.expires_ms.value >= Some(until_secs.saturating_mul(1000))))
     }
 }

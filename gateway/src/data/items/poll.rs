@@ -104,8 +104,7 @@ impl Items {
         check_key("partition", &poll.partition_key)?;
         check_bounds([&poll.prefix, &poll.start, &poll.end])?;
         let (prefix, start, end) = (poll.prefix.as_deref(), poll.start.as_deref(), poll.end.as_deref());
-        let range = KeyRange::new(prefix, start, end, false)
-            .map_err(|error| DomainError::InvalidArgument { reason: error.to_string() })?;
+        let range = KeyRange::new(prefix, start, end, false).map_err(DomainError::invalid_argument)?;
         let marker = poll.marker.as_deref().map(Marker::from_text).transpose()?;
         // A short marker can be large once decoded.
         let text = poll.marker.as_ref().map_or(0, String::len);

@@ -4,7 +4,7 @@
 //! deletion. They are aborted before the bucket is removed, so that a retry after a failure can still abort the rest.
 
 use super::Objects;
-use super::types::{ListRequest, ListUploads, ListVersions, Listed, UploadEntry, UploadRef, UploadStart};
+use super::types::{ListRequest, ListUploads, ListVersions, UploadRef, UploadStart};
 use crate::data::control::types::{Bucket, VersioningMode};
 use crate::data::error::DomainError;
 use crate::data::feed::Shard;
@@ -60,15 +60,15 @@ impl Objects {
         loop {
             let list = ListUploads { start, max: MAX_LIST_PAGE, ..ListUploads::default() };
             let page = self.list_uploads(bucket, list).await?;
-            let (mut uploads, mut last) = (Vec::new(), None);
-            for listed in page.entries {
-                if let Listed::Entry(UploadEntry { key, upload, created_ms, .. }) = listed {
-                    last = Some((key.clone(), upload));
-                    if created_ms < before_ms {
-                        uploads.push(UploadRef { bucket: bucket.clone(), key, upload });
-                    }
-                }
-            }
+            let uploads: Vec<UploadRef> = page
+                .items()
+                .filter(|entry| entry.created_ms < before_ms)
+                .map(|entry| UploadRef {
+                    bucket: bucket.clone(),
+                    key: entry.key.clone(),
+                    upload: entry.upload,
+                })
+                .collect();
             aborted += uploads.len();
             for some in uploads.chunks(FAN_OUT) {
                 let abort = |upload: UploadRef| async move {
@@ -79,8 +79,8 @@ impl Objects {
                 };
                 all(some.iter().cloned().map(abort).collect()).await?;
             }
-            match last.filter(|_| page.next.is_some()) {
-                Some((key, upload)) => start = UploadStart::After(key, upload),
+            match page.items().last().filter(|_| page.next.is_some()) {
+                Some(last) => start = UploadStart::After(last.key.clone(), last.upload),
                 None => return Ok(aborted),
             }
         }

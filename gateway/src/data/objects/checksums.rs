@@ -7,7 +7,10 @@
 //! - Parts have no metadata. Their checksum is otherwise never composite, so that kind marks a value of the form `NAME DIGEST`.
 
 use crate::data::blocks::checksum::{Checksum, ChecksumAlgorithm};
-use hayloft_common::schema::{self, ChecksumKind, ChecksumMethod, ObjectDetail, ObjectMetadata, PartVersion};
+use crate::data::blocks::digest::combine;
+use hayloft_common::schema::{
+    self, ChecksumKind, ChecksumMethod, ObjectDetail, ObjectMetadata, PartEntry, PartVersion,
+};
 
 /// The algorithm of an upload's parts, and how the object's checksum is derived from theirs.
 type Method = (ChecksumAlgorithm, ChecksumKind);
@@ -50,6 +53,12 @@ pub(super) fn of_object(detail: &ObjectDetail) -> Option<Checksum> {
     let (method, value) = detail.metadata.object_checksum()?;
     let (algorithm, kind) = known(method)?;
     Some(Checksum { algorithm, kind, value })
+}
+
+/// The CRC of all bytes of an object, if it follows from those of its parts.
+pub(super) fn combine_parts(algorithm: ChecksumAlgorithm, parts: &[PartEntry]) -> Option<Vec<u8>> {
+    let sums = parts.iter().map(|part| Some((part.checksum.as_ref()?.to_vec(), part.size)));
+    combine(algorithm, &sums.collect::<Option<Vec<_>>>()?)
 }
 
 /// Returns the checksum field of an upload's row.

@@ -21,7 +21,7 @@
 use super::commit::{NewVersion, Write};
 use super::import::Import;
 use super::known_parts::KnownPart;
-use super::parts::USUAL_CHECKSUM;
+use super::parts::{USUAL_CHECKSUM, part_number};
 use super::row::{check_key, owner, shard_of};
 use super::types::{CompleteUpload, ExpectedChecksum, NamedPart, PutDone, UploadRef, VersionName};
 use super::uploads::{OpenUpload, closed};
@@ -38,7 +38,7 @@ use crate::data::rows::moment::Moment;
 use crate::data::rows::precondition::Condition;
 use crate::data::rows::read::Reading;
 use hayloft_common::id::{UploadId, VersionId};
-use hayloft_common::limits::{MAX_OBJECT_SIZE, MAX_PARTS, MAX_ROW_BLOCKS, MIN_PART_SIZE};
+use hayloft_common::limits::{MAX_OBJECT_SIZE, MAX_ROW_BLOCKS, MIN_PART_SIZE};
 use hayloft_common::map::HashSet;
 use hayloft_common::schema::{
     BlockEntry, ChecksumKind, ObjectRow, ObjectVersion, PartEntry, PartRow, PartVersion, Row as _,
@@ -126,13 +126,7 @@ fn check_order(parts: &[NamedPart]) -> Result<Vec<u16>, DomainError> {
     if !parts.is_sorted_by(|a, b| a.number < b.number) {
         return Err(DomainError::InvalidPartOrder);
     }
-    parts
-        .iter()
-        .map(|p| {
-            let number = u16::try_from(p.number).ok().filter(|n| (1..=MAX_PARTS).contains(n));
-            number.ok_or(DomainError::PartNumber { number: p.number })
-        })
-        .collect()
+    parts.iter().map(|part| part_number(part.number)).collect()
 }
 
 /// Matches the parts that the request names with the stored ones, and checks their `ETag`s, checksums and minimum size.
@@ -191,10 +185,7 @@ fn verify(
     let Some(found) = found.filter(|found| found.algorithm == expected.algorithm) else {
         return Err(DomainError::UnverifiableChecksum { algorithm: expected.algorithm });
     };
-    let of_all_bytes = || {
-        let sums = parts.iter().map(|part| Some((part.checksum.as_ref()?.to_vec(), part.size)));
-        combine(found.algorithm, &sums.collect::<Option<Vec<_>>>()?)
-    };
+    let of_all_bytes = || checksums::combine_parts(found.algorithm, parts);
     let matches = match (expected.parts, found.kind) {
         (Some(count), _) => count == parts.len() && expected.value == found.value,
         (None, ChecksumKind::FullObject) => expected.value == found.value,

@@ -79,9 +79,7 @@ impl Plan for SwapBlocks<'_> {
 
     /// An abort restores nothing: an attempt that lingers on some node equals the row that it was built on, except for its blocks.
     async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<()>, DomainError> {
-        let current = write.row().cloned();
-        let stored =
-            self.objects.row_of_version(self.shard, self.key, self.source.id, current.as_ref()).await?;
+        let stored = self.objects.row_of_version(self.shard, self.key, self.source.id, write.row()).await?;
         let Some(row) = stored.and_then(|row| self.swapped(row)) else { return Ok(Step::Abort(())) };
         // A transition since the version was read has raised only the references of the plain blocks.
         if let Some(class) = row.live().map(ObjectVersion::class).filter(|class| *class > self.class) {
@@ -128,8 +126,7 @@ impl Objects {
             referred,
             is_spent: false,
         };
-        let mut write = self.rows.begin_write(shard, key).await?;
-        Ok(match write.run(&mut plan).await? {
+        Ok(match self.rows.run_write(shard, key, &mut plan).await? {
             Outcome::Committed(_) => Conversion::Encrypted,
             Outcome::Aborted(()) => Conversion::NotNeeded,
         })

@@ -10,13 +10,13 @@
 //! A change of customer key masks the block keys and conceals the ETag anew. Only plain blocks that the destination needs encrypted
 //! are stored again.
 
-use super::Objects;
 use super::commit::NewVersion;
 use super::encryption::VerifiedKey;
 use super::row::{check_key, owner};
-use super::types::{CopyObject, ObjectHead, PutDone};
+use super::types::{CopyObject, ObjectHead, PutDone, detail_of};
+use super::{Objects, checksums};
 use crate::data::blocks::checksum::{Checksum, ChecksumAlgorithm};
-use crate::data::blocks::digest::{DigestTask, Digesting, Digests, combine};
+use crate::data::blocks::digest::{DigestTask, Digesting, Digests};
 use crate::data::blocks::encrypt::{inline_bytes, unmasked};
 use crate::data::blocks::read::{self, pieces};
 use crate::data::blocks::receive::Content;
@@ -31,7 +31,6 @@ use futures::stream::{BoxStream, StreamExt as _};
 use hayloft_common::schema::{
     BlockEntry, ChecksumKind, ObjectData, ObjectMetadata, ObjectVersion, StorageClass,
 };
-use hayloft_common::stamp::Stamp;
 use std::ops::Range;
 
 /// The full-object checksum of a source, if it is stored or follows from the CRCs of the parts.
@@ -40,10 +39,8 @@ fn derived_checksum(source: &ObjectHead, algorithm: ChecksumAlgorithm) -> Option
     if stored.kind == ChecksumKind::FullObject {
         return Some(stored);
     }
-    let parts = source.version.detail.as_ref()?.parts.iter();
-    let sums: Vec<_> =
-        parts.map(|part| Some((part.checksum.as_ref()?.to_vec(), part.size))).collect::<Option<_>>()?;
-    Some(Checksum { algorithm, kind: ChecksumKind::FullObject, value: combine(algorithm, &sums)? })
+    let value = checksums::combine_parts(algorithm, &source.version.detail.as_ref()?.parts)?;
+    Some(Checksum { algorithm, kind: ChecksumKind::FullObject, value })
 }
 
 fn metadata_of(source: &ObjectHead, copy: &CopyObject) -> ObjectMetadata {
@@ -159,7 +156,7 @@ impl Objects {
         if let Some(bytes) = inline_bytes(&from.data, source_key)? {
             return Ok((Content::Inline(self.blocks.inline(bytes.into_owned(), to.customer_key)), checksum));
         }
-        let mut blocks = self.all_blocks(source, &from.data).await?;
+        let mut blocks = self.all_blocks(&source.version).await?;
         for block in &mut blocks {
             *block = unmasked(*block, source_key);
         }
@@ -173,23 +170,17 @@ impl Objects {
         source: &ObjectVersion,
         target: Referrer<'_>,
     ) -> Result<Referred, DomainError> {
-        let source = ObjectHead::new(source.clone(), Stamp::ZERO);
-        let blocks = self.all_blocks(&source, &source.detail()?.data).await?;
+        let blocks = self.all_blocks(source).await?;
         self.blocks.adopt_encrypted(Destination { referrer: target, customer_key: None }, blocks).await
     }
 
-    pub(super) async fn all_blocks(
-        &self,
-        source: &ObjectHead,
-        data: &ObjectData,
-    ) -> Result<Vec<BlockEntry>, DomainError> {
-        let whole = match data {
+    pub(super) async fn all_blocks(&self, version: &ObjectVersion) -> Result<Vec<BlockEntry>, DomainError> {
+        let whole = match &detail_of(version)?.data {
             ObjectData::Manifest { chunk_offsets, digests, .. } => {
-                let read =
-                    |chunk| self.blocks.read_object_manifest(source.version.blocks_id(), chunk, digests);
+                let read = |chunk| self.blocks.read_object_manifest(version.blocks_id(), chunk, digests);
                 return Ok(all((0..chunk_offsets.len() as u32).map(read).collect()).await?.concat());
             }
-            data => pieces(&self.blocks, source.version.blocks_id(), data, 0..source.version.size).await?,
+            data => pieces(&self.blocks, version.blocks_id(), data, 0..version.size).await?,
         };
         Ok(whole.into_iter().map(|piece| piece.entry).collect())
     }

@@ -119,7 +119,7 @@ impl Objects {
         }
         check_key(key)?;
         let mut plan = RemoveNoncurrent { objects: self, bucket, key, names, sent: None };
-        match self.rows.begin_write(shard_of(bucket, key), key).await?.run(&mut plan).await? {
+        match self.rows.run_write(shard_of(bucket, key), key, &mut plan).await? {
             Outcome::Committed(_) => Ok(plan.sent.unwrap_or_default()),
             Outcome::Aborted(result) => result.map(|()| Vec::new()),
         }

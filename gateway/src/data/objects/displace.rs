@@ -3,7 +3,7 @@
 
 use super::Objects;
 use super::row::{object_row, owner, shard_of};
-use super::types::{ListRequest, ObjectHead};
+use super::types::{ListRequest, detail_of};
 use crate::data::blocks::read::data_of;
 use crate::data::blocks::references::Referrer;
 use crate::data::control::types::{Bucket, VersioningMode};
@@ -16,7 +16,6 @@ use hayloft_common::schema::{
     Lock, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot, VersionExtension,
 };
 use hayloft_common::stamp::Stamp;
-use std::iter;
 
 /// Builds the row of a version or delete marker in `slot`.
 pub(super) fn kept_row(
@@ -98,32 +97,18 @@ impl Objects {
         if slots.is_empty() || self.blocks.config.planted.has(PlantedBug::LeakAttempts) {
             return Ok(());
         }
-        let ended = |stamp| {
-            let ended = |slot: &Slot| kept_row(bucket, key, *slot, stamp, ObjectState::Tombstone);
-            slots.iter().map(ended).collect()
-        };
-        match self.write_beside(bucket, key, ended).await {
+        let mut plan = Always(|write: &ConditionalWrite| {
+            let tombstone = |slot: &Slot| kept_row(bucket, key, *slot, write.stamp(), ObjectState::Tombstone);
+            let mut rows = vec![unchanged_row(bucket, key, write)];
+            rows.extend(slots.iter().map(tombstone));
+            Step::commit(&rows)
+        });
+        match self.rows.run_write(shard_of(bucket, key), key, &mut plan).await {
             // A version that was created with a lock cannot be deleted. The duplicate stays, and the write has still
             // succeeded.
             Err(DomainError::Locked { .. }) => Ok(()),
-            ended => ended,
+            outcome => outcome.map(drop),
         }
-    }
-
-    /// Writes rows of noncurrent versions, and leaves the current object as it is.
-    async fn write_beside(
-        &self,
-        bucket: &Bucket,
-        key: &str,
-        make: impl Fn(Stamp) -> Vec<ObjectRow> + Send + Sync,
-    ) -> Result<(), DomainError> {
-        let mut write = self.rows.begin_write(shard_of(bucket, key), key).await?;
-        let mut plan = Always(|write: &ConditionalWrite| {
-            let rows: Vec<_> =
-                iter::once(unchanged_row(bucket, key, write)).chain(make(write.stamp())).collect();
-            Step::commit(&rows)
-        });
-        write.run(&mut plan).await.map(drop)
     }
 
     /// The row for the `null` version that must accompany a write which replaces `current`, if any. The caller sets its
@@ -161,12 +146,11 @@ impl Objects {
         version: &ObjectVersion,
         id: VersionId,
     ) -> Result<ObjectVersion, DomainError> {
-        let source = ObjectHead::new(version.clone(), Stamp::ZERO);
-        let old = source.detail()?;
+        let old = detail_of(version)?;
         let data = match &old.data {
             ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => old.data.clone(),
-            data => {
-                let blocks = self.all_blocks(&source, data).await?;
+            _ => {
+                let blocks = self.all_blocks(version).await?;
                 let referrer = Referrer { version: id, owner: &owner(bucket, key), class: version.class() };
                 self.blocks.inherit(referrer, &blocks).await?;
                 data_of(blocks)

@@ -5,7 +5,7 @@ use super::delete::delete_marker;
 use super::displace::{kept_row, unchanged_row};
 use super::row::{check_key, owner, shard_of};
 use super::types::{CompleteUpload, PutObject};
-use crate::data::blocks::body::{Body, BodyChecks};
+use crate::data::blocks::body::Body;
 use crate::data::blocks::read::data_of;
 use crate::data::blocks::receive::{Content, Target, receive};
 use crate::data::blocks::references::{Referred, not_fresh};
@@ -15,9 +15,7 @@ use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::data::rows::precondition::Precondition;
 use async_trait::async_trait;
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{
-    ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot, VersionExtension,
-};
+use hayloft_common::schema::{ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot, VersionExtension};
 use hayloft_common::stamp::Stamp;
 use std::sync::Arc;
 
@@ -129,7 +127,13 @@ impl Objects {
             holds_back_block: false,
             algorithm: None,
         };
-        let (mut data, mut referred) = self.receive_noncurrent(&target, &checks, body).await?;
+        let (mut data, mut referred) = match receive(&self.blocks, &target, &checks, body).await?.content {
+            Content::Inline(data) => (data, None),
+            Content::Blocks(referred) => (data_of(referred.blocks.clone()), Some(referred)),
+            Content::SingleBlock(_) => {
+                return Err(DomainError::Internal("a received block was not stored".into()));
+            }
+        };
         if let Some(referred) = &mut referred
             && self.blocks.must_encrypt(&referred.blocks, None)
         {
@@ -156,19 +160,6 @@ impl Objects {
         VersionId::kept(Stamp { micros: position, writer: self.rows.env.random_u64() })
     }
 
-    async fn receive_noncurrent(
-        &self,
-        target: &Target,
-        checks: &BodyChecks,
-        body: Body,
-    ) -> Result<(ObjectData, Option<Referred>), DomainError> {
-        match receive(&self.blocks, target, checks, body).await?.content {
-            Content::Inline(data) => Ok((data, None)),
-            Content::Blocks(referred) => Ok((data_of(referred.blocks.clone()), Some(referred))),
-            Content::SingleBlock(_) => Err(DomainError::Internal("a received block was not stored".into())),
-        }
-    }
-
     /// Writes the version's row under a conditional write of the key, which orders it against other imports and against deletions.
     async fn write_noncurrent(
         &self,
@@ -179,7 +170,7 @@ impl Objects {
         at: Noncurrent<'_>,
     ) -> Result<(), DomainError> {
         let mut plan = AddNoncurrent { objects: self, bucket, key, version, referred, at };
-        match self.rows.begin_write(shard_of(bucket, key), key).await?.run(&mut plan).await? {
+        match self.rows.run_write(shard_of(bucket, key), key, &mut plan).await? {
             Outcome::Committed(_) => Ok(()),
             Outcome::Aborted(error) => Err(error),
         }

@@ -18,6 +18,7 @@
 //! A page takes one round trip if the nodes agree, and one more if they disagree about a prefix. It takes more if
 //! tombstones or the nodes' page limits leave it short; their number grows with the logarithm of the tombstones.
 
+use super::row::successor;
 use super::shard_reads::{Round, ShardReads, TombstoneReads};
 use super::types::{
     ListRequest, ListStart, ListUploads, Listed, Listing, ObjectEntry, UploadEntry, UploadStart,
@@ -25,14 +26,17 @@ use super::types::{
 use super::{Objects, checksums};
 use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
+use crate::data::feed::Shard;
 use crate::data::rows::omitted::{MergedRange, ReadSize};
 use crate::data::rows::read::{Reading, Seen};
 use crate::data::rows::{all, decode};
 use crate::data::store::Replies;
 use crate::limits::{FAN_OUT, LIST_MAX_ROUNDS, LIST_MIN_READ};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::future::try_join_all;
 use hayloft_common::limits::MAX_LIST_PAGE;
-use hayloft_common::schema::{ObjectRow, Row, UploadRow, UploadState, index_partition_key, sort_key};
+use hayloft_common::schema::{ObjectRow, ObjectState, Row, UploadRow, UploadState, sort_key};
 use hayloft_proto::message::table::{ListEntry, ListKeys, ListKeysReply};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -78,6 +82,20 @@ impl Query {
         &self.prefix
     }
 
+    /// The request for one page of a shard, without the tombstones under common prefixes.
+    fn request<R: Row>(&self, partition_key: &[u8], from: &[u8], size: ReadSize) -> ListKeys {
+        ListKeys {
+            table: R::TABLE,
+            partition_key: partition_key.to_vec(),
+            prefix: self.prefix.clone(),
+            delimiter: self.delimiter.clone(),
+            from: from.to_vec(),
+            limit: size.limit as u32,
+            tombstones: false,
+            omit: size.omit,
+        }
+    }
+
     /// The common prefix that `key` is rolled up into, if any.
     pub(super) fn group_of(&self, key: &str) -> Option<String> {
         let delimiter = self.delimiter.as_deref()?;
@@ -87,7 +105,7 @@ impl Query {
     }
 
     /// The first sort key after `name`, which is a key or a common prefix. `None` if nothing can sort after it.
-    pub(super) fn behind(&self, name: &str) -> Option<Vec<u8>> {
+    pub(super) fn position_after(&self, name: &str) -> Option<Vec<u8>> {
         match self.group_of(name) {
             Some(group) => sort_key::after_prefix(&sort_key::prefix(group.as_bytes())),
             None => sort_key::after_prefix(&sort_key::whole(name.as_bytes())),
@@ -187,12 +205,7 @@ fn merge_pages<R: ListedRow>(
                     }
                     continue;
                 }
-                match rows.get_mut(&at) {
-                    Some(have) => have.merge(&row, bytes),
-                    None => {
-                        rows.insert(at, Seen::new(row, bytes));
-                    }
-                }
+                Seen::merge_into(&mut rows, at, row, bytes);
             }
             ListEntry::Prefix { prefix, witness } => {
                 if within(&sort_key::prefix(prefix.as_bytes())) {
@@ -229,13 +242,11 @@ struct Cursor<R> {
 }
 
 pub(super) fn token_of(position: &[u8]) -> String {
-    use base64::Engine as _;
-    base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(position)
+    URL_SAFE_NO_PAD.encode(position)
 }
 
 pub(super) fn position_of(token: &str) -> Result<Vec<u8>, DomainError> {
-    use base64::Engine as _;
-    base64::engine::general_purpose::URL_SAFE_NO_PAD
+    URL_SAFE_NO_PAD
         .decode(token)
         .map_err(|_| DomainError::InvalidArgument { reason: "the continuation token is invalid".into() })
 }
@@ -251,17 +262,12 @@ impl Objects {
         let query = Query::new(list.prefix, list.delimiter);
         let from = match &list.start {
             ListStart::Beginning => Some(Vec::new()),
-            ListStart::After(name) => query.behind(name),
+            ListStart::After(name) => query.position_after(name),
             ListStart::Token(token) => Some(position_of(token)?),
         };
-        self.list_from(bucket, &query, from, list.max, |row: ObjectRow| {
-            let key = row.key.clone();
-            match row.state {
-                hayloft_common::schema::ObjectState::Live(version) => {
-                    Some(ObjectEntry { key, version: *version })
-                }
-                hayloft_common::schema::ObjectState::Tombstone => None,
-            }
+        self.list_from(bucket, &query, from, list.max, |row: ObjectRow| match row.state {
+            ObjectState::Live(version) => Some(ObjectEntry { key: row.key, version: *version }),
+            ObjectState::Tombstone => None,
         })
         .await
     }
@@ -275,13 +281,9 @@ impl Objects {
         let query = Query::new(list.prefix, list.delimiter);
         let from = match &list.start {
             UploadStart::Beginning => Some(Vec::new()),
-            UploadStart::AfterKey(key) => query.behind(key),
-            UploadStart::After(key, _) if query.group_of(key).is_some() => query.behind(key),
-            UploadStart::After(key, upload) => {
-                let mut position = UploadRow::sort_key_of(key, upload);
-                position.push(0);
-                Some(position)
-            }
+            UploadStart::AfterKey(key) => query.position_after(key),
+            UploadStart::After(key, _) if query.group_of(key).is_some() => query.position_after(key),
+            UploadStart::After(key, upload) => Some(successor(UploadRow::sort_key_of(key, upload))),
         };
         self.list_from(bucket, &query, from, list.max, |row: UploadRow| upload_entry(&row)).await
     }
@@ -298,9 +300,9 @@ impl Objects {
         let mut out = Listing { entries: Vec::new(), next: None };
         let Some(from) = from.filter(|_| max > 0) else { return Ok(out) };
         let from = from.max(sort_key::prefix(query.prefix.as_bytes()));
-        let mut cursors: Vec<Cursor<R>> = (0..bucket.row.index_shards.max(1))
+        let mut cursors: Vec<Cursor<R>> = Shard::all(&bucket.row)
             .map(|shard| Cursor {
-                partition_key: index_partition_key(&bucket.id(), shard),
+                partition_key: shard.partition_key(),
                 from: from.clone(),
                 buffer: VecDeque::new(),
                 done: false,
@@ -327,9 +329,7 @@ impl Objects {
                 }
                 match item {
                     Item::Row(row) => {
-                        // Appending a zero byte gives the smallest sort key after this row's.
-                        behind = position;
-                        behind.push(0);
+                        behind = successor(position);
                         out.entries.extend(show(row).map(Listed::Entry));
                     }
                     Item::Prefix(prefix) => {
@@ -383,20 +383,9 @@ impl Objects {
         size: ReadSize,
     ) -> Result<Page<R>, DomainError> {
         let (partition_key, from) = (&cursor.partition_key[..], &cursor.from[..]);
-        let replies = self
-            .rows
-            .store
-            .list_keys(ListKeys {
-                table: R::TABLE,
-                partition_key: partition_key.to_vec(),
-                prefix: query.prefix.clone(),
-                delimiter: query.delimiter.clone(),
-                from: from.to_vec(),
-                limit: size.limit as u32,
-                tombstones: reading == Reading::Monotonic,
-                omit: size.omit,
-            })
-            .await?;
+        let tombstones = reading == Reading::Monotonic;
+        let request = ListKeys { tombstones, ..query.request::<R>(partition_key, from, size) };
+        let replies = self.rows.store.list_keys(request).await?;
         let Merged { range, groups, rolled_up } = merge_pages::<R>(query, reading, (from, size), &replies)?;
         cursor.reads.record(from, &range, rolled_up)?;
         let MergedRange { rows, next: mut bound, .. } = range;
@@ -470,29 +459,12 @@ impl Objects {
         let (mut round, mut reads) = (Round { limit: 16, refill_below: 1 }, TombstoneReads::new());
         loop {
             let size = reads.size(round, &from, readers);
-            let replies = self
-                .rows
-                .store
-                .list_keys(ListKeys {
-                    table: R::TABLE,
-                    partition_key: partition_key.to_vec(),
-                    prefix: prefix.to_owned(),
-                    delimiter: None,
-                    from: from.clone(),
-                    limit: size.limit as u32,
-                    tombstones: false,
-                    omit: size.omit,
-                })
-                .await?;
+            let replies = self.rows.store.list_keys(query.request::<R>(partition_key, &from, size)).await?;
             let range = merge_pages::<R>(&query, reading, (&from, size), &replies)?.range;
             reads.record(&from, &range, 0)?;
             let MergedRange { mut rows, next: bound, .. } = range;
             // One live row is enough, so the rows after it need not be confirmed.
-            let behind = rows.iter().find(|(_, seen)| seen.row.shown()).map(|(at, _)| {
-                let mut behind = at.clone();
-                behind.push(0);
-                behind
-            });
+            let behind = rows.iter().find(|(_, seen)| seen.row.shown()).map(|(at, _)| successor(at.clone()));
             if let Some(behind) = &behind {
                 rows.split_off(behind);
             }

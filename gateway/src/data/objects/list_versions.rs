@@ -7,6 +7,7 @@
 
 use super::Objects;
 use super::list::Query;
+use super::row::successor;
 use super::shard_reads::{Round, ShardReads, TombstoneReads};
 use super::types::{ListVersions, Listed, Listing, VersionEntry, VersionName, VersionStart};
 use super::version::born;
@@ -107,18 +108,18 @@ impl Objects {
         let mut out = Listing { entries: Vec::new(), next: None };
         let (from, mut resumed) = match list.start {
             VersionStart::Beginning => (Some(Vec::new()), None),
-            VersionStart::AfterKey(key) => (query.behind(&key), None),
+            VersionStart::AfterKey(key) => (query.position_after(&key), None),
             VersionStart::AfterPrefix(prefix) => {
                 (sort_key::after_prefix(&sort_key::prefix(prefix.as_bytes())), None)
             }
-            VersionStart::After(key, _) if query.group_of(&key).is_some() => (query.behind(&key), None),
+            VersionStart::After(key, _) if query.group_of(&key).is_some() => {
+                (query.position_after(&key), None)
+            }
             VersionStart::After(key, name) => {
                 let from = match name {
                     VersionName::Null => sort_key::whole(key.as_bytes()),
                     VersionName::Kept(id) => {
-                        let mut behind = ObjectRow::sort_key_of(&key, id.slot().unwrap_or(Slot::Null));
-                        behind.push(0);
-                        behind
+                        successor(ObjectRow::sort_key_of(&key, id.slot().unwrap_or(Slot::Null)))
                     }
                 };
                 (Some(from), Some((key, name)))

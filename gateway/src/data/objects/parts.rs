@@ -63,7 +63,7 @@ fn stored_md5(md5: [u8; 16], customer_key: Option<&VerifiedKey>) -> [u8; 16] {
     customer_key.map_or(md5, |key| key.conceal_md5(&md5))
 }
 
-fn part_number(number: u32) -> Result<u16, DomainError> {
+pub(super) fn part_number(number: u32) -> Result<u16, DomainError> {
     u16::try_from(number)
         .ok()
         .filter(|n| (1..=MAX_PARTS).contains(n))

@@ -2,7 +2,6 @@
 
 use super::Objects;
 use super::types::{Deletion, VersionName};
-use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
 use crate::data::rows::read::Reading;
 use hayloft_common::hash::Hash;
@@ -88,9 +87,9 @@ impl Objects {
     ) -> Result<(), DomainError> {
         let row: Option<ObjectRow> = self.rows.read(owner.partition_key(), owner.row(version).1).await?;
         let Some(row) = row else { return Ok(()) };
-        let bucket = match self.control.bucket_row(bucket).await {
+        let bucket = match self.control.bucket_by_id(bucket).await {
             Err(DomainError::NoSuchBucket { .. }) => return Ok(()),
-            found => Bucket { name: bucket.to_string(), row: found? },
+            found => found?,
         };
         self.check_snapshots(&bucket, &row, Some(&row)).await
     }
@@ -101,7 +100,7 @@ impl Objects {
         key: &str,
         version: VersionId,
     ) -> Result<PurgedVersion, DomainError> {
-        let bucket = Bucket { name: bucket.to_string(), row: self.control.bucket_row(bucket).await? };
+        let bucket = self.control.bucket_by_id(bucket).await?;
         let name = VersionName::of(version);
         match self.head_version(&bucket, key, Some(name), None).await {
             Ok(head) if head.version.id == version => {}

@@ -32,3 +32,9 @@ pub(super) fn read_object(bucket: &Bucket, key: &str) -> ReadRow {
 pub(super) fn object_row(bucket: &Bucket, key: &str, stamp: Stamp, state: ObjectState) -> ObjectRow {
     ObjectRow::current(bucket.id(), bucket.shard_of(key), key.to_owned(), stamp, state)
 }
+
+/// The smallest sort key above `sort_key`.
+pub(super) fn successor(mut sort_key: Vec<u8>) -> Vec<u8> {
+    sort_key.push(0);
+    sort_key
+}

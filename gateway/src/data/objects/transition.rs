@@ -6,7 +6,7 @@
 
 use super::Objects;
 use super::row::{check_key, shard_of};
-use super::types::ObjectHead;
+use super::types::detail_of;
 use super::version::commit_rewritten;
 use crate::data::blocks::references::Referrer;
 use crate::data::control::types::Bucket;
@@ -40,9 +40,7 @@ impl Plan for MarkCoded<'_> {
 
     /// An abort restores nothing: an attempt that lingers on some node equals the row that it was built on, except for its class.
     async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<()>, DomainError> {
-        let current = write.row().cloned();
-        let stored =
-            self.objects.row_of_version(self.shard, self.key, self.source.id, current.as_ref()).await?;
+        let stored = self.objects.row_of_version(self.shard, self.key, self.source.id, write.row()).await?;
         let Some(mut row) = stored else { return Ok(Step::Abort(())) };
         match &mut row.state {
             ObjectState::Live(version) if version.blocks_id() == self.source.blocks_id() => {
@@ -88,7 +86,7 @@ impl Objects {
                 continue;
             }
             let mut plan = MarkCoded { objects: self, shard, key, source };
-            match self.rows.begin_write(shard, key).await?.run(&mut plan).await? {
+            match self.rows.run_write(shard, key, &mut plan).await? {
                 Outcome::Committed(Committed::Last) => return Ok(Transition::Coded),
                 // Other writers have built on the attempt, perhaps without seeing the version's row that came with it.
                 Outcome::Committed(Committed::Earlier) => if_coded = Transition::Coded,
@@ -99,10 +97,9 @@ impl Objects {
     }
 
     async fn raise_references(&self, row: &ObjectRow, version: &ObjectVersion) -> Result<(), DomainError> {
-        let head = ObjectHead::new(version.clone(), row.stamp);
-        let blocks = match &head.detail()?.data {
+        let blocks = match detail_of(version)?.data {
             ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => return Ok(()),
-            data => self.all_blocks(&head, data).await?,
+            _ => self.all_blocks(version).await?,
         };
         let owner = BlockOwner::of_version(row, version);
         let referrer = Referrer { version: version.blocks_id(), owner: &owner, class: StorageClass::Coded };

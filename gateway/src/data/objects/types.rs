@@ -125,8 +125,7 @@ impl ObjectHead {
     }
 
     pub(crate) fn detail(&self) -> Result<&ObjectDetail, DomainError> {
-        let missing = || DomainError::Internal("an object row was read without its detail".into());
-        self.version.detail.as_deref().ok_or_else(missing)
+        detail_of(&self.version)
     }
 
     pub fn metadata(&self) -> &ObjectMetadata {
@@ -137,6 +136,12 @@ impl ObjectHead {
     pub fn checksum(&self) -> Option<Checksum> {
         self.version.detail.as_deref().and_then(checksums::of_object)
     }
+}
+
+/// The detail of a version. Rows from listings lack it.
+pub(super) fn detail_of(version: &ObjectVersion) -> Result<&ObjectDetail, DomainError> {
+    let missing = || DomainError::Internal("an object row was read without its detail".into());
+    version.detail.as_deref().ok_or_else(missing)
 }
 
 /// The destination and options of a copy. The caller opens the source first, to check the conditions on it.

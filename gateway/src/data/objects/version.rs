@@ -4,8 +4,9 @@
 //! stays the same. All changes of a key are therefore totally ordered, and none is decided on a version that another
 //! has just deleted.
 
+use super::displace::unchanged_row;
 use super::get::OpenObject;
-use super::row::{check_key, object_row, shard_of};
+use super::row::{check_key, shard_of, successor};
 use super::types::{ObjectHead, VersionName};
 use super::{Objects, change};
 use crate::data::control::types::{Bucket, VersioningMode};
@@ -15,9 +16,7 @@ use crate::data::rows::conditional::{Committed, ConditionalWrite, Outcome, Plan,
 use crate::data::rows::read::Reading;
 use crate::limits::MAX_WRITE_ATTEMPTS;
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{
-    Lock, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, index_partition_key, sort_key,
-};
+use hayloft_common::schema::{Lock, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, sort_key};
 use hayloft_common::stamp::Stamp;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -99,25 +98,15 @@ impl<F: Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync> Plan f
 }
 
 impl Objects {
-    async fn read_kept(
-        &self,
-        bucket: &Bucket,
-        key: &str,
-        slot: Slot,
-    ) -> Result<Option<ObjectRow>, DomainError> {
-        self.read_kept_as(Reading::of(&bucket.row), bucket, key, slot).await
-    }
-
-    async fn read_kept_as(
+    /// Reads the row in one of a key's version slots.
+    async fn read_slot(
         &self,
         reading: Reading,
-        bucket: &Bucket,
+        shard: Shard,
         key: &str,
         slot: Slot,
     ) -> Result<Option<ObjectRow>, DomainError> {
-        let partition_key = index_partition_key(&bucket.id(), bucket.shard_of(key));
-        let sort_key = ObjectRow::sort_key_of(key, slot);
-        self.rows.read_as(reading, partition_key, sort_key).await
+        self.rows.read_as(reading, shard.partition_key(), ObjectRow::sort_key_of(key, slot)).await
     }
 
     /// Reads the row of a version or delete marker. One or two round trips.
@@ -128,11 +117,15 @@ impl Objects {
         name: VersionName,
     ) -> Result<ObjectRow, DomainError> {
         check_key(key)?;
-        let current = match name {
-            VersionName::Null => self.row(Reading::of(&bucket.row), bucket, key).await?,
-            VersionName::Kept(_) => None,
-        };
-        self.version_under(bucket, key, name, current.as_ref()).await
+        let reading = Reading::of(&bucket.row);
+        let holds_it = |row: &ObjectRow| row.live().is_some_and(|version| is_named(version, name));
+        if name == VersionName::Null
+            && let Some(current) = self.row(reading, bucket, key).await?.filter(holds_it)
+        {
+            return Ok(current);
+        }
+        let row = self.read_slot(reading, shard_of(bucket, key), key, slot_of(name)).await?.filter(holds_it);
+        row.ok_or_else(|| DomainError::NoSuchVersion { key: key.to_owned(), version: name.to_string() })
     }
 
     /// The version's own row, which may be a tombstone. If the version is the current object, the row is derived from
@@ -149,7 +142,7 @@ impl Objects {
         let is_it = |row: &&ObjectRow| row.live().is_some_and(|version| is_named(version, name));
         match current.filter(is_it) {
             Some(row) => Ok(Some(row.kept().unwrap_or_else(|| row.clone()))),
-            None => self.read_kept_as(Reading::Monotonic, bucket, key, slot_of(name)).await,
+            None => self.read_slot(Reading::Monotonic, shard_of(bucket, key), key, slot_of(name)).await,
         }
     }
 
@@ -166,26 +159,7 @@ impl Objects {
             return Ok(Some(row.clone()));
         }
         let Some(slot) = id.slot() else { return Ok(None) };
-        let sort_key = ObjectRow::sort_key_of(key, slot);
-        let row: Option<ObjectRow> =
-            self.rows.read_as(Reading::Monotonic, shard.partition_key(), sort_key).await?;
-        Ok(row.filter(holds_it))
-    }
-
-    /// As `version_row`, given the object's row. One round trip, or none if that row holds the version.
-    pub(super) async fn version_under(
-        &self,
-        bucket: &Bucket,
-        key: &str,
-        name: VersionName,
-        current: Option<&ObjectRow>,
-    ) -> Result<ObjectRow, DomainError> {
-        let is_it = |row: &ObjectRow| row.live().is_some_and(|version| is_named(version, name));
-        if let Some(row) = current.filter(|row| is_it(row)) {
-            return Ok(row.clone());
-        }
-        let row = self.read_kept(bucket, key, slot_of(name)).await?.filter(is_it);
-        row.ok_or_else(|| DomainError::NoSuchVersion { key: key.to_owned(), version: name.to_string() })
+        Ok(self.read_slot(Reading::Monotonic, shard, key, slot).await?.filter(holds_it))
     }
 
     /// As [`Objects::head`], for a version.
@@ -223,12 +197,8 @@ impl Objects {
         from: Option<Vec<u8>>,
         limit: usize,
     ) -> Result<(Vec<ObjectRow>, Option<Vec<u8>>), DomainError> {
-        let partition_key = index_partition_key(&bucket.id(), bucket.shard_of(key));
-        let from = from.unwrap_or_else(|| {
-            let mut behind = ObjectRow::current_key(key);
-            behind.push(0);
-            behind
-        });
+        let partition_key = shard_of(bucket, key).partition_key();
+        let from = from.unwrap_or_else(|| successor(ObjectRow::current_key(key)));
         let to = sort_key::after_prefix(&sort_key::whole(key.as_bytes()));
         self.rows.read_range(Reading::Plain, &partition_key, from, to, limit).await
     }
@@ -251,11 +221,12 @@ impl Objects {
                 (None, next) => from = next,
             }
         };
-        let null = self.read_kept(bucket, key, Slot::KEPT_NULL).await?.filter(|row| is_left(&row));
+        let (reading, shard) = (Reading::of(&bucket.row), shard_of(bucket, key));
+        let null = self.read_slot(reading, shard, key, Slot::KEPT_NULL).await?.filter(|row| is_left(&row));
         let age = |row: &ObjectRow| row.live().map_or(Stamp::ZERO, born);
         match (newest, null) {
             (Some(newest), Some(null)) if age(&null) > age(&newest) => Ok(Some(null)),
-            (Some(newest), _) => self.read_kept(bucket, key, newest.slot).await,
+            (Some(newest), _) => self.read_slot(reading, shard, key, newest.slot).await,
             (None, null) => Ok(null),
         }
     }
@@ -339,12 +310,11 @@ fn changed(
     match (write.row(), name) {
         (Some(row), _) if is_meant(row) => Ok(vec![altered(row.clone())?]),
         (_, None) => Err(DomainError::NoSuchKey { key: key.to_owned() }),
-        (current, Some(name)) => {
+        (_, Some(name)) => {
             let missing = || DomainError::NoSuchVersion { key: key.to_owned(), version: name.to_string() };
             let row = stored.filter(is_meant).ok_or_else(missing)?;
             check_object(&row, name)?;
-            let state = current.map_or(ObjectState::Tombstone, |row| row.state.clone());
-            Ok(vec![object_row(bucket, key, stamp, state), altered(row)?])
+            Ok(vec![unchanged_row(bucket, key, write), altered(row)?])
         }
     }
 }

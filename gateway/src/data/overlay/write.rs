@@ -27,13 +27,13 @@ impl Overlay {
         &self,
         put: PutObject,
         condition: Option<Condition>,
-        judge_first: bool,
+        checks_first: bool,
         body: Body,
     ) -> Result<PutDone, DomainError> {
         if condition.is_some() {
             self.copy_up(&put.bucket, &put.key).await?;
         }
-        self.objects.put_if(put, condition, judge_first, body).await
+        self.objects.put_if(put, condition, checks_first, body).await
     }
 
     pub async fn copy_if(
@@ -114,7 +114,7 @@ impl Overlay {
             && let Some(origin) = self.origin_in(&*self.control.settings(*bucket).await?)?
             && self.objects.has_blocks(version, owner).await?
         {
-            let bucket = Bucket { name: bucket.to_string(), row: self.control.bucket_row(*bucket).await? };
+            let bucket = self.control.bucket_by_id(*bucket).await?;
             self.record_deletions(&bucket, &origin, key, &[VersionName::of(owner.version(version))]).await?;
         }
         self.objects.purge_version(version, owner).await

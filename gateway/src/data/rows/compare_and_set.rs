@@ -4,7 +4,7 @@
 //! and another writer may have built on it. Sending it again with a higher stamp could then apply it twice, so it continues as a
 //! [`ConditionalWrite`] without a condition, which first finds out. Only if that is impossible is it repeated ([`Repeats`]).
 
-use super::conditional::ConditionalWrite;
+use super::conditional::{ConditionalWrite, Outcome, Plan};
 use super::precondition::Condition;
 use super::{Rows, all};
 use crate::data::error::DomainError;
@@ -81,6 +81,16 @@ impl Rows {
     pub(crate) async fn begin_write(&self, shard: Shard, key: &str) -> Result<ConditionalWrite, DomainError> {
         self.begin_write_after(key, Refused { newest: Stamp::ZERO, tried: None }, self.feed.outbox(shard))
             .await
+    }
+
+    /// Starts a write as `begin_write` does, and runs `plan` to its end.
+    pub(crate) async fn run_write<P: Plan>(
+        &self,
+        shard: Shard,
+        key: &str,
+        plan: &mut P,
+    ) -> Result<Outcome<P::Abort>, DomainError> {
+        self.begin_write(shard, key).await?.run(plan).await
     }
 
     /// Sends one attempt of a plain write with its events, and ends the write unless nodes refuse it. One round trip.
@@ -161,20 +171,20 @@ impl Rows {
         ConditionalWrite::begin(operation, None, key, turn, outbox).await?.unless_committed().await
     }
 
-    /// Runs a conditional write of an alias. For each attempt, `judge` checks
+    /// Runs a conditional write of an alias. For each attempt, `condition` checks
     /// the current row and `make` builds the new one with the attempt's ballot as its stamp.
     pub(crate) async fn compare_and_set(
         &self,
         read: ReadRow,
         wanted: Wanted,
-        judge: impl Fn(Option<&CasRow>) -> bool + Send + Sync,
+        condition: impl Fn(Option<&CasRow>) -> bool + Send + Sync,
         make: impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync,
     ) -> Result<Ended, DomainError> {
         let mut operation = self.store.conditional(&self.clock, read, wanted, Stamp::ZERO, None);
         let mut found = operation.prepare().await?;
         loop {
             found = match found {
-                StepOutcome::Row if judge(operation.row()) => {
+                StepOutcome::Row if condition(operation.row()) => {
                     operation.write(make(operation.stamp()), Vec::new()).await?
                 }
                 StepOutcome::Row => operation.fail().await?,

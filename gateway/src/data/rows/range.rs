@@ -99,12 +99,7 @@ fn merge<R: Row>(replies: &Replies<ReadRangeReply>) -> Result<MergedRange<R>, Do
         if next.as_ref().is_some_and(|n| key >= *n) {
             continue;
         }
-        match rows.get_mut(&key) {
-            Some(have) => have.merge(&row, bytes),
-            None => {
-                rows.insert(key, Seen::new(row, bytes));
-            }
-        }
+        Seen::merge_into(&mut rows, key, row, bytes);
     }
     Ok(MergedRange { rows, next, is_cut: false })
 }

@@ -23,6 +23,7 @@ use crate::limits::FAN_OUT;
 use hayloft_common::schema::{BucketRow, Row, place_of};
 use hayloft_common::times::REPAIR_MAX_AGE;
 use hayloft_proto::message::table::ReadRow;
+use std::collections::BTreeMap;
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,14 +52,15 @@ pub(crate) struct Seen<R> {
 }
 
 impl<R: Row> Seen<R> {
-    pub(crate) fn new(row: R, bytes: &[u8]) -> Self {
-        Self { row, first: bytes.to_vec(), same: 1, replies: 1 }
-    }
-
-    pub(crate) fn merge(&mut self, row: &R, bytes: &[u8]) {
-        self.same += usize::from(self.first == bytes);
-        self.replies += 1;
-        self.row.merge(row);
+    /// Adds one reply's `row`, which was decoded from `bytes`, to the rows of a page.
+    pub(crate) fn merge_into(rows: &mut BTreeMap<Vec<u8>, Self>, sort_key: Vec<u8>, row: R, bytes: &[u8]) {
+        if let Some(seen) = rows.get_mut(&sort_key) {
+            seen.same += usize::from(seen.first == bytes);
+            seen.replies += 1;
+            seen.row.merge(&row);
+        } else {
+            rows.insert(sort_key, Self { row, first: bytes.to_vec(), same: 1, replies: 1 });
+        }
     }
 
     pub(crate) fn is_in_all(&self, replies: usize) -> bool {

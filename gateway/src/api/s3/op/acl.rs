@@ -299,16 +299,14 @@ pub(in crate::api::s3) async fn get_bucket(cx: Context, bucket: Arc<Bucket>) -> 
 
 pub(in crate::api::s3) async fn get_object(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     // An origin doesn't send the ACL with the object.
-    cx.gateway.overlay.copy_up(&bucket, cx.object_key()?).await?;
-    let head = cx.gateway.objects.head_version(&bucket, cx.object_key()?, cx.version(), None).await?;
-    cx.check_object(&head)?;
+    let head = cx.local_head(&bucket).await?;
     let (acl, bucket_owner) = (head.metadata().acl(), Owner::of_bucket(&cx).await?);
     let ownership = ownership(&cx, &bucket).await?;
     // An object's writer is not recorded.
     let owner = if is_bucket_owners(ownership, &acl) { bucket_owner.clone() } else { Owner::caller(&cx) };
     let acl = if ownership == Some(ObjectOwnership::BucketOwnerEnforced) { AccessList::PRIVATE } else { acl };
     let mut response = response(&cx, &acl, &owner, &bucket_owner).await?;
-    cx.tell_version(response.headers_mut(), &bucket, head.version.id).await?;
+    cx.report_version(response.headers_mut(), &bucket, head.version.id).await?;
     Ok(response)
 }
 
@@ -325,12 +323,7 @@ async fn wanted(cx: &mut Context, owner: &str) -> S3Result<AccessList> {
 
 pub(in crate::api::s3) async fn put_bucket(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let owner = Owner::of_bucket(&cx).await?;
-    let acl = wanted(&mut cx, &owner.id).await?;
-    set_bucket(&cx, &bucket, acl).await?;
-    Ok(empty(StatusCode::OK))
-}
-
-async fn set_bucket(cx: &Context, bucket: &Bucket, canned: AccessList) -> S3Result<()> {
+    let canned = wanted(&mut cx, &owner.id).await?;
     let document = if canned == AccessList::PRIVATE {
         None
     } else {
@@ -338,7 +331,7 @@ async fn set_bucket(cx: &Context, bucket: &Bucket, canned: AccessList) -> S3Resu
         Some(document.map_err(|error| DomainError::Internal(error.to_string()))?)
     };
     cx.gateway.control.set_setting(bucket.id(), Acl::NUMBER, document).await?;
-    Ok(())
+    Ok(empty(StatusCode::OK))
 }
 
 /// The ACL that a new bucket is to have.

@@ -19,7 +19,6 @@ struct Page {
 
 pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let request = &cx.request;
-    let name = cx.version();
     let mut wanted = Vec::new();
     for value in request.headers.get_all("x-amz-object-attributes") {
         wanted.extend(value.to_str().unwrap_or_default().split(',').map(str::trim).filter(|a| !a.is_empty()));
@@ -40,15 +39,10 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
         max: number(&cx, "x-amz-max-parts")?
             .map_or(MAX_LIST_PAGE, |n| usize::try_from(n).unwrap_or(MAX_LIST_PAGE).min(MAX_LIST_PAGE)),
     };
-    let mut head = match cx.gateway.overlay.head(&bucket, cx.object_key()?, name, None).await {
-        Ok(head) => head,
-        Err(error) => return Err(cx.missing(&bucket, error).await),
-    };
-    cx.check_object(&head)?;
-    head.unlock(cx.encryption.customer_key())?;
+    let head = cx.unlocked_head(&bucket, None).await?;
     let mut response = xml_response(document(&head, &wanted, &page));
     set(response.headers_mut(), "last-modified", &date::http(head.version.modified_ms));
-    cx.tell_version(response.headers_mut(), &bucket, head.version.id).await?;
+    cx.report_version(response.headers_mut(), &bucket, head.version.id).await?;
     Ok(response)
 }
 

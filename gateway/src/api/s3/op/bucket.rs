@@ -1,6 +1,6 @@
 //! ListBuckets, CreateBucket, HeadBucket, GetBucketLocation and DeleteBucket.
 
-use super::{Context, acl, empty, lock, set, setting, write_owner, xml_response};
+use super::{Context, acl, empty, lock, set, write_owner, xml_response};
 use crate::api::auth::sigv4::Authorization;
 use crate::api::s3::S3Response;
 use crate::api::s3::error::{S3Error, S3Result};
@@ -84,7 +84,7 @@ pub(in crate::api::s3) async fn create(cx: Context) -> S3Result<S3Response> {
 /// The settings that CreateBucket asks for, validated and encoded first, so that a refusal leaves no bucket behind.
 async fn initial_settings(cx: &Context) -> S3Result<Vec<(u16, Vec<u8>)>> {
     fn stored<S: Setting>(setting: &S) -> S3Result<(u16, Vec<u8>)> {
-        Ok((S::NUMBER, encode(setting).map_err(setting::refused)?))
+        Ok((S::NUMBER, encode(setting)?))
     }
 
     let (tags, canned) = (cx.new_bucket_tags()?, acl::of_new_bucket(cx).await?);

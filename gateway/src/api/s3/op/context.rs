@@ -14,12 +14,33 @@ use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_OBJECT_KEY;
 use hayloft_common::policy::ACCOUNT;
 use hayloft_common::schema::ObjectMetadata;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, header};
 
 impl Context {
     /// Fails if the object's ACL or tags deny the caller access.
     pub(super) fn check_object(&self, head: &ObjectHead) -> S3Result<()> {
         self.permit()?.check_object(head.metadata()).map_err(|error| self.refusal(error))
+    }
+
+    /// The head of the authorized version, checked against the permit and the request's customer key.
+    pub(super) async fn unlocked_head(&self, bucket: &Bucket, part: Option<u16>) -> S3Result<ObjectHead> {
+        let mut head = match self.gateway.overlay.head(bucket, self.object_key()?, self.version(), part).await
+        {
+            Ok(head) => head,
+            Err(error) => return Err(self.missing(bucket, error).await),
+        };
+        self.check_object(&head)?;
+        head.unlock(self.encryption.customer_key())?;
+        Ok(head)
+    }
+
+    /// The head of the authorized version, checked against the permit. An object that is only in the origin is copied up first.
+    pub(super) async fn local_head(&self, bucket: &Bucket) -> S3Result<ObjectHead> {
+        let key = self.object_key()?;
+        self.gateway.overlay.copy_up(bucket, key).await?;
+        let head = self.gateway.objects.head_version(bucket, key, self.version(), None).await?;
+        self.check_object(&head)?;
+        Ok(head)
     }
 
     /// Changes the metadata of the authorized version, if its ACL and tags allow that at the time. Returns its id.
@@ -49,11 +70,9 @@ impl Context {
         }
         Ok(&self.request.object)
     }
-}
 
-impl Context {
     /// Sets `x-amz-version-id`, unless the bucket is unversioned.
-    pub(super) async fn tell_version(
+    pub(super) async fn report_version(
         &self,
         headers: &mut HeaderMap,
         bucket: &Bucket,
@@ -130,7 +149,7 @@ pub(super) fn check_owner(request: &S3Request, header: &'static str) -> S3Result
 }
 
 /// Delays the response until a setting that writes depend on has reached the other gateways.
-pub(super) async fn told(response: S3Response) -> S3Result<S3Response> {
+pub(super) async fn after_propagation(response: S3Response) -> S3Result<S3Response> {
     tokio::time::sleep(CONTROL_TOLD).await;
     Ok(response)
 }
@@ -139,13 +158,6 @@ pub(super) async fn told(response: S3Response) -> S3Result<S3Response> {
 pub(super) fn xml_response(xml: XmlWriter) -> S3Response {
     let mut response = Response::new(ResponseBody::from(xml.finish()));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
-    response
-}
-
-/// A response without a body.
-pub(super) fn empty(status: StatusCode) -> S3Response {
-    let mut response = Response::new(ResponseBody::Empty);
-    *response.status_mut() = status;
     response
 }
 

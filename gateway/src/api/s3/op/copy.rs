@@ -104,7 +104,7 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let written = (done.size, done.modified_ms);
     let expiry = rules.and_then(|(rules, key, stored)| lifecycle::expiry(&rules, &key, written, &stored));
     set_expiry(response.headers_mut(), expiry.as_deref());
-    tell_source(&cx, &mut response, source_bucket, &head).await?;
+    report_source_version(&cx, &mut response, source_bucket, &head).await?;
     Ok(response)
 }
 
@@ -116,7 +116,7 @@ fn changes_encryption(cx: &Context, source: &ObjectHead, mode: Option<&Encryptio
 }
 
 /// Reports the source's version id, unless its bucket is unversioned.
-async fn tell_source(
+async fn report_source_version(
     cx: &Context,
     response: &mut S3Response,
     bucket: &Bucket,
@@ -165,7 +165,7 @@ pub(in crate::api::s3) async fn part(cx: Context, bucket: Arc<Bucket>) -> S3Resu
     xml.close("CopyPartResult");
     let mut response = xml_response(xml);
     cx.report_encryption(&mut response, &done.encryption);
-    tell_source(&cx, &mut response, source_permit.bucket(), &head).await?;
+    report_source_version(&cx, &mut response, source_permit.bucket(), &head).await?;
     Ok(response)
 }
 

@@ -1,10 +1,10 @@
 //! A bucket's default encryption: its operations, and its effect on writes.
 
-use super::{Context, empty, setting, xml_response};
+use super::{Context, empty, setting};
 use crate::api::s3::S3Response;
 use crate::api::s3::error::{Code, S3Error, S3Result};
 use crate::api::s3::xml;
-use crate::data::{Bucket, DomainError, EncryptionStatus};
+use crate::data::{Bucket, EncryptionStatus};
 use hayloft_common::schema::Encryption;
 use hayloft_common::schema::setting::{
     BucketEncryption, DefaultEncryption, EncryptionRule, Setting as _, SseAlgorithm, encode,
@@ -31,8 +31,7 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
         return Err(S3Error::new(Code::ServerSideEncryptionConfigurationNotFoundError, text)
             .with("BucketName", &bucket.name));
     }
-    let xml = xml::write_setting(&BucketEncryption { rules: vec![rule] });
-    Ok(xml_response(xml.map_err(|error| DomainError::Internal(error.to_string()))?))
+    setting::response(&BucketEncryption { rules: vec![rule] })
 }
 
 pub(in crate::api::s3) async fn put(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {

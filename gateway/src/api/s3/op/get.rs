@@ -12,7 +12,7 @@ use crate::http::query::Query;
 use crate::http::range::{self, ByteRange, RangeSpec};
 use futures::stream::{self, StreamExt as _};
 use http::header::CONTENT_RANGE;
-use http::{HeaderMap, Method, Response, StatusCode};
+use http::{HeaderMap, Method, StatusCode};
 use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ async fn get_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
     let (version, expiry) = (open.head.version.id, expiry(cx, bucket, &open.head).await?);
     let mut response = answer_read(&Method::GET, &cx.request.headers, &cx.request.query, open).await?;
     cx.report_encryption(&mut response, &encryption);
-    cx.tell_version(response.headers_mut(), bucket, version).await?;
+    cx.report_version(response.headers_mut(), bucket, version).await?;
     set_expiry(response.headers_mut(), expiry.as_deref());
     Ok(response)
 }
@@ -83,16 +83,10 @@ pub(in crate::api::s3) async fn head(cx: Context, bucket: Arc<Bucket>) -> S3Resu
 
 async fn head_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
     let part = prepare(cx)?;
-    let name = cx.version();
-    let mut head = match cx.gateway.overlay.head(bucket, cx.object_key()?, name, part).await {
-        Ok(head) => head,
-        Err(error) => return Err(cx.missing(bucket, error).await),
-    };
-    cx.check_object(&head)?;
-    head.unlock(cx.encryption.customer_key())?;
+    let head = cx.unlocked_head(bucket, part).await?;
     let mut response = answer_head(&cx.request.headers, &cx.request.query, &head)?.0;
     cx.report_encryption(&mut response, &head.encryption());
-    cx.tell_version(response.headers_mut(), bucket, head.version.id).await?;
+    cx.report_version(response.headers_mut(), bucket, head.version.id).await?;
     set_expiry(response.headers_mut(), expiry(cx, bucket, &head).await?.as_deref());
     Ok(response)
 }
@@ -178,8 +172,7 @@ fn answer_head(
     if asked.contains_key("x-amz-checksum-mode") {
         set_checksums(&mut headers, head, chosen);
     }
-    let mut response = Response::new(ResponseBody::Empty);
-    *response.status_mut() = status;
+    let mut response = empty(status);
     *response.headers_mut() = headers;
     Ok((response, Some(bytes)))
 }

@@ -53,19 +53,16 @@ impl Page {
     }
 
     fn write_objects(&self, xml: &mut XmlWriter, listing: &Listing<ObjectEntry>, owner: Option<&S3Request>) {
-        for entry in &listing.entries {
-            if let Listed::Entry(entry) = entry {
-                xml.open("Contents");
-                self.write_object(xml, &entry.key, &entry.version, owner);
-                xml.close("Contents");
-            }
+        for entry in listing.items() {
+            xml.open("Contents");
+            self.write_object(xml, &entry.key, &entry.version, owner);
+            xml.close("Contents");
         }
         self.write_prefixes(xml, &listing.entries);
     }
 
     fn write_versions(&self, xml: &mut XmlWriter, listing: &Listing<VersionEntry>, owner: &S3Request) {
-        for entry in &listing.entries {
-            let Listed::Entry(VersionEntry { key, name, is_latest, version, .. }) = entry else { continue };
+        for VersionEntry { key, name, is_latest, version, .. } in listing.items() {
             let element = if version.is_marker() { "DeleteMarker" } else { "Version" };
             xml.open(element).text("VersionId", &name.to_string()).value("IsLatest", is_latest);
             if version.is_marker() {
@@ -98,6 +95,26 @@ impl Page {
             write_owner(xml, "Owner", request);
         }
         xml.text("StorageClass", version.class().s3_name());
+    }
+
+    /// Writes where a truncated listing of versions or uploads continues.
+    fn write_next_markers<T, Id: ToString>(
+        &self,
+        xml: &mut XmlWriter,
+        listing: &Listing<T>,
+        id_element: &str,
+        key_and_id: fn(&T) -> (&str, Id),
+    ) {
+        match listing.entries.last().filter(|_| listing.next.is_some()) {
+            Some(Listed::Entry(last)) => {
+                let (key, id) = key_and_id(last);
+                xml.text("NextKeyMarker", &self.name(key)).text(id_element, &id.to_string());
+            }
+            Some(Listed::Prefix(last)) => {
+                xml.text("NextKeyMarker", &self.name(last));
+            }
+            None => {}
+        }
     }
 
     fn write_prefixes<T>(&self, xml: &mut XmlWriter, entries: &[Listed<T>]) {
@@ -191,16 +208,7 @@ pub(in crate::api::s3) async fn versions(cx: Context, bucket: Arc<Bucket>) -> S3
     xml.text("VersionIdMarker", version_marker.unwrap_or_default());
     page.write_head(&mut xml, "MaxKeys");
     xml.value("IsTruncated", listing.next.is_some());
-    match listing.entries.last().filter(|_| listing.next.is_some()) {
-        Some(Listed::Entry(last)) => {
-            xml.text("NextKeyMarker", &page.name(&last.key));
-            xml.text("NextVersionIdMarker", &last.name.to_string());
-        }
-        Some(Listed::Prefix(last)) => {
-            xml.text("NextKeyMarker", &page.name(last));
-        }
-        None => {}
-    }
+    page.write_next_markers(&mut xml, &listing, "NextVersionIdMarker", |last| (&last.key, last.name));
     page.write_versions(&mut xml, &listing, request);
     xml.close("ListVersionsResult");
     Ok(xml_response(xml))
@@ -230,22 +238,9 @@ pub(in crate::api::s3) async fn uploads(cx: Context, bucket: Arc<Bucket>) -> S3R
         .text("UploadIdMarker", id_marker);
     page.write_head(&mut xml, "MaxUploads");
     xml.value("IsTruncated", listing.next.is_some());
-    if listing.next.is_some() {
-        match listing.entries.last() {
-            Some(Listed::Entry(last)) => {
-                xml.text("NextKeyMarker", &page.name(&last.key));
-                xml.text("NextUploadIdMarker", &last.upload.to_string());
-            }
-            Some(Listed::Prefix(last)) => {
-                xml.text("NextKeyMarker", &page.name(last));
-            }
-            None => {}
-        }
-    }
-    for entry in &listing.entries {
-        if let Listed::Entry(entry) = entry {
-            write_upload(&mut xml, &page, entry, request);
-        }
+    page.write_next_markers(&mut xml, &listing, "NextUploadIdMarker", |last| (&last.key, last.upload));
+    for entry in listing.items() {
+        write_upload(&mut xml, &page, entry, request);
     }
     page.write_prefixes(&mut xml, &listing.entries);
     xml.close("ListMultipartUploadsResult");

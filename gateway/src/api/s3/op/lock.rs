@@ -2,7 +2,7 @@
 //!
 //! Write permission is enough to set or extend a lock. Removing one needs owner permission, or a policy that allows the action.
 
-use super::{Context, empty, setting, told, xml_response};
+use super::{Context, after_propagation, empty, setting, xml_response};
 use crate::api::authorize::{Action, Permit};
 use crate::api::s3::S3Response;
 use crate::api::s3::actions::Document;
@@ -28,7 +28,7 @@ pub(in crate::api::s3) async fn get_configuration(cx: Context, bucket: Arc<Bucke
 }
 
 pub(in crate::api::s3) async fn put_configuration(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    told(setting::put::<ObjectLock>(cx, bucket).await?).await
+    after_propagation(setting::put::<ObjectLock>(cx, bucket).await?).await
 }
 
 /// Whether CreateBucket requests Object Lock. Fails if the cluster cannot store it.
@@ -44,10 +44,7 @@ pub(super) fn is_wanted(cx: &Context) -> S3Result<bool> {
 pub(super) async fn begin_bucket(cx: &Context, bucket: &Bucket) -> S3Result<()> {
     let versioning = Versioning { status: VersioningStatus::Enabled, mfa_delete: None };
     let lock = ObjectLock { object_lock_enabled: Enabled::Enabled, rule: None };
-    let documents = [
-        (Versioning::NUMBER, encode(&versioning).map_err(setting::refused)?),
-        (ObjectLock::NUMBER, encode(&lock).map_err(setting::refused)?),
-    ];
+    let documents = [(Versioning::NUMBER, encode(&versioning)?), (ObjectLock::NUMBER, encode(&lock)?)];
     for (number, document) in documents {
         cx.gateway.control.set_setting(bucket.id(), number, Some(document)).await?;
     }

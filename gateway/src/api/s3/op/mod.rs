@@ -23,8 +23,8 @@ mod wait;
 
 use authorized::Context;
 use context::{
-    check_owner, empty, only_new, owner, set, set_checksum, set_etag, set_expiry, set_new_version, told,
-    write_checksum, write_owner, xml_response,
+    after_propagation, check_owner, only_new, owner, set, set_checksum, set_etag, set_expiry,
+    set_new_version, write_checksum, write_owner, xml_response,
 };
 pub use get::answer_read;
 
@@ -38,6 +38,7 @@ use super::request::S3Request;
 use super::strict;
 use super::{cause, conceal};
 use crate::api::auth::AuthError;
+use crate::api::pipeline::empty;
 use crate::data::{Bucket, Gateway, caused_by};
 use std::sync::Arc;
 

@@ -50,14 +50,13 @@ pub(in crate::api::s3) async fn put(mut cx: Context, bucket: Arc<Bucket>) -> S3R
             "The bucket's public access block refuses public policies",
         ));
     }
-    let document = setting::encode(&document).map_err(super::setting::refused)?;
+    let document = setting::encode(&document)?;
     cx.gateway.control.set_setting(bucket.id(), BucketPolicy::NUMBER, Some(document)).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
 pub(in crate::api::s3) async fn delete(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    cx.gateway.control.set_setting(bucket.id(), BucketPolicy::NUMBER, None).await?;
-    Ok(empty(StatusCode::NO_CONTENT))
+    super::setting::delete::<BucketPolicy>(cx, bucket).await
 }
 
 pub(in crate::api::s3) async fn status(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {

@@ -6,7 +6,7 @@ use crate::api::s3::error::{Code, S3Error, S3Result};
 use crate::api::s3::xml::{self, XmlWriter};
 use crate::data::{Bucket, DomainError};
 use hayloft_common::limits::MAX_SETTING;
-use hayloft_common::schema::setting::{self, Acl, OwnershipControls, Refusal, Setting};
+use hayloft_common::schema::setting::{self, Acl, OwnershipControls, Setting};
 use http::StatusCode;
 use std::any::Any;
 use std::sync::Arc;
@@ -49,10 +49,7 @@ pub(in crate::api::s3) async fn get<S: Setting>(
 ) -> S3Result<S3Response> {
     match cx.gateway.control.setting::<S>(&bucket).await? {
         None => unset.answer(S::ELEMENT, &bucket),
-        Some(setting) => {
-            let xml = xml::write_setting(&setting).map_err(|e| DomainError::Internal(e.to_string()))?;
-            Ok(xml_response(xml))
-        }
+        Some(setting) => response(&setting),
     }
 }
 
@@ -69,7 +66,7 @@ pub(super) async fn put_completed<S: Setting>(
     let body = cx.read_xml(MAX_BODY, false).await?;
     let mut setting = xml::read_setting::<S>(&body)?;
     complete(&mut setting);
-    let document = setting::encode(&setting).map_err(refused)?;
+    let document = setting::encode(&setting)?;
     let controls = (&setting as &dyn Any).downcast_ref::<OwnershipControls>();
     if let Some(controls) = controls
         && let Some(acl) = cx.gateway.control.setting::<Acl>(&bucket).await?
@@ -85,6 +82,8 @@ pub(in crate::api::s3) async fn delete<S: Setting>(cx: Context, bucket: Arc<Buck
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-pub(super) fn refused(why: Refusal) -> S3Error {
-    why.into()
+/// 200 with a setting as its XML document.
+pub(super) fn response<S: Setting>(setting: &S) -> S3Result<S3Response> {
+    let xml = xml::write_setting(setting).map_err(|error| DomainError::Internal(error.to_string()))?;
+    Ok(xml_response(xml))
 }

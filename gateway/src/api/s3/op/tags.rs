@@ -1,12 +1,12 @@
 //! GetObjectTagging, PutObjectTagging and DeleteObjectTagging, and the tags of new objects.
 
-use super::{Context, empty, xml_response};
+use super::{Context, empty, setting};
 use crate::api::authorize::Permit;
+use crate::api::s3::S3Response;
 use crate::api::s3::actions::Document;
 use crate::api::s3::error::S3Result;
 use crate::api::s3::tags::of_request;
-use crate::api::s3::{S3Response, xml};
-use crate::data::{Bucket, DomainError};
+use crate::data::Bucket;
 use hayloft_common::schema::ObjectMetadata;
 use hayloft_common::schema::setting::{TagSet, Tagging};
 use http::StatusCode;
@@ -40,15 +40,11 @@ pub(super) async fn copy(
 
 pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     // An origin doesn't send tags with the object.
-    cx.gateway.overlay.copy_up(&bucket, cx.object_key()?).await?;
-    let head = cx.gateway.objects.head_version(&bucket, cx.object_key()?, cx.version(), None).await?;
-    cx.check_object(&head)?;
+    let head = cx.local_head(&bucket).await?;
     let mut tags = head.metadata().tags().tags;
     tags.sort_by(|a, b| a.key.cmp(&b.key));
-    let tagging = Tagging { set: TagSet { tags } };
-    let xml = xml::write_setting(&tagging).map_err(|e| DomainError::Internal(e.to_string()))?;
-    let mut response = xml_response(xml);
-    cx.tell_version(response.headers_mut(), &bucket, head.version.id).await?;
+    let mut response = setting::response(&Tagging { set: TagSet { tags } })?;
+    cx.report_version(response.headers_mut(), &bucket, head.version.id).await?;
     Ok(response)
 }
 
@@ -69,6 +65,6 @@ async fn replace(cx: &Context, bucket: &Bucket, tags: &TagSet, status: StatusCod
     };
     let changed = cx.update_metadata(bucket, change).await?;
     let mut response = empty(status);
-    cx.tell_version(response.headers_mut(), bucket, changed).await?;
+    cx.report_version(response.headers_mut(), bucket, changed).await?;
     Ok(response)
 }

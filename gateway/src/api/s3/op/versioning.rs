@@ -1,6 +1,6 @@
 //! GetBucketVersioning and PutBucketVersioning.
 
-use super::{Context, setting, told};
+use super::{Context, after_propagation, setting};
 use crate::api::s3::S3Response;
 use crate::api::s3::error::S3Result;
 use crate::data::Bucket;
@@ -14,7 +14,7 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
 /// After the response, versioning applies to writes through every gateway.
 pub(in crate::api::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let gateway = cx.gateway.clone();
-    let response = told(setting::put::<Versioning>(cx, bucket.clone()).await?).await?;
+    let response = after_propagation(setting::put::<Versioning>(cx, bucket.clone()).await?).await?;
     gateway.objects.versioning_began(&bucket).await?;
     Ok(response)
 }
