@@ -42,12 +42,10 @@ pub(super) struct BucketClient {
 
 impl BucketClient {
     pub(super) async fn create(site: &Site, gateway: usize, name: String) -> Result<Self, Failure> {
-        let created = site.call(gateway, move |front| {
-            Box::pin(async move {
-                let new = NewBucket { global_alias: Some(name.clone()), ..NewBucket::default() };
-                front.gateway.control.create_bucket(new).await?;
-                front.gateway.control.resolve(&name).await
-            })
+        let created = site.call(gateway, move |front| async move {
+            let new = NewBucket { global_alias: Some(name.clone()), ..NewBucket::default() };
+            front.gateway.control.create_bucket(new).await?;
+            front.gateway.control.resolve(&name).await
         });
         Ok(Self { site: site.clone(), gateway, bucket: created.await? })
     }

@@ -4,7 +4,7 @@ use super::clients::Site;
 use super::knobs::{Knobs, Nat};
 use super::net::{HostId, Inbound};
 use super::options::Members;
-use super::quiet::{BLOCK, on_a_changed_cluster, put};
+use super::quiet::{BLOCK, QuietCluster, put};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -24,7 +24,7 @@ pub(super) fn behind_nat<F: Future<Output = ()>>(
             knobs.add_bridge(*zone, 0);
         }
     };
-    on_a_changed_cluster((None, &[Duration::ZERO], true), change, test);
+    QuietCluster::with(change).run(test);
 }
 
 fn gateway(site: &Site) -> HostId {

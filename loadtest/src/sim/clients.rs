@@ -12,12 +12,11 @@ use super::liveness;
 use super::world::{Front, World};
 use crate::check::{self, Fault, Violation};
 use crate::history::{History, Outcome, State};
-use futures::future::BoxFuture;
 use hayloft_common::limits::MIN_PART_SIZE;
 use hayloft_common::schema::feed::ChangeKind;
 use hayloft_common::schema::{ObjectMetadata, StorageClass};
 use hayloft_gateway::data::{
-    BodyChecks, Bucket, CompleteUpload, CopyObject, CreateUpload, Deleted, Deletion, DomainError,
+    BodyChecks, Bucket, CompleteUpload, CopyObject, CreateUpload, Deleted, Deletion, DomainError, Gateway,
     ListRequest, ListStart, Listed, NamedPart, PutObject, RequestedEncryption, UploadRef,
 };
 use parking_lot::Mutex;
@@ -33,7 +32,34 @@ pub(super) const CONTENDED: &str = "cas/";
 /// The bucket of the workloads.
 pub(super) const BUCKET: &str = "simulated";
 /// A client gives up on a request after this long, as HTTP clients do.
-const PATIENCE: Duration = Duration::from_mins(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// Runs `work` as a task of a gateway, and aborts it after [`REQUEST_TIMEOUT`] plus `extra_time`.
+pub(super) async fn call_gateway<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+    world: &World,
+    gateway: usize,
+    extra_time: Duration,
+    work: impl FnOnce(Front) -> F,
+) -> Result<T, Failure> {
+    let Some(front) = world.front(gateway) else {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        return Err(Failure::Down);
+    };
+    let (done, result) = tokio::sync::oneshot::channel();
+    let work = Box::pin(work(front.clone()));
+    let task = front.env.spawn("request", async move {
+        // A client that gave up needs no answer.
+        let _ = done.send(work.await);
+    });
+    match tokio::time::timeout(REQUEST_TIMEOUT + extra_time, result).await {
+        Ok(Ok(result)) => Ok(result),
+        Ok(Err(_)) => Err(Failure::Lost),
+        Err(_) => {
+            task.abort();
+            Err(Failure::Lost)
+        }
+    }
+}
 
 /// What all clients share; cheap to clone.
 #[derive(Clone)]
@@ -80,11 +106,14 @@ impl Site {
     }
 
     /// Runs a request, which moves that many bytes, as a task of its gateway; it is judged whether it was served in time.
-    pub(super) async fn request<T: Send + 'static>(
+    pub(super) async fn request<
+        T: Send + 'static,
+        F: Future<Output = Result<T, DomainError>> + Send + 'static,
+    >(
         &self,
         (operation, bytes): (&str, u64),
         gateway: usize,
-        work: impl FnOnce(Front) -> BoxFuture<'static, Result<T, DomainError>>,
+        work: impl FnOnce(Front) -> F,
     ) -> Result<T, Failure> {
         let start = self.now();
         let result = self.call(gateway, work).await;
@@ -98,29 +127,33 @@ impl Site {
     }
 
     /// Runs a request as a task of its gateway.
-    pub(super) async fn call<T: Send + 'static>(
+    pub(super) async fn call<
+        T: Send + 'static,
+        F: Future<Output = Result<T, DomainError>> + Send + 'static,
+    >(
         &self,
         gateway: usize,
-        work: impl FnOnce(Front) -> BoxFuture<'static, Result<T, DomainError>>,
+        work: impl FnOnce(Front) -> F,
     ) -> Result<T, Failure> {
-        let Some(front) = self.world.front(gateway) else {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            return Err(Failure::Down);
+        call_gateway(&self.world, gateway, self.world.knobs.queueing_time(), work)
+            .await?
+            .map_err(Failure::Domain)
+    }
+
+    /// As [`Self::call`], for a request that first resolves [`BUCKET`].
+    pub(super) async fn call_on_bucket<
+        T: Send + 'static,
+        F: Future<Output = Result<T, DomainError>> + Send + 'static,
+    >(
+        &self,
+        gateway: usize,
+        work: impl FnOnce(Arc<Gateway>, Arc<Bucket>) -> F + Send + 'static,
+    ) -> Result<T, Failure> {
+        let request = |front: Front| async move {
+            let bucket = front.gateway.control.resolve(BUCKET).await?;
+            work(front.gateway.clone(), bucket).await
         };
-        let (done, result) = tokio::sync::oneshot::channel();
-        let work = work(front.clone());
-        let task = front.env.spawn("request", async move {
-            // A client that gave up needs no answer.
-            let _ = done.send(work.await);
-        });
-        match tokio::time::timeout(PATIENCE + self.world.knobs.queueing_time(), result).await {
-            Ok(Ok(result)) => result.map_err(Failure::Domain),
-            Ok(Err(_)) => Err(Failure::Lost),
-            Err(_) => {
-                task.abort();
-                Err(Failure::Lost)
-            }
-        }
+        self.call(gateway, request).await
     }
 
     /// Counts an event that is not a client's request.
@@ -138,7 +171,7 @@ impl Site {
             }
             Err(failure) => failure.to_string(),
         };
-        *self.counts.lock().entry(format!("{operation}: {kind}")).or_default() += 1;
+        self.tally(&format!("{operation}: {kind}"));
         if let Err(Failure::Domain(error @ (DomainError::NoSuchBucket { .. } | DomainError::Internal(_)))) =
             result
         {
@@ -232,11 +265,9 @@ impl Site {
     /// True also if there is nothing to copy.
     pub(super) async fn copy(&self, who: &str, gateway: usize, from: &str, to: &str) -> bool {
         let source = from.to_owned();
-        let opened = self.request(("head", 0), gateway, move |front| {
-            Box::pin(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
-                front.gateway.objects.head(&bucket, &source, None).await
-            })
+        let opened = self.request(("head", 0), gateway, move |front| async move {
+            let bucket = front.gateway.control.resolve(BUCKET).await?;
+            front.gateway.objects.head(&bucket, &source, None).await
         });
         let opened = opened.await;
         self.count("copy's source", &opened);
@@ -337,8 +368,8 @@ impl Site {
         self.part(gateway, &target, 1, &named, 0..len).await;
         self.world.log.event(who, format!("upload [{key}] #{} is abandoned", named.generation));
         if random.random_bool(0.5) {
-            let aborted = self.request(("abort", 0), gateway, move |front| {
-                Box::pin(async move { front.gateway.objects.abort_upload(&target).await })
+            let aborted = self.request(("abort", 0), gateway, move |front| async move {
+                front.gateway.objects.abort_upload(&target).await
             });
             self.count("abort", &aborted.await);
         }
@@ -351,19 +382,12 @@ impl Site {
         metadata: ObjectMetadata,
     ) -> Option<UploadRef> {
         let (name, class) = (key.to_owned(), self.class);
-        let created = self.request(("create upload", 0), gateway, move |front| {
-            Box::pin(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
-                let target = CreateUpload {
-                    bucket: bucket.clone(),
-                    key: name.clone(),
-                    metadata,
-                    checksum: None,
-                    class,
-                };
-                let upload = front.gateway.objects.create_upload(target).await?;
-                Ok(UploadRef { bucket, key: name, upload })
-            })
+        let created = self.request(("create upload", 0), gateway, move |front| async move {
+            let bucket = front.gateway.control.resolve(BUCKET).await?;
+            let target =
+                CreateUpload { bucket: bucket.clone(), key: name.clone(), metadata, checksum: None, class };
+            let upload = front.gateway.objects.create_upload(target).await?;
+            Ok(UploadRef { bucket, key: name, upload })
         });
         let created = created.await;
         self.count("create upload", &created);
@@ -393,11 +417,9 @@ impl Site {
         range: Range<u64>,
     ) -> Option<NamedPart> {
         let (target, named) = (target.clone(), named.clone());
-        let result = self.request(("put part", range.end - range.start), gateway, move |front| {
-            Box::pin(async move {
-                let body = body(&named, range, 3);
-                front.gateway.objects.put_part(target, number, BodyChecks::default(), body).await
-            })
+        let result = self.request(("put part", range.end - range.start), gateway, move |front| async move {
+            let body = body(&named, range, 3);
+            front.gateway.objects.put_part(target, number, BodyChecks::default(), body).await
         });
         let result = result.await;
         self.count("put part", &result);
@@ -417,12 +439,10 @@ impl Site {
     ) -> Result<State, Failure> {
         let start = self.now();
         let name = key.to_owned();
-        let opened = self.request(("get", 0), gateway, move |front| {
-            Box::pin(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
-                let first = part.map_or(Some(0..u64::MAX), |_| None);
-                front.gateway.objects.open_at(&bucket, &name, None, first).await
-            })
+        let opened = self.request(("get", 0), gateway, move |front| async move {
+            let bucket = front.gateway.control.resolve(BUCKET).await?;
+            let first = part.map_or(Some(0..u64::MAX), |_| None);
+            front.gateway.objects.open_at(&bucket, &name, None, first).await
         });
         let (opened, end) = (opened.await, self.now());
         self.count("get", &opened);
@@ -445,7 +465,7 @@ impl Site {
         let from = part.map_or(0, |part| (named.len as f64 * part) as u64);
         let read = self.request(("get's body", named.len), gateway, {
             let named = named.clone();
-            move |_| Box::pin(async move { read(object, &named, from..u64::MAX).await })
+            move |_| async move { read(object, &named, from..u64::MAX).await }
         });
         let read = read.await;
         self.count("get's body", &read);
@@ -472,7 +492,7 @@ impl Site {
     /// Lists all keys in pages of `page`, and judges the result.
     pub(super) async fn list(&self, who: &str, gateway: usize, page: usize) -> Result<(), Failure> {
         let start = self.now();
-        let result = self.request(("list", 0), gateway, move |front| Box::pin(list(front, page, None))).await;
+        let result = self.request(("list", 0), gateway, move |front| list(front, page, None)).await;
         self.count("list", &result);
         let listed = result.inspect_err(|failure| {
             self.world.log.event(who, format!("list failed: {failure}"));
@@ -490,9 +510,8 @@ impl Site {
     /// Lists with the delimiter `/`: a prefix is there if and only if a key below it is.
     pub(super) async fn list_rolled_up(&self, who: &str, gateway: usize) -> Result<(), Failure> {
         let start = self.now();
-        let result = self
-            .request(("list rolled up", 0), gateway, |front| Box::pin(list(front, 2, Some("/".into()))))
-            .await;
+        let result =
+            self.request(("list rolled up", 0), gateway, |front| list(front, 2, Some("/".into()))).await;
         self.count("list rolled up", &result);
         let listed = result.inspect_err(|failure| {
             self.world.log.event(who, format!("list rolled up failed: {failure}"));

@@ -176,18 +176,15 @@ fn body(text: String, pieces: usize, pause: Duration) -> Body {
 /// What is there, as far as a plain read tells.
 async fn look(site: &Site, who: &str, gateway: usize, key: &str) -> Result<Option<Known>, Failure> {
     let name = key.to_owned();
-    let read = site.call(gateway, move |front| {
-        Box::pin(async move {
-            let bucket = front.gateway.control.resolve(BUCKET).await?;
-            let object = front.gateway.objects.open(&bucket, &name, None).await?;
-            let etag = object.head.version.etag.clone();
-            let mut stream = object.read(0..u64::MAX);
-            let mut bytes = Vec::new();
-            while let Some(piece) = stream.next().await {
-                bytes.extend_from_slice(&piece?);
-            }
-            Ok((etag, bytes))
-        })
+    let read = site.call_on_bucket(gateway, move |gateway, bucket| async move {
+        let object = gateway.objects.open(&bucket, &name, None).await?;
+        let etag = object.head.version.etag.clone();
+        let mut stream = object.read(0..u64::MAX);
+        let mut bytes = Vec::new();
+        while let Some(piece) = stream.next().await {
+            bytes.extend_from_slice(&piece?);
+        }
+        Ok((etag, bytes))
     });
     let read = read.await;
     site.count("look", &read);

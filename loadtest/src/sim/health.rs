@@ -87,11 +87,9 @@ async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
     let give_up = world.log.now() + trial.wait;
     loop {
         let polled = monitor.clone();
-        let poll = site.call(gateway, |_| {
-            Box::pin(async move {
-                polled.poll_nodes().await;
-                Ok::<_, DomainError>(polled.facts())
-            })
+        let poll = site.call(gateway, |_| async move {
+            polled.poll_nodes().await;
+            Ok::<_, DomainError>(polled.facts())
         });
         let mut facts = poll.await.ok()?;
         (trial.tamper)(&mut facts);
@@ -130,7 +128,7 @@ async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::super::knobs::Knobs;
-    use super::super::quiet::on_a_changed_cluster;
+    use super::super::quiet::QuietCluster;
     use super::*;
     use std::sync::Arc;
 
@@ -140,7 +138,7 @@ mod tests {
             knobs.workers.tombstone_settle = Duration::from_mins(1);
             knobs.victims = None;
         };
-        on_a_changed_cluster((None, &[Duration::ZERO], true), slow_refill, |site| async move {
+        QuietCluster::with(slow_refill).run(|site| async move {
             for key in site.keys() {
                 assert!(site.put("t", 0, &key, 100_000, 0).await);
             }
@@ -164,7 +162,7 @@ mod tests {
                 knobs.add_bridge(2, 0);
             }
         };
-        on_a_changed_cluster((None, &[Duration::ZERO], true), change, |site| async move {
+        QuietCluster::with(change).run(|site| async move {
             for key in site.keys() {
                 assert!(site.put("t", 0, &key, 100, 0).await);
             }

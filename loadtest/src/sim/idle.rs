@@ -5,7 +5,7 @@ use super::clients::Site;
 use super::feed::Consumers;
 use super::knobs::{FeedKnobs, Knobs, Trimming};
 use super::net::Inbound;
-use super::quiet::{BLOCK, on_a_changed_cluster, put};
+use super::quiet::{BLOCK, MINUTE, QuietCluster, put};
 use super::world::World;
 use hayloft_common::stamp::HybridClock;
 use hayloft_common::telemetry::metric::{Metrics, RpcMetrics};
@@ -22,7 +22,6 @@ use std::time::Duration;
 /// What follows from use is done by then.
 const SETTLED: Duration = Duration::from_hours(2);
 const IDLE: Duration = Duration::from_hours(1);
-const MINUTE: Duration = Duration::from_mins(1);
 
 /// Commits and syncs of all storage nodes so far.
 fn writes(world: &World) -> u64 {
@@ -43,7 +42,7 @@ async fn assert_idle(world: &World) {
 #[test]
 fn a_cluster_that_nobody_uses_writes_nothing() {
     let defaults = |knobs: &mut Knobs| knobs.workers = Settings::default();
-    on_a_changed_cluster((None, &[Duration::ZERO], true), defaults, |site| async move {
+    QuietCluster::with(defaults).run(|site| async move {
         for (n, len) in [100, BLOCK, 5 * BLOCK].into_iter().enumerate() {
             put(&site, 0, &format!("key{n}"), len, None, Duration::ZERO).await.unwrap();
         }
@@ -55,7 +54,7 @@ fn a_cluster_that_nobody_uses_writes_nothing() {
 #[test]
 fn a_feed_that_nobody_writes_to_causes_no_writes() {
     let defaults = |knobs: &mut Knobs| knobs.workers = Settings::default();
-    on_a_changed_cluster((None, &[Duration::ZERO], true), defaults, |site| async move {
+    QuietCluster::with(defaults).run(|site| async move {
         let feed = FeedKnobs {
             readers: 1,
             trimming: Trimming::Beyond(2),
@@ -135,7 +134,7 @@ async fn calls_of_first_zone(world: &World, period: Duration) -> BTreeMap<String
 #[test]
 fn an_idle_site_with_a_gateway_exchanges_few_calls_with_the_others() {
     let defaults = |knobs: &mut Knobs| knobs.workers = Settings::default();
-    on_a_changed_cluster((None, &[Duration::ZERO], true), defaults, |site| async move {
+    QuietCluster::with(defaults).run(|site| async move {
         start_jobs(&site);
         put(&site, 0, "key", BLOCK, None, Duration::ZERO).await.unwrap();
         tokio::time::sleep(MINUTE).await;
@@ -146,40 +145,30 @@ fn an_idle_site_with_a_gateway_exchanges_few_calls_with_the_others() {
 
 #[test]
 fn an_idle_cluster_notices_news_and_failures_within_seconds() {
-    on_a_changed_cluster(
-        (None, &[Duration::ZERO], true),
-        |_| {},
-        |site| async move {
-            let (world, monitor) = (&site.world, start_jobs(&site));
-            let members: Vec<_> = world.hosts().filter_map(|host| world.membership(host)).collect();
-            tokio::time::sleep(5 * MINUTE).await;
-            let mut staged = members[2].staged();
-            staged.stage_role(
-                world.id(1),
-                None,
-                HybridClock::new(world.tester.clone()).above(staged.floor()),
-            );
-            members[2].merge_staged(&staged);
-            tokio::time::sleep(Duration::from_secs(20)).await;
-            assert!(members.iter().all(|member| member.staged() == staged));
+    QuietCluster::new().run(|site| async move {
+        let (world, monitor) = (&site.world, start_jobs(&site));
+        let members: Vec<_> = world.hosts().filter_map(|host| world.membership(host)).collect();
+        tokio::time::sleep(5 * MINUTE).await;
+        let mut staged = members[2].staged();
+        staged.stage_role(world.id(1), None, HybridClock::new(world.tester.clone()).above(staged.floor()));
+        members[2].merge_staged(&staged);
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        assert!(members.iter().all(|member| member.staged() == staged));
 
-            // A node that gossips more often than its peers must not take the links for one-way.
-            for _ in 0..30 {
-                members[1].gossip_now();
-                tokio::time::sleep(Duration::from_secs(4)).await;
-                assert!(
-                    members.iter().all(|member| (0..3).all(|node| member.one_way(world.id(node)).is_none()))
-                );
-            }
+        // A node that gossips more often than its peers must not take the links for one-way.
+        for _ in 0..30 {
+            members[1].gossip_now();
+            tokio::time::sleep(Duration::from_secs(4)).await;
+            assert!(members.iter().all(|member| (0..3).all(|node| member.one_way(world.id(node)).is_none())));
+        }
 
-            assert_eq!(monitor.last_health().storage_nodes_up, 3);
-            world.crash(2, true, 0);
-            tokio::time::sleep(Duration::from_secs(6)).await;
-            assert_eq!(monitor.last_health().storage_nodes_up, 2);
-            tokio::time::sleep(5 * MINUTE).await;
-            world.start(2);
-            tokio::time::sleep(Duration::from_secs(25)).await;
-            assert_eq!(monitor.last_health().storage_nodes_up, 3);
-        },
-    );
+        assert_eq!(monitor.last_health().storage_nodes_up, 3);
+        world.crash(2, true, 0);
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        assert_eq!(monitor.last_health().storage_nodes_up, 2);
+        tokio::time::sleep(5 * MINUTE).await;
+        world.start(2);
+        tokio::time::sleep(Duration::from_secs(25)).await;
+        assert_eq!(monitor.last_health().storage_nodes_up, 3);
+    });
 }

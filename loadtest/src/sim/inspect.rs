@@ -437,11 +437,8 @@ impl Reader<'_> {
 
 /// Compares the fingerprints with what the rows add up to.
 fn fingerprints(view: &dyn View, out: &mut NodeView) -> anyhow::Result<()> {
-    let places: BTreeSet<(TableId, u16)> = out
-        .rows
-        .keys()
-        .filter_map(|(table, key)| key.first_chunk::<2>().map(|number| (*table, u16::from_be_bytes(*number))))
-        .collect();
+    let places: BTreeSet<(TableId, u16)> =
+        out.rows.keys().filter_map(|(table, key)| Some((*table, partition_of(key)?.0))).collect();
     for (table, partition) in places {
         let mut kept = Leaves::read(view, table, partition)?;
         kept.0.retain(|_, leaf| *leaf != hayloft_storage::tables::fingerprint::Fingerprint::default());
@@ -459,11 +456,8 @@ fn counters(
     counts: BTreeMap<Vec<u8>, Counts>,
     out: &mut NodeView,
 ) -> anyhow::Result<()> {
-    let partitions: BTreeSet<u16> = out
-        .rows
-        .keys()
-        .filter_map(|(_, key)| key.first_chunk::<2>().map(|p| u16::from_be_bytes(*p)))
-        .collect();
+    let partitions: BTreeSet<u16> =
+        out.rows.keys().filter_map(|(_, key)| Some(partition_of(key)?.0)).collect();
     for partition in partitions {
         let wrong = hayloft_storage::tables::recount::recount(view, partition)?;
         if !wrong.is_empty() {

@@ -4,8 +4,8 @@
 //! Every value is a number of its own, so that a reader knows whose write it is. Requests enter above the protocol of
 //! gateways (`proto::quorum::k2v`), as tasks of a gateway: they die with it.
 
-use super::clients::{BUCKET, Failure};
-use super::knobs::rng;
+use super::clients::{BUCKET, Failure, call_gateway};
+use super::knobs::{pick, rng};
 use super::liveness;
 use super::options::Bug;
 use super::world::{Front, World};
@@ -23,8 +23,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A client gives up on a request after this long.
-const PATIENCE: Duration = Duration::from_mins(1);
 /// At rest a poll must be woken within this.
 const WAKES_WITHIN: Duration = Duration::from_secs(5);
 /// At rest a follower must have everything within this.
@@ -110,25 +108,11 @@ impl Items {
         waits: Duration,
         work: impl FnOnce(Front) -> BoxFuture<'static, Result<T, K2vError>>,
     ) -> Result<T, Failure> {
-        let Some(front) = self.world.front(gateway) else {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            return Err(Failure::Down);
-        };
         let start = self.now();
-        let (done, result) = tokio::sync::oneshot::channel();
-        let work = work(front.clone());
-        let task = front.env.spawn("request", async move {
-            // A client that gave up needs no answer.
-            let _ = done.send(work.await);
-        });
-        let result = match tokio::time::timeout(PATIENCE + waits, result).await {
-            Ok(Ok(Ok(done))) => Ok(done),
-            Ok(Ok(Err(error))) => Err(Failure::Domain(as_domain(&error))),
-            Ok(Err(_)) => Err(Failure::Lost),
-            Err(_) => {
-                task.abort();
-                Err(Failure::Lost)
-            }
+        let result = match call_gateway(&self.world, gateway, waits, work).await {
+            Ok(answer) => answer.map_err(|error| Failure::Domain(as_domain(&error))),
+            Err(Failure::Down) => return Err(Failure::Down),
+            Err(failure) => Err(failure),
         };
         let error = match &result {
             Err(Failure::Domain(error)) => Some(error),
@@ -340,10 +324,6 @@ fn note(known: &mut Known, partition_key: &str, sort_key: &str, item: Option<&It
     if let Some(item) = item {
         known.insert(key, (item.context(), shown(Some(item))));
     }
-}
-
-fn pick<'a>(random: &mut StdRng, of: &[&'a str]) -> &'a str {
-    of[random.random_range(0..of.len())]
 }
 
 /// One client: operations until `until`.

@@ -2,8 +2,9 @@
 //! with them, all at once. [`check::versions`] judges what they were told; at rest every version is read, and none may be there that nobody
 //! can have made.
 
-use super::clients::{BUCKET, CONTENDED, Failure, Site};
+use super::clients::{CONTENDED, Failure, Site};
 use super::content::{Named, body, read};
+use super::faults::draw::any;
 use super::feed::{Intent, Response};
 use super::knobs::rng;
 use crate::check::{Did, Event, versions};
@@ -101,12 +102,8 @@ impl Act<'_> {
         did: impl FnOnce(&Result<T, Failure>) -> Option<Did>,
     ) -> Result<T, Failure> {
         let (log, start, key) = (&self.site.world.log, self.site.world.log.now(), self.key.to_owned());
-        let result = self.site.call(self.gateway, move |front| {
-            Box::pin(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
-                work(front.gateway.clone(), bucket, key).await
-            })
-        });
+        let result =
+            self.site.call_on_bucket(self.gateway, move |gateway, bucket| work(gateway, bucket, key));
         let result = result.await;
         self.site.count(operation, &result);
         let (outcome, did) = (outcome(&result), did(&result));
@@ -333,9 +330,8 @@ impl Act<'_> {
             return Ok(None);
         };
         let content = named.clone();
-        let wrong = self
-            .site
-            .call(self.gateway, move |_| Box::pin(async move { read(object, &content, 0..u64::MAX).await }));
+        let wrong =
+            self.site.call(self.gateway, move |_| async move { read(object, &content, 0..u64::MAX).await });
         if let Some(wrong) = wrong.await? {
             self.site.violated(self.key, format!("{wrong}; the version claims to be {named:?}"));
         }
@@ -456,7 +452,7 @@ impl Shelf {
             _ => None,
         });
         let recent: Vec<VersionId> = made.take(RECENT).collect();
-        (!recent.is_empty()).then(|| recent[random.random_range(0..recent.len())])
+        any(random, &recent)
     }
 
     /// Reads all when nothing is under way any more, and judges what clients were told so far.

@@ -2,25 +2,22 @@
 
 use super::faults::ledger::Ledger;
 use super::knobs::Knobs;
-use super::quiet::on_a_changed_cluster;
+use super::quiet::QuietCluster;
 use super::time_bounds::is_staged;
 use super::world::World;
 use super::{inspect, settle};
 use crate::history::State;
-use hayloft_common::codec;
 use hayloft_common::config::BlockRelay;
 use hayloft_common::limits::DEFAULT_BLOCK_SIZE;
 use hayloft_common::schema::{BlockRefRow, ObjectRow, Row};
 use hayloft_common::times::CALL_DEADLINE;
+use hayloft_gateway::data::store::row_bytes;
 use hayloft_proto::message::block::{GetBlock, PutBlock};
-use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
+use hayloft_proto::message::table::{WriteMode, WriteRows};
 use hayloft_proto::transport::body::Body;
-use hayloft_storage::meta::{Direction, KeyRange, Space, Step};
 use hayloft_storage::tables::{Tables, key};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-
-const NOW: Duration = Duration::ZERO;
 
 #[test]
 fn a_block_that_outlasts_the_call_deadline_is_stored_without_staging_its_row() {
@@ -29,7 +26,7 @@ fn a_block_that_outlasts_the_call_deadline_is_stored_without_staging_its_row() {
         (knobs.domain.block_size, knobs.domain.compression) = (DEFAULT_BLOCK_SIZE, None);
         knobs.domain.block_relay = BlockRelay::Never;
     };
-    on_a_changed_cluster((None, &[NOW], true), change, |site| async move {
+    QuietCluster::with(change).run(|site| async move {
         let world = &site.world;
         // Only an object's metadata has its key after a space.
         let staged =
@@ -49,19 +46,10 @@ fn a_block_that_outlasts_the_call_deadline_is_stored_without_staging_its_row() {
     });
 }
 
-fn encoded<R: Row>(row: &R) -> RowBytes {
-    RowBytes { table: R::TABLE, bytes: codec::encode(row) }
-}
-
 /// The only row of its table that node 0 has.
 fn only_row<R: Row>(world: &World) -> R {
-    let (view, mut keys) = (world.metadata_view(0).unwrap(), Vec::new());
-    let scan = view.scan(Space::Table(R::TABLE), &KeyRange::all(), Direction::Forward, &mut |key, _| {
-        keys.push(key.clone());
-        Step::Next
-    });
-    scan.unwrap();
-    let [key] = keys.try_into().unwrap();
+    let view = world.metadata_view(0).unwrap();
+    let [(key, _)] = inspect::rows_of(&*view, R::TABLE).unwrap().try_into().unwrap();
     let (partition_key, sort_key) = key::split(&key).unwrap();
     Tables::new(world.knobs.partition_bits).row(&*view, partition_key, sort_key).unwrap().unwrap()
 }
@@ -78,7 +66,7 @@ fn a_reference_that_arrives_after_its_tombstone_was_collected_is_collected_again
         (knobs.victims, knobs.versions, knobs.long, knobs.partition_bits) = (None, false, true, 1);
         knobs.workers.anti_entropy_interval = Duration::from_mins(1);
     };
-    on_a_changed_cluster((None, &[NOW], true), change, |site| async move {
+    QuietCluster::with(change).run(|site| async move {
         let (world, ledger) = (&site.world, Ledger::new(1));
         assert!(site.put("t", 0, "photo", 10_000, 0).await);
         let cluster = world.membership(world.gateway_hosts().start).unwrap().cluster().clone();
@@ -90,7 +78,7 @@ fn a_reference_that_arrives_after_its_tombstone_was_collected_is_collected_again
         settle::converge(world, &ledger, world.log.now()).await;
         assert_eq!(stored(world).await, (0, 0));
 
-        let late = PutBlock::new(row.block, encoded(&row));
+        let late = PutBlock::new(row.block, row_bytes(&row));
         cluster.call(world.id(1), &late, envelope.into(), CALL_DEADLINE).await.unwrap();
         sleep(Duration::from_mins(3)).await;
         assert_eq!(stored(world).await, (3, 3));
@@ -103,7 +91,7 @@ fn a_reference_that_arrives_after_its_tombstone_was_collected_is_collected_again
 #[test]
 fn a_row_that_is_staged_after_its_tombstone_was_collected_stays_deleted() {
     let change = |knobs: &mut Knobs| (knobs.victims, knobs.versions, knobs.partition_bits) = (None, false, 1);
-    on_a_changed_cluster((None, &[NOW], true), change, |site| async move {
+    QuietCluster::with(change).run(|site| async move {
         let world = &site.world;
         assert!(site.put("t", 0, "photo", 10_000, 0).await);
         sleep(Duration::from_secs(1)).await;
@@ -118,10 +106,10 @@ fn a_row_that_is_staged_after_its_tombstone_was_collected_stays_deleted() {
 
         // A node stages rows only once it has a checkpoint.
         assert!(site.put("t", 0, "other", 9_000, 0).await);
-        let write = WriteRows::new(WriteMode::Put, vec![encoded(&object)]);
-        let late = PutBlock { write: Some(write), ..PutBlock::new(reference.block, encoded(&reference)) };
+        let write = WriteRows::new(WriteMode::Put, vec![row_bytes(&object)]);
+        let late = PutBlock { write: Some(write), ..PutBlock::new(reference.block, row_bytes(&reference)) };
         cluster.call(world.id(1), &late, envelope.into(), CALL_DEADLINE).await.unwrap();
-        assert!(is_staged(&[world.disk(1, 0)], &encoded(&object).bytes));
+        assert!(is_staged(&[world.disk(1, 0)], &row_bytes(&object).bytes));
         // With a replica down, recovery cannot rule out that the row was acknowledged, and tries to apply it.
         world.crash(2, true, 0);
         world.crash(1, true, 0);

@@ -4,22 +4,20 @@ use super::admin::AdminClient;
 use super::clients::{BUCKET, Site};
 use super::knobs::Knobs;
 use super::options::Bug;
-use super::quiet::{BLOCK, on_a_changed_cluster};
+use super::quiet::{BLOCK, MINUTE, QuietCluster};
 use crate::history::State;
-use hayloft_common::codec;
-use hayloft_common::schema::{ObjectRow, ObjectState, TableId};
+use hayloft_common::schema::{ObjectRow, ObjectState};
 use hayloft_common::stamp::Stamp;
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_gateway::data::DomainError;
+use hayloft_gateway::data::store::row_bytes;
 use hayloft_proto::admin::Endpoint;
-use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
+use hayloft_proto::message::table::{WriteMode, WriteRows};
 use hayloft_proto::transport::body::Body;
 use serde_json::json;
-use std::time::Duration;
 use tokio::time::sleep;
 
 const KEY: &str = "key";
-const MINUTE: Duration = Duration::from_mins(1);
 
 fn with_nodes<T, F: Future<Output = T>>(bug: Option<Bug>, nodes: usize, test: impl FnOnce(Site) -> F) -> T {
     let change = |knobs: &mut Knobs| {
@@ -29,7 +27,7 @@ fn with_nodes<T, F: Future<Output = T>>(bug: Option<Bug>, nodes: usize, test: im
             knobs.add_node(host % 3, 0);
         }
     };
-    on_a_changed_cluster((bug, &[Duration::ZERO], true), change, test)
+    QuietCluster::with(change).bug(bug).run(test)
 }
 
 fn survives_a_power_cut(bug: Option<Bug>, len: u64) -> bool {
@@ -79,10 +77,7 @@ fn acknowledgements_of_a_late_deletion(bug: Option<Bug>) -> usize {
         let bucket = front.gateway.control.resolve(BUCKET).await.unwrap().id();
         let stamp = Stamp { micros: world.earliest_clock(), writer: 1 };
         let row = ObjectRow::current(bucket, 0, KEY.into(), stamp, ObjectState::Tombstone);
-        let write = WriteRows::new(
-            WriteMode::Put,
-            vec![RowBytes { table: TableId::Object, bytes: codec::encode(&row) }],
-        );
+        let write = WriteRows::new(WriteMode::Put, vec![row_bytes(&row)]);
         let mut acknowledged = 0;
         for host in [0, 1] {
             let reply =

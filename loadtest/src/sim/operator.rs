@@ -7,6 +7,7 @@
 //! every zone keeps a node, and labels of zones stay where the nodes stand. A node goes for good only when the layout
 //! no longer has it, or (one of them, and that counts as a lost copy) when it is dead and has to be skipped.
 
+use super::faults::draw::any;
 use super::faults::ledger::Ledger;
 use super::faults::links;
 use super::knobs::{ZONES, rng};
@@ -15,17 +16,18 @@ use super::members;
 use super::net::HostId;
 use super::options::Redundancy;
 use super::world::{Front, Standing, World, role};
-use hayloft_common::layout::{Layout, Parameters, Phase, Role, StagedChanges, ZoneRedundancy};
+use hayloft_common::layout::{ActiveLayout, Layout, Parameters, Phase, Role, StagedChanges, ZoneRedundancy};
 use hayloft_common::stamp::Stamp;
 use hayloft_gateway::admin::health::Monitor;
 use hayloft_gateway::admin::layout_changes::{ApplyError, Skipped};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// For one command of an operator.
-const PATIENCE: Duration = Duration::from_secs(40);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long a node is heard late in turmoil.
 const SYNCED_HOLD: Duration = Duration::from_secs(6);
 
@@ -84,11 +86,6 @@ fn stage(world: &World, staged: &mut StagedChanges, stamp: Stamp, change: &Chang
     }
 }
 
-/// One of these.
-fn one<T: Clone>(random: &mut StdRng, of: &[T]) -> Option<T> {
-    (!of.is_empty()).then(|| of[random.random_range(0..of.len())].clone())
-}
-
 /// Replaces as many nodes as there are free ones, each by one of its zone: sets move as a whole.
 fn shuffle(world: &World, now: &Now) -> Vec<Change> {
     let mut held: BTreeMap<HostId, &Role> = now.roles.iter().map(|(host, role)| (*host, role)).collect();
@@ -121,22 +118,22 @@ fn draw(world: &World, random: &mut StdRng, now: &Now) -> Option<Change> {
     let held: Vec<HostId> = now.roles.keys().copied().collect();
     let spared: Vec<HostId> = held.iter().copied().filter(|host| now.can_spare(world, *host)).collect();
     match random.random_range(0..12) {
-        0..3 => one(random, &free).map(|host| Change::Assign(host, world.zone(host), 1 << 40)),
-        3..6 => one(random, &spared).map(Change::Remove),
+        0..3 => any(random, &free).map(|host| Change::Assign(host, world.zone(host), 1 << 40)),
+        3..6 => any(random, &spared).map(Change::Remove),
         6..8 => {
-            let new = one(random, &free)?;
+            let new = any(random, &free)?;
             let zone = world.zone(new);
             // In the old one's zone, so that all zones stay.
             let old: Vec<HostId> =
                 held.iter().copied().filter(|host| now.roles[host].zone == format!("z{zone}")).collect();
-            one(random, &old).map(|old| Change::Replace { old, new, zone })
+            any(random, &old).map(|old| Change::Replace { old, new, zone })
         }
         8 => {
-            let host = one(random, &spared).filter(|_| world.knobs.victims.is_none())?;
+            let host = any(random, &spared).filter(|_| world.knobs.victims.is_none())?;
             Some(Change::Assign(host, random.random_range(0..ZONES), now.roles[&host].capacity))
         }
         9 => {
-            let host = one(random, &held)?;
+            let host = any(random, &held)?;
             Some(Change::Assign(
                 host,
                 super::world::zone_of(&now.roles[&host].zone),
@@ -153,7 +150,7 @@ pub(super) fn any_front(world: &World, random: &mut StdRng) -> Option<(usize, Fr
     let fronts: Vec<(usize, Front)> = (0..world.knobs.gateways.len())
         .filter_map(|gateway| world.front(gateway).map(|front| (gateway, front)))
         .collect();
-    one(random, &fronts)
+    any(random, &fronts)
 }
 
 /// Runs an operator's command at a gateway, as a task of it.
@@ -166,15 +163,15 @@ pub(super) async fn command<T: Send + 'static>(
         // An operator that gave up needs no answer.
         let _ = done.send(work.await);
     });
-    match tokio::time::timeout(PATIENCE, result).await {
+    match tokio::time::timeout(COMMAND_TIMEOUT, result).await {
         Ok(Ok(result)) => result.map_err(|error| error.to_string()),
         Ok(Err(_)) | Err(_) => Err("no answer".into()),
     }
 }
 
-async fn newest(front: &Front) -> Result<Layout, String> {
-    let layout = front.layout.clone();
-    command(front, async move { layout.current().await.map(|(active, _)| active.newest().clone()) }).await
+pub(super) async fn current(front: &Front) -> Result<Arc<ActiveLayout>, String> {
+    let manager = front.layout.clone();
+    command(front, async move { manager.current().await.map(|(active, _)| active) }).await
 }
 
 /// Stages and applies.
@@ -205,7 +202,7 @@ async fn apply(world: &World, (gateway, front): &(usize, Front), changes: &[Chan
     Ok(())
 }
 
-/// `hayloft layout skip-dead-nodes`.
+/// `hayloft layout skip-dead-nodes`, directly on the layout manager. `Command::SkipDeadNodes` goes through the admin API.
 pub(super) async fn skip_dead(front: &Front, version: u64, accepts_loss: bool) -> Result<Skipped, String> {
     let (manager, monitor) =
         (front.layout.clone(), Monitor::new(front.membership.clone(), front.gateway.clone(), None, None));
@@ -217,7 +214,7 @@ pub(super) async fn skip_dead(front: &Front, version: u64, accepts_loss: bool) -
 pub(super) async fn give_up_on_stopped_nodes(world: &World) {
     let Some(at) = world.front(0).map(|front| (0, front)) else { return };
     let given_up = async {
-        let now = Now::of(world, &newest(&at.1).await?);
+        let now = Now::of(world, current(&at.1).await?.newest());
         let mut free = free(world, &now);
         let replace = |(old, role): (&HostId, &Role)| match free.pop() {
             Some(new) => Change::Replace { old: *old, new, zone: super::world::zone_of(&role.zone) },
@@ -254,8 +251,8 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
             turmoil(&world, random, &at).await;
             continue;
         }
-        let now = match newest(&at.1).await {
-            Ok(layout) => Now::of(&world, &layout),
+        let now = match current(&at.1).await {
+            Ok(active) => Now::of(&world, active.newest()),
             Err(reason) => {
                 tell(&world, Err(reason));
                 continue;
@@ -297,9 +294,8 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
 async fn turmoil(world: &World, random: &mut StdRng, at: &(usize, Front)) {
     let first = world.knobs.storage.len();
     links::heard_in_time(world, first + at.0);
-    let manager = at.1.layout.clone();
-    let active = match command(&at.1, async move { manager.current().await }).await {
-        Ok((active, _)) if active.phase == Phase::Stable && active.queued.is_empty() => active,
+    let active = match current(&at.1).await {
+        Ok(active) if active.phase == Phase::Stable && active.queued.is_empty() => active,
         Ok(_) => return,
         Err(reason) => {
             tell(world, Err(reason));
@@ -309,7 +305,7 @@ async fn turmoil(world: &World, random: &mut StdRng, at: &(usize, Front)) {
     let changes = shuffle(world, &Now::of(world, active.newest()));
     let mut others = world.victims(false, true);
     others.retain(|host| *host != first + at.0);
-    if let Some(behind) = one(random, &others) {
+    if let Some(behind) = any(random, &others) {
         let hold = Duration::from_millis(random.random_range(8_000..12_000));
         links::heard_late(world, random, behind, 4_000, hold);
     }
@@ -318,7 +314,7 @@ async fn turmoil(world: &World, random: &mut StdRng, at: &(usize, Front)) {
         return;
     }
     if is_synced(world, active.newest().version + 1).await
-        && let Some(slow) = one(random, &world.victims(true, false))
+        && let Some(slow) = any(random, &world.victims(true, false))
     {
         links::heard_late(world, random, slow, 4_000, SYNCED_HOLD);
     }
@@ -365,7 +361,7 @@ fn lose(world: &World, ledger: &Ledger, random: &mut StdRng, now: &Now) -> bool 
         })
         .filter(|host| !world.knobs.must_stay(*host))
         .collect();
-    let Some(host) = one(random, &candidates).filter(|host| ledger.may_lose(*host)) else { return false };
+    let Some(host) = any(random, &candidates).filter(|host| ledger.may_lose(*host)) else { return false };
     if world.knobs.members.starts_with_roster() && random.random_bool(0.7) {
         members::start_removal(world, host);
         return true;
@@ -398,9 +394,8 @@ pub(super) async fn finish(world: &World, within: Duration) -> bool {
 
 /// Whether the layout is at rest and without nodes that are gone; if not, does what an operator can do about it.
 async fn step_to_rest(world: &World, at: &(usize, Front), accepts_loss: bool) -> bool {
-    let manager = at.1.layout.clone();
-    let active = match command(&at.1, async move { manager.current().await }).await {
-        Ok((active, _)) => active,
+    let active = match current(&at.1).await {
+        Ok(active) => active,
         Err(reason) => return tell(world, Err(reason)),
     };
     let now = Now::of(world, active.newest());

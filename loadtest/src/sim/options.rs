@@ -189,150 +189,102 @@ impl Dishonesty {
     }
 }
 
+/// The feature that a run turns on to show a bug.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Needs {
+    Nothing,
+    K2v,
+    /// Machines join and are removed.
+    Joining,
+    Encryption,
+    /// A storage node of an encrypted cluster forges its replies.
+    Forgery,
+    KeyRotation,
+    Feed,
+    Shares,
+    LargeCluster,
+}
+
 impl Bug {
-    /// The faults that it plants in the daemons' code. Empty for the bugs that the simulator causes from outside.
-    pub(super) fn planted(self) -> PlantedBugs {
-        let bugs: &[PlantedBug] = match self {
-            Self::EarlyBlockDeletion => &[PlantedBug::ReleaseEarly],
-            Self::DroppedEpochCheck => &[PlantedBug::SkipEpochCheck],
-            Self::AcceptWithoutCheck => &[PlantedBug::AcceptWithoutCheck],
-            Self::PromiseNotDurable => &[PlantedBug::PromisesNotDurable],
-            Self::NoWriteBack => &[PlantedBug::SkipWriteBack],
-            Self::UnheldLocks => &[PlantedBug::NodeIgnoresLocks, PlantedBug::GatewayIgnoresLocks],
-            Self::TriesStay => &[PlantedBug::LeakAttempts],
-            Self::ChangesUnseen => &[PlantedBug::IgnoreChanges],
-            Self::TornReads => &[PlantedBug::TrustDetails],
-            Self::InvitationTwice => &[PlantedBug::InvitationTwice],
-            Self::RosterGoesBack => &[PlantedBug::RosterGoesBack],
-            Self::RemovalKeepsConnections => &[PlantedBug::RemovalKeepsConnections],
-            Self::PlaintextAccepted => &[PlantedBug::PlaintextAccepted],
-            Self::MisplacedAccepted => &[PlantedBug::MisplacedAccepted],
-            Self::EtagInCondition => &[PlantedBug::EtagInCondition],
-            Self::BlockKeyReused => &[PlantedBug::BlockKeyReused],
-            Self::RetireEarly => &[PlantedBug::RetireEarly],
-            Self::LateCounts => &[PlantedBug::LateCounts],
-            Self::FenceNotDurable => &[PlantedBug::FenceNotDurable],
-            Self::FenceOldSetOnly => &[PlantedBug::FenceOldSetOnly],
-            Self::CursorBeforeDelivery => &[PlantedBug::CursorBeforeDelivery],
-            Self::DropBeforeGone => &[PlantedBug::DropBeforeGone],
-            Self::EarlierTryNoEvent => &[PlantedBug::EarlierTryNoEvent],
-            Self::NotWithdrawn => &[PlantedBug::NotWithdrawn],
-            Self::NoSecondRead => &[PlantedBug::NoSecondRead],
-            Self::TrimOnQuorum => &[PlantedBug::TrimOnQuorum],
-            Self::TrimIgnoresReferences => &[PlantedBug::TrimIgnoresReferences],
-            Self::TrimStaleAnswer => &[PlantedBug::TrimStaleAnswer],
-            Self::FragmentCountsAsCopy => &[PlantedBug::FragmentCountsAsCopy],
-            Self::ReferOnQuorum => &[PlantedBug::ReferOnQuorum],
-            Self::PhaseSkipsHolder => &[PlantedBug::PhaseSkipsHolder],
-            Self::FetchReplacesFragment => &[PlantedBug::FetchReplacesFragment],
-            Self::CodeTheEnvelope => &[PlantedBug::CodeTheEnvelope],
-            Self::ParityUnchecked => &[PlantedBug::ParityUnchecked],
-            Self::NeighboursNotReplaced => &[PlantedBug::NeighboursNotReplaced],
-            Self::FollowsForcedLayout => &[PlantedBug::FollowsForcedLayout],
-            Self::NoCollectionRounds => &[PlantedBug::NoCollectionRounds],
-            Self::HeardClocksDecide => &[PlantedBug::HeardClocksDecide],
-            Self::OnlyRowsCount => &[PlantedBug::OnlyRowsCount],
-            Self::NoScanAfterForce => &[PlantedBug::NoScanAfterForce],
-            Self::RowBeforeBlock => &[PlantedBug::RowBeforeBlock],
-            Self::ReplayAlone => &[PlantedBug::ReplayAlone],
-            Self::NoFsync | Self::Dangerous | Self::WrittenTwice => &[],
-        };
-        bugs.iter().fold(PlantedBugs::default(), |planted, bug| planted.with_if(*bug, true))
+    /// The faults that it plants in the daemons' code, and the workload and feature that show it. There are no faults for the bugs that
+    /// the simulator causes from outside.
+    fn definition(self) -> (&'static [PlantedBug], Workload, Needs) {
+        use Workload::{Conditional, Objects, Versions};
+        match self {
+            Self::EarlyBlockDeletion => (&[PlantedBug::ReleaseEarly], Objects, Needs::Nothing),
+            Self::DroppedEpochCheck => (&[PlantedBug::SkipEpochCheck], Objects, Needs::Nothing),
+            Self::AcceptWithoutCheck => (&[PlantedBug::AcceptWithoutCheck], Conditional, Needs::Nothing),
+            Self::PromiseNotDurable => (&[PlantedBug::PromisesNotDurable], Conditional, Needs::Nothing),
+            Self::NoWriteBack => (&[PlantedBug::SkipWriteBack], Conditional, Needs::Nothing),
+            Self::UnheldLocks => {
+                (&[PlantedBug::NodeIgnoresLocks, PlantedBug::GatewayIgnoresLocks], Versions, Needs::Nothing)
+            }
+            Self::TriesStay => (&[PlantedBug::LeakAttempts], Versions, Needs::Nothing),
+            Self::ChangesUnseen => (&[PlantedBug::IgnoreChanges], Versions, Needs::Nothing),
+            Self::TornReads => (&[PlantedBug::TrustDetails], Objects, Needs::Nothing),
+            Self::InvitationTwice => (&[PlantedBug::InvitationTwice], Objects, Needs::Joining),
+            Self::RosterGoesBack => (&[PlantedBug::RosterGoesBack], Objects, Needs::Joining),
+            Self::RemovalKeepsConnections => {
+                (&[PlantedBug::RemovalKeepsConnections], Objects, Needs::Joining)
+            }
+            Self::PlaintextAccepted => (&[PlantedBug::PlaintextAccepted], Objects, Needs::Forgery),
+            Self::MisplacedAccepted => (&[PlantedBug::MisplacedAccepted], Objects, Needs::Forgery),
+            Self::EtagInCondition => (&[PlantedBug::EtagInCondition], Objects, Needs::Encryption),
+            Self::BlockKeyReused => (&[PlantedBug::BlockKeyReused], Objects, Needs::Encryption),
+            Self::RetireEarly => (&[PlantedBug::RetireEarly], Objects, Needs::KeyRotation),
+            Self::LateCounts => (&[PlantedBug::LateCounts], Objects, Needs::Feed),
+            Self::FenceNotDurable => (&[PlantedBug::FenceNotDurable], Objects, Needs::Feed),
+            Self::FenceOldSetOnly => (&[PlantedBug::FenceOldSetOnly], Objects, Needs::Feed),
+            Self::CursorBeforeDelivery => (&[PlantedBug::CursorBeforeDelivery], Objects, Needs::Feed),
+            Self::DropBeforeGone => (&[PlantedBug::DropBeforeGone], Objects, Needs::Feed),
+            Self::EarlierTryNoEvent => (&[PlantedBug::EarlierTryNoEvent], Conditional, Needs::Feed),
+            Self::NotWithdrawn => (&[PlantedBug::NotWithdrawn], Conditional, Needs::Feed),
+            Self::NoSecondRead => (&[PlantedBug::NoSecondRead], Objects, Needs::Feed),
+            Self::TrimOnQuorum => (&[PlantedBug::TrimOnQuorum], Objects, Needs::Shares),
+            Self::TrimIgnoresReferences => (&[PlantedBug::TrimIgnoresReferences], Objects, Needs::Shares),
+            Self::TrimStaleAnswer => (&[PlantedBug::TrimStaleAnswer], Objects, Needs::Shares),
+            Self::FragmentCountsAsCopy => (&[PlantedBug::FragmentCountsAsCopy], Objects, Needs::Shares),
+            Self::ReferOnQuorum => (&[PlantedBug::ReferOnQuorum], Objects, Needs::Shares),
+            Self::PhaseSkipsHolder => (&[PlantedBug::PhaseSkipsHolder], Objects, Needs::Shares),
+            Self::FetchReplacesFragment => (&[PlantedBug::FetchReplacesFragment], Objects, Needs::Shares),
+            Self::CodeTheEnvelope => (&[PlantedBug::CodeTheEnvelope], Objects, Needs::Shares),
+            Self::ParityUnchecked => (&[PlantedBug::ParityUnchecked], Objects, Needs::Shares),
+            Self::NeighboursNotReplaced => {
+                (&[PlantedBug::NeighboursNotReplaced], Objects, Needs::LargeCluster)
+            }
+            Self::FollowsForcedLayout => (&[PlantedBug::FollowsForcedLayout], Objects, Needs::Nothing),
+            Self::NoCollectionRounds => (&[PlantedBug::NoCollectionRounds], Objects, Needs::Nothing),
+            Self::HeardClocksDecide => (&[PlantedBug::HeardClocksDecide], Objects, Needs::Nothing),
+            Self::OnlyRowsCount => (&[PlantedBug::OnlyRowsCount], Objects, Needs::Nothing),
+            Self::NoScanAfterForce => (&[PlantedBug::NoScanAfterForce], Objects, Needs::Nothing),
+            Self::RowBeforeBlock => (&[PlantedBug::RowBeforeBlock], Objects, Needs::Nothing),
+            Self::ReplayAlone => (&[PlantedBug::ReplayAlone], Objects, Needs::Nothing),
+            Self::NoFsync | Self::Dangerous => (&[], Objects, Needs::Nothing),
+            Self::WrittenTwice => (&[], Objects, Needs::K2v),
+        }
     }
 
-    /// The workload that shows it.
-    pub(super) fn workload(self) -> Workload {
-        match self {
-            Self::AcceptWithoutCheck
-            | Self::PromiseNotDurable
-            | Self::NoWriteBack
-            | Self::EarlierTryNoEvent
-            | Self::NotWithdrawn => Workload::Conditional,
-            Self::UnheldLocks | Self::TriesStay | Self::ChangesUnseen => Workload::Versions,
-            Self::NoFsync
-            | Self::Dangerous
-            | Self::EarlyBlockDeletion
-            | Self::DroppedEpochCheck
-            | Self::TornReads
-            | Self::WrittenTwice
-            | Self::InvitationTwice
-            | Self::RosterGoesBack
-            | Self::RemovalKeepsConnections
-            | Self::PlaintextAccepted
-            | Self::MisplacedAccepted
-            | Self::EtagInCondition
-            | Self::BlockKeyReused
-            | Self::RetireEarly
-            | Self::LateCounts
-            | Self::FenceNotDurable
-            | Self::FenceOldSetOnly
-            | Self::CursorBeforeDelivery
-            | Self::DropBeforeGone
-            | Self::NoSecondRead
-            | Self::TrimOnQuorum
-            | Self::TrimIgnoresReferences
-            | Self::TrimStaleAnswer
-            | Self::FragmentCountsAsCopy
-            | Self::ReferOnQuorum
-            | Self::PhaseSkipsHolder
-            | Self::FetchReplacesFragment
-            | Self::CodeTheEnvelope
-            | Self::ParityUnchecked
-            | Self::RowBeforeBlock
-            | Self::ReplayAlone
-            | Self::FollowsForcedLayout
-            | Self::NoCollectionRounds
-            | Self::HeardClocksDecide
-            | Self::OnlyRowsCount
-            | Self::NoScanAfterForce
-            | Self::NeighboursNotReplaced => Workload::Objects,
-        }
+    pub(super) fn planted(self) -> PlantedBugs {
+        let (faults, ..) = self.definition();
+        faults.iter().fold(PlantedBugs::default(), |planted, fault| planted.with_if(*fault, true))
+    }
+
+    fn workload(self) -> Workload {
+        self.definition().1
+    }
+
+    pub(super) fn needs(self) -> Needs {
+        self.definition().2
     }
 
     /// The encryption and the dishonesty that show it.
     fn encryption(self) -> (Encryption, Dishonesty) {
-        match self {
-            Self::PlaintextAccepted | Self::MisplacedAccepted => (Encryption::On, Dishonesty::Replies),
-            Self::EtagInCondition | Self::BlockKeyReused => (Encryption::On, Dishonesty::Off),
-            Self::RetireEarly => (Encryption::Rotation, Dishonesty::Off),
+        match self.needs() {
+            Needs::Forgery => (Encryption::On, Dishonesty::Replies),
+            Needs::Encryption => (Encryption::On, Dishonesty::Off),
+            Needs::KeyRotation => (Encryption::Rotation, Dishonesty::Off),
             _ => (Encryption::Off, Dishonesty::Off),
         }
-    }
-
-    /// Whether only runs in which machines join and are removed can show it.
-    pub(super) fn needs_joining(self) -> bool {
-        matches!(self, Self::InvitationTwice | Self::RosterGoesBack | Self::RemovalKeepsConnections)
-    }
-
-    /// Whether only runs with shares can show it.
-    fn needs_shares(self) -> bool {
-        matches!(
-            self,
-            Self::TrimOnQuorum
-                | Self::TrimIgnoresReferences
-                | Self::TrimStaleAnswer
-                | Self::FragmentCountsAsCopy
-                | Self::ReferOnQuorum
-                | Self::PhaseSkipsHolder
-                | Self::FetchReplacesFragment
-                | Self::CodeTheEnvelope
-                | Self::ParityUnchecked
-        )
-    }
-
-    /// Whether only runs with a change feed can show it.
-    pub(super) fn needs_feed(self) -> bool {
-        matches!(
-            self,
-            Self::LateCounts
-                | Self::FenceNotDurable
-                | Self::FenceOldSetOnly
-                | Self::CursorBeforeDelivery
-                | Self::DropBeforeGone
-                | Self::EarlierTryNoEvent
-                | Self::NotWithdrawn
-                | Self::NoSecondRead
-        )
     }
 }
 
@@ -416,12 +368,16 @@ impl Options {
         text
     }
 
+    pub(super) fn bug_needs(&self, feature: Needs) -> bool {
+        self.bug.map(Bug::needs) == Some(feature)
+    }
+
     pub(super) fn has_shares(&self) -> bool {
-        self.shares || self.bug.is_some_and(Bug::needs_shares)
+        self.shares || self.bug_needs(Needs::Shares)
     }
 
     pub(super) fn is_large(&self) -> bool {
-        self.large || self.bug == Some(Bug::NeighboursNotReplaced)
+        self.large || self.bug_needs(Needs::LargeCluster)
     }
 
     pub(super) fn workload(&self) -> Workload {
@@ -436,7 +392,7 @@ impl Options {
 
     /// What was asked for, or what the bug needs. `None` if the seed decides.
     pub(super) fn feed(&self) -> Option<bool> {
-        self.feed.or(self.bug.map(Bug::needs_feed))
+        self.feed.or(self.bug.map(|bug| bug.needs() == Needs::Feed))
     }
 
     /// What was asked for, or what the bug needs. `None` if the seed decides.

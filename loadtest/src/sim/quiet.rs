@@ -1,9 +1,10 @@
 //! A simulated cluster on which nothing goes wrong by itself, for tests that time requests or stage one situation: three
 //! nodes in three zones that lie equally far apart, limits as they are by default.
 
-use super::clients::{BUCKET, Failure, Site};
+use super::clients::{Failure, Site};
 use super::knobs::Knobs;
 use super::log::Log;
+use super::net::HostId;
 use super::options::{Bug, Encryption, Members, Options, Workload};
 use super::run::set_up;
 use super::world::World;
@@ -20,14 +21,58 @@ use tokio::time::Instant;
 /// From zone to zone.
 pub(super) const ONE_WAY: Duration = Duration::from_millis(200);
 pub(super) const BLOCK: usize = 64 << 10;
+pub(super) const SECOND: Duration = Duration::from_secs(1);
+pub(super) const MINUTE: Duration = Duration::from_mins(1);
+/// The first gateway, unless a test adds to the three storage nodes.
+pub(super) const GATEWAY: HostId = 3;
 
-/// A cluster with a gateway for each of `clocks`, which says how far its clock is ahead, in zones 0, 1 and so on.
-async fn cluster(
+/// Builds the cluster. By default it has one gateway, correct clocks and no bug.
+#[must_use]
+pub(super) struct QuietCluster<'a> {
     bug: Option<Bug>,
-    clocks: &[Duration],
+    clocks: &'a [Duration],
     repeat_overtaken: bool,
-    change: impl FnOnce(&mut Knobs),
-) -> Site {
+    change: Box<dyn FnOnce(&mut Knobs) + 'a>,
+}
+
+impl<'a> QuietCluster<'a> {
+    pub(super) fn new() -> Self {
+        Self::with(|_| {})
+    }
+
+    /// `change` is applied after all other settings.
+    pub(super) fn with(change: impl FnOnce(&mut Knobs) + 'a) -> Self {
+        Self { bug: None, clocks: &[Duration::ZERO], repeat_overtaken: true, change: Box::new(change) }
+    }
+
+    pub(super) fn bug(self, bug: Option<Bug>) -> Self {
+        Self { bug, ..self }
+    }
+
+    /// A gateway for each of `clocks`, which says how far its clock is ahead, in zones 0, 1 and so on.
+    pub(super) fn gateways(self, clocks: &'a [Duration]) -> Self {
+        Self { clocks, ..self }
+    }
+
+    /// With `false`, gateways have [`PlantedBug::NeverRepeat`].
+    pub(super) fn repeat_overtaken(self, repeat_overtaken: bool) -> Self {
+        Self { repeat_overtaken, ..self }
+    }
+
+    pub(super) fn run<T, F: Future<Output = T>>(self, test: impl FnOnce(Site) -> F) -> T {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        runtime.unwrap().block_on(async {
+            let site = start(self).await;
+            let world = site.world.clone();
+            let result = test(site).await;
+            assert_eq!(world.faults(), Vec::<String>::new());
+            world.end();
+            result
+        })
+    }
+}
+
+async fn start(QuietCluster { bug, clocks, repeat_overtaken, change }: QuietCluster<'_>) -> Site {
     let options = Options {
         seed: 1,
         nodes: Some(3),
@@ -74,33 +119,6 @@ async fn cluster(
     Site::new(world)
 }
 
-/// Runs `test` on such a cluster. Without `repeat_overtaken`, gateways have [`PlantedBug::NeverRepeat`].
-pub(super) fn on_a_cluster<T, F: Future<Output = T>>(
-    bug: Option<Bug>,
-    clocks: &[Duration],
-    repeat_overtaken: bool,
-    test: impl FnOnce(Site) -> F,
-) -> T {
-    on_a_changed_cluster((bug, clocks, repeat_overtaken), |_| {}, test)
-}
-
-/// As [`on_a_cluster`], with some things different.
-pub(super) fn on_a_changed_cluster<T, F: Future<Output = T>>(
-    (bug, clocks, repeat_overtaken): (Option<Bug>, &[Duration], bool),
-    change: impl FnOnce(&mut Knobs),
-    test: impl FnOnce(Site) -> F,
-) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.unwrap().block_on(async {
-        let site = cluster(bug, clocks, repeat_overtaken, change).await;
-        let world = site.world.clone();
-        let result = test(site).await;
-        assert_eq!(world.faults(), Vec::<String>::new());
-        world.end();
-        result
-    })
-}
-
 /// A body that comes at once, or piece after piece.
 fn body(len: usize, pause: Duration) -> Body {
     let pieces: Vec<Bytes> = (0..len)
@@ -123,27 +141,27 @@ pub(super) async fn put(
     pause: Duration,
 ) -> Result<PutDone, Failure> {
     let name = key.to_owned();
-    site.call(gateway, move |front| {
-        Box::pin(async move {
-            let bucket = front.gateway.control.resolve(BUCKET).await?;
-            let checks = BodyChecks { length: Some(len as u64), ..BodyChecks::default() };
-            let put =
-                PutObject { bucket, key: name, metadata: ObjectMetadata::default(), checks, class: None };
-            front.gateway.objects.put_if(put, condition, false, body(len, pause)).await
-        })
+    site.call_on_bucket(gateway, move |gateway, bucket| async move {
+        let checks = BodyChecks { length: Some(len as u64), ..BodyChecks::default() };
+        let put = PutObject { bucket, key: name, metadata: ObjectMetadata::default(), checks, class: None };
+        gateway.objects.put_if(put, condition, false, body(len, pause)).await
     })
     .await
 }
 
 /// Enables versioning, through the first gateway.
 pub(super) async fn keep_versions(site: &Site) {
-    let enable = site.call(0, |front| {
-        Box::pin(async move {
-            let bucket = front.gateway.control.resolve(BUCKET).await?;
-            let enabled = br#"{"Status":"Enabled"}"#.to_vec();
-            front.gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(enabled)).await?;
-            front.gateway.objects.versioning_began(&bucket).await
-        })
+    let enable = site.call_on_bucket(0, |gateway, bucket| async move {
+        let enabled = br#"{"Status":"Enabled"}"#.to_vec();
+        gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(enabled)).await?;
+        gateway.objects.versioning_began(&bucket).await
     });
     enable.await.unwrap();
+}
+
+/// Deletes an object, through the first gateway.
+pub(super) async fn delete(site: &Site, key: &'static str) {
+    let deleted = site
+        .call_on_bucket(0, move |gateway, bucket| async move { gateway.objects.delete(&bucket, key).await });
+    deleted.await.unwrap();
 }

@@ -6,7 +6,7 @@
 use super::inspect;
 use super::knobs::{HostKnobs, Knobs};
 use super::net::HostId;
-use super::quiet::{BLOCK, ONE_WAY, on_a_changed_cluster, put};
+use super::quiet::{BLOCK, ONE_WAY, QuietCluster, put};
 use super::world::{World, role};
 use crate::check;
 use hayloft_common::layout::{Partition, Phase, StagedChanges};
@@ -32,7 +32,7 @@ fn on_a_distant_cluster<F: Future<Output = ()>>(roles: usize, test: impl FnOnce(
         knobs.partition_bits = PARTITION_BITS;
         knobs.disks = 2;
     };
-    on_a_changed_cluster((None, &[Duration::ZERO], true), change, |site| async move {
+    QuietCluster::with(change).run(|site| async move {
         for (n, len) in [100, BLOCK / 2, 3 * BLOCK].into_iter().enumerate() {
             put(&site, 0, &format!("key{n}"), len, None, Duration::ZERO).await.unwrap();
         }

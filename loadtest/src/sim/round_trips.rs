@@ -2,12 +2,12 @@
 //! units of the time from zone to zone and back (`common/docs/design.md`, "Round trips"). Whatever is done within a zone is small next to that.
 
 use super::bridged::behind_nat;
-use super::clients::{BUCKET, Failure, Site};
+use super::clients::{Failure, Site};
 use super::feed::Consumers;
 use super::knobs::{FeedKnobs, Knobs};
 use super::net::Inbound;
 use super::options::{Encryption, Members};
-use super::quiet::{self, BLOCK, ONE_WAY};
+use super::quiet::{self, BLOCK, ONE_WAY, QuietCluster};
 use hayloft_gateway::data::{DomainError, ListRequest, ListVersions, Precondition, PutDone};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -33,10 +33,10 @@ fn round_trips(took: Duration) -> u32 {
 
 /// Runs `test` without and with encryption, which must not cost a round trip.
 fn on_a_cluster<F: Future<Output = ()>>(test: impl Fn(Site) -> F) {
-    quiet::on_a_cluster(None, &[Duration::ZERO], true, &test);
+    QuietCluster::new().run(&test);
     let encrypt =
         |knobs: &mut Knobs| (knobs.members.kind, knobs.encryption.mode) = (Members::Roster, Encryption::On);
-    quiet::on_a_changed_cluster((None, &[Duration::ZERO], true), encrypt, &test);
+    QuietCluster::with(encrypt).run(&test);
 }
 
 #[test]
@@ -58,11 +58,8 @@ fn a_plain_put_takes_one_round_trip_and_a_conditional_one_two() {
         assert!(refused, "{done:?}");
         assert_eq!(round_trips(took), 1, "a condition that fails");
         let start = Instant::now();
-        let delete = site.call(0, move |front| {
-            Box::pin(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
-                front.gateway.objects.delete_if(&bucket, "lock", Some(Precondition::Etag(etag))).await
-            })
+        let delete = site.call_on_bucket(0, move |gateway, bucket| async move {
+            gateway.objects.delete_if(&bucket, "lock", Some(Precondition::Etag(etag))).await
         });
         delete.await.unwrap();
         assert_eq!(round_trips(start.elapsed()), 2, "conditional delete");
@@ -115,16 +112,13 @@ fn versions_cost_no_round_trip() {
             let version = done.unwrap().version;
             assert_eq!(round_trips(took), 1, "put");
             let start = Instant::now();
-            let five = site.call(0, move |front| {
-                Box::pin(async move {
-                    let (objects, bucket) =
-                        (&front.gateway.objects, front.gateway.control.resolve(BUCKET).await?);
-                    objects.open(&bucket, "key", None).await?;
-                    objects.list(&bucket, ListRequest { max: 10, ..ListRequest::default() }).await?;
-                    objects.delete(&bucket, "key").await?;
-                    objects.open_version(&bucket, "key", version, None).await?;
-                    objects.list_versions(&bucket, ListVersions { max: 10, ..ListVersions::default() }).await
-                })
+            let five = site.call_on_bucket(0, move |gateway, bucket| async move {
+                gateway.objects.open(&bucket, "key", None).await?;
+                gateway.objects.list(&bucket, ListRequest { max: 10, ..ListRequest::default() }).await?;
+                gateway.objects.delete(&bucket, "key").await?;
+                gateway.objects.open_version(&bucket, "key", version, None).await?;
+                let versions = ListVersions { max: 10, ..ListVersions::default() };
+                gateway.objects.list_versions(&bucket, versions).await
             });
             five.await.unwrap();
             assert_eq!(
@@ -139,19 +133,16 @@ fn versions_cost_no_round_trip() {
 #[test]
 fn listings_and_counts_ask_all_index_shards_at_once() {
     let shard = |knobs: &mut Knobs| knobs.domain.index_shards = 32;
-    quiet::on_a_changed_cluster((None, &[Duration::ZERO], true), shard, |site| async move {
+    QuietCluster::with(shard).run(|site| async move {
         for n in 0..20 {
             put(&site, &format!("key{n}"), 100, None, Duration::ZERO).await.1.unwrap();
         }
         let start = Instant::now();
-        let three = site.call(0, |front| {
-            Box::pin(async move {
-                let (objects, bucket) =
-                    (&front.gateway.objects, front.gateway.control.resolve(BUCKET).await?);
-                objects.list(&bucket, ListRequest { max: 1000, ..ListRequest::default() }).await?;
-                objects.list_versions(&bucket, ListVersions { max: 1000, ..ListVersions::default() }).await?;
-                front.gateway.control.counters(&bucket.row).await
-            })
+        let three = site.call_on_bucket(0, |gateway, bucket| async move {
+            gateway.objects.list(&bucket, ListRequest { max: 1000, ..ListRequest::default() }).await?;
+            let versions = ListVersions { max: 1000, ..ListVersions::default() };
+            gateway.objects.list_versions(&bucket, versions).await?;
+            gateway.control.counters(&bucket.row).await
         });
         assert_eq!(three.await.unwrap().objects, 20);
         assert_eq!(round_trips(start.elapsed()), 3, "list, list of versions, count");
@@ -170,14 +161,7 @@ fn a_condition_adds_no_round_trip_to_a_put_of_blocks() {
             let sent = 3 * pause;
             assert_eq!(round_trips(plain.saturating_sub(sent)), 2, "plain put of blocks");
             assert_eq!(round_trips(conditional.saturating_sub(sent)), 2, "create of blocks");
-            site.call(0, |front| {
-                Box::pin(async move {
-                    let bucket = front.gateway.control.resolve(BUCKET).await?;
-                    front.gateway.objects.delete(&bucket, "key").await
-                })
-            })
-            .await
-            .unwrap();
+            quiet::delete(&site, "key").await;
         }
     });
 }
@@ -211,14 +195,10 @@ fn small_operations_take_one_round_trip_through_a_bridge() {
         done.unwrap();
         assert_eq!(round_trips(took), 1, "put");
         let start = Instant::now();
-        let three = site.call(0, |front| {
-            Box::pin(async move {
-                let (objects, bucket) =
-                    (&front.gateway.objects, front.gateway.control.resolve(BUCKET).await?);
-                objects.open(&bucket, "key", None).await?;
-                objects.list(&bucket, ListRequest { max: 10, ..ListRequest::default() }).await?;
-                objects.delete(&bucket, "key").await
-            })
+        let three = site.call_on_bucket(0, |gateway, bucket| async move {
+            gateway.objects.open(&bucket, "key", None).await?;
+            gateway.objects.list(&bucket, ListRequest { max: 10, ..ListRequest::default() }).await?;
+            gateway.objects.delete(&bucket, "key").await
         });
         three.await.unwrap();
         assert_eq!(round_trips(start.elapsed()), 3, "get, list, delete");

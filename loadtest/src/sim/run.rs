@@ -7,7 +7,7 @@ use super::faults::ledger::Ledger;
 use super::feed::Consumers;
 use super::knobs::{Knobs, ShareKnobs};
 use super::log::{FAULT, Log};
-use super::options::{Bug, Dishonesty, Options, Redundancy};
+use super::options::{Dishonesty, Needs, Options, Redundancy};
 use super::report::Report;
 use super::world::{Front, Standing, World};
 use super::{
@@ -182,7 +182,7 @@ async fn rounds(
     feed: Option<Consumers>,
     mut archive: Option<Archive>,
 ) {
-    let (world, k2v) = (&site.world, options.k2v || options.bug == Some(Bug::WrittenTwice));
+    let (world, k2v) = (&site.world, options.k2v || options.bug_needs(Needs::K2v));
     let shelf = keep::Shelf::default();
     let items = k2v::Items::new(world.clone(), site.counts.clone());
     let items = if k2v { items.resolved().await } else { None };

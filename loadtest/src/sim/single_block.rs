@@ -4,13 +4,13 @@ use super::clients::{BUCKET, Site};
 use super::inspect::rows_of;
 use super::net::HostId;
 use super::options::Bug;
-use super::quiet::{ONE_WAY, on_a_cluster, put};
+use super::quiet::{GATEWAY, ONE_WAY, QuietCluster, SECOND, delete, put};
 use futures::TryStreamExt as _;
-use hayloft_common::codec;
 use hayloft_common::schema::setting::{Setting as _, Versioning};
 use hayloft_common::schema::{BucketRow, TableId};
+use hayloft_gateway::data::store::row_bytes;
 use hayloft_gateway::data::{ListRequest, Precondition, Shard};
-use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
+use hayloft_proto::message::table::{WriteMode, WriteRows};
 use hayloft_storage::commit::Job;
 use hayloft_storage::tables::stored::Stored;
 use std::time::Duration;
@@ -19,11 +19,8 @@ use tokio::time::sleep;
 const KEY: &str = "album/photo";
 const LEN: usize = 10_000;
 const NOW: Duration = Duration::ZERO;
-const SECOND: Duration = Duration::from_secs(1);
 /// Long enough for every stage of garbage collection, on any replica.
 const COLLECTION: Duration = Duration::from_mins(20);
-/// Gateways come after the three storage nodes.
-const GATEWAY: HostId = 3;
 
 /// The length of the object, if all of it can be read.
 async fn read(site: &Site, gateway: usize) -> Option<usize> {
@@ -31,13 +28,10 @@ async fn read(site: &Site, gateway: usize) -> Option<usize> {
 }
 
 async fn read_key(site: &Site, gateway: usize, key: &'static str) -> Option<usize> {
-    let read = site.call(gateway, |front| {
-        Box::pin(async move {
-            let bucket = front.gateway.control.resolve(BUCKET).await?;
-            let object = front.gateway.objects.open(&bucket, key, None).await?;
-            let size = object.head.version.size;
-            object.read(0..size).try_fold(0, async |len, bytes| Ok(len + bytes.len())).await
-        })
+    let read = site.call_on_bucket(gateway, move |gateway, bucket| async move {
+        let object = gateway.objects.open(&bucket, key, None).await?;
+        let size = object.head.version.size;
+        object.read(0..size).try_fold(0, async |len, bytes| Ok(len + bytes.len())).await
     });
     read.await.ok()
 }
@@ -51,7 +45,7 @@ async fn upload(site: &Site, lengths: std::ops::Range<usize>) {
 
 #[test]
 fn the_row_needs_no_sync_of_its_own() {
-    on_a_cluster(None, &[NOW], true, |site| async move {
+    QuietCluster::new().run(|site| async move {
         put(&site, 0, "warm", LEN - 1, None, NOW).await.unwrap();
         let syncs = || site.world.metadata(1).counts().1;
         let before = syncs();
@@ -65,7 +59,7 @@ fn the_row_needs_no_sync_of_its_own() {
 #[test]
 fn an_acknowledged_object_survives_a_power_cut_of_all_nodes() {
     for seed in 0..4 {
-        on_a_cluster(None, &[NOW], true, |site| async move {
+        QuietCluster::new().run(|site| async move {
             upload(&site, LEN..LEN + 3).await;
             site.world.storage_hosts().for_each(|host| site.world.crash(host, true, seed));
             // Two are enough, although each needs the other to recover.
@@ -105,35 +99,39 @@ async fn a_block_on_one_node(site: Site) -> Option<usize> {
 
 #[test]
 fn a_recovered_row_is_not_served_while_its_block_is_on_one_node() {
-    assert_eq!(on_a_cluster(None, &[NOW], true, a_block_on_one_node), Some(LEN + 1));
-    assert_eq!(on_a_cluster(Some(Bug::ReplayAlone), &[NOW], true, a_block_on_one_node), None);
+    assert_eq!(QuietCluster::new().run(a_block_on_one_node), Some(LEN + 1));
+    assert_eq!(QuietCluster::new().bug(Some(Bug::ReplayAlone)).run(a_block_on_one_node), None);
 }
 
 #[test]
 fn a_gateway_whose_clock_is_behind_still_replaces_the_object() {
-    on_a_cluster(None, &[Duration::from_hours(1), NOW], false, |site| async move {
-        upload(&site, LEN..LEN + 2).await;
-        put(&site, 1, KEY, 2 * LEN, None, NOW).await.unwrap();
-        assert_eq!(read(&site, 0).await, Some(2 * LEN));
-    });
+    QuietCluster::new().gateways(&[Duration::from_hours(1), NOW]).repeat_overtaken(false).run(
+        |site| async move {
+            upload(&site, LEN..LEN + 2).await;
+            put(&site, 1, KEY, 2 * LEN, None, NOW).await.unwrap();
+            assert_eq!(read(&site, 0).await, Some(2 * LEN));
+        },
+    );
+}
+
+/// The upload reaches only node 0. All hosts are down afterwards.
+async fn cut_power_during_an_upload_to_one_node(site: &Site) {
+    let world = &site.world;
+    sleep(ONE_WAY).await;
+    world.network.cut(&[(GATEWAY, 1), (GATEWAY, 2), (0, 1), (0, 2)]);
+    tokio::time::timeout(ONE_WAY, put(site, 0, KEY, 2 * LEN, None, NOW)).await.unwrap_err();
+    world.hosts().for_each(|host| world.crash(host, true, 0));
+    world.network.heal_all();
 }
 
 #[test]
 fn a_row_that_only_one_node_has_staged_does_not_take_effect_when_that_node_returns() {
-    on_a_cluster(None, &[NOW], true, |site| async move {
+    QuietCluster::new().run(|site| async move {
         let world = &site.world;
         upload(&site, LEN..LEN + 2).await;
-        sleep(ONE_WAY).await;
-        world.network.cut(&[(GATEWAY, 1), (GATEWAY, 2), (0, 1), (0, 2)]);
-        tokio::time::timeout(ONE_WAY, put(&site, 0, KEY, 2 * LEN, None, NOW)).await.unwrap_err();
-        world.hosts().for_each(|host| world.crash(host, true, 0));
-        world.network.heal_all();
-        for hosts in [&[1, 2, GATEWAY][..], &[0]] {
-            for host in hosts {
-                world.start(*host);
-            }
-            sleep(30 * SECOND).await;
-        }
+        cut_power_during_an_upload_to_one_node(&site).await;
+        start(&site, &[1, 2, GATEWAY]).await;
+        start(&site, &[0]).await;
         world.crash(2, true, 0);
         assert_eq!(read(&site, 0).await, Some(LEN + 1));
     });
@@ -143,23 +141,9 @@ fn a_row_that_only_one_node_has_staged_does_not_take_effect_when_that_node_retur
 async fn list(site: &Site, prefix: &str, delimiter: &str) -> Option<usize> {
     let (prefix, delimiter) = (prefix.to_owned(), Some(delimiter.to_owned()));
     let request = ListRequest { prefix, delimiter, max: 100, ..ListRequest::default() };
-    let listed = site.call(0, |front| {
-        Box::pin(async move {
-            let bucket = front.gateway.control.resolve(BUCKET).await?;
-            front.gateway.objects.list(&bucket, request).await
-        })
-    });
+    let listed =
+        site.call_on_bucket(0, |gateway, bucket| async move { gateway.objects.list(&bucket, request).await });
     listed.await.ok().map(|page| page.entries.len())
-}
-
-async fn delete(site: &Site, key: &'static str) {
-    let deleted = site.call(0, |front| {
-        Box::pin(async move {
-            let bucket = front.gateway.control.resolve(BUCKET).await?;
-            front.gateway.objects.delete(&bucket, key).await
-        })
-    });
-    deleted.await.unwrap();
 }
 
 async fn start(site: &Site, hosts: &[HostId]) {
@@ -213,7 +197,7 @@ async fn interrupt_upload(site: &Site, missed: &[HostId]) -> Option<usize> {
 
 #[test]
 fn an_undecided_row_withholds_only_what_depends_on_its_key() {
-    on_a_cluster(None, &[NOW], true, |site| async move {
+    QuietCluster::new().run(|site| async move {
         for key in ["album/cover", "notes/a", "notes/b", KEY] {
             put(&site, 0, key, LEN, None, NOW).await.unwrap();
         }
@@ -238,7 +222,7 @@ fn an_undecided_row_withholds_only_what_depends_on_its_key() {
 
 #[test]
 fn a_write_that_depends_on_an_undecided_row_is_refused() {
-    on_a_cluster(None, &[Duration::from_hours(1), NOW], true, |site| async move {
+    QuietCluster::new().gateways(&[Duration::from_hours(1), NOW]).run(|site| async move {
         let acknowledged = interrupt_upload(&site, &[1]).await.unwrap();
         start(&site, &[0, 1, GATEWAY, GATEWAY + 1]).await;
         assert!(put(&site, 0, KEY, 1, Some(Precondition::Absent), NOW).await.is_err());
@@ -250,16 +234,12 @@ fn a_write_that_depends_on_an_undecided_row_is_refused() {
 
 #[test]
 fn a_version_does_not_displace_an_undecided_row() {
-    on_a_cluster(None, &[NOW], true, |site| async move {
+    QuietCluster::new().run(|site| async move {
         interrupt_upload(&site, &[1]).await.unwrap();
         start(&site, &[0, 1, GATEWAY]).await;
-        let enabled = site.call(0, |front| {
-            Box::pin(async move {
-                let (control, status) = (&front.gateway.control, br#"{"Status":"Enabled"}"#.to_vec());
-                control
-                    .set_setting(control.resolve(BUCKET).await?.id(), Versioning::NUMBER, Some(status))
-                    .await
-            })
+        let enabled = site.call(0, |front| async move {
+            let (control, status) = (&front.gateway.control, br#"{"Status":"Enabled"}"#.to_vec());
+            control.set_setting(control.resolve(BUCKET).await?.id(), Versioning::NUMBER, Some(status)).await
         });
         enabled.await.unwrap();
         assert!(put(&site, 0, KEY, 1, None, NOW).await.is_err(), "the `null` version must be kept first");
@@ -269,7 +249,7 @@ fn a_version_does_not_displace_an_undecided_row() {
 #[test]
 fn an_undecided_key_can_be_overwritten_or_deleted() {
     for replacement in [Some(1), None] {
-        on_a_cluster(None, &[NOW], true, |site| async move {
+        QuietCluster::new().run(|site| async move {
             interrupt_upload(&site, &[1, 2]).await.unwrap();
             start(&site, &[0, 1, GATEWAY]).await;
             assert!(is_undecided(&site));
@@ -289,7 +269,7 @@ fn an_undecided_key_can_be_overwritten_or_deleted() {
 
 #[test]
 fn a_row_that_the_full_node_stores_is_decided_without_copying_its_block() {
-    on_a_cluster(None, &[NOW], true, |site| async move {
+    QuietCluster::new().run(|site| async move {
         let acknowledged = interrupt_upload(&site, &[]).await.unwrap();
         start(&site, &[0, 1, GATEWAY]).await;
         assert_eq!(read(&site, 0).await, Some(acknowledged));
@@ -300,24 +280,17 @@ fn a_row_that_the_full_node_stores_is_decided_without_copying_its_block() {
 fn a_failed_upload_does_not_take_effect_behind_a_change_feed() {
     // A gateway sends no event with its first write to a feed.
     for knows_feed in [false, true] {
-        on_a_cluster(None, &[NOW, NOW], true, |site| async move {
-            let world = &site.world;
+        QuietCluster::new().gateways(&[NOW, NOW]).run(|site| async move {
             upload(&site, LEN..LEN + 1).await;
-            let opened = site.call(1, |front| {
-                Box::pin(async move {
-                    for shard in Shard::all(&front.gateway.control.resolve(BUCKET).await?.row) {
-                        front.gateway.feed.open(shard).await?;
-                    }
-                    Ok(())
-                })
+            let opened = site.call(1, |front| async move {
+                for shard in Shard::all(&front.gateway.control.resolve(BUCKET).await?.row) {
+                    front.gateway.feed.open(shard).await?;
+                }
+                Ok(())
             });
             opened.await.unwrap();
             put(&site, usize::from(!knows_feed), KEY, LEN + 1, None, NOW).await.unwrap();
-            sleep(ONE_WAY).await;
-            world.network.cut(&[(GATEWAY, 1), (GATEWAY, 2), (0, 1), (0, 2)]);
-            tokio::time::timeout(ONE_WAY, put(&site, 0, KEY, 2 * LEN, None, NOW)).await.unwrap_err();
-            world.hosts().for_each(|host| world.crash(host, true, 0));
-            world.network.heal_all();
+            cut_power_during_an_upload_to_one_node(&site).await;
             // Without node 2, a staged row could not be ruled out.
             start(&site, &[0, 1, GATEWAY]).await;
             assert_eq!(read(&site, 0).await, Some(LEN + 1));
@@ -327,17 +300,13 @@ fn a_failed_upload_does_not_take_effect_behind_a_change_feed() {
 
 #[test]
 fn a_row_that_lands_in_a_deleted_bucket_is_collected() {
-    on_a_cluster(None, &[NOW], true, |site| async move {
+    QuietCluster::new().run(|site| async move {
         interrupt_upload(&site, &[1, 2]).await.unwrap();
         site.world.make_room(1);
         start(&site, &[1, 2, GATEWAY]).await;
         delete(&site, "warm").await;
-        let deleted = site.call(0, |front| {
-            Box::pin(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
-                front.gateway.objects.delete_bucket(&bucket).await
-            })
-        });
+        let deleted = site
+            .call_on_bucket(0, |gateway, bucket| async move { gateway.objects.delete_bucket(&bucket).await });
         deleted.await.unwrap();
         site.world.crash(2, true, 0);
         start(&site, &[0]).await;
@@ -350,12 +319,11 @@ fn a_row_that_lands_in_a_deleted_bucket_is_collected() {
 
 #[test]
 fn a_bucket_tombstone_that_one_node_made_up_deletes_no_object() {
-    on_a_cluster(None, &[NOW], true, |site| async move {
+    QuietCluster::new().run(|site| async move {
         upload(&site, LEN..LEN + 1).await;
-        let bucket =
-            site.call(0, |front| Box::pin(async move { front.gateway.control.resolve(BUCKET).await }));
-        let bytes = codec::encode(&BucketRow { deleted: true, ..bucket.await.unwrap().row.clone() });
-        let write = WriteRows::new(WriteMode::Merge, vec![RowBytes { table: TableId::Bucket, bytes }]);
+        let bucket = site.call(0, |front| async move { front.gateway.control.resolve(BUCKET).await });
+        let tombstone = BucketRow { deleted: true, ..bucket.await.unwrap().row.clone() };
+        let write = WriteRows::new(WriteMode::Merge, vec![row_bytes(&tombstone)]);
         site.world.node(0).unwrap().rows.plane().unwrap().commit.submit(Job::rows(write)).await.unwrap();
         sleep(COLLECTION).await;
         assert_eq!([TableId::Bucket, TableId::Object].map(|table| live_rows(&site, table)), [0, 3]);

@@ -1,21 +1,17 @@
 //! A snapshot parts what was written before it from what is written after it, also where nothing takes any time.
 
-use super::clients::BUCKET;
 use super::knobs::Knobs;
-use super::quiet::{keep_versions, on_a_changed_cluster, put};
+use super::quiet::{QuietCluster, keep_versions, put};
 use std::time::Duration;
 
 #[test]
 fn a_write_right_behind_a_snapshot_is_not_in_it() {
     let near = |knobs: &mut Knobs| knobs.latency.iter_mut().for_each(|row| row.fill(Default::default()));
-    on_a_changed_cluster((None, &[Duration::ZERO], true), near, |site| async move {
+    QuietCluster::with(near).run(|site| async move {
         keep_versions(&site).await;
         let before = put(&site, 0, "key", 0, None, Duration::ZERO).await.unwrap();
-        let taken = site.call(0, |front| {
-            Box::pin(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
-                front.gateway.control.take_snapshot(bucket.id(), None, None).await
-            })
+        let taken = site.call_on_bucket(0, |gateway, bucket| async move {
+            gateway.control.take_snapshot(bucket.id(), None, None).await
         });
         let at_ms = taken.await.unwrap().at_ms();
         let after = put(&site, 0, "key", 0, None, Duration::ZERO).await.unwrap();

@@ -3,7 +3,7 @@
 use super::knobs::{Knobs, ZONES};
 use super::net::HostId;
 use super::options::Bug;
-use super::quiet::on_a_changed_cluster;
+use super::quiet::QuietCluster;
 use hayloft_common::stamp::HybridClock;
 use hayloft_proto::limits::Sparse;
 use std::time::Duration;
@@ -23,7 +23,7 @@ fn nodes_without_the_news(bug: Option<Bug>) -> usize {
         }
         knobs.rpc.sparse = Sparse { above: 2, strides: 1, ..Sparse::default() };
     };
-    on_a_changed_cluster((bug, &[Duration::ZERO], true), ring_of_eight, |site| async move {
+    QuietCluster::with(ring_of_eight).bug(bug).run(|site| async move {
         let world = &site.world;
         let mut ring: Vec<HostId> = world.storage_hosts().collect();
         ring.sort_by_key(|host| world.id(*host));

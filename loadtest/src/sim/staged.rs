@@ -5,18 +5,14 @@
 use super::clients::{BUCKET, Failure, Site};
 use super::contend::ended;
 use super::knobs::Knobs;
-use super::net::HostId;
 use super::options::Bug;
-use super::quiet::{keep_versions, on_a_changed_cluster, on_a_cluster, put};
+use super::quiet::{GATEWAY, QuietCluster, SECOND, keep_versions, put};
 use crate::check::linear::{Call, Ended, Saw, Verdict, When, linearizable};
 use hayloft_gateway::data::Precondition;
 use std::time::Duration;
 
 const KEY: &str = "key";
 const HOUR: Duration = Duration::from_hours(1);
-const SECOND: Duration = Duration::from_secs(1);
-/// Gateways come behind the three storage nodes.
-const GATEWAY: HostId = 3;
 
 /// For a write that must reach one node only. That node would otherwise bridge the gateway to the others.
 fn no_bridges(knobs: &mut Knobs) {
@@ -46,11 +42,8 @@ async fn write(
 async fn read(site: &Site) -> Call {
     let start = site.world.log.now();
     let found: Result<u64, Failure> = site
-        .call(0, |front| {
-            Box::pin(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
-                Ok(front.gateway.objects.open(&bucket, KEY, None).await?.head.version.size)
-            })
+        .call_on_bucket(0, |gateway, bucket| async move {
+            Ok(gateway.objects.open(&bucket, KEY, None).await?.head.version.size)
         })
         .await;
     let saw = Saw::Exactly(Some(found.unwrap()));
@@ -155,14 +148,16 @@ async fn a_marker_on_one_node(site: Site) -> (bool, bool) {
 
 #[test]
 fn who_builds_on_a_delete_takes_its_marker_along() {
-    let run = |bug| on_a_changed_cluster((bug, &[Duration::ZERO], true), no_bridges, a_marker_on_one_node);
+    let run = |bug| QuietCluster::with(no_bridges).bug(bug).run(a_marker_on_one_node);
     assert_eq!(run(None), (false, true));
     assert_eq!(run(Some(Bug::ChangesUnseen)), (false, false));
 }
 
 #[test]
 fn a_plain_write_succeeds_though_its_first_try_may_have_been_seen() {
-    let run = |repeat| on_a_cluster(None, &[Duration::ZERO, HOUR], repeat, two_orders);
+    let run = |repeat| {
+        QuietCluster::new().gateways(&[Duration::ZERO, HOUR]).repeat_overtaken(repeat).run(two_orders)
+    };
     assert_eq!(run(true), [Ended::Done, Ended::Done]);
     assert_eq!(run(false)[0], Ended::Unknown);
 }
@@ -170,7 +165,13 @@ fn a_plain_write_succeeds_though_its_first_try_may_have_been_seen() {
 #[test]
 fn promises_must_outlive_their_nodes() {
     // The one who asks for the promise has a clock that is ahead.
-    let run = |bug| on_a_cluster(bug, &[HOUR, Duration::ZERO], false, restarts_before_the_write);
+    let run = |bug| {
+        QuietCluster::new()
+            .bug(bug)
+            .gateways(&[HOUR, Duration::ZERO])
+            .repeat_overtaken(false)
+            .run(restarts_before_the_write)
+    };
     let good = run(None);
     assert!(is_explained(&good), "{good:#?}");
     let bad = run(Some(Bug::PromiseNotDurable));
@@ -179,7 +180,13 @@ fn promises_must_outlive_their_nodes() {
 
 #[test]
 fn what_a_condition_failed_on_must_stay() {
-    let run = |bug| on_a_changed_cluster((bug, &[Duration::ZERO; 2], false), no_bridges, a_row_on_one_node);
+    let run = |bug| {
+        QuietCluster::with(no_bridges)
+            .bug(bug)
+            .gateways(&[Duration::ZERO; 2])
+            .repeat_overtaken(false)
+            .run(a_row_on_one_node)
+    };
     let good = run(None);
     assert!(is_explained(&good), "{good:#?}");
     let bad = run(Some(Bug::NoWriteBack));

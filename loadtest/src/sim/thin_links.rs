@@ -3,7 +3,7 @@
 use super::clients::Site;
 use super::knobs::{Knobs, ThinLinks, ZONES};
 use super::net::{HostId, Inbound, Link};
-use super::quiet::on_a_changed_cluster;
+use super::quiet::{QuietCluster, SECOND};
 use super::world::World;
 use futures::future::join;
 use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, MIN_PART_SIZE};
@@ -14,7 +14,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const MIB: u64 = 1 << 20;
-const SECOND: Duration = Duration::from_secs(1);
 const UPLINK_MBIT: u64 = 10;
 const ONE_WAY: Duration = Duration::from_millis(15);
 /// Ten parts, as many as boto3 sends at once.
@@ -30,7 +29,7 @@ fn in_three_homes<T, F: Future<Output = T>>(test: impl FnOnce(Site) -> F) -> T {
             *one_way = ONE_WAY;
         }
     };
-    on_a_changed_cluster((None, &[Duration::ZERO], true), change, test)
+    QuietCluster::with(change).run(test)
 }
 
 /// The log's lines about requests that failed.

@@ -34,15 +34,13 @@ impl Site {
 
     async fn read_range(&self, gateway: usize, key: &str, range: Range<u64>) -> bool {
         let name = key.to_owned();
-        let result = self.request(("get range", range.end - range.start), gateway, move |front| {
-            Box::pin(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
-                let object = front.gateway.objects.open_at(&bucket, &name, None, Some(range.clone())).await?;
-                match Named::of(&object.head) {
-                    Some(named) => read(object, &named, range).await,
-                    None => Ok(Some("an object without its name".into())),
-                }
-            })
+        let result = self.request(("get range", range.end - range.start), gateway, move |front| async move {
+            let bucket = front.gateway.control.resolve(BUCKET).await?;
+            let object = front.gateway.objects.open_at(&bucket, &name, None, Some(range.clone())).await?;
+            match Named::of(&object.head) {
+                Some(named) => read(object, &named, range).await,
+                None => Ok(Some("an object without its name".into())),
+            }
         });
         let result = result.await;
         self.count("get range", &result);

@@ -60,12 +60,12 @@ async fn hash(
 
 /// Leaves out the versions whose loss the operator has acknowledged. The error names what cannot be read.
 pub(super) async fn read(site: &Site, is_purged: impl Fn(VersionId) -> bool) -> Result<Catalog, String> {
-    let listed = site.call(0, |front| Box::pin(list(front.gateway, site.world.forger.inventions()))).await;
+    let listed = site.call(0, |front| list(front.gateway, site.world.forger.inventions())).await;
     let listed = listed.map_err(|failure| format!("the buckets cannot be listed: {failure}"))?;
     let listed = listed.into_iter().filter(|(_, entry)| !is_purged(entry.version.blocks_id()));
     let reads = futures::stream::iter(listed).map(async |(bucket, entry)| {
         let name = format!("[{}] {:?} in {}", entry.key, entry.name, bucket.name);
-        let hash = site.call(0, |front| Box::pin(hash(front.gateway, bucket, entry))).await;
+        let hash = site.call(0, |front| hash(front.gateway, bucket, entry)).await;
         let hash = hash.map_err(|failure: Failure| format!("{name} cannot be read: {failure}"))?;
         Ok((name, hash))
     });

@@ -246,9 +246,9 @@ impl Scene<'_> {
 
     async fn check_deleted(&self) -> anyhow::Result<()> {
         let bucket = self.plain.bucket.clone();
-        let head = self.site.call(0, |front| {
-            Box::pin(async move { front.gateway.objects.head(&bucket, DELETED, None).await })
-        });
+        let head = self
+            .site
+            .call(0, |front| async move { front.gateway.objects.head(&bucket, DELETED, None).await });
         anyhow::ensure!(self.has_confirmed_loss() || head.await.is_err(), "a deleted object has come back");
         Ok(())
     }

@@ -8,7 +8,7 @@ use crate::sim::inspect;
 use crate::sim::knobs::Knobs;
 use crate::sim::net::HostId;
 use crate::sim::options::{Bug, Redundancy};
-use crate::sim::quiet::{BLOCK, on_a_changed_cluster, put};
+use crate::sim::quiet::{BLOCK, GATEWAY, MINUTE, QuietCluster, put};
 use crate::sim::world::World;
 use hayloft_common::layout::PartitionState;
 use hayloft_proto::admin::{Endpoint, RepairType};
@@ -17,8 +17,6 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
-const GATEWAY: HostId = 3;
-const MINUTE: Duration = Duration::from_mins(1);
 
 /// Runs `test` on three nodes that hold [`KEYS`].
 fn with_objects<T, F: Future<Output = T>>(bug: Option<Bug>, test: impl FnOnce(Site) -> F) -> T {
@@ -26,7 +24,7 @@ fn with_objects<T, F: Future<Output = T>>(bug: Option<Bug>, test: impl FnOnce(Si
         (knobs.victims, knobs.versions, knobs.workers.tombstone_delay) =
             (None, false, Duration::from_secs(1));
     };
-    on_a_changed_cluster((bug, &[Duration::ZERO], true), change, |site| async move {
+    QuietCluster::with(change).bug(bug).run(|site| async move {
         for key in KEYS {
             put(&site, 0, key, 100, None, Duration::ZERO).await.unwrap();
         }
@@ -174,7 +172,7 @@ fn violation(bug: Option<Bug>, change: impl FnOnce(&mut Knobs), accidents: &[Acc
         (knobs.victims, knobs.versions, knobs.keys, knobs.partition_bits) = (None, false, 12, 3);
         change(knobs);
     };
-    on_a_changed_cluster((bug, &[Duration::ZERO], true), change, |site| async move {
+    QuietCluster::with(change).bug(bug).run(|site| async move {
         for key in site.keys() {
             assert!(site.put("t", 0, &key, BLOCK as u64, 0).await);
         }
@@ -316,7 +314,7 @@ fn a_block_is_purged_only_when_no_former_replica_offers_it() {
     let coded = |knobs: &mut Knobs| {
         (knobs.victims, knobs.versions, knobs.redundancy) = (None, false, Redundancy::Coding);
     };
-    on_a_changed_cluster((None, &[Duration::ZERO], true), coded, |site| async move {
+    QuietCluster::with(coded).run(|site| async move {
         let world = &site.world;
         assert!(site.put("t", 0, "key", BLOCK as u64, 0).await);
         sleep(2 * MINUTE).await;

@@ -194,7 +194,7 @@ pub(super) async fn check_inventions(site: &Site, gateway: usize, phase: Phase) 
     if dishonesty == Dishonesty::Off {
         return;
     }
-    let probe = |probe: Probe| site.call(gateway, move |front| Box::pin(takes_effect(front, probe)));
+    let probe = |probe: Probe| site.call(gateway, move |front| takes_effect(front, probe));
     let results = futures::future::join_all(PROBES.map(probe)).await;
     for (probe, result) in PROBES.into_iter().zip(results) {
         match result {

@@ -176,7 +176,7 @@ async fn blocks_encrypted(site: &Site) -> anyhow::Result<()> {
         anyhow::ensure!(world.log.now() < end, "progress {progress:?}");
         let mut waits = progress.iter().flat_map(|progress| &progress.waiting);
         if waits.any(|wait| matches!(wait, Wait::Uploads { .. })) {
-            site.count("abort of open uploads", &site.call(0, |front| Box::pin(abort_uploads(front))).await);
+            site.count("abort of open uploads", &site.call(0, abort_uploads).await);
             has_aborted = true;
             for front in fronts(world) {
                 front.resealer.check_now();

@@ -144,7 +144,7 @@ pub(super) async fn persist<
 ) -> anyhow::Result<T> {
     let mut tries = 1;
     loop {
-        match site.call(0, |front| Box::pin(step(front))).await {
+        match site.call(0, step).await {
             Ok(done) => return Ok(done),
             Err(failure) if tries == SET_UP_TRIES => anyhow::bail!("cannot store the marked data: {failure}"),
             Err(failure) => site.world.log.event("t", format!("no marked data yet: {failure}")),
@@ -257,12 +257,12 @@ async fn swap(front: Front) -> Result<(), DomainError> {
 
 /// Writes marked data under faults, so that retries and repairs handle it too.
 pub(super) async fn rewrite(site: &Site, gateway: usize) {
-    site.count("marked put", &site.call(gateway, |front| Box::pin(swap(front))).await);
+    site.count("marked put", &site.call(gateway, swap).await);
 }
 
 /// Reads all marked data through a gateway.
 pub(super) async fn check(site: &Site, gateway: usize, phase: Phase) {
-    let read = site.call(gateway, |front| Box::pin(read_all(front))).await;
+    let read = site.call(gateway, read_all).await;
     site.count("marked read", &read);
     let wrong = match read {
         Ok(wrong) => wrong,

@@ -5,7 +5,7 @@ use super::{dishonest, secrecy, set_up};
 use crate::sim::clients::Site;
 use crate::sim::knobs::Knobs;
 use crate::sim::options::{Dishonesty, Encryption, Members};
-use crate::sim::quiet::on_a_changed_cluster;
+use crate::sim::quiet::QuietCluster;
 use hayloft_common::k2v::KeyRange;
 use hayloft_proto::quorum::k2v::RangeQuery;
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ fn on_a_cluster<F: Future<Output = ()>>(
         (knobs.encryption.mode, knobs.encryption.dishonesty, knobs.encryption.forger) = (mode, dishonesty, 0);
         knobs.workers.anti_entropy_interval = Duration::from_secs(20);
     };
-    on_a_changed_cluster((None, &[Duration::ZERO], true), change, test);
+    QuietCluster::with(change).run(test);
 }
 
 fn count(site: &Site, what: &str) -> u64 {
@@ -45,18 +45,16 @@ fn the_scan_finds_all_marked_data_without_encryption_and_none_with_it() {
 }
 
 async fn read_item_range(site: &Site) {
-    let range = site.call(0, |front| {
-        Box::pin(async move {
-            let bucket = front.gateway.control.resolve(marked::BUCKET).await?;
-            let query = RangeQuery {
-                partition_key: "p".into(),
-                range: KeyRange::all(),
-                limit: None,
-                conflicts_only: false,
-                tombstones: false,
-            };
-            Ok(front.k2v.range(bucket.id(), &query, false).await.unwrap().items.len())
-        })
+    let range = site.call(0, |front| async move {
+        let bucket = front.gateway.control.resolve(marked::BUCKET).await?;
+        let query = RangeQuery {
+            partition_key: "p".into(),
+            range: KeyRange::all(),
+            limit: None,
+            conflicts_only: false,
+            tombstones: false,
+        };
+        Ok(front.k2v.range(bucket.id(), &query, false).await.unwrap().items.len())
     });
     assert_eq!(range.await.unwrap(), 1);
 }

@@ -1,5 +1,6 @@
 //! What faults are drawn from, and how they end.
 
+use super::super::knobs::pick;
 use super::super::net::HostId;
 use super::super::world::World;
 use rand::RngExt as _;
@@ -12,9 +13,9 @@ pub(super) fn hold(random: &mut StdRng) -> Duration {
     Duration::from_millis(random.random_range(50..most))
 }
 
-/// One of these hosts.
-pub(in super::super) fn any(random: &mut StdRng, of: &[HostId]) -> Option<HostId> {
-    (!of.is_empty()).then(|| of[random.random_range(0..of.len())])
+/// A random element. Draws nothing if there is none.
+pub(in super::super) fn any<T: Clone>(random: &mut StdRng, of: &[T]) -> Option<T> {
+    (!of.is_empty()).then(|| pick(random, of))
 }
 
 /// A storage node that faults may strike.

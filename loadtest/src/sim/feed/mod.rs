@@ -151,9 +151,8 @@ impl Consumers {
         let mut objects = BTreeMap::new();
         for key in keys {
             let (bucket, name) = (self.shared.bucket.clone(), key.clone());
-            let head = site.call(0, |front| {
-                Box::pin(async move { front.gateway.objects.head(&bucket, &name, None).await })
-            });
+            let head =
+                site.call(0, |front| async move { front.gateway.objects.head(&bucket, &name, None).await });
             let current = match head.await {
                 Ok(head) => Some((head.version.size, head.version.etag)),
                 Err(Failure::Domain(DomainError::NoSuchKey { .. })) => None,

@@ -89,7 +89,7 @@ impl Targets {
         loop {
             let this = self.clone();
             let gateway = shared.any_gateway(&mut random);
-            match shared.site.call(gateway, |front| Box::pin(this.configure_all(front))).await {
+            match shared.site.call(gateway, |front| this.configure_all(front)).await {
                 Ok(()) => break,
                 Err(failure) => shared.log("t", format!("cannot configure the targets: {failure}")),
             }

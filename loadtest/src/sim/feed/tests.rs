@@ -5,7 +5,7 @@ use crate::sim::clients::{BUCKET, Site};
 use crate::sim::knobs::{FeedKnobs, Knobs};
 use crate::sim::net::Link;
 use crate::sim::options::Bug;
-use crate::sim::quiet::on_a_changed_cluster;
+use crate::sim::quiet::{QuietCluster, SECOND};
 use crate::sim::world::{World, role};
 use hayloft_common::layout::{Phase, StagedChanges};
 use hayloft_common::schema::feed::FeedRow;
@@ -13,7 +13,6 @@ use hayloft_gateway::data::{Reader, Shard};
 use std::time::Duration;
 
 const KEY: &str = "key";
-const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs `test` on a quiet cluster with two gateways and these consumers.
 fn with_consumers<T>(bug: Option<Bug>, feed: FeedKnobs, test: impl AsyncFnOnce(&Site, &Consumers) -> T) -> T {
@@ -21,7 +20,7 @@ fn with_consumers<T>(bug: Option<Bug>, feed: FeedKnobs, test: impl AsyncFnOnce(&
         (knobs.feed, knobs.versions) = (Some(feed), false);
         knobs.domain.planted = bug.map(Bug::planted).unwrap_or_default();
     };
-    on_a_changed_cluster((bug, &[Duration::ZERO; 2], true), change, |site| async move {
+    QuietCluster::with(change).bug(bug).gateways(&[Duration::ZERO; 2]).run(|site| async move {
         let consumers = Consumers::start(&site).await.unwrap().unwrap();
         test(&site, &consumers).await
     })
@@ -119,7 +118,7 @@ fn a_fence_must_reach_the_new_nodes_of_a_layout_change() {
             (knobs.partition_bits, knobs.domain.index_shards) = (1, 1);
         };
         let clocks = [Duration::from_hours(1), Duration::ZERO];
-        on_a_changed_cluster((bug, &clocks, true), change, fenced_during_a_layout_change)
+        QuietCluster::with(change).bug(bug).gateways(&clocks).run(fenced_during_a_layout_change)
     };
     let (fenced, keys) = run(None);
     assert!(fenced >= 2, "only {fenced} new nodes have the fence");

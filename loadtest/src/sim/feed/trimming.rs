@@ -29,11 +29,9 @@ async fn trim(shared: &Shared, gateway: usize, retention: Retention) -> Result<(
     let mut subscribers: Vec<String> = targets::subscribers(shared.knobs).collect();
     subscribers.extend(shared.knobs.has_direct_subscriber().then(|| SUBSCRIBER.to_owned()));
     let bucket = shared.bucket.clone();
-    let trim = shared.site.call(gateway, |front| {
-        Box::pin(async move {
-            let one = |shard| front.gateway.feed.trim(shard, &subscribers, retention);
-            futures::future::try_join_all(Shard::all(&bucket.row).map(one)).await
-        })
+    let trim = shared.site.call(gateway, |front| async move {
+        let one = |shard| front.gateway.feed.trim(shard, &subscribers, retention);
+        futures::future::try_join_all(Shard::all(&bucket.row).map(one)).await
     });
     let closed = trim.await?.into_iter().filter(|state| *state == Trimmed::Closed).count();
     shared.log("trim", format!("gateway {gateway} has trimmed; {closed} shards are closed"));

@@ -2,7 +2,7 @@
 
 use super::{FeedKnobs, Knobs, Trimming, pick, rng};
 use crate::sim::faults::mix::Kind;
-use crate::sim::options::{Bug, Options};
+use crate::sim::options::{Bug, Needs, Options};
 use rand::RngExt as _;
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ impl Knobs {
             Some(Bug::DropBeforeGone) => FeedKnobs { trimming: Beyond(1), ..eager },
             Some(Bug::CursorBeforeDelivery) => FeedKnobs { has_webhook: true, ..FeedKnobs::default() },
             Some(Bug::NoSecondRead) => FeedKnobs { has_replication: true, ..FeedKnobs::default() },
-            Some(bug) if bug.needs_feed() => eager,
+            Some(bug) if bug.needs() == Needs::Feed => eager,
             _ => drawn,
         });
     }

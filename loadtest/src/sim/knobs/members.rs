@@ -3,7 +3,7 @@
 use super::{HostKnobs, JoinPlan, Knobs, Rival, ZONES, clock_offset, pick, rng};
 use crate::sim::faults::mix::Kind;
 use crate::sim::net::HostId;
-use crate::sim::options::{Bug, Members, Options};
+use crate::sim::options::{Members, Needs, Options};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
@@ -51,7 +51,7 @@ impl Knobs {
         let random = &mut rng(options.seed, "members");
         let drawn =
             match pick(random, &[Secret, Secret, Roster, Roster, Joining, Joining, Joining, Conversion]) {
-                _ if options.bug.is_some_and(Bug::needs_joining) => Joining,
+                _ if options.bug_needs(Needs::Joining) => Joining,
                 // A run that looks for another bug must not fail for a reason of membership.
                 _ if options.bug.is_some() => Secret,
                 // Turmoil needs exactly one spare node for each node in the layout.

@@ -144,7 +144,7 @@ pub(super) fn rng(seed: u64, purpose: &str) -> StdRng {
     StdRng::from_seed(*hasher.finalize().as_bytes())
 }
 
-fn pick<T: Clone>(random: &mut StdRng, of: &[T]) -> T {
+pub(super) fn pick<T: Clone>(random: &mut StdRng, of: &[T]) -> T {
     of[random.random_range(0..of.len())].clone()
 }
 

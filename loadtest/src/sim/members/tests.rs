@@ -8,7 +8,7 @@ use crate::sim::faults;
 use crate::sim::knobs::{JoinPlan, Knobs, Rival};
 use crate::sim::net::HostId;
 use crate::sim::options::Members;
-use crate::sim::quiet::{on_a_changed_cluster, put};
+use crate::sim::quiet::{QuietCluster, put};
 use crate::sim::world::{World, WriteFault};
 use hayloft_proto::transport::join::{JoinError, JoinRefusal};
 use std::time::Duration;
@@ -31,7 +31,7 @@ fn with_applicants<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
         let (applicant, rival) = (knobs.add_node(1, 0), knobs.add_node(2, 0));
         knobs.members.joins = vec![JoinPlan { applicant, rival: Some((rival, Rival::Later)), leaves: false }];
     };
-    on_a_changed_cluster((None, &[NOW, NOW], true), change, test);
+    QuietCluster::with(change).gateways(&[NOW, NOW]).run(test);
 }
 
 /// Three nodes and two gateways with a roster; `change` may add more.
@@ -40,7 +40,7 @@ fn with_roster<F: Future<Output = ()>>(change: impl FnOnce(&mut Knobs), test: im
         (knobs.members.kind, knobs.victims) = (Members::Roster, None);
         change(knobs);
     };
-    on_a_changed_cluster((None, &[NOW, NOW], true), change, test);
+    QuietCluster::with(change).gateways(&[NOW, NOW]).run(test);
 }
 
 fn restart(world: &World, host: HostId) {

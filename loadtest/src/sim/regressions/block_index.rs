@@ -49,37 +49,31 @@ fn a_known_disk_that_was_away_while_the_index_was_rebuilt_keeps_its_blocks() {
 }
 
 fn start_without_disk(stop: fn(&World)) {
-    scenario(
-        |_| {},
-        move |site| async move {
-            let world = &site.world;
-            leave_last_copy(&site).await;
-            stop(world);
-            world.disk(0, 0).unplug();
-            world.start(0);
-            sleep(MINUTE).await;
-            world.disk(0, 0).plug_in();
-            sleep(5 * MINUTE).await;
-            let disks = world.node(0).unwrap().blocks.store.stats().await.unwrap();
-            assert!(disks[0].health.to_string().contains("not indexed"), "{disks:?}");
-            assert!(world.needs_restart(0));
-            world.crash(0, true, 0);
-            world.start(0);
-            assert_survives(&site).await;
-        },
-    );
+    scenario(move |site| async move {
+        let world = &site.world;
+        leave_last_copy(&site).await;
+        stop(world);
+        world.disk(0, 0).unplug();
+        world.start(0);
+        sleep(MINUTE).await;
+        world.disk(0, 0).plug_in();
+        sleep(5 * MINUTE).await;
+        let disks = world.node(0).unwrap().blocks.store.stats().await.unwrap();
+        assert!(disks[0].health.to_string().contains("not indexed"), "{disks:?}");
+        assert!(world.needs_restart(0));
+        world.crash(0, true, 0);
+        world.start(0);
+        assert_survives(&site).await;
+    });
 }
 
 #[test]
 fn a_start_completes_an_interrupted_rebuild() {
-    scenario(
-        |_| {},
-        |site| async move {
-            let world = &site.world;
-            leave_last_copy(&site).await;
-            outdate_index(world);
-            world.start(0);
-            assert_survives(&site).await;
-        },
-    );
+    scenario(|site| async move {
+        let world = &site.world;
+        leave_last_copy(&site).await;
+        outdate_index(world);
+        world.start(0);
+        assert_survives(&site).await;
+    });
 }

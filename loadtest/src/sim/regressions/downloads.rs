@@ -1,6 +1,6 @@
 //! Downloads that outlast their object.
 
-use super::{MINUTE, SECOND, scenario};
+use super::{MINUTE, SECOND, scenario_with};
 use crate::sim::clients::BUCKET;
 use crate::sim::inspect;
 use crate::sim::knobs::Knobs;
@@ -18,7 +18,7 @@ fn a_download_of_an_overwritten_object_can_finish_within_the_grace_whatever_its_
             (knobs.workers.drop_delay, knobs.workers.takeover_delay) = (SECOND, SECOND);
             knobs.workers.block_grace = 2 * MINUTE;
         };
-        scenario(change, |site| async move {
+        scenario_with(change, |site| async move {
             let (world, size) = (&site.world, blocks * BLOCK);
             let gateway = world.front(0).unwrap().gateway;
             let bucket = gateway.control.resolve(BUCKET).await.unwrap();

@@ -14,23 +14,25 @@ mod versions;
 use super::clients::Site;
 use super::knobs::Knobs;
 use super::net::HostId;
-use super::quiet::on_a_changed_cluster;
+use super::quiet::{MINUTE, QuietCluster, SECOND};
 use super::world::{World, role};
 use hayloft_common::layout::{Phase, StagedChanges};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs `test` on a cluster with one gateway and no random faults.
-fn scenario<F: Future<Output = ()>>(change: impl FnOnce(&mut Knobs), test: impl FnOnce(Site) -> F) {
+fn scenario<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
+    scenario_with(|_| {}, test);
+}
+
+fn scenario_with<F: Future<Output = ()>>(change: impl FnOnce(&mut Knobs), test: impl FnOnce(Site) -> F) {
     let change = |knobs: &mut Knobs| {
         knobs.victims = None;
         change(knobs);
     };
-    on_a_changed_cluster((None, &[Duration::ZERO], true), change, test);
+    QuietCluster::with(change).run(test);
 }
 
 async fn wait_until(what: &str, timeout: Duration, done: impl Fn() -> bool) {

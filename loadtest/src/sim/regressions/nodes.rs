@@ -1,13 +1,15 @@
 //! Refills, verification and layout changes.
 
-use super::{MINUTE, SECOND, add_nodes, is_serving, scenario, wait_for_second_layout, wait_until};
+use super::{
+    MINUTE, SECOND, add_nodes, is_serving, scenario, scenario_with, wait_for_second_layout, wait_until,
+};
 use crate::history::State;
 use crate::sim::admin::AdminClient;
 use crate::sim::inspect::rows_of;
 use crate::sim::knobs::Knobs;
 use crate::sim::net::HostId;
 use crate::sim::options::Members;
-use crate::sim::quiet::BLOCK;
+use crate::sim::quiet::{BLOCK, GATEWAY};
 use hayloft_common::layout::may_advance;
 use hayloft_common::schema::TableId;
 use hayloft_proto::admin::{Endpoint, PerNode, Verification};
@@ -20,32 +22,29 @@ use tokio::time::sleep;
 fn a_node_keeps_waiting_for_its_disk_while_another_needs_it_for_a_refill() {
     const WIPED: HostId = 0;
     const UNPLUGGED: HostId = 1;
-    scenario(
-        |_| {},
-        |site| async move {
-            let world = &site.world;
-            assert!(site.put("t", 0, "key", BLOCK as u64 / 2, 0).await);
-            sleep(5 * SECOND).await;
-            world.crash(WIPED, true, 0);
-            world.crash(UNPLUGGED, true, 0);
-            world.metadata(WIPED).wipe();
-            world.disk(UNPLUGGED, 0).unplug();
-            world.start(WIPED);
-            world.start(UNPLUGGED);
-            // Longer than a node waits for a disk if the others can refill it.
-            sleep(6 * MINUTE).await;
-            assert!(!world.node(WIPED).unwrap().control.layout_store.lost().is_empty());
-            assert!(world.node(UNPLUGGED).unwrap().control.pending_replay.load().is_some());
+    scenario(|site| async move {
+        let world = &site.world;
+        assert!(site.put("t", 0, "key", BLOCK as u64 / 2, 0).await);
+        sleep(5 * SECOND).await;
+        world.crash(WIPED, true, 0);
+        world.crash(UNPLUGGED, true, 0);
+        world.metadata(WIPED).wipe();
+        world.disk(UNPLUGGED, 0).unplug();
+        world.start(WIPED);
+        world.start(UNPLUGGED);
+        // Longer than a node waits for a disk if the others can refill it.
+        sleep(6 * MINUTE).await;
+        assert!(!world.node(WIPED).unwrap().control.layout_store.lost().is_empty());
+        assert!(world.node(UNPLUGGED).unwrap().control.pending_replay.load().is_some());
 
-            world.disk(UNPLUGGED, 0).plug_in();
-            wait_until("both nodes serve", 5 * MINUTE, || {
-                is_serving(world, WIPED) && is_serving(world, UNPLUGGED)
-            })
-            .await;
-            world.crash(2, true, 0);
-            assert!(matches!(site.get("t", 0, "key", None).await, Ok(State::Present { .. })));
-        },
-    );
+        world.disk(UNPLUGGED, 0).plug_in();
+        wait_until("both nodes serve", 5 * MINUTE, || {
+            is_serving(world, WIPED) && is_serving(world, UNPLUGGED)
+        })
+        .await;
+        world.crash(2, true, 0);
+        assert!(matches!(site.get("t", 0, "key", None).await, Ok(State::Present { .. })));
+    });
 }
 
 #[test]
@@ -56,7 +55,7 @@ fn a_bridge_proposes_no_layout_when_the_storage_nodes_are_slow() {
         knobs.members.kind = Members::Roster;
         assert_eq!((knobs.add_node(0, 0), knobs.add_bridge(0, 0)), (NEW, BRIDGE));
     };
-    scenario(change, |site| async move {
+    scenario_with(change, |site| async move {
         let world = &site.world;
         // The bridge learns that a phase is complete before the storage nodes can agree on the next one.
         for from in 0..BRIDGE {
@@ -81,10 +80,9 @@ fn a_bridge_proposes_no_layout_when_the_storage_nodes_are_slow() {
 /// The nodes stay connected to each other, so none has a reason to compare its rows early.
 #[test]
 fn verify_passes_after_a_replica_has_missed_a_write() {
-    const GATEWAY: HostId = 3;
     let change = |knobs: &mut Knobs| (knobs.rpc.max_bridged, knobs.versions) = (0, false);
     for behind in 0..GATEWAY {
-        scenario(change, |site| async move {
+        scenario_with(change, |site| async move {
             let (world, links) = (&site.world, [(GATEWAY, behind), (behind, GATEWAY)]);
             world.network.cut(&links);
             sleep(MINUTE).await;

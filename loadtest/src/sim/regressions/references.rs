@@ -1,6 +1,6 @@
 //! The block references of an uncommitted version are collected one age limit after their last renewal.
 
-use super::{SECOND, scenario, wait_until};
+use super::{SECOND, scenario_with, wait_until};
 use crate::sim::clients::{BUCKET, Site};
 use crate::sim::inspect;
 use crate::sim::knobs::Knobs;
@@ -62,7 +62,7 @@ async fn assert_collected_within(world: &World, timeout: Duration) {
 
 #[test]
 fn nodes_do_not_take_a_postponed_check_for_a_renewal() {
-    scenario(short_age_limit, |site| async move {
+    scenario_with(short_age_limit, |site| async move {
         let world = &site.world;
         refer(&site, &[0, 1, 2], UNCOMMITTED).await;
         sleep(AGE_LIMIT / 2).await;
@@ -79,7 +79,7 @@ fn nodes_do_not_take_a_postponed_check_for_a_renewal() {
 #[test]
 fn a_date_in_the_future_is_corrected_without_waiting_for_the_age_limit() {
     const HOUR_MICROS: i64 = 3_600_000_000;
-    scenario(short_age_limit, |site| async move {
+    scenario_with(short_age_limit, |site| async move {
         let world = &site.world;
         world.storage_hosts().for_each(|host| world.set_clock(host, HOUR_MICROS));
         refer(&site, &[0, 1, 2], UNCOMMITTED).await;
@@ -93,7 +93,7 @@ fn a_date_in_the_future_is_corrected_without_waiting_for_the_age_limit() {
 
 #[test]
 fn a_reference_does_not_age_again_because_replicas_disagreed_on_its_version() {
-    scenario(short_age_limit, |site| async move {
+    scenario_with(short_age_limit, |site| async move {
         let world = &site.world;
         // The object is inline, so deleting it does not delete the reference.
         assert!(site.put("t", 0, KEY, 1, 0).await);

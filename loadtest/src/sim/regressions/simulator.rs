@@ -1,13 +1,15 @@
 //! Situations in which the simulator's supervisor or checks could blame a correct cluster.
 
-use super::{MINUTE, SECOND, add_nodes, is_serving, scenario, wait_for_second_layout, wait_until};
+use super::{
+    MINUTE, SECOND, add_nodes, is_serving, scenario, scenario_with, wait_for_second_layout, wait_until,
+};
 use crate::check;
 use crate::history::Outcome;
 use crate::sim::content::Named;
 use crate::sim::knobs::Knobs;
 use crate::sim::net::HostId;
 use crate::sim::options::Redundancy;
-use crate::sim::quiet::BLOCK;
+use crate::sim::quiet::{BLOCK, GATEWAY};
 use crate::sim::{faults, health, inspect, liveness};
 use hayloft_common::schema::TableId;
 use hayloft_storage::tables::queue::{self, Kind};
@@ -16,72 +18,62 @@ use tokio::time::sleep;
 
 #[test]
 fn healing_restarts_a_node_whose_disk_failed_a_sync_after_a_restart() {
-    scenario(
-        |_| {},
-        |site| async move {
-            let world = &site.world;
-            let is_writable = || world.node(0).unwrap().blocks.store.disks().iter().any(|disk| disk.writable);
-            world.crash(0, true, 0);
-            world.start(0);
-            wait_until("the node serves", MINUTE, || is_serving(world, 0)).await;
-            // Some of these failures are left for the next start, unless healing cancels them.
-            world.disk(0, 0).fail_syncs(100);
-            assert!(site.put("t", 0, "before", BLOCK as u64, 0).await);
-            wait_until("the disk is offline", MINUTE, || !is_writable()).await;
+    scenario(|site| async move {
+        let world = &site.world;
+        let is_writable = || world.node(0).unwrap().blocks.store.disks().iter().any(|disk| disk.writable);
+        world.crash(0, true, 0);
+        world.start(0);
+        wait_until("the node serves", MINUTE, || is_serving(world, 0)).await;
+        // Some of these failures are left for the next start, unless healing cancels them.
+        world.disk(0, 0).fail_syncs(100);
+        assert!(site.put("t", 0, "before", BLOCK as u64, 0).await);
+        wait_until("the disk is offline", MINUTE, || !is_writable()).await;
 
-            faults::heal(world);
-            sleep(15 * SECOND).await;
-            world.crash(1, true, 0);
-            assert!(site.put("t", 0, "after", BLOCK as u64, 0).await);
-            assert!(is_writable());
-        },
-    );
+        faults::heal(world);
+        sleep(15 * SECOND).await;
+        world.crash(1, true, 0);
+        assert!(site.put("t", 0, "after", BLOCK as u64, 0).await);
+        assert!(is_writable());
+    });
 }
 
 #[test]
 fn a_node_that_cannot_start_on_a_full_metadata_disk_is_restarted() {
-    scenario(
-        |_| {},
-        |site| async move {
-            let world = &site.world;
-            world.crash(0, true, 0);
-            world.fill_metadata(0, false);
-            world.start(0);
-            wait_until("the start fails", MINUTE, || world.log.text().contains("s0 did not start")).await;
-            world.make_room(0);
-            wait_until("the node serves", MINUTE, || is_serving(world, 0)).await;
-        },
-    );
+    scenario(|site| async move {
+        let world = &site.world;
+        world.crash(0, true, 0);
+        world.fill_metadata(0, false);
+        world.start(0);
+        wait_until("the start fails", MINUTE, || world.log.text().contains("s0 did not start")).await;
+        world.make_room(0);
+        wait_until("the node serves", MINUTE, || is_serving(world, 0)).await;
+    });
 }
 
 #[test]
 fn a_complete_without_an_answer_stays_unknown_if_its_retries_find_the_gateway_down() {
-    const GATEWAY: HostId = 3;
-    scenario(
-        |_| {},
-        |site| async move {
-            let world = &site.world;
-            let named = Named::fresh("key", site.history.generation(), 100);
-            let upload = site.create_upload(0, "key", named.metadata()).await.unwrap();
-            let part = site.part(0, &upload, 1, &named, 0..named.len).await.unwrap();
-            let has_object = |host| {
-                !inspect::rows_of(&*world.metadata_view(host).unwrap(), TableId::Object).unwrap().is_empty()
-            };
-            let crash = async {
-                wait_until("the object is stored", MINUTE, || world.storage_hosts().all(has_object)).await;
-                world.crash(GATEWAY, true, 0);
-            };
-            let mut was_up = Vec::new();
-            let gateway = || {
-                was_up.push(world.is_up(GATEWAY));
-                0
-            };
-            tokio::join!(biased; site.complete("t", &upload, &named, vec![part], gateway), crash);
-            assert_eq!(was_up, [true, false, false]);
-            let history = site.history.snapshot();
-            assert!(matches!(history["key"].writes.last().unwrap().outcome, Outcome::Unknown));
-        },
-    );
+    scenario(|site| async move {
+        let world = &site.world;
+        let named = Named::fresh("key", site.history.generation(), 100);
+        let upload = site.create_upload(0, "key", named.metadata()).await.unwrap();
+        let part = site.part(0, &upload, 1, &named, 0..named.len).await.unwrap();
+        let has_object = |host| {
+            !inspect::rows_of(&*world.metadata_view(host).unwrap(), TableId::Object).unwrap().is_empty()
+        };
+        let crash = async {
+            wait_until("the object is stored", MINUTE, || world.storage_hosts().all(has_object)).await;
+            world.crash(GATEWAY, true, 0);
+        };
+        let mut was_up = Vec::new();
+        let gateway = || {
+            was_up.push(world.is_up(GATEWAY));
+            0
+        };
+        tokio::join!(biased; site.complete("t", &upload, &named, vec![part], gateway), crash);
+        assert_eq!(was_up, [true, false, false]);
+        let history = site.history.snapshot();
+        assert!(matches!(history["key"].writes.last().unwrap().outcome, Outcome::Unknown));
+    });
 }
 
 #[test]
@@ -92,7 +84,7 @@ fn the_health_check_stops_a_zone_of_the_layout_and_not_a_simulated_site() {
             knobs.add_node(site, 0);
         }
     };
-    scenario(change, |site| async move {
+    scenario_with(change, |site| async move {
         let world = &site.world;
         // Every zone spans two sites, so it does not matter which one the check draws.
         add_nodes(world, &[(3, 1), (4, 2), (5, 0)]).await;
@@ -111,7 +103,7 @@ fn a_block_that_every_scan_queues_for_trimming_is_no_leak() {
         knobs.redundancy = Redundancy::Coding;
         (knobs.workers.scrub_interval, knobs.workers.block_grace) = (MINUTE, 30 * SECOND);
     };
-    scenario(change, |site| async move {
+    scenario_with(change, |site| async move {
         let world = &site.world;
         let is_queued = || {
             !queue::read(&*world.metadata_view(0).unwrap(), &Kind::TrimBlock.range(), 1).unwrap().is_empty()
@@ -128,9 +120,8 @@ fn a_block_that_every_scan_queues_for_trimming_is_no_leak() {
 
 #[test]
 fn only_a_slow_node_without_faults_extends_the_liveness_bound() {
-    const GATEWAY: HostId = 3;
     const VICTIM: HostId = 2;
-    scenario(
+    scenario_with(
         |knobs| knobs.victims = Some(vec![VICTIM]),
         |site| async move {
             let world = &site.world;

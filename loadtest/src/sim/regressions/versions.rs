@@ -1,6 +1,6 @@
 //! Garbage collection of versions.
 
-use super::{MINUTE, SECOND, scenario};
+use super::{MINUTE, SECOND, scenario_with};
 use crate::sim::clients::BUCKET;
 use crate::sim::inspect;
 use crate::sim::knobs::Knobs;
@@ -14,7 +14,7 @@ use tokio::time::sleep;
 #[test]
 fn many_deleted_versions_of_one_key_are_collected() {
     let change = |knobs: &mut Knobs| (knobs.versions, knobs.workers.takeover_delay) = (true, SECOND);
-    scenario(change, |site| async move {
+    scenario_with(change, |site| async move {
         let world = &site.world;
         let pause_collection = |is_paused| {
             for host in world.storage_hosts() {

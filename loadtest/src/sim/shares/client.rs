@@ -3,7 +3,7 @@
 use super::holdings;
 use super::monitor::{Event, Monitor};
 use crate::history::State;
-use crate::sim::clients::{BUCKET, Failure, Site};
+use crate::sim::clients::{Failure, Site};
 use crate::sim::content::Named;
 use futures::TryStreamExt as _;
 use hayloft_common::hash::Hash;
@@ -107,12 +107,9 @@ impl Client {
     /// Converts the current version to the coded class, as a lifecycle rule does.
     async fn transition(&self, gateway: usize, key: &str) {
         let name = key.to_owned();
-        let done = self.site().call(gateway, move |front| {
-            Box::pin(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
-                let head = front.gateway.objects.head(&bucket, &name, None).await?;
-                front.gateway.objects.transition(&bucket, &name, head.version.id).await
-            })
+        let done = self.site().call_on_bucket(gateway, move |gateway, bucket| async move {
+            let head = gateway.objects.head(&bucket, &name, None).await?;
+            gateway.objects.transition(&bucket, &name, head.version.id).await
         });
         let done = done.await;
         self.site().count("transition", &done);
@@ -122,16 +119,13 @@ impl Client {
     /// Reads `len` bytes from the fraction `at` of an object.
     async fn read_range(&self, gateway: usize, key: &str, at: f64, len: u64) {
         let name = key.to_owned();
-        let read = self.site().call(gateway, move |front| {
-            Box::pin(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
-                let object = front.gateway.objects.open_at(&bucket, &name, None, None).await?;
-                let Some(named) = Named::of(&object.head) else { return Ok(false) };
-                let start = (named.len as f64 * at) as u64;
-                let range = start..(start + len).min(named.len);
-                let pieces: Vec<_> = object.read(range.clone()).try_collect().await?;
-                Ok(named.bytes(range) == pieces.concat())
-            })
+        let read = self.site().call_on_bucket(gateway, move |gateway, bucket| async move {
+            let object = gateway.objects.open_at(&bucket, &name, None, None).await?;
+            let Some(named) = Named::of(&object.head) else { return Ok(false) };
+            let start = (named.len as f64 * at) as u64;
+            let range = start..(start + len).min(named.len);
+            let pieces: Vec<_> = object.read(range.clone()).try_collect().await?;
+            Ok(named.bytes(range) == pieces.concat())
         });
         let read = read.await;
         self.site().count("range read", &read);

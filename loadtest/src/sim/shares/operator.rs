@@ -5,7 +5,7 @@ use crate::sim::faults::draw::{any, later};
 use crate::sim::knobs::{CAPACITIES, ShareKnobs, WITNESS_ZONE};
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
-use crate::sim::operator::{any_front, command, skip_dead, tell};
+use crate::sim::operator::{any_front, command, current, skip_dead, tell};
 use crate::sim::world::{Front, Standing, World, role};
 use hayloft_common::fragment::FRAGMENTS;
 use hayloft_common::layout::{ActiveLayout, Layout, Parameters, Role, Share, StagedChanges};
@@ -14,7 +14,6 @@ use hayloft_proto::membership::layout_consensus::Agreement;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// For a node that was switched on to become known to the gateways.
@@ -118,11 +117,6 @@ impl Wanted {
         world.log.event(FAULT, format!("version {version} is applied: {self:?}"));
         Ok(())
     }
-}
-
-async fn current(front: &Front) -> Result<Arc<ActiveLayout>, String> {
-    let manager = front.layout.clone();
-    command(front, async move { manager.current().await.map(|(active, _)| active) }).await
 }
 
 /// Brings an epoch into force that no command would propose.
