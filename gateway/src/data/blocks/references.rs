@@ -143,8 +143,7 @@ impl Blocks {
         let stored = self.rows.store.get_block(entry.hash, entry.stored_len()).await?;
         let level = self.config.compression.filter(|_| entry.key.is_none());
         let envelope = self.rows.env.run_blocking(move || block::encode(&stored, level)).await?;
-        let reference = self.reference(referrer, entry.hash);
-        Ok(self.rows.store.put_block(entry.hash, reference, hold(envelope, claim)).await?)
+        self.put_block(referrer, entry.hash, hold(envelope, claim)).await
     }
 
     /// Renews the references of an uncommitted version, which are fresh since `since`. Returns the time since which they are fresh now, or
@@ -286,7 +285,7 @@ impl Blocks {
         tokio::try_join!(references, self.write_manifest_if_long(referrer.version, blocks)).map(drop)
     }
 
-    async fn write_manifest_if_long(
+    pub(crate) async fn write_manifest_if_long(
         &self,
         version: VersionId,
         blocks: &[BlockEntry],

@@ -19,7 +19,6 @@ use hayloft_common::block;
 use hayloft_common::crypt::{CustomerKey, MAX_PLAIN_BLOCK, encrypted_len};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
-use hayloft_common::limits::MAX_ROW_BLOCKS;
 use hayloft_common::schema::BlockEntry;
 use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
 use hayloft_proto::transport::flow_control::Direction::Upload;
@@ -101,9 +100,7 @@ impl Blocks {
             .filter_map(|shared| shared.or_else(|| new.next()))
             .map(|entry| masked(entry, to.customer_key))
             .collect();
-        if blocks.len() > MAX_ROW_BLOCKS {
-            self.write_manifest(to.referrer.version, &blocks).await?;
-        }
+        self.write_manifest_if_long(to.referrer.version, &blocks).await?;
         let mut referred = Referred { blocks, since: stored.since };
         self.put_again(to.referrer, &mut referred, lacking).await?;
         Ok(referred)

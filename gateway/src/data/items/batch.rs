@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 fn invalid(reason: &str) -> ItemError {
-    DomainError::InvalidArgument { reason: reason.to_owned() }.into()
+    DomainError::invalid_argument(reason).into()
 }
 
 impl K2vSearch {

@@ -38,7 +38,7 @@ use crate::data::rows::moment::Moment;
 use crate::data::rows::precondition::Condition;
 use crate::data::rows::read::Reading;
 use hayloft_common::id::{UploadId, VersionId};
-use hayloft_common::limits::{MAX_OBJECT_SIZE, MAX_ROW_BLOCKS, MIN_PART_SIZE};
+use hayloft_common::limits::{MAX_OBJECT_SIZE, MIN_PART_SIZE};
 use hayloft_common::map::HashSet;
 use hayloft_common::schema::{
     BlockEntry, ChecksumKind, ObjectRow, ObjectVersion, PartEntry, PartRow, PartVersion, Row as _,
@@ -437,12 +437,7 @@ impl Objects {
         let blocks = lists.concat();
         let rest: Vec<BlockEntry> = blocks.iter().filter(|b| !have.contains(&b.hash)).copied().collect();
         let referrer = Referrer { version, owner: &owner(&target.bucket, &target.key), class };
-        let manifest = async {
-            if blocks.len() > MAX_ROW_BLOCKS {
-                self.blocks.write_manifest(version, &blocks).await?;
-            }
-            Ok(())
-        };
+        let manifest = self.blocks.write_manifest_if_long(version, &blocks);
         let (lacking, ()) = tokio::try_join!(self.blocks.add_references(referrer, &rest), manifest)?;
         let mut referred = Referred { blocks, since: early.since };
         self.blocks.put_again(referrer, &mut referred, [early.lacking, lacking].concat()).await?;

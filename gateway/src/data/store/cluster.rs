@@ -4,7 +4,7 @@
 use super::error::{failed, put_failed};
 use super::feed::{ClusterFeeds, FeedStore, Receipt};
 use super::items::K2vStore;
-use super::local::{self, Beside};
+use super::local::{self, LocalBlockReader};
 use super::{
     Conditional, ConditionalError, EarlyRow, Put, Replies, RowsOfBlock, Store, StoreError, StoredRow, Tried,
     Wrote,
@@ -58,7 +58,7 @@ pub struct ClusterStore {
     relay: Relay,
     k2v: Arc<K2v>,
     feeds: ClusterFeeds,
-    beside: Beside,
+    local_reader: LocalBlockReader,
     /// When to try `put_whole` again, in seconds. A node of release 0.1 does not support it.
     whole_from: AtomicU64,
 }
@@ -69,7 +69,14 @@ impl ClusterStore {
         let relay = Relay::new(cluster.clone(), config.block_relay, Arc::new(stragglers));
         let k2v = K2v::new(cluster.clone(), config.k2v.max_polls);
         let feeds = ClusterFeeds::new(cluster.clone());
-        Self { cluster, relay, k2v, feeds, beside: Beside::default(), whole_from: AtomicU64::new(0) }
+        Self {
+            cluster,
+            relay,
+            k2v,
+            feeds,
+            local_reader: LocalBlockReader::default(),
+            whole_from: AtomicU64::new(0),
+        }
     }
 
     /// Fetches a valid copy of a block of at most `max` plain bytes, or rebuilds it from fragments, and decodes it with `open`.
@@ -421,7 +428,7 @@ impl Store for ClusterStore {
     }
 
     async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError> {
-        if let Some(plain) = self.beside.get(&self.cluster, block, max, None).await {
+        if let Some(plain) = self.local_reader.get(&self.cluster, block, max, None).await {
             return Ok(plain);
         }
         let open = |envelope: Bytes| block::open(&envelope, &block, max);
@@ -430,7 +437,7 @@ impl Store for ClusterStore {
 
     async fn get_decrypted(&self, block: Hash, key: BlockKey, len: usize) -> Result<Bytes, StoreError> {
         let max = key.stored_len();
-        if let Some(plain) = self.beside.get(&self.cluster, block, len, Some(key)).await {
+        if let Some(plain) = self.local_reader.get(&self.cluster, block, len, Some(key)).await {
             return Ok(plain);
         }
         // Decryption authenticates the bytes, so they are not hashed as well.

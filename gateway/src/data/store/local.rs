@@ -31,19 +31,19 @@ const READS: usize = 32;
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// The local block reader.
-pub(crate) struct Beside {
+pub(crate) struct LocalBlockReader {
     reads: Arc<Semaphore>,
     /// The end of the pause, in milliseconds of `Env::now`.
     from: AtomicU64,
 }
 
-impl Default for Beside {
+impl Default for LocalBlockReader {
     fn default() -> Self {
         Self { reads: Arc::new(Semaphore::new(READS)), from: AtomicU64::new(0) }
     }
 }
 
-impl Beside {
+impl LocalBlockReader {
     /// The plain bytes of a block, if its preferred node is on this machine. They are at most `max`, or exactly that many with a `key`.
     pub(crate) async fn get(
         &self,
