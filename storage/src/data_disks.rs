@@ -9,7 +9,7 @@ use crate::blocks::{
     ScanItem,
 };
 use crate::meta::format::{self, INDEX_KEY};
-use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Step, View};
+use crate::meta::{Batch, Engine, KeyRange, MetaError, Space, View};
 use crate::rounds::{self, BLOCK_SCAN};
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
@@ -40,15 +40,13 @@ impl BlockIndex for EngineIndex {
     }
 
     fn for_each(&self, visit: &mut dyn FnMut(Hash, Location)) {
-        let scanned =
-            self.0.scan(Space::BlockIndex, &KeyRange::all(), Direction::Forward, &mut |key, value| {
-                if let (Ok(hash), Ok(location)) = (<[u8; 32]>::try_from(&key[..]), Location::decode(value)) {
-                    visit(Hash(hash), location);
-                } else {
-                    tracing::error!(key = hex::encode(key), "skipping a corrupt block index entry");
-                }
-                Step::Next
-            });
+        let scanned = self.0.for_each(Space::BlockIndex, &KeyRange::all(), &mut |key, value| {
+            if let (Ok(hash), Ok(location)) = (<[u8; 32]>::try_from(&key[..]), Location::decode(value)) {
+                visit(Hash(hash), location);
+            } else {
+                tracing::error!(key = hex::encode(key), "skipping a corrupt block index entry");
+            }
+        });
         if let Err(error) = scanned {
             tracing::error!(%error, "cannot count the block index; disk usage will be underreported");
         }
@@ -130,9 +128,8 @@ fn index_unknown_disks(engine: &dyn Engine, store: &BlockStore, env: &Env) -> Re
 /// The disks whose paths are recorded.
 fn known_disks(engine: &dyn Engine) -> Result<BTreeSet<DiskId>, MetaError> {
     let mut known = BTreeSet::new();
-    engine.scan(Space::Node, &KeyRange::prefix(&disk_key("")), Direction::Forward, &mut |_, id| {
+    engine.for_each(Space::Node, &KeyRange::prefix(&disk_key("")), &mut |_, id| {
         known.extend(decode_ids(id));
-        Step::Next
     })?;
     Ok(known)
 }
@@ -183,24 +180,11 @@ pub fn follow_secret(
 
 /// Records a clean shutdown, so that the next start skips the checks that follow a crash.
 pub fn close(engine: &dyn Engine) -> Result<(), MetaError> {
-    let mut batch = Batch::new();
-    batch.delete(Space::Node, RUNNING_KEY);
-    engine.commit(batch, true)
+    engine.commit(Batch::of_delete(Space::Node, RUNNING_KEY), true)
 }
 
 fn mark(engine: &dyn Engine, key: &'static [u8]) -> Result<(), MetaError> {
-    let mut batch = Batch::new();
-    batch.put(Space::Node, key, Vec::from(*b"1"));
-    engine.commit(batch, true)
-}
-
-fn is_empty(engine: &dyn Engine, space: Space) -> Result<bool, MetaError> {
-    let mut empty = true;
-    engine.scan(space, &KeyRange::all(), Direction::Forward, &mut |_, _| {
-        empty = false;
-        Step::Stop
-    })?;
-    Ok(empty)
+    engine.commit(Batch::of_put(Space::Node, key, Vec::from(*b"1")), true)
 }
 
 fn disk_key(name: &str) -> Vec<u8> {
@@ -211,12 +195,11 @@ fn disk_key(name: &str) -> Vec<u8> {
 fn known_at(engine: &dyn Engine, path: &Path) -> Result<Vec<(Vec<u8>, DiskId)>, MetaError> {
     let (prefix, exact) = (disk_key(""), disk_key(&path.display().to_string()));
     let mut known = Vec::new();
-    engine.scan(Space::Node, &KeyRange::prefix(&prefix), Direction::Forward, &mut |key, id| {
+    engine.for_each(Space::Node, &KeyRange::prefix(&prefix), &mut |key, id| {
         let name = String::from_utf8_lossy(&key[prefix.len()..]);
         if let (true, Ok(id)) = (Path::new(&*name) == path, id[..].try_into()) {
             known.push((key.to_vec(), DiskId(u32::from_le_bytes(id))));
         }
-        Step::Next
     })?;
     known.sort_by_key(|(key, _)| *key != exact);
     Ok(known)
@@ -295,13 +278,11 @@ pub fn rebuild(
     progress: &mut dyn FnMut(&Rebuilt),
 ) -> Result<Rebuilt, MetaError> {
     // Mark the index as incomplete, so that the next start repeats an interrupted rebuild.
-    let mut batch = Batch::new();
-    batch.delete(Space::Node, INDEX_KEY);
-    engine.commit(batch, true)?;
+    engine.commit(Batch::of_delete(Space::Node, INDEX_KEY), true)?;
     let mut rebuilt = Rebuilt { dropped: drop_searched(&**engine, store)?, ..Rebuilt::default() };
     enter_all(&**engine, store.scan(ScanDepth::Headers), &mut rebuilt, progress)?;
     // References lost with the metadata are restored from other nodes. Blocks that are still unreferenced afterwards are released.
-    let lost = is_empty(&**engine, Space::Table(hayloft_common::schema::TableId::BlockRef))?;
+    let lost = engine.is_empty(Space::Table(hayloft_common::schema::TableId::BlockRef))?;
     let from = env.wall_millis() + if lost { UNREFERRED_GRACE.as_millis() as u64 } else { 0 };
     rounds::ask_at_start(&**engine, BLOCK_SCAN, from)?;
     mark_indexed(&**engine, store)?;
@@ -322,20 +303,14 @@ pub fn rebuild(
 fn drop_searched(engine: &dyn Engine, store: &BlockStore) -> Result<u64, MetaError> {
     let mut dropped = 0;
     let mut from = Some(Vec::new());
-    while let Some(start) = from.take() {
-        let (mut batch, mut seen) = (Batch::new(), 0);
+    while let Some(start) = from {
+        let mut batch = Batch::new();
         let range = KeyRange { from: start, to: None };
-        engine.scan(Space::BlockIndex, &range, Direction::Forward, &mut |key, value| {
-            if seen >= BATCH {
-                from = Some(key.to_vec());
-                return Step::Stop;
-            }
-            seen += 1;
+        from = engine.scan_page(Space::BlockIndex, &range, BATCH, &mut |key, value| {
             if Location::decode(value).map_or(true, |location| store.is_readable(&location)) {
                 batch.delete(Space::BlockIndex, key.to_vec());
                 dropped += 1;
             }
-            Step::Next
         })?;
         if !batch.is_empty() {
             engine.commit(batch, false)?;

@@ -207,9 +207,7 @@ impl LayoutStore {
             }
         }
         if rounds != kept.rounds {
-            let mut batch = Batch::new();
-            batch.put(Space::Node, ROUNDS_KEY, codec::encode(&rounds));
-            self.write(batch).await?;
+            self.write(Batch::of_put(Space::Node, ROUNDS_KEY, codec::encode(&rounds))).await?;
             kept.rounds = rounds;
         }
         Ok(true)
@@ -221,9 +219,7 @@ impl LayoutStore {
         let mut holdings = kept.holdings.clone();
         let answer = step(&mut holdings, kept.register.committed());
         if holdings != kept.holdings {
-            let mut batch = Batch::new();
-            batch.put(Space::Node, HOLDINGS_KEY, codec::encode(&holdings));
-            self.write(batch).await?;
+            self.write(Batch::of_put(Space::Node, HOLDINGS_KEY, codec::encode(&holdings))).await?;
             self.holdings.store(Arc::new(holdings.clone()));
             kept.holdings = holdings;
         }
@@ -246,9 +242,7 @@ impl LayoutStore {
         let mut register = kept.register.clone();
         let answer = step(&mut register);
         if register != kept.register {
-            let mut batch = Batch::new();
-            batch.put(Space::Node, REGISTER_KEY, codec::encode(&register));
-            self.write(batch).await?;
+            self.write(Batch::of_put(Space::Node, REGISTER_KEY, codec::encode(&register))).await?;
             kept.register = register;
         }
         Ok(answer)
@@ -354,9 +348,7 @@ impl LayoutStore {
         let mut staged = kept.staged.clone();
         staged.merge(changes);
         if staged != kept.staged {
-            let mut batch = Batch::new();
-            batch.put(Space::Node, STAGED_KEY, codec::encode(&staged));
-            self.write(batch).await?;
+            self.write(Batch::of_put(Space::Node, STAGED_KEY, codec::encode(&staged))).await?;
             kept.staged = staged;
         }
         Ok(kept.staged.clone())

@@ -82,9 +82,7 @@ pub fn ask_at_start(engine: &dyn Engine, name: &str, from_ms: u64) -> Result<(),
     let kept = engine.get(Space::Node, &round_key(name))?;
     let mut round: Round = kept.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default();
     round.ask(from_ms);
-    let mut batch = Batch::new();
-    batch.put(Space::Node, round_key(name), codec::encode(&round));
-    engine.commit(batch, true)
+    engine.commit(Batch::of_put(Space::Node, round_key(name), codec::encode(&round)), true)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@
 use crate::blocks::{BlockStore, DiskId, Location, StoredRedo};
 use crate::commit::Job;
 use crate::meta::format::doubt;
-use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Step};
+use crate::meta::{Batch, Engine, KeyRange, MetaError, Space};
 use hayloft_common::codec::{self, Format};
 use hayloft_common::env::Env;
 use hayloft_common::layout::ActiveLayout;
@@ -273,9 +273,7 @@ pub fn recover(
                     "cannot replay the write-ahead records on disk {disk}, so recently acknowledged writes may be missing: {error}"
                 );
                 if has_peers && blocks.is_absent(disk) {
-                    let mut batch = Batch::new();
-                    batch.put(Space::Node, late_key, Vec::new());
-                    engine.commit(batch, true)?;
+                    engine.commit(Batch::of_put(Space::Node, late_key, Vec::new()), true)?;
                     tracing::error!(
                         "{text}; this node serves no partitions until the disk is back or other nodes can resynchronize it"
                     );
@@ -298,7 +296,7 @@ pub fn recover(
 /// collected. Acknowledged rows may then be missing, so a corrupt checkpoint marks the metadata as untrusted if `has_peers`.
 fn read_checkpoints(engine: &dyn Engine, has_peers: bool) -> Result<Vec<Location>, MetaError> {
     let (mut intact, mut corrupt) = (Vec::new(), Batch::new());
-    engine.scan(Space::Node, &KeyRange::prefix(CHECKPOINT_PREFIX), Direction::Forward, &mut |key, value| {
+    engine.for_each(Space::Node, &KeyRange::prefix(CHECKPOINT_PREFIX), &mut |key, value| {
         match Location::decode(value) {
             Ok(checkpoint) if key[..] == checkpoint_key(checkpoint.disk)[..] => intact.push(checkpoint),
             _ => {
@@ -311,7 +309,6 @@ fn read_checkpoints(engine: &dyn Engine, has_peers: bool) -> Result<Vec<Location
                 corrupt.delete(Space::Node, [MISSING_PREFIX, disk].concat());
             }
         }
-        Step::Next
     })?;
     if has_peers && !corrupt.is_empty() {
         // In this order, so that a crash in between cannot erase the evidence.

@@ -73,6 +73,11 @@ impl Location {
         self.fragment.map_or(Share::Whole, Share::Fragment)
     }
 
+    /// Whether the block has a file of its own on `disk`.
+    pub(crate) fn is_file_on(&self, disk: DiskId) -> bool {
+        self.disk == disk && self.place == DiskAddress::Plain
+    }
+
     /// Whether an encoded location is that of a fragment.
     pub fn is_of_fragment(bytes: &[u8]) -> bool {
         bytes.first() == Some(&FRAGMENT)

@@ -128,9 +128,7 @@ impl K2v {
     fn begin(&self, engine: &dyn Engine, id: LogId, above: u64) -> Result<Log, MetaError> {
         let last = above.max(self.env.wall_micros().min(MAX_TIME / 2));
         let record = Record { id, ceiling: last.saturating_add(POSITIONS_PER_RUN) };
-        let mut batch = Batch::new();
-        batch.put(Space::Node, LOG_KEY, codec::encode(&record));
-        engine.commit(batch, true)?;
+        engine.commit(Batch::of_put(Space::Node, LOG_KEY, codec::encode(&record)), true)?;
         Ok(Log { id, last })
     }
 
@@ -216,9 +214,7 @@ mod tests {
         assert!(second.at(&engine).unwrap().position >= b && next(&second) > b);
         second.new_log(&engine).unwrap();
         assert_ne!(second.at(&engine).unwrap().log, id);
-        let mut batch = Batch::new();
-        batch.delete(Space::Node, LOG_KEY);
-        engine.commit(batch, true).unwrap();
+        engine.commit(Batch::of_delete(Space::Node, LOG_KEY), true).unwrap();
         assert_ne!(K2v::new(env()).at(&engine).unwrap().log, id);
     }
 }

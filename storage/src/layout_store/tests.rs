@@ -104,8 +104,7 @@ async fn a_node_that_went_back_in_time_is_lost_and_takes_a_higher_incarnation() 
 async fn what_was_kept_before_states_were_is_complete() {
     let engine = engine();
     let first = on(&empty(), ME);
-    let mut batch = Batch::new();
-    batch.put(Space::Node, REGISTER_KEY, codec::encode(&LayoutRegister::new(first)));
+    let batch = Batch::of_put(Space::Node, REGISTER_KEY, codec::encode(&LayoutRegister::new(first)));
     engine.commit(batch, true).unwrap();
     let store = open(&engine);
     assert_eq!((store.state(P), store.synced()), (PartitionState::Member, 1));

@@ -20,6 +20,20 @@ impl Batch {
         Self::default()
     }
 
+    /// A batch that writes one key.
+    pub fn of_put(space: Space, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
+        let mut batch = Self::new();
+        batch.put(space, key, value);
+        batch
+    }
+
+    /// A batch that removes one key.
+    pub fn of_delete(space: Space, key: impl Into<Bytes>) -> Self {
+        let mut batch = Self::new();
+        batch.delete(space, key);
+        batch
+    }
+
     /// Writes `value` at `key`, whatever the batch held there.
     pub fn put(&mut self, space: Space, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.set(space, key.into(), Some(value.into()));

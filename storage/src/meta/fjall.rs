@@ -143,9 +143,7 @@ impl FjallEngine {
         for space in format::vanished(&engine, &engine.made)? {
             format::doubt(&engine, &format!("the tables of `{}` are missing", space.name()))?;
             if space == Space::BlockIndex {
-                let mut unmark = Batch::new();
-                unmark.delete(Space::Node, format::INDEX_KEY);
-                engine.commit(unmark, true)?;
+                engine.commit(Batch::of_delete(Space::Node, format::INDEX_KEY), true)?;
             }
         }
         if let Some(damage) = &engine.damage {
@@ -476,16 +474,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let ours = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
         let engine = FjallEngine::open(&small(dir.path()), &ours).unwrap();
-        let mut batch = Batch::new();
-        batch.put(Space::Queue, "key", "value");
-        engine.commit(batch, true).unwrap();
+        engine.commit(Batch::of_put(Space::Queue, "key", "value"), true).unwrap();
         engine.db.delete_keyspace(engine.space(Space::Promise).clone()).unwrap();
         drop(engine);
         let engine = FjallEngine::open(&small(dir.path()), &ours).unwrap();
         assert_eq!(engine.get(Space::Queue, b"key").unwrap().as_deref(), Some(&b"value"[..]));
-        let mut batch = Batch::new();
-        batch.put(Space::Promise, "key", "value");
-        engine.commit(batch, true).unwrap();
+        engine.commit(Batch::of_put(Space::Promise, "key", "value"), true).unwrap();
         assert!(engine.get(Space::Promise, b"key").unwrap().is_some());
     }
 
@@ -503,9 +497,7 @@ mod tests {
         drop(engine);
         let engine = open();
         assert!(doubt(&engine).is_some());
-        let mut trusted = Batch::new();
-        trusted.delete(Space::Node, format::DOUBT_KEY);
-        engine.commit(trusted, true).unwrap();
+        engine.commit(Batch::of_delete(Space::Node, format::DOUBT_KEY), true).unwrap();
         drop(engine);
         assert_eq!(doubt(&open()), None);
         std::fs::remove_file(tables.join("current")).unwrap();

@@ -3,8 +3,7 @@
 //! A node that opened the data of another node or cluster would serve copies that it does not own, so a mismatch is refused before anything else is
 //! read. The record's encoding may only be extended at its end.
 
-use super::{Batch, Engine, KeyRange, MetaError, Space, Step};
-use crate::meta::Direction;
+use super::{Batch, Engine, MetaError, Space};
 use hayloft_common::codec::{self, Format};
 use hayloft_common::id::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -107,8 +106,7 @@ pub fn vanished(engine: &dyn Engine, made: &[Space]) -> Result<Vec<Space>, MetaE
     let is_known =
         |space: &Space| known.split(|byte| *byte == b' ').any(|name| name == space.name().as_bytes());
     if !Space::ALL.iter().all(is_known) {
-        let mut batch = Batch::new();
-        batch.put(Space::Node, SPACES_KEY, Space::ALL.map(Space::name).join(" "));
+        let batch = Batch::of_put(Space::Node, SPACES_KEY, Space::ALL.map(Space::name).join(" "));
         engine.commit(batch, true)?;
     }
     Ok(made.iter().copied().filter(is_known).collect())
@@ -119,9 +117,7 @@ pub fn doubt(engine: &dyn Engine, reason: &str) -> Result<(), MetaError> {
     if engine.get(Space::Node, DOUBT_KEY)?.is_some() {
         return Ok(());
     }
-    let mut batch = Batch::new();
-    batch.put(Space::Node, DOUBT_KEY, reason.to_owned());
-    engine.commit(batch, true)
+    engine.commit(Batch::of_put(Space::Node, DOUBT_KEY, reason.to_owned()), true)
 }
 
 fn first_used(
@@ -129,12 +125,7 @@ fn first_used(
     spaces: impl IntoIterator<Item = Space>,
 ) -> Result<Option<Space>, MetaError> {
     for space in spaces {
-        let mut used = false;
-        engine.scan(space, &KeyRange::all(), Direction::Forward, &mut |_, _| {
-            used = true;
-            Step::Stop
-        })?;
-        if used {
+        if !engine.is_empty(space)? {
             return Ok(Some(space));
         }
     }
@@ -150,9 +141,7 @@ mod tests {
     const OURS: Identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
 
     fn put(engine: &dyn Engine, space: Space, key: &'static [u8]) {
-        let mut batch = Batch::new();
-        batch.put(space, key, "value");
-        engine.commit(batch, true).unwrap();
+        engine.commit(Batch::of_put(space, key, "value"), true).unwrap();
     }
 
     #[test]
@@ -202,9 +191,7 @@ mod tests {
     #[test]
     fn data_without_a_record_is_not_adopted() {
         let engine = MemoryDisk::new().open().unwrap();
-        let mut batch = Batch::new();
-        batch.put(Space::Queue, "x", "y");
-        engine.commit(batch, true).unwrap();
+        engine.commit(Batch::of_put(Space::Queue, "x", "y"), true).unwrap();
         assert!(matches!(claim(&engine, &OURS), Err(MetaError::Corrupt { .. })));
         assert_eq!(engine.get(Space::Node, RECORD_KEY).unwrap(), None);
     }

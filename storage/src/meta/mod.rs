@@ -54,6 +54,50 @@ pub trait View: Send + Sync {
         direction: Direction,
         visit: &mut Visitor<'_>,
     ) -> Result<(), MetaError>;
+
+    /// Visits every entry of `range` in key order.
+    fn for_each(
+        &self,
+        space: Space,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(&Bytes, &Bytes),
+    ) -> Result<(), MetaError> {
+        self.scan(space, range, Direction::Forward, &mut |key, value| {
+            visit(key, value);
+            Step::Next
+        })
+    }
+
+    /// Visits the first `limit` entries of `range`. Returns the key at which the next page begins, if there is one.
+    fn scan_page(
+        &self,
+        space: Space,
+        range: &KeyRange,
+        limit: usize,
+        visit: &mut dyn FnMut(&Bytes, &Bytes),
+    ) -> Result<Option<Vec<u8>>, MetaError> {
+        let (mut visited, mut next) = (0, None);
+        self.scan(space, range, Direction::Forward, &mut |key, value| {
+            if visited >= limit {
+                next = Some(key.to_vec());
+                return Step::Stop;
+            }
+            visited += 1;
+            visit(key, value);
+            Step::Next
+        })?;
+        Ok(next)
+    }
+
+    /// Whether a keyspace has no entry.
+    fn is_empty(&self, space: Space) -> Result<bool, MetaError> {
+        let mut is_empty = true;
+        self.scan(space, &KeyRange::all(), Direction::Forward, &mut |_, _| {
+            is_empty = false;
+            Step::Stop
+        })?;
+        Ok(is_empty)
+    }
 }
 
 /// The engine: a [`View`] of its latest state that can be written.

@@ -1,5 +1,7 @@
 //! Key ranges and scan control.
 
+pub use hayloft_common::schema::sort_key::after_prefix;
+
 /// The keys from `from` (included) up to `to` (excluded; to the end of the keyspace if absent).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyRange {
@@ -46,15 +48,6 @@ impl KeyRange {
             }
         }
     }
-}
-
-/// The first key after all that begin with `prefix`; none if there is no such key (`prefix` is empty or
-/// all 0xff).
-pub fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
-    let kept = prefix.iter().rposition(|&byte| byte != 0xff)?;
-    let mut end = prefix[..=kept].to_vec();
-    end[kept] += 1;
-    Some(end)
 }
 
 /// Which way a scan goes.

@@ -3,7 +3,7 @@
 use super::rows::Rows;
 use crate::arrivals::Arrivals;
 use crate::blocks::{BlockStore, Location};
-use crate::meta::{Batch, Space};
+use crate::meta::{Batch, MetaError, Space, View};
 use crate::write_ahead::Checkpoints;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::Share;
@@ -91,7 +91,10 @@ impl Blocks {
 
 /// The batch that sets a block's index entry.
 pub fn index_entry(block: Hash, location: &Location) -> Batch {
-    let mut batch = Batch::new();
-    batch.put(Space::BlockIndex, block.as_bytes().to_vec(), location.encode());
-    batch
+    Batch::of_put(Space::BlockIndex, block.as_bytes().to_vec(), location.encode())
+}
+
+/// A block's location according to the index. A corrupt entry counts as missing.
+pub(crate) fn indexed_location(view: &dyn View, block: &Hash) -> Result<Option<Location>, MetaError> {
+    Ok(view.get(Space::BlockIndex, block.as_bytes())?.and_then(|entry| Location::decode(&entry).ok()))
 }

@@ -10,6 +10,7 @@ mod rows;
 mod shares;
 mod staged;
 
+pub(crate) use blocks::indexed_location;
 pub use blocks::{Blocks, index_entry};
 pub use control::Control;
 pub use rows::{DataPlane, Rows};

@@ -2,8 +2,9 @@
 //! (`common/docs/shares.md`).
 
 use super::Node;
+use super::blocks::indexed_location;
 use crate::blocks::Location;
-use crate::meta::{Space, View};
+use crate::meta::View;
 use crate::tables::{Overlay, Tables, TablesError};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -62,9 +63,7 @@ impl Node {
         };
         // A damaged reference may be a standard one.
         let target = if standard != coded && is_coded().unwrap_or(false) { coded } else { standard };
-        // A corrupt entry counts as missing.
-        let location =
-            view.get(Space::BlockIndex, block.as_bytes())?.and_then(|entry| Location::decode(&entry).ok());
+        let location = indexed_location(view, block)?;
         let had = match location {
             _ if self.blocks.lost_whole.lock().contains(block) => Share::Whole,
             Some(location) => location.share(),

@@ -14,7 +14,7 @@ use super::fingerprint::{self, LEAVES, Leaves};
 use super::leaf_index::{Entry, LeafIndex, Lookup, MAX_LEAVES};
 use super::read::PAGE_BYTES;
 use super::stored::{self, Stored};
-use super::{TablesError, with_row};
+use super::{TablesError, try_scan, with_row};
 use crate::meta::{Direction, KeyRange, Space, Step, View, range};
 use bytes::Bytes;
 use hayloft_common::codec;
@@ -128,29 +128,20 @@ fn held(
     let leaves = LeafSet::new(leaves);
     let mut found = Held { have: Vec::new(), to: None };
     let mut visited = 0;
-    let mut failed = None;
     let keys = keys_between(partition, from, None);
-    view.scan(Space::Table(table), &keys, Direction::Forward, &mut |key, value| {
+    try_scan(view, Space::Table(table), &keys, Direction::Forward, |key, value| {
         visited += 1;
         if !leaves.contains(key) && visited <= HELD_VISITS {
-            return Step::Next;
+            return Ok(Step::Next);
         }
         if found.have.len() >= MAX_HAVE || visited > HELD_VISITS {
             found.to = Some(key.to_vec());
-            return Step::Stop;
+            return Ok(Step::Stop);
         }
-        match Stored::parse(table, key, value) {
-            Ok(stored) => {
-                found.have.push(short_hash(stored.hash));
-                Step::Next
-            }
-            Err(e) => {
-                failed = Some(e);
-                Step::Stop
-            }
-        }
+        found.have.push(short_hash(Stored::parse(table, key, value)?.hash));
+        Ok(Step::Next)
     })?;
-    failed.map_or(Ok(found), Err)
+    Ok(found)
 }
 
 /// The requester's cursor through a table's partition.
@@ -365,30 +356,20 @@ pub fn page(view: &dyn View, ask: &SyncRows) -> Result<SyncRowsReply, TablesErro
     while !keys.is_empty() {
         let mut found: Vec<Bytes> = Vec::with_capacity(GATHER);
         let mut next = None;
-        let mut failed = None;
-        view.scan(Space::Table(ask.table), &keys, Direction::Forward, &mut |key, value| {
+        try_scan(view, Space::Table(ask.table), &keys, Direction::Forward, |key, value| {
             if found.len() >= GATHER || visited >= PAGE_VISITS {
                 next = Some(key.to_vec());
-                return Step::Stop;
+                return Ok(Step::Stop);
             }
             visited += 1;
             if leaves.contains(key) {
-                match Stored::parse(ask.table, key, value) {
-                    Ok(stored) if have.binary_search(&short_hash(stored.hash)).is_err() => {
-                        found.push(key.clone());
-                    }
-                    Ok(_) => {}
-                    Err(e) => {
-                        failed = Some(e);
-                        return Step::Stop;
-                    }
+                let stored = Stored::parse(ask.table, key, value)?;
+                if have.binary_search(&short_hash(stored.hash)).is_err() {
+                    found.push(key.clone());
                 }
             }
-            Step::Next
+            Ok(Step::Next)
         })?;
-        if let Some(error) = failed {
-            return Err(error);
-        }
         for key in found {
             if bytes >= PAGE_BYTES {
                 next = Some(key.to_vec());

@@ -7,7 +7,7 @@
 
 use super::reaction::Counts;
 use super::{Overlay, TablesError};
-use crate::meta::{Direction, KeyRange, Space, Step, View};
+use crate::meta::{KeyRange, Space, View};
 use bytes::Bytes;
 use hayloft_common::codec::{self, Format};
 use hayloft_proto::message::k2v::K2vCounts;
@@ -96,9 +96,8 @@ pub(crate) fn corrections(
 ) -> Result<Vec<CountersCorrection>, TablesError> {
     let mut stored: BTreeMap<Vec<u8>, Option<Counts>> = BTreeMap::new();
     let range = KeyRange::prefix(&partition.to_be_bytes());
-    view.scan(Space::Counters, &range, Direction::Forward, &mut |key, value| {
+    view.for_each(Space::Counters, &range, &mut |key, value| {
         stored.insert(key.to_vec(), decode(Some(value.clone())).ok().map(Counts::from));
-        Step::Next
     })?;
     for base in stored.keys() {
         counted.entry(base.clone()).or_default();

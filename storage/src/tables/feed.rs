@@ -196,7 +196,7 @@ impl Tables {
 /// Resets the fences of all feeds, which is the planted bug `FenceNotDurable`. The stored hashes stay, so anti-entropy does not notice.
 pub fn forget_fences(engine: &dyn Engine) -> Result<(), MetaError> {
     let mut batch = Batch::new();
-    engine.snapshot().scan(FEED, &KeyRange::all(), Direction::Forward, &mut |key, value| {
+    engine.snapshot().for_each(FEED, &KeyRange::all(), &mut |key, value| {
         if let Ok(stored) = Stored::parse(TableId::Feed, key, value)
             && let Ok(mut row) = stored.decode_short::<FeedRow>(key)
             && let FeedEntry::Marks(marks) = &mut row.entry
@@ -208,7 +208,6 @@ pub fn forget_fences(engine: &dyn Engine) -> Result<(), MetaError> {
                 [&value[..value.len() - stored.short.len()], &codec::encode(&row)].concat(),
             );
         }
-        Step::Next
     })?;
     engine.commit(batch, true)
 }

@@ -11,7 +11,7 @@
 //! leaves are stored: inner nodes are summed on demand.
 
 use super::stored::{Source, Stored};
-use super::{Overlay, TablesError};
+use super::{Overlay, TablesError, try_scan};
 use crate::meta::{Direction, KeyRange, Space, Step, View};
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
@@ -144,12 +144,10 @@ pub(crate) fn corrections(
     partition: u16,
 ) -> Result<Vec<LeafCorrection>, TablesError> {
     let mut stored: BTreeMap<u16, Option<Fingerprint>> = BTreeMap::new();
-    let mut read = |key: &Bytes, value: &Bytes| {
+    view.for_each(Space::Fingerprint, &leaves_of(table, partition), &mut |key, value| {
         let leaf = key.last_chunk::<2>().map_or(0, |b| u16::from_be_bytes(*b));
         stored.insert(leaf, Fingerprint::decode(value).ok());
-        Step::Next
-    };
-    view.scan(Space::Fingerprint, &leaves_of(table, partition), Direction::Forward, &mut read)?;
+    })?;
     let counted = Leaves::recompute(view, table, partition)?.0;
     let all: std::collections::BTreeSet<u16> = stored.keys().chain(counted.keys()).copied().collect();
     let mut wrong = Vec::new();
@@ -203,22 +201,13 @@ impl Leaves {
     /// Reads them; at most [`LEAVES`] short entries.
     pub fn read(view: &dyn View, table: TableId, partition: u16) -> Result<Self, TablesError> {
         let mut leaves = BTreeMap::new();
-        let mut failed = None;
         let range = KeyRange::prefix(&partition_prefix(table, partition));
-        view.scan(Space::Fingerprint, &range, Direction::Forward, &mut |key, value| {
+        try_scan(view, Space::Fingerprint, &range, Direction::Forward, |key, value| {
             let leaf = key.last_chunk::<2>().map_or(0, |b| u16::from_be_bytes(*b));
-            match Fingerprint::decode(value) {
-                Ok(fingerprint) => {
-                    leaves.insert(leaf, fingerprint);
-                    Step::Next
-                }
-                Err(e) => {
-                    failed = Some(e);
-                    Step::Stop
-                }
-            }
+            leaves.insert(leaf, Fingerprint::decode(value)?);
+            Ok(Step::Next)
         })?;
-        failed.map_or(Ok(Self(leaves)), Err)
+        Ok(Self(leaves))
     }
 
     /// The fingerprint of node `index` at `level` of the binary tree above the leaves: level 0 is the whole
@@ -250,21 +239,13 @@ impl Leaves {
     /// Computes them anew from the rows; for checks and repair.
     pub fn recompute(view: &dyn View, table: TableId, partition: u16) -> Result<Self, TablesError> {
         let mut leaves: BTreeMap<u16, Fingerprint> = BTreeMap::new();
-        let mut failed = None;
         let range = KeyRange::prefix(&partition.to_be_bytes());
-        view.scan(Space::Table(table), &range, Direction::Forward, &mut |key, value| match Stored::parse(
-            table, key, value,
-        ) {
-            Ok(stored) => {
-                let leaf = leaves.entry(leaf_of(key)).or_default();
-                *leaf = leaf.add(Fingerprint { sum: stored.hash, rows: 1 });
-                Step::Next
-            }
-            Err(e) => {
-                failed = Some(e);
-                Step::Stop
-            }
+        try_scan(view, Space::Table(table), &range, Direction::Forward, |key, value| {
+            let stored = Stored::parse(table, key, value)?;
+            let leaf = leaves.entry(leaf_of(key)).or_default();
+            *leaf = leaf.add(Fingerprint { sum: stored.hash, rows: 1 });
+            Ok(Step::Next)
         })?;
-        failed.map_or(Ok(Self(leaves)), Err)
+        Ok(Self(leaves))
     }
 }

@@ -54,6 +54,12 @@ impl RowKey {
     }
 }
 
+/// The block that the reference stored at `key` refers to.
+pub(crate) fn referenced_block(key: &[u8]) -> Option<Hash> {
+    let (block, _) = split(key)?;
+    block.try_into().ok().map(Hash)
+}
+
 /// The key of the detail of the row at `row_key`.
 pub(crate) fn detail_key(table: TableId, row_key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(1 + row_key.len());

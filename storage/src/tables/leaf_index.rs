@@ -165,11 +165,10 @@ impl LeafIndex {
             expected.retain(|_, leaf| self.covers(leaf.rows));
             let mut sums: BTreeMap<u16, Fingerprint> = BTreeMap::new();
             let range = KeyRange::prefix(&table_prefix(table, partition));
-            view.scan(SPACE, &range, Direction::Forward, &mut |key, value| {
+            view.for_each(SPACE, &range, &mut |key, value| {
                 let leaf = key.first_chunk::<HEAD>().map_or(u16::MAX, |b| u16::from_be_bytes([b[4], b[5]]));
                 let sum = sums.entry(leaf).or_default();
                 *sum = sum.add(Fingerprint { sum: parse(key, value).hash, rows: 1 });
-                Step::Next
             })?;
             if sums != expected {
                 stale.push(table);
@@ -239,15 +238,8 @@ impl Rebuild {
     /// Checks the next page, and returns the keys to pass to [`LeafIndex::repair`].
     pub fn next_page(&mut self, index: LeafIndex, view: &dyn View) -> Result<Vec<Bytes>, TablesError> {
         let Some((space, range)) = self.rest.pop() else { return Ok(Vec::new()) };
-        let (mut keys, mut next) = (Vec::new(), None);
-        view.scan(space, &range, Direction::Forward, &mut |key, _| {
-            if keys.len() >= REBUILD_PAGE {
-                next = Some(key.to_vec());
-                return Step::Stop;
-            }
-            keys.push(key.clone());
-            Step::Next
-        })?;
+        let mut keys = Vec::new();
+        let next = view.scan_page(space, &range, REBUILD_PAGE, &mut |key, _| keys.push(key.clone()))?;
         if let Some(from) = next {
             self.rest.push((space, KeyRange { from, to: range.to }));
         }

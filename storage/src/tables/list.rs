@@ -13,7 +13,7 @@
 use super::omit::Omitter;
 use super::read::{OBJECT, PAGE_BYTES};
 use super::stored::Stored;
-use super::{Tables, TablesError};
+use super::{Tables, TablesError, try_scan};
 use crate::meta::{Direction, KeyRange, Space, Step, View, range};
 use bytes::Bytes;
 use hayloft_common::schema::{TableId, sort_key};
@@ -54,22 +54,15 @@ impl Tables {
             entries: Vec::new(),
         };
         let mut next = None;
-        let mut failed = None;
-        view.scan(Space::Table(ask.table), &range, Direction::Forward, &mut |key, value| {
+        try_scan(view, Space::Table(ask.table), &range, Direction::Forward, |key, value| {
             if lister.is_full() {
                 next = Some(ByteBuf::from(key[base.len()..].to_vec()));
-                return Step::Stop;
+                return Ok(Step::Stop);
             }
-            lister.visit(key, value).unwrap_or_else(|e| {
-                failed = Some(e);
-                Step::Stop
-            })
+            lister.visit(key, value)
         })?;
         let omitted = lister.omitter.map(Omitter::finish).unwrap_or_default();
-        match failed {
-            Some(e) => Err(e),
-            None => Ok(ListKeysReply { entries: lister.entries, next, omitted }),
-        }
+        Ok(ListKeysReply { entries: lister.entries, next, omitted })
     }
 }
 

@@ -42,7 +42,8 @@ pub use overlay::Overlay;
 pub use references::References;
 
 use crate::limits::DEFAULT_LEAF_INDEX_ROWS;
-use crate::meta::MetaError;
+use crate::meta::{Direction, KeyRange, MetaError, Space, Step, View};
+use bytes::Bytes;
 use hayloft_common::limits::MAX_PARTITION_BITS;
 use hayloft_common::schema::{RowError, TableId};
 
@@ -142,6 +143,24 @@ impl TablesError {
     pub(crate) fn damaged(table: TableId, key: &[u8], reason: impl ToString) -> Self {
         Self::Damaged { table, key: hex::encode(key), reason: reason.to_string() }
     }
+}
+
+/// As [`View::scan`], with a visitor that can fail. Its first error ends the scan.
+pub(crate) fn try_scan(
+    view: &dyn View,
+    space: Space,
+    range: &KeyRange,
+    direction: Direction,
+    mut visit: impl FnMut(&Bytes, &Bytes) -> Result<Step, TablesError>,
+) -> Result<(), TablesError> {
+    let mut failed = None;
+    view.scan(space, range, direction, &mut |key, value| {
+        visit(key, value).unwrap_or_else(|error| {
+            failed = Some(error);
+            Step::Stop
+        })
+    })?;
+    failed.map_or(Ok(()), Err)
 }
 
 /// The tables' rules on one node: how keys are made. Cheap to copy; holds no data.

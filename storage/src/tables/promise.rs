@@ -87,9 +87,8 @@ pub fn entries(
 /// Deletes all promises. A planted bug uses this to simulate promises that are not durable.
 pub fn clear(engine: &dyn Engine) -> Result<(), MetaError> {
     let mut batch = Batch::new();
-    engine.scan(Space::Promise, &KeyRange::all(), Direction::Forward, &mut |key, _| {
+    engine.for_each(Space::Promise, &KeyRange::all(), &mut |key, _| {
         batch.delete(Space::Promise, key.clone());
-        Step::Next
     })?;
     engine.commit(batch, true)
 }

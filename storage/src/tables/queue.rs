@@ -6,7 +6,7 @@
 //! Entries are hints and may be stale: each replica queues what it saw superseded, so a worker must ask a read quorum whether the owner still has a
 //! version before dropping it. Timestamps come from the local wall clock, and may only be used to delay work.
 
-use super::{Overlay, TablesError};
+use super::{Overlay, TablesError, try_scan};
 use crate::meta::{Batch, Direction, KeyRange, Space, Step, View};
 use bytes::Bytes;
 use hayloft_common::codec::{self, Format};
@@ -156,21 +156,16 @@ pub fn entries(work: impl IntoIterator<Item = (u16, Work)>, now_ms: u64) -> Batc
 /// Up to `limit` entries of `range` in order, with their keys.
 pub fn read(view: &dyn View, range: &KeyRange, limit: usize) -> Result<Vec<(Bytes, Entry)>, TablesError> {
     let mut out = Vec::new();
-    let mut failed = None;
-    view.scan(Space::Queue, range, Direction::Forward, &mut |key, value| {
+    try_scan(view, Space::Queue, range, Direction::Forward, |key, value| {
         if out.len() >= limit {
-            return Step::Stop;
+            return Ok(Step::Stop);
         }
-        match codec::decode(value) {
-            Ok(entry) => out.push((key.clone(), entry)),
-            Err(e) => {
-                failed = Some(TablesError::DamagedEntry { what: "a queue entry", reason: e.to_string() });
-                return Step::Stop;
-            }
-        }
-        Step::Next
+        let entry = codec::decode(value)
+            .map_err(|e| TablesError::DamagedEntry { what: "a queue entry", reason: e.to_string() })?;
+        out.push((key.clone(), entry));
+        Ok(Step::Next)
     })?;
-    failed.map_or(Ok(out), Err)
+    Ok(out)
 }
 
 /// The entries of a batch that takes the work at these keys off the queue; for `commit::Job::entries`. Work that was

@@ -7,7 +7,7 @@ use super::counters::{self, CountersCorrection};
 use super::fingerprint::{self, LeafCorrection};
 use super::reaction::{Counts, React};
 use super::stored::Stored;
-use super::{Overlay, Tables, TablesError, k2v, key};
+use super::{Overlay, Tables, TablesError, k2v, key, try_scan};
 use crate::meta::{Direction, KeyRange, Space, Step, View};
 use hayloft_common::schema::{K2vItemRow, ObjectRow, PartRow, TableId, UploadRow};
 use std::collections::BTreeMap;
@@ -38,14 +38,20 @@ pub fn recount(view: &dyn View, partition: u16) -> Result<Correction, TablesErro
         let leaves = fingerprint::corrections(view, table, partition)?;
         correction.leaves.extend(leaves.into_iter().map(|leaf| (table, leaf)));
     }
+    let mut counted = count_rows(view, partition)?;
+    k2v::add_totals(&mut counted);
+    correction.counters = counters::corrections(view, partition, counted)?;
+    Ok(correction)
+}
+
+/// Adds up the rows of a partition, by the key prefix of their partition key.
+pub(crate) fn count_rows(view: &dyn View, partition: u16) -> Result<BTreeMap<Vec<u8>, Counts>, TablesError> {
     let mut counted = BTreeMap::new();
     count::<ObjectRow>(view, partition, &mut counted)?;
     count::<UploadRow>(view, partition, &mut counted)?;
     count::<PartRow>(view, partition, &mut counted)?;
     count::<K2vItemRow>(view, partition, &mut counted)?;
-    k2v::add_totals(&mut counted);
-    correction.counters = counters::corrections(view, partition, counted)?;
-    Ok(correction)
+    Ok(counted)
 }
 
 fn count<R: React>(
@@ -53,24 +59,14 @@ fn count<R: React>(
     partition: u16,
     counted: &mut BTreeMap<Vec<u8>, Counts>,
 ) -> Result<(), TablesError> {
-    let mut failed = None;
     let range = KeyRange::prefix(&partition.to_be_bytes());
-    view.scan(Space::Table(R::TABLE), &range, Direction::Forward, &mut |key, value| {
-        let row = Stored::parse(R::TABLE, key, value).and_then(|stored| stored.decode_short::<R>(key));
-        match row {
-            Ok(row) => {
-                let sort_key = key::split(key).map_or(0, |(_, sort_key)| sort_key.len());
-                let counts = counted.entry(key[..key.len() - sort_key].to_vec()).or_default();
-                *counts = *counts + row.counts();
-                Step::Next
-            }
-            Err(error) => {
-                failed = Some(error);
-                Step::Stop
-            }
-        }
-    })?;
-    failed.map_or(Ok(()), Err)
+    try_scan(view, Space::Table(R::TABLE), &range, Direction::Forward, |key, value| {
+        let row: R = Stored::parse(R::TABLE, key, value)?.decode_short(key)?;
+        let sort_key = key::split(key).map_or(0, |(_, sort_key)| sort_key.len());
+        let counts = counted.entry(key[..key.len() - sort_key].to_vec()).or_default();
+        *counts = *counts + row.counts();
+        Ok(Step::Next)
+    })
 }
 
 impl Tables {

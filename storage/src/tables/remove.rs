@@ -110,10 +110,9 @@ impl Tables {
         let more = !doomed.is_empty();
         for (space, key) in doomed {
             if space == Space::Table(TableId::BlockRef)
-                && let Some((block, _)) = key::split(&key)
-                && let Ok(block) = <[u8; 32]>::try_from(block)
+                && let Some(block) = key::referenced_block(&key)
             {
-                queue::add(overlay, partition, Work::CheckBlock { block: Hash(block) }, now_ms);
+                queue::add(overlay, partition, Work::CheckBlock { block }, now_ms);
             }
             if space == Space::Counters
                 && let Some((partition_key, _)) = key::split(&key)

@@ -29,6 +29,11 @@ pub enum WorkerError {
 }
 
 impl WorkerError {
+    /// Wraps an error of which only the message matters.
+    pub(super) fn other(error: impl std::fmt::Display) -> Self {
+        Self::Other(error.to_string())
+    }
+
     /// Whether the error resolves by itself, as with a layout change or an unreachable peer.
     pub(super) fn is_transient(&self) -> bool {
         match self {

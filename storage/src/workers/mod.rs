@@ -24,4 +24,4 @@ pub mod support;
 pub use background::Background;
 pub use error::WorkerError;
 pub use hayloft_common::config::WorkerSettings as Settings;
-pub use hayloft_common::worker::{Next, Report, Slot, Worker, start};
+pub use hayloft_common::worker::{Next, Report, Worker, start};

@@ -3,7 +3,7 @@
 
 use super::super::read::PAGE_BYTES;
 use super::super::stored::Stored;
-use super::super::{Tables, TablesError, counters};
+use super::super::{Tables, TablesError, counters, try_scan};
 use super::keys::{INDEX, entry, totals_base};
 use super::log;
 use crate::meta::{Direction, KeyRange, Space, Step, View, range};
@@ -256,23 +256,15 @@ impl RangePage<'_> {
         let with = |key: &[u8]| [self.base, key].concat();
         let to = range.to.as_ref().map(|to| with(to)).or_else(|| range::after_prefix(self.base));
         let keys = KeyRange { from: with(&range.from), to };
-        let (view, mut failed) = (self.view, None);
-        view.scan(Space::Table(TABLE), &keys, direction(&range), &mut |key, value| {
+        try_scan(self.view, Space::Table(TABLE), &keys, direction(&range), |key, value| {
             let sort_key = &key[self.base.len()..];
             if self.is_full() {
                 self.next = Some(sort_key.to_vec());
-                return Step::Stop;
+                return Ok(Step::Stop);
             }
-            let taken = Stored::parse(TABLE, key, value).and_then(|stored| self.take(key, sort_key, &stored));
-            match taken {
-                Ok(()) => Step::Next,
-                Err(error) => {
-                    failed = Some(error);
-                    Step::Stop
-                }
-            }
-        })?;
-        failed.map_or(Ok(()), Err)
+            self.take(key, sort_key, &Stored::parse(TABLE, key, value)?)?;
+            Ok(Step::Next)
+        })
     }
 
     /// The rows of these sort keys.

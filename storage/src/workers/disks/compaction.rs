@@ -11,8 +11,7 @@
 //! (`serve::block`). Only the index determines which blocks are live. The usage counters by which segments are selected are hints.
 
 use crate::blocks::{DiskId, DiskUse, Location, SegmentUsage};
-use crate::meta::Space;
-use crate::node::Node;
+use crate::node::{Node, indexed_location};
 use crate::workers::support::block_copies::{Moved, entries_in_segment, lies_in, relocate, wait_for_puts};
 use crate::workers::support::pull::reading;
 use crate::workers::support::scan_batch::ScanBatch;
@@ -92,32 +91,29 @@ impl Worker<Background> for Compaction {
         }
         let begun = self.begun.lock().take();
         if let Some(chosen) = begun {
-            return self.go_on(background, chosen, report).await;
+            return self.advance(background, chosen, report).await;
         }
         let now_ms = node.env.wall_millis();
         let mut round = background.block_work.round(node, NAME).await?;
         if round.began_ms.is_none() && round.is_due(now_ms) {
-            round = background
-                .block_work
-                .change_round(node, NAME, |round| {
-                    round.begin(now_ms);
-                    round.clone()
-                })
-                .await?;
+            round = background.block_work.begin_round(node, NAME, now_ms, |_| {}).await?;
         }
         let asked = round.began_ms.is_some();
         let Some(chosen) = self.choose(background, asked).await else {
             if asked {
-                background.block_work.go_on(node, NAME, round.number, |round| round.finish(now_ms)).await?;
+                background
+                    .block_work
+                    .advance_round(node, NAME, round.number, |round| round.finish(now_ms))
+                    .await?;
             }
             return Ok(Next::After(IDLE));
         };
-        self.go_on(background, chosen, report).await
+        self.advance(background, chosen, report).await
     }
 }
 
 impl Compaction {
-    async fn go_on(
+    async fn advance(
         &self,
         background: &Arc<Background>,
         chosen: Chosen,
@@ -218,14 +214,13 @@ async fn compact_batch(
         blocks.extend(rest.iter().map(|(block, _)| *block));
         report.count(0, copy(background, rest).await?);
     }
-    if still_named(node, disk, segment, blocks).await? {
+    if is_still_indexed(node, disk, segment, blocks).await? {
         return Err(WorkerError::Other(format!(
             "segment {segment} of disk {disk} still contains live blocks"
         )));
     }
     // The new index entries must be durable before the file is deleted, and so must the rows in its redo records.
-    let engine = node.rows.engine.clone();
-    reading(node, move |_| Ok(engine.sync()?)).await?;
+    reading(node, |node| Ok(node.rows.engine.sync()?)).await?;
     node.blocks.store.remove_segment(disk, segment).await?;
     report.count(1, 0);
     tracing::debug!(%disk, segment, "compacted a segment");
@@ -253,7 +248,7 @@ async fn copy(background: &Arc<Background>, live: Vec<(Hash, Location)>) -> Resu
 }
 
 /// Whether the index entry of any of the blocks still points into the segment.
-async fn still_named(
+async fn is_still_indexed(
     node: &Arc<Node>,
     disk: DiskId,
     segment: u32,
@@ -261,8 +256,7 @@ async fn still_named(
 ) -> Result<bool, WorkerError> {
     reading(node, move |node| {
         for block in blocks {
-            let entry = node.rows.engine.get(Space::BlockIndex, block.as_bytes())?;
-            let location = entry.and_then(|entry| Location::decode(&entry).ok());
+            let location = indexed_location(&*node.rows.engine, &block)?;
             if location.is_some_and(|location| lies_in(&location, disk, segment)) {
                 return Ok(true);
             }

@@ -5,12 +5,11 @@
 //! rows are waiting for removal. `hayloft repair compact` compacts all keyspaces. In an encrypted cluster it also replaces the
 //! journal, in which a quiet node would keep rows from before a conversion for ever.
 
-use crate::meta::{JOURNAL_PADDING, MetaError, SpaceStats};
-use crate::node::Node;
+use crate::meta::{JOURNAL_PADDING, SpaceStats};
 use crate::workers::background::PARTITION_DROP;
 use crate::workers::gc::tombstones;
+use crate::workers::support::pull::reading;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
-use hayloft_proto::error::{RemoteCode, RpcError};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -41,8 +40,7 @@ impl Worker<Background> for MetadataCompaction {
 
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
-        let engine = node.rows.engine.clone();
-        blocking(node, move || engine.tidy()).await?;
+        reading(node, move |node| Ok(node.rows.engine.tidy()?)).await?;
         let waiting =
             |name| background.workers.get(name).and_then(|slot| slot.report.status().queue).unwrap_or(0);
         let is_removing = waiting(tombstones::NAME) + waiting(PARTITION_DROP) > 0;
@@ -53,8 +51,7 @@ impl Worker<Background> for MetadataCompaction {
                     "metadata_dir has too little free space to replace its journal; free some space".into(),
                 ));
             }
-            let engine = node.rows.engine.clone();
-            blocking(node, move || engine.replace_journal()).await?;
+            reading(node, move |node| Ok(node.rows.engine.replace_journal()?)).await?;
         }
         let spaces = node.rows.engine.stats().spaces;
         for stats in spaces.into_iter().filter(|stats| is_asked || is_worth_it(stats, is_removing)) {
@@ -72,8 +69,7 @@ impl Worker<Background> for MetadataCompaction {
                 );
                 return Err(WorkerError::Other(error));
             }
-            let engine = node.rows.engine.clone();
-            blocking(node, move || engine.compact(stats.space)).await?;
+            reading(node, move |node| Ok(node.rows.engine.compact(stats.space)?)).await?;
             report.count(1, stats.bytes);
         }
         Ok(Next::After(POLL_INTERVAL))
@@ -85,13 +81,4 @@ pub fn is_worth_it(stats: &SpaceStats, is_removing: bool) -> bool {
     let removals = stats.removals >= REMOVALS && stats.removals * OF_ENTRIES >= stats.entries;
     let dead = stats.unexamined_bytes >= DEAD_BYTES && stats.unexamined_bytes * OF_BYTES >= stats.bytes;
     (removals && !is_removing) || dead
-}
-
-async fn blocking(
-    node: &Arc<Node>,
-    work: impl FnOnce() -> Result<(), MetaError> + Send + 'static,
-) -> Result<(), WorkerError> {
-    let done = node.env.run_blocking(work).await;
-    done.map_err(|_| RpcError::remote(RemoteCode::ShuttingDown, "the node is stopping"))??;
-    Ok(())
 }

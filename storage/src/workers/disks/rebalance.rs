@@ -7,6 +7,7 @@
 use crate::blocks::{DiskId, Location};
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
+use crate::rounds::Round;
 use crate::workers::support::block_copies::{Moved, relocate};
 use crate::workers::support::pull::reading;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
@@ -55,14 +56,8 @@ impl Worker<Background> for Rebalance {
                 return Ok(Next::After(IDLE));
             }
             let all = entries(node);
-            round = background
-                .block_work
-                .change_round(node, NAME, |round| {
-                    round.begin(now);
-                    (round.all, round.disks, round.faults) = (all, shares, 0);
-                    round.clone()
-                })
-                .await?;
+            let init = |round: &mut Round| (round.all, round.disks, round.faults) = (all, shares, 0);
+            round = background.block_work.begin_round(node, NAME, now, init).await?;
             report.begin(node.env.now(), all);
         }
         let page = read_page(node, round.cursor.clone()).await?;
@@ -84,7 +79,7 @@ impl Worker<Background> for Rebalance {
         let faults = round.faults + failed;
         background
             .block_work
-            .go_on(node, NAME, round.number, |round| {
+            .advance_round(node, NAME, round.number, |round| {
                 (round.done, round.faults) = (round.done + page.looked, faults);
                 if let Some(next) = page.next {
                     round.cursor = next;

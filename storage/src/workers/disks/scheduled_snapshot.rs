@@ -1,6 +1,6 @@
 //! The "metadata snapshot" worker: takes snapshots of the metadata at the configured interval.
 
-use crate::snapshot::{SnapshotError, Snapshots};
+use crate::snapshot::Snapshots;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -40,12 +40,11 @@ impl Worker<Background> for Timed {
 
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
-        let failed = |e: SnapshotError| WorkerError::Other(e.to_string());
-        let last = self.snapshots.complete().map_err(failed)?.last().map(|(date, _)| *date);
+        let last = self.snapshots.complete().map_err(WorkerError::other)?.last().map(|(date, _)| *date);
         if !self.is_due(node.env.now(), node.env.wall_millis(), last) {
             return Ok(Next::After(POLL_INTERVAL));
         }
-        let taken = self.snapshots.take(&node.env, &node.rows.engine).await.map_err(failed)?;
+        let taken = self.snapshots.take(&node.env, &node.rows.engine).await.map_err(WorkerError::other)?;
         *self.taken.lock() = Some(node.env.now());
         report.count(1, taken.bytes);
         report.notes(vec![format!("last: {} ({} entries)", taken.path, taken.entries)]);

@@ -4,7 +4,7 @@
 //! block may also have reached no other node, so that is first put on a write quorum. Each row is decided independently of the others.
 
 use crate::commit::Job;
-use crate::meta::{Batch, Direction, Space, Step};
+use crate::meta::{Batch, Space};
 use crate::node::{Node, StagedRow};
 use crate::tables::staged;
 use crate::workers::Background;
@@ -125,9 +125,8 @@ async fn entries(node: &Node) -> Result<Vec<(Bytes, Bytes)>, RpcError> {
     node.rows
         .blocking(|rows| {
             let mut entries = Vec::new();
-            rows.engine.scan(Space::Node, &staged::all(), Direction::Forward, &mut |key, value| {
+            rows.engine.for_each(Space::Node, &staged::all(), &mut |key, value| {
                 entries.push((key.clone(), value.clone()));
-                Step::Next
             })?;
             Ok(entries)
         })

@@ -131,8 +131,7 @@ async fn scan_after_change(
         return Ok(());
     }
     background.ask_for_round(BLOCK_SCAN).await?;
-    let mut batch = Batch::new();
-    batch.put(Space::Node, SCANNED_KEY, version.to_le_bytes().to_vec());
+    let batch = Batch::of_put(Space::Node, SCANNED_KEY, version.to_le_bytes().to_vec());
     node.rows.plane()?.commit.submit(Job::entries(batch)).await?;
     *scanned = version;
     Ok(())

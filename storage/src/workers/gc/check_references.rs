@@ -16,7 +16,7 @@ use super::drop_versions::note;
 use super::kept_versions::{fates, kept_key};
 use super::queue_reader::{Most, QueueReader, Turn};
 use super::references::{drop_manifests, drop_references, finish};
-use super::version_liveness::{Commit, Fate, Subject, committed, no_quorum};
+use super::version_liveness::{Commit, Fate, Subject, committed};
 use crate::commit::Job;
 use crate::node::Node;
 use crate::tables::queue::{Entry, Kind, Work};
@@ -192,7 +192,9 @@ async fn renewed(
                 let place = references.first().map(|(block, _)| place_of_block(block));
                 let ask = ReadRenewals { references: references.clone() };
                 let replies = match place {
-                    Some(place) => quorum::read(&node.control.cluster, place, ask).await.map_err(no_quorum),
+                    Some(place) => {
+                        quorum::read(&node.control.cluster, place, ask).await.map_err(WorkerError::other)
+                    }
                     None => Ok(Vec::new()),
                 };
                 (references, replies)
@@ -252,7 +254,7 @@ async fn drop_abandoned(
             continue;
         }
         match drop_manifests(node, &subject).await {
-            Ok(_) => {
+            Ok(()) => {
                 tracing::info!(
                     version = %subject.version, blocks = references.len(),
                     "dropped references of a version that was never committed"

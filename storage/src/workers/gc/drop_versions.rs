@@ -7,7 +7,7 @@
 
 use super::kept_versions::fates;
 use super::queue_reader::{Most, QueueReader, Turn};
-use super::references::{drop_manifests, drop_references, finish, read_page, subject};
+use super::references::{drop_manifests, drop_references, finish, read_page};
 use super::replicas::{ask_all, members};
 use super::version_liveness::{Fate, Subject, read_and_write_back, write_merge};
 use crate::commit::Job;
@@ -109,7 +109,8 @@ struct Queued {
 
 fn queued((key, entry): (Bytes, Entry)) -> Option<Queued> {
     let Work::DropVersion { version, owner, blocks, manifest_chunks } = &entry.work else { return None };
-    let (subject, blocks, manifest) = (subject(*version, owner), blocks.clone(), *manifest_chunks > 0);
+    let subject = Subject { version: *version, owner: owner.clone() };
+    let (blocks, manifest) = (blocks.clone(), *manifest_chunks > 0);
     Some(Queued { key, entry, subject, blocks, manifest })
 }
 
@@ -264,7 +265,7 @@ impl Upload {
 }
 
 fn decode<R: Row>(bytes: &[u8]) -> Result<R, WorkerError> {
-    codec::decode(bytes).map_err(|error| WorkerError::Other(error.to_string()))
+    codec::decode(bytes).map_err(WorkerError::other)
 }
 
 /// The tombstone of a part. Its stamp is just above the part's, so every node produces the same row.

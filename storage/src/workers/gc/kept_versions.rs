@@ -23,10 +23,6 @@ const PARALLEL: usize = 16;
 /// After this many conflicts an object waits for the next pass, so that it cannot stall the collection of others.
 const MAX_ATTEMPTS: usize = 4;
 
-fn other(error: impl std::fmt::Display) -> WorkerError {
-    WorkerError::Other(error.to_string())
-}
-
 /// For versions that this node saw replaced or deleted: one fate each, in order, and the last error.
 pub(super) async fn fates(
     node: &Arc<Node>,
@@ -78,13 +74,14 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
     let head = ReadRow { table: TableId::Object, partition_key, sort_key: ObjectRow::current_key(key) };
     let clock = HybridClock::new(node.env.clone());
     let mut operation = Operation::new(&node.control.cluster, &clock, head.clone(), Wanted::Anything, None);
-    let mut found = operation.prepare().await.map_err(other)?;
+    let mut found = operation.prepare().await.map_err(WorkerError::other)?;
     for _ in 0..MAX_ATTEMPTS {
         if found != StepOutcome::Row {
             break;
         }
         let kept = read_and_write_back(node, TableId::Object, &head.partition_key, &sort_key).await?;
-        let kept: Option<ObjectRow> = kept.map(|row| codec::decode(&row)).transpose().map_err(other)?;
+        let kept: Option<ObjectRow> =
+            kept.map(|row| codec::decode(&row)).transpose().map_err(WorkerError::other)?;
         let current = match operation.row() {
             Some(CasRow::Object(row)) => Some(row.clone()),
             _ => None,
@@ -95,7 +92,7 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
         let fate = if is_wanted { Fate::Wanted } else { Fate::Gone };
         let Some(kept) = kept else {
             // The row's tombstone was collected, so every replica had it.
-            operation.fail().await.map_err(other)?;
+            operation.fail().await.map_err(WorkerError::other)?;
             return Ok(fate);
         };
         let is_settled = match (&brought, &current) {
@@ -105,10 +102,7 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
             (None, None) => is_wanted,
         };
         found = if is_settled {
-            match operation.fail().await.map_err(other)? {
-                StepOutcome::Over(_) => return Ok(fate),
-                StepOutcome::Row => StepOutcome::Row,
-            }
+            operation.fail().await.map_err(WorkerError::other)?
         } else {
             let stamp = operation.stamp();
             let state = current.map_or(ObjectState::Tombstone, |row| row.state);
@@ -116,11 +110,11 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
             let along = brought.is_none().then_some(ObjectRow { stamp, ..kept });
             let bytes = |row: &ObjectRow| RowBytes { table: TableId::Object, bytes: codec::encode(row) };
             let rows = std::iter::once(&row).chain(&along).map(bytes).collect();
-            match operation.write(rows, Vec::new()).await.map_err(other)? {
-                StepOutcome::Over(_) => return Ok(fate),
-                StepOutcome::Row => StepOutcome::Row,
-            }
+            operation.write(rows, Vec::new()).await.map_err(WorkerError::other)?
         };
+        if let StepOutcome::Over(_) = found {
+            return Ok(fate);
+        }
     }
-    Err(other("cannot garbage collect a version yet: its object is being written concurrently"))
+    Err(WorkerError::other("cannot garbage collect a version yet: its object is being written concurrently"))
 }

@@ -25,4 +25,4 @@ pub(crate) mod rollback;
 pub mod tombstones;
 mod version_liveness;
 
-pub(crate) use version_liveness::write_merge;
+pub(crate) use version_liveness::{merge_copies, write_merge};

@@ -4,7 +4,7 @@
 //! Uploads in progress are safe: their references are checked only after `uncommitted_age`, and are renewed in the meantime.
 
 use crate::commit::Job;
-use crate::meta::{Direction, KeyRange, Space, Step};
+use crate::meta::{KeyRange, Space};
 use crate::node::Node;
 use crate::tables::key;
 use crate::tables::queue::{self, Work};
@@ -24,31 +24,20 @@ pub async fn run(node: &Arc<Node>) -> Result<u64, WorkerError> {
     while let Some(start) = from {
         let page = node.blocking(move |node| {
             let view = node.rows.engine.snapshot();
-            let (mut work, mut next, mut seen) = (Vec::new(), None, 0);
+            let mut work = Vec::new();
             let range = KeyRange { from: start, to: None };
-            view.scan(
-                Space::Table(TableId::BlockRef),
-                &range,
-                Direction::Forward,
-                &mut |stored_key, value| {
-                    if seen >= PAGE {
-                        next = Some(stored_key.to_vec());
-                        return Step::Stop;
-                    }
-                    seen += 1;
-                    let live = Stored::parse(TableId::BlockRef, stored_key, value).is_ok_and(|row| row.live);
-                    if let (true, Some((block, version))) = (live, key::split(stored_key))
-                        && let (Ok(block), Ok(version)) = (block.try_into(), version.try_into())
-                    {
-                        let partition = u16::from_be_bytes([stored_key[0], stored_key[1]]);
-                        work.push((
-                            partition,
-                            Work::CheckRef { block: Hash(block), version: VersionId(version) },
-                        ));
-                    }
-                    Step::Next
-                },
-            )?;
+            let next = view.scan_page(Space::Table(TableId::BlockRef), &range, PAGE, &mut |key, value| {
+                let live = Stored::parse(TableId::BlockRef, key, value).is_ok_and(|row| row.live);
+                if let (true, Some((block, version))) = (live, key::split(key))
+                    && let (Ok(block), Ok(version)) = (block.try_into(), version.try_into())
+                {
+                    let partition = u16::from_be_bytes([key[0], key[1]]);
+                    work.push((
+                        partition,
+                        Work::CheckRef { block: Hash(block), version: VersionId(version) },
+                    ));
+                }
+            })?;
             let mut missing = Vec::with_capacity(work.len());
             for (partition, work) in work {
                 let entry = view.get(Space::Queue, &work.key(partition))?;

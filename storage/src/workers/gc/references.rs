@@ -5,7 +5,7 @@
 //! interrupted run can still find the remaining ones.
 
 use super::replicas::members;
-use super::version_liveness::{Subject, no_quorum, write_merge};
+use super::version_liveness::{Subject, write_merge};
 use crate::commit::Job;
 use crate::node::Node;
 use crate::tables::queue::{self, Entry};
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
-use hayloft_common::id::{NodeId, VersionId};
+use hayloft_common::id::NodeId;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::{BlockRefRow, ManifestRow, Row, StorageClass, TableId, place_of_block};
 use hayloft_proto::message::sync::{MAX_WORK_DONE, WorkDone};
@@ -105,11 +105,11 @@ pub(super) async fn drop_references(
     Ok((done, failed))
 }
 
-/// Deletes a version's manifest rows and the references to the blocks that they list. Returns the number of references.
-pub(super) async fn drop_manifests(node: &Arc<Node>, subject: &Subject) -> Result<u64, WorkerError> {
+/// Deletes a version's manifest rows and the references to the blocks that they list.
+pub(super) async fn drop_manifests(node: &Arc<Node>, subject: &Subject) -> Result<(), WorkerError> {
     let partition_key = subject.version.as_bytes().to_vec();
     let place = Hash::of(&partition_key);
-    let (mut from, mut dropped) = (Vec::new(), 0);
+    let mut from = Vec::new();
     loop {
         let ask = ReadRange {
             table: TableId::Manifest,
@@ -122,7 +122,6 @@ pub(super) async fn drop_manifests(node: &Arc<Node>, subject: &Subject) -> Resul
         let (rows, next) = read_page::<ManifestRow>(node, place, ask).await?;
         let live: Vec<ManifestRow> = rows.into_iter().filter(Row::is_live).collect();
         let blocks: Vec<Hash> = live.iter().flat_map(|row| &row.blocks).map(|entry| entry.hash).collect();
-        dropped += blocks.len() as u64;
         let (_, failed) = drop_references(node, &[(subject.clone(), blocks)]).await?;
         if let Some(error) = failed {
             return Err(error);
@@ -136,7 +135,7 @@ pub(super) async fn drop_manifests(node: &Arc<Node>, subject: &Subject) -> Resul
         }
         match next {
             Some(next) if next > from => from = next,
-            _ => return Ok(dropped),
+            _ => return Ok(()),
         }
     }
 }
@@ -147,11 +146,11 @@ pub(super) async fn read_page<R: Row>(
     place: Hash,
     ask: ReadRange,
 ) -> Result<(Vec<R>, Option<Vec<u8>>), WorkerError> {
-    let replies = quorum::read(&node.control.cluster, place, ask).await.map_err(no_quorum)?;
+    let replies = quorum::read(&node.control.cluster, place, ask).await.map_err(WorkerError::other)?;
     let next = replies.iter().filter_map(|(_, reply)| reply.next.as_ref()).min().map(|next| next.to_vec());
     let mut rows: BTreeMap<Vec<u8>, R> = BTreeMap::new();
     for bytes in replies.iter().flat_map(|(_, reply)| &reply.rows) {
-        let row: R = codec::decode(bytes).map_err(|error| WorkerError::Other(error.to_string()))?;
+        let row: R = codec::decode(bytes).map_err(WorkerError::other)?;
         let key = row.sort_key();
         // Rows beyond the shortest page were not read from the whole quorum.
         if next.as_ref().is_some_and(|next| key >= *next) {
@@ -198,14 +197,10 @@ pub(super) async fn finish(node: &Arc<Node>, finished: Vec<(Bytes, Entry)>) -> R
     Ok(())
 }
 
-pub(super) fn subject(version: VersionId, owner: &hayloft_common::schema::BlockOwner) -> Subject {
-    Subject { version, owner: owner.clone() }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hayloft_common::id::BucketId;
+    use hayloft_common::id::{BucketId, VersionId};
     use hayloft_common::schema::BlockOwner;
 
     #[test]
@@ -214,7 +209,7 @@ mod tests {
         let subject = |n: u16| {
             let mut id = [0; 16];
             id[..2].copy_from_slice(&n.to_be_bytes());
-            subject(VersionId(id), &owner)
+            Subject { version: VersionId(id), owner: owner.clone() }
         };
         let block = |n: u8| Hash([n; 32]);
         let dropped: Vec<_> = (0..1500).map(|n| (subject(n), vec![block(1), block(2), block(1)])).collect();

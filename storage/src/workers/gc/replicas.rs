@@ -26,30 +26,21 @@ pub(super) fn members(layout: &ActiveLayout, partition: Partition) -> Vec<NodeId
     all
 }
 
-/// Sends a message to each of `nodes` under the layout of `epoch` and waits for all answers.
-pub(super) async fn ask_each<M: Message>(
-    node: &Arc<Node>,
-    epoch: u64,
-    nodes: &[NodeId],
-    message: &M,
-) -> Vec<(NodeId, Result<M::Reply, RpcError>)> {
-    let calls = nodes.iter().map(|to| async move {
-        let done = node.control.cluster.call_at(epoch, *to, message, Body::empty(), CALL_DEADLINE).await;
-        (*to, done.map(|(reply, _)| reply))
-    });
-    join_all(calls).await
-}
-
-/// As [`ask_each`], but fails with the first error. Adopts a newer layout if a node returns one.
+/// Sends a message to each of `nodes` under the layout of `epoch` and waits for all answers. Fails with the first error, and
+/// adopts a newer layout if a node returns one.
 pub(super) async fn ask_all<M: Message>(
     node: &Arc<Node>,
     epoch: u64,
     nodes: &[NodeId],
     message: &M,
 ) -> Result<Vec<M::Reply>, RpcError> {
+    let calls = nodes.iter().map(|to| async move {
+        let done = node.control.cluster.call_at(epoch, *to, message, Body::empty(), CALL_DEADLINE).await;
+        done.map(|(reply, _)| reply)
+    });
     let mut replies = Vec::with_capacity(nodes.len());
     let mut failed = None;
-    for (_, answer) in ask_each(node, epoch, nodes, message).await {
+    for answer in join_all(calls).await {
         match answer {
             Ok(reply) => replies.push(reply),
             Err(error) => {

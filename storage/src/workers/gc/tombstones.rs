@@ -70,8 +70,8 @@ struct State {
     known: BTreeSet<Bytes>,
     /// Partitions in backoff: until when, and their consecutive failures.
     put_off: BTreeMap<Partition, (Duration, u32)>,
-    /// Unreachable nodes, and the number of partitions that each blocked.
-    missed: BTreeMap<NodeId, u64>,
+    /// The unreachable nodes that blocked a partition.
+    missed: BTreeSet<NodeId>,
 }
 
 impl State {
@@ -163,7 +163,7 @@ impl Tombstones {
         let mut state = self.state.lock();
         let missed = std::mem::take(&mut state.missed);
         if !missed.is_empty() {
-            let who: Vec<String> = missed.keys().map(NodeId::short).collect();
+            let who: Vec<String> = missed.iter().map(NodeId::short).collect();
             report
                 .notes(vec![format!("tombstone collection is waiting: no response from {}", who.join(", "))]);
         } else if state.put_off.is_empty() {
@@ -253,9 +253,7 @@ impl Tombstones {
         if layout.epoch != batch.epoch || nodes.is_empty() || !missed.is_empty() {
             let mut state = self.state.lock();
             state.put_off(batch.partition, now);
-            for id in missed {
-                *state.missed.entry(id).or_default() += 1;
-            }
+            state.missed.extend(missed);
             return None;
         }
         let (table, partition) = (batch.table, batch.partition);

@@ -111,7 +111,7 @@ impl Versioned for PartRow {
 
 /// The merged view of several replicas' copies of one row.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Judged {
+struct RowSummary {
     /// The version of the merged row.
     version: Option<VersionId>,
     /// The versions that any of them has.
@@ -120,28 +120,33 @@ struct Judged {
     differ: bool,
 }
 
-fn judge(table: TableId, rows: &[Option<Vec<u8>>]) -> Result<Judged, RowError> {
+fn summarize(table: TableId, rows: &[Option<Vec<u8>>]) -> Result<RowSummary, RowError> {
     match table {
-        TableId::Part => judge_rows::<PartRow>(rows),
-        _ => judge_rows::<ObjectRow>(rows),
+        TableId::Part => summarize_rows::<PartRow>(rows),
+        _ => summarize_rows::<ObjectRow>(rows),
     }
 }
 
-fn judge_rows<R: Versioned>(rows: &[Option<Vec<u8>>]) -> Result<Judged, RowError> {
-    let mut merged: Option<R> = None;
-    let mut held = BTreeSet::new();
-    for bytes in rows.iter().flatten() {
-        let row: R = codec::decode(bytes)?;
-        held.extend(row.version());
-        match &mut merged {
-            Some(merged) => merged.merge(&row),
-            None => merged = Some(row),
-        }
-    }
-    Ok(Judged {
+fn summarize_rows<R: Versioned>(rows: &[Option<Vec<u8>>]) -> Result<RowSummary, RowError> {
+    let copies = decode_copies::<R>(rows)?;
+    let held = copies.iter().filter_map(R::version).collect();
+    let merged = merge_copies(copies);
+    Ok(RowSummary {
         version: merged.as_ref().and_then(R::version),
         held,
         differ: rows.windows(2).any(|pair| pair[0] != pair[1]),
+    })
+}
+
+fn decode_copies<R: Row>(rows: &[Option<Vec<u8>>]) -> Result<Vec<R>, RowError> {
+    rows.iter().flatten().map(|bytes| Ok(codec::decode(bytes)?)).collect()
+}
+
+/// Merges the replicas' copies of one row.
+pub(crate) fn merge_copies<R: Row>(copies: Vec<R>) -> Option<R> {
+    copies.into_iter().reduce(|mut merged, copy| {
+        merged.merge(&copy);
+        merged
     })
 }
 
@@ -195,7 +200,7 @@ async fn quorum_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads,
                 let rows = replies.into_iter().map(|(_, reply)| reply.rows).collect();
                 heads.extend(by_place(&question, rows));
             }
-            Err(error) => failed = Some(WorkerError::Other(error.to_string())),
+            Err(error) => failed = Some(WorkerError::other(error)),
         }
     }
     (heads, failed)
@@ -253,11 +258,11 @@ pub(super) async fn superseded(
     for (index, subject) in subjects.iter().enumerate() {
         let place = RowAddress::of(subject);
         let Some(rows) = heads.get(&place) else { continue };
-        match judge(place.table, rows) {
-            Ok(judged) if judged.version == Some(subject.version) => fates[index] = Fate::Wanted,
-            Ok(judged) if !judged.differ && !supports_cas(place.table) => fates[index] = Fate::Gone,
-            Ok(judged) => unsettled.entry((place, judged.differ)).or_default().push(index),
-            Err(error) => failed = Some(WorkerError::Other(error.to_string())),
+        match summarize(place.table, rows) {
+            Ok(summary) if summary.version == Some(subject.version) => fates[index] = Fate::Wanted,
+            Ok(summary) if !summary.differ && !supports_cas(place.table) => fates[index] = Fate::Gone,
+            Ok(summary) => unsettled.entry((place, summary.differ)).or_default().push(index),
+            Err(error) => failed = Some(WorkerError::other(error)),
         }
     }
     let settled = unsettled.into_iter().map(|((place, differ), indexes)| async move {
@@ -288,15 +293,15 @@ async fn settle(
     let mut version = None;
     if differ {
         let rows = read_and_write_back(node, place.table, &place.partition_key, &place.sort_key).await?;
-        let judged = judge(place.table, std::slice::from_ref(&rows));
-        version = judged.map_err(|error| WorkerError::Other(error.to_string()))?.version;
+        let summary = summarize(place.table, std::slice::from_ref(&rows));
+        version = summary.map_err(WorkerError::other)?.version;
     }
     if !supports_cas(place.table) {
         return Ok(version);
     }
     let clock = HybridClock::new(node.env.clone());
     let row = cas::look(&node.control.cluster, &clock, place.read()).await;
-    match row.map_err(|error| WorkerError::Other(error.to_string()))? {
+    match row.map_err(WorkerError::other)? {
         Some(CasRow::Object(row)) => Ok(row.version()),
         _ => Ok(None),
     }
@@ -312,7 +317,8 @@ pub(super) async fn read_and_write_back(
     let began = Began::now(&node.env);
     let ask = ReadRow { table, partition_key: partition_key.to_vec(), sort_key: sort_key.to_vec() };
     let place = Hash::of(partition_key);
-    let replies = quorum::read(&node.control.cluster, place, ask.clone()).await.map_err(no_quorum)?;
+    let replies =
+        quorum::read(&node.control.cluster, place, ask.clone()).await.map_err(WorkerError::other)?;
     let mut rows: Vec<Option<Vec<u8>>> =
         replies.into_iter().map(|(_, reply)| reply.row.map(ByteBuf::into_vec)).collect();
     let tables = node.rows.plane()?.tables;
@@ -336,19 +342,11 @@ pub(super) async fn read_and_write_back(
 
 fn merge_rows(table: TableId, rows: &[Option<Vec<u8>>]) -> Result<(Option<Vec<u8>>, bool), WorkerError> {
     fn merge<R: Row>(rows: &[Option<Vec<u8>>]) -> Result<Option<Vec<u8>>, RowError> {
-        let mut merged: Option<R> = None;
-        for bytes in rows.iter().flatten() {
-            let row: R = codec::decode(bytes)?;
-            match &mut merged {
-                Some(merged) => merged.merge(&row),
-                None => merged = Some(row),
-            }
-        }
-        Ok(merged.as_ref().map(codec::encode))
+        Ok(merge_copies(decode_copies::<R>(rows)?).as_ref().map(codec::encode))
     }
     let merged = crate::tables::with_row!(table, R => merge::<R>(rows));
     let differ = rows.windows(2).any(|pair| pair[0] != pair[1]);
-    Ok((merged.map_err(|error| WorkerError::Other(error.to_string()))?, differ))
+    Ok((merged.map_err(WorkerError::other)?, differ))
 }
 
 /// For versions that have references: the commit state of each, in order, and the last error.
@@ -363,13 +361,13 @@ pub(super) async fn committed(
     for (index, subject) in subjects.iter().enumerate() {
         let place = RowAddress::of(subject);
         let Some(rows) = heads.get(&place) else { continue };
-        match judge(place.table, rows) {
-            Ok(judged) if judged.version == Some(subject.version) && !judged.differ => {
+        match summarize(place.table, rows) {
+            Ok(summary) if summary.version == Some(subject.version) && !summary.differ => {
                 commits[index] = Commit::Committed;
             }
-            Ok(judged) if judged.held.contains(&subject.version) => commits[index] = Commit::Unsettled,
+            Ok(summary) if summary.held.contains(&subject.version) => commits[index] = Commit::Unsettled,
             Ok(_) => doubtful.push(index),
-            Err(error) => failed = Some(WorkerError::Other(error.to_string())),
+            Err(error) => failed = Some(WorkerError::other(error)),
         }
     }
     let places: BTreeSet<RowAddress> =
@@ -379,12 +377,12 @@ pub(super) async fn committed(
     for index in doubtful {
         let place = RowAddress::of(&subjects[index]);
         let Some(rows) = heads.get(&place) else { continue };
-        match judge(place.table, rows) {
-            Ok(judged) if judged.held.contains(&subjects[index].version) => {
+        match summarize(place.table, rows) {
+            Ok(summary) if summary.held.contains(&subjects[index].version) => {
                 commits[index] = Commit::Unsettled;
             }
             Ok(_) => commits[index] = Commit::Abandoned,
-            Err(error) => failed = Some(WorkerError::Other(error.to_string())),
+            Err(error) => failed = Some(WorkerError::other(error)),
         }
     }
     Ok((commits, failed))
@@ -400,12 +398,8 @@ pub(crate) async fn write_merge(
     let accept = |_: &WriteRowsReply| Verdict::Accept;
     quorum::write(&node.control.cluster, place, write, bytes::Bytes::new(), accept)
         .await
-        .map_err(no_quorum)?;
+        .map_err(WorkerError::other)?;
     Ok(())
-}
-
-pub(super) fn no_quorum<R>(error: quorum::QuorumError<R>) -> WorkerError {
-    WorkerError::Other(error.to_string())
 }
 
 /// A start time on both the monotonic and the wall clock, because a suspend may advance only one.
@@ -460,14 +454,14 @@ mod tests {
 
     #[test]
     fn the_newest_row_decides_and_older_ones_are_remembered() {
-        let judged = judge(TableId::Object, &[row(1, Some(1)), row(2, Some(2)), None]).unwrap();
-        assert_eq!((judged.version, judged.differ), (Some(VersionId([2; 16])), true));
-        assert_eq!(judged.held, BTreeSet::from([VersionId([1; 16]), VersionId([2; 16])]));
-        let judged = judge(TableId::Object, &[row(3, None), row(2, Some(2))]).unwrap();
-        assert_eq!((judged.version, judged.differ), (None, true));
-        let judged = judge(TableId::Object, &[None, None]).unwrap();
-        assert_eq!((judged.version, judged.differ), (None, false));
-        assert!(judge(TableId::Object, &[Some(vec![9])]).is_err());
+        let summary = summarize(TableId::Object, &[row(1, Some(1)), row(2, Some(2)), None]).unwrap();
+        assert_eq!((summary.version, summary.differ), (Some(VersionId([2; 16])), true));
+        assert_eq!(summary.held, BTreeSet::from([VersionId([1; 16]), VersionId([2; 16])]));
+        let summary = summarize(TableId::Object, &[row(3, None), row(2, Some(2))]).unwrap();
+        assert_eq!((summary.version, summary.differ), (None, true));
+        let summary = summarize(TableId::Object, &[None, None]).unwrap();
+        assert_eq!((summary.version, summary.differ), (None, false));
+        assert!(summarize(TableId::Object, &[Some(vec![9])]).is_err());
     }
 
     #[test]

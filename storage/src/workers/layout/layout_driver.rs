@@ -159,7 +159,7 @@ impl LayoutDriver {
     }
 
     async fn advance(&self, node: &Arc<Node>, layout: &ActiveLayout) -> Result<(), WorkerError> {
-        let next = layout.next_phase().map_err(|e| WorkerError::Other(e.to_string()))?;
+        let next = layout.next_phase().map_err(WorkerError::other)?;
         let (version, phase) = (next.current.version, next.phase);
         match Agreement::new(node.control.membership.clone()).agree(layout, next).await {
             Ok(agreed) => {
@@ -176,7 +176,7 @@ impl LayoutDriver {
             Err(error) => {
                 // Restart the rank delay, so that the other nodes get their turn before the retry.
                 *self.ready.lock() = None;
-                Err(WorkerError::Other(error.to_string()))
+                Err(WorkerError::other(error))
             }
         }
     }

@@ -17,9 +17,9 @@ use crate::layout_store::SyncedError;
 use crate::workers::background::BLOCK_RESYNC;
 use crate::workers::repair::missing_blocks;
 use crate::workers::repair::pull_batch::{BATCH_PARTITIONS, pull_batch};
+use crate::workers::support::block_copies::queue_for_resync;
 use crate::workers::support::pull;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
-use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Holdings, Partition};
 use std::collections::{BTreeMap, BTreeSet};
@@ -269,7 +269,10 @@ async fn look(
         blocks.lost += lost.len() as u64;
         missing.retain(|block| !lost.contains(block));
     }
-    queue_unless_queued(background, partition, &missing).await?;
+    if !missing.is_empty() {
+        queue_for_resync(background, missing.clone()).await?;
+        background.workers.wake(BLOCK_RESYNC);
+    }
     blocks.missing += missing.len() as u64;
     blocks.from = page.next;
     if blocks.from.is_none() {
@@ -285,24 +288,6 @@ async fn look(
             blocks.lost = 0;
         }
     }
-    Ok(())
-}
-
-/// Queues blocks for fetching, except those already queued: queueing them again would delay them.
-async fn queue_unless_queued(
-    background: &Arc<Background>,
-    partition: Partition,
-    blocks: &[Hash],
-) -> Result<(), WorkerError> {
-    let node = &background.node;
-    if blocks.is_empty() {
-        return Ok(());
-    }
-    let asked = blocks.to_vec();
-    let unqueued =
-        pull::reading(node, move |node| missing_blocks::not_queued(node, partition, asked)).await?;
-    background.check_blocks(&unqueued).await?;
-    background.workers.wake(BLOCK_RESYNC);
     Ok(())
 }
 

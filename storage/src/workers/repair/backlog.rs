@@ -6,7 +6,7 @@
 use crate::meta::{Direction, Space, Step, View};
 use crate::node::Node;
 use crate::tables::queue::Kind;
-use crate::tables::{Overlay, Tables, TablesError};
+use crate::tables::{Overlay, Tables, TablesError, try_scan};
 use crate::workers::Background;
 use crate::workers::state::resync_progress::is_indexed;
 use hayloft_common::hash::Hash;
@@ -67,17 +67,16 @@ pub fn to_fetch(
 /// The partitions in which the node lacks a queued block. Blocks its thread.
 pub fn incomplete_partitions(node: &Node, view: &dyn View) -> Result<BTreeSet<Partition>, TablesError> {
     let layout = node.control.cluster.layout();
-    let (mut incomplete, mut result) = (BTreeSet::new(), Ok(()));
-    view.scan(Space::Queue, &Kind::CheckBlock.range(), Direction::Forward, &mut |key, _| {
-        let Some(block) = key.last_chunk::<32>().copied().map(Hash) else { return Step::Next };
+    let mut incomplete = BTreeSet::new();
+    try_scan(view, Space::Queue, &Kind::CheckBlock.range(), Direction::Forward, |key, _| {
+        let Some(block) = key.last_chunk::<32>().copied().map(Hash) else { return Ok(Step::Next) };
         let partition = layout.partition_of(&place_of_block(&block));
-        if !incomplete.contains(&partition) {
-            result =
-                lack_of(node, &layout, view, &block).map(|lack| incomplete.extend(lack.map(|_| partition)));
+        if !incomplete.contains(&partition) && lack_of(node, &layout, view, &block)?.is_some() {
+            incomplete.insert(partition);
         }
-        if result.is_ok() { Step::Next } else { Step::Stop }
+        Ok(Step::Next)
     })?;
-    result.map(|()| incomplete)
+    Ok(incomplete)
 }
 
 /// Why a node has less than its share of a referenced block.

@@ -8,13 +8,13 @@
 //! A scan runs after an unclean shutdown, when a disk is lost, removed from the configuration or partly deleted, after a change to a layout with
 //! shares, and on demand (`hayloft repair blocks`). It resumes after a restart.
 
-use crate::blocks::{DiskAddress, DiskId, Location, ScanDepth, ScanItem};
+use crate::blocks::{DiskId, Location, ScanDepth, ScanItem};
 use crate::meta::{Direction, KeyRange, Space, Step};
-use crate::node::Node;
+use crate::node::{Node, indexed_location};
 use crate::rounds::{BLOCK_SCAN, Round};
 use crate::tables::stored::Stored;
 use crate::tables::{Overlay, TablesError, key};
-use crate::workers::support::block_copies::{not_queued, remove_unnamed};
+use crate::workers::support::block_copies::{queue_for_resync, remove_unnamed};
 use crate::workers::support::pull::reading;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::hash::Hash;
@@ -34,12 +34,9 @@ const DIRECTORIES: u8 = 16;
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-pub struct BlockScan(Mutex<DiskHistory>);
-
-#[derive(Default)]
-struct DiskHistory {
+pub struct BlockScan {
     /// The store's count of reopened disks when the last round began.
-    reopened: u64,
+    reopened: Mutex<u64>,
 }
 
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
@@ -82,20 +79,16 @@ impl Worker<Background> for BlockScan {
                 return Ok(Next::After(IDLE));
             }
             let all = estimate(node);
-            round = background
-                .block_work
-                .change_round(node, NAME, |round| {
-                    round.begin(now);
-                    round.cursor = vec![REFERENCES];
-                    (round.all, round.disks, round.faults) = (all, disks, 0);
-                    round.clone()
-                })
-                .await?;
-            self.0.lock().reopened = node.blocks.store.reopened();
+            let init = |round: &mut Round| {
+                round.cursor = vec![REFERENCES];
+                (round.all, round.disks, round.faults) = (all, disks, 0);
+            };
+            round = background.block_work.begin_round(node, NAME, now, init).await?;
+            *self.reopened.lock() = node.blocks.store.reopened();
             report.begin(node.env.now(), all);
             tracing::info!("block scan started: comparing the index with references and disks");
         }
-        self.go_on(background, &round, report).await
+        self.advance(background, &round, report).await
     }
 }
 
@@ -120,10 +113,10 @@ impl BlockScan {
     fn disks_moved(&self, node: &Node, round: &Round) -> bool {
         let now = present(node);
         let lost = round.disks.keys().any(|disk| !now.contains_key(disk));
-        lost || node.blocks.store.reopened() != self.0.lock().reopened
+        lost || node.blocks.store.reopened() != *self.reopened.lock()
     }
 
-    async fn go_on(
+    async fn advance(
         &self,
         background: &Arc<Background>,
         round: &Round,
@@ -141,7 +134,7 @@ impl BlockScan {
         let disks = present(node);
         background
             .block_work
-            .go_on(node, NAME, round.number, |round| {
+            .advance_round(node, NAME, round.number, |round| {
                 round.done += looked;
                 round.faults += found;
                 if let Some(cursor) = cursor {
@@ -172,7 +165,7 @@ impl BlockScan {
         let node = &background.node;
         let (page, missing, excess) = reading(node, move |node| read_references(node, from)).await?;
         background.trim_blocks(&excess).await?;
-        let found = queue(background, missing).await?;
+        let found = queue_for_resync(background, missing).await?;
         Ok((Some(page.next(REFERENCES, INDEX)), page.looked, found))
     }
 
@@ -209,7 +202,7 @@ impl BlockScan {
             Ok((page, unneeded))
         });
         let (page, unneeded) = read.await?;
-        let found = queue(background, unneeded).await?;
+        let found = queue_for_resync(background, unneeded).await?;
         Ok((Some(page.next(INDEX, FILES)), page.looked, found))
     }
 
@@ -268,22 +261,16 @@ fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>, Vec<H
     let layout = node.control.cluster.layout();
     let (mut page, mut blocks) = (Page::default(), Vec::new());
     let range = KeyRange { from, to: None };
-    view.scan(Space::Table(TableId::BlockRef), &range, Direction::Forward, &mut |key, value| {
-        if page.looked >= PAGE as u64 {
-            page.more = Some(key.to_vec());
-            return Step::Stop;
-        }
+    page.more = view.scan_page(Space::Table(TableId::BlockRef), &range, PAGE, &mut |key, value| {
         page.looked += 1;
         // A damaged reference may be live.
         let live = Stored::parse(TableId::BlockRef, key, value).map_or(true, |stored| stored.live);
-        if let Some((block, _)) = key::split(key)
-            && let Ok(block) = <[u8; 32]>::try_from(block)
+        if let Some(block) = key::referenced_block(key)
             && live
-            && blocks.last() != Some(&Hash(block))
+            && blocks.last() != Some(&block)
         {
-            blocks.push(Hash(block));
+            blocks.push(block);
         }
-        Step::Next
     })?;
     let (mut missing, mut excess) = (Vec::new(), Vec::new());
     for block in blocks {
@@ -302,14 +289,6 @@ fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>, Vec<H
     Ok((page, missing, excess))
 }
 
-/// Queues the blocks that are not queued yet, and returns their number.
-async fn queue(background: &Arc<Background>, blocks: Vec<Hash>) -> Result<u64, WorkerError> {
-    let node = &background.node;
-    let wanted = not_queued(node, blocks).await?;
-    background.check_blocks(&wanted).await?;
-    Ok(wanted.len() as u64)
-}
-
 /// The number of files in one directory of a disk, and the blocks among them without an index entry.
 async fn unnamed(node: &Arc<Node>, disk: DiskId, first: u8) -> Result<(usize, Vec<Hash>), WorkerError> {
     reading(node, move |node| {
@@ -320,9 +299,7 @@ async fn unnamed(node: &Arc<Node>, disk: DiskId, first: u8) -> Result<(usize, Ve
         for item in files {
             listed += 1;
             let ScanItem::Block { hash, .. } = item else { continue };
-            let entry = node.rows.engine.get(Space::BlockIndex, hash.as_bytes())?;
-            let location = entry.and_then(|entry| Location::decode(&entry).ok());
-            if !location.is_some_and(|at| at.disk == disk && at.place == DiskAddress::Plain) {
+            if !indexed_location(&*node.rows.engine, &hash)?.is_some_and(|at| at.is_file_on(disk)) {
                 unnamed.push(hash);
             }
         }

@@ -2,9 +2,8 @@
 
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
-use crate::tables::queue::Work;
 use crate::tables::stored::Stored;
-use crate::tables::{Overlay, Tables, TablesError, key};
+use crate::tables::{Overlay, Tables, TablesError, key, try_scan};
 use crate::workers::support::pull::{self, Source};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -36,29 +35,18 @@ pub fn missing(node: &Node, partition: Partition, from: Option<&[u8]>) -> Result
         range.from = from.to_vec();
     }
     let mut wanted: BTreeSet<Hash> = BTreeSet::new();
-    let (mut visited, mut next, mut failed) = (0, None, None);
-    view.scan(Space::Table(TableId::BlockRef), &range, Direction::Forward, &mut |key, value| {
+    let (mut visited, mut next) = (0, None);
+    try_scan(&*view, Space::Table(TableId::BlockRef), &range, Direction::Forward, |key, value| {
         if visited >= VISITS {
             next = Some(key.to_vec());
-            return Step::Stop;
+            return Ok(Step::Stop);
         }
         visited += 1;
-        match Stored::parse(TableId::BlockRef, key, value) {
-            Ok(stored) if stored.live => {
-                let block = key::split(key).and_then(|(block, _)| <[u8; 32]>::try_from(block).ok());
-                wanted.extend(block.map(Hash));
-                Step::Next
-            }
-            Ok(_) => Step::Next,
-            Err(e) => {
-                failed = Some(e);
-                Step::Stop
-            }
+        if Stored::parse(TableId::BlockRef, key, value)?.live {
+            wanted.extend(key::referenced_block(key));
         }
+        Ok(Step::Next)
     })?;
-    if let Some(error) = failed {
-        return Err(error);
-    }
     let (layout, mut missing) = (node.control.cluster.layout(), Vec::new());
     for block in wanted {
         let holding = node.holding(&layout, &*view, &block)?;
@@ -67,27 +55,6 @@ pub fn missing(node: &Node, partition: Partition, from: Option<&[u8]>) -> Result
         }
     }
     Ok(Missing { missing, next })
-}
-
-/// Those of `blocks` that are not in the resync queue. Blocks its thread.
-pub fn not_queued(
-    node: &Node,
-    partition: Partition,
-    mut blocks: Vec<Hash>,
-) -> Result<Vec<Hash>, TablesError> {
-    let view = node.rows.engine.snapshot();
-    let mut failed = None;
-    blocks.retain(|block| {
-        let key = Work::CheckBlock { block: *block }.key(partition.0);
-        match view.get(Space::Queue, &key) {
-            Ok(entry) => entry.is_none(),
-            Err(e) => {
-                failed = Some(e);
-                false
-            }
-        }
-    });
-    failed.map_or(Ok(blocks), |e| Err(e.into()))
 }
 
 /// Those of `blocks` that cannot be rebuilt from the shares of this node and the other replicas. Empty while a replica does not answer, unless

@@ -14,13 +14,13 @@
 
 use super::former_members;
 use super::read_ahead::Source;
-use super::resync_order::{Ranked, holders, rank};
+use super::resync_order::{ASK_DEADLINE, Ranked, holders, rank};
 use super::resync_queue::{Action, Page, Task, forget_purged, read_page};
 use super::resync_window::{FetchWindow, Slot, UNIT_BYTES};
 use crate::blocks::{BlockError, Location};
 use crate::commit::Job;
 use crate::limits::MAX_STORED_BLOCK;
-use crate::meta::{Direction, KeyRange, Space, Step};
+use crate::meta::{KeyRange, Space};
 use crate::node::Node;
 use crate::tables::queue::{self, Entry};
 use crate::tables::stored::Stored;
@@ -61,7 +61,6 @@ const RELEASES: usize = 256;
 const MAX_WAITING: usize = 300_000;
 /// Fetches are weighted in units of this many bytes. A block of unknown size counts as an average one.
 const FETCH_UNIT_BYTES: u64 = UNIT_BYTES as u64;
-const ASK_DEADLINE: Duration = Duration::from_secs(10);
 /// How long blocks are fetched in disk order before the worker returns to the queue.
 const IN_ORDER: Duration = Duration::from_secs(10);
 /// Memory for blocks in flight or waiting for a common sync, in multiples of the minimum window.
@@ -509,7 +508,7 @@ fn fetch_error(node: &Arc<Node>, wanted: Hash, error: &QuorumError) -> WorkerErr
             return WorkerError::NoCopyElsewhere;
         }
     }
-    WorkerError::Other(error.to_string())
+    WorkerError::other(error)
 }
 
 fn tell_of_bad_copies(node: &Arc<Node>, block: Hash, bad: Vec<NodeId>) {
@@ -534,10 +533,9 @@ pub async fn errors(background: &Arc<Background>) -> Result<Vec<BlockErrorInfo>,
         let info = |(block, trouble): (Hash, crate::workers::state::block_state::Trouble)| {
             let mut references = 0;
             let range = KeyRange::prefix(tables.key(block.as_bytes(), &[]).base());
-            view.scan(Space::Table(TableId::BlockRef), &range, Direction::Forward, &mut |key, value| {
+            view.for_each(Space::Table(TableId::BlockRef), &range, &mut |key, value| {
                 let live = Stored::parse(TableId::BlockRef, key, value).is_ok_and(|stored| stored.live);
                 references += u64::from(live);
-                Step::Next
             })?;
             Ok(BlockErrorInfo {
                 block,
@@ -555,10 +553,8 @@ pub async fn errors(background: &Arc<Background>) -> Result<Vec<BlockErrorInfo>,
 
 /// Queues these blocks and ends their backoff, whether or not they failed before.
 pub async fn retry(background: &Arc<Background>, blocks: &[Hash]) -> Result<(), WorkerError> {
-    let node = &background.node;
     background.block_work.retry(&blocks.iter().copied().collect());
-    let wanted = block_copies::not_queued(node, blocks.to_vec()).await?;
-    background.check_blocks(&wanted).await?;
+    block_copies::queue_for_resync(background, blocks.to_vec()).await?;
     background.workers.wake(NAME);
     Ok(())
 }

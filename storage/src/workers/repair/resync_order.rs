@@ -12,7 +12,7 @@ use hayloft_proto::transport::body::Body;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-const ASK_DEADLINE: Duration = Duration::from_secs(10);
+pub(super) const ASK_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The other nodes that should hold a block.
 pub(super) fn holders(node: &Node, block: &Hash) -> BTreeSet<NodeId> {

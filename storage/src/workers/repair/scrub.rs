@@ -9,9 +9,8 @@
 
 use super::block_scan;
 use crate::blocks::format::plain_hash;
-use crate::blocks::{DiskAddress, DiskId, Location, ScanItem, SegmentUsage};
-use crate::meta::Space;
-use crate::node::Node;
+use crate::blocks::{DiskId, ScanItem, SegmentUsage};
+use crate::node::{Node, indexed_location};
 use crate::rounds::Round;
 use crate::tables::TablesError;
 use crate::workers::support::block_copies::{entries_in_segment, remove_unnamed, verify};
@@ -173,14 +172,8 @@ impl Worker<Background> for Scrub {
                 return Ok(Next::After(IDLE));
             }
             let all = bytes_on_disks(node).await?;
-            round = background
-                .block_work
-                .change_round(node, NAME, |round| {
-                    round.begin(now);
-                    (round.all, round.faults) = (all, 0);
-                    round.clone()
-                })
-                .await?;
+            let init = |round: &mut Round| (round.all, round.faults) = (all, 0);
+            round = background.block_work.begin_round(node, NAME, now, init).await?;
             report.begin(node.env.now(), all);
         }
         if round.done > round.all {
@@ -192,7 +185,7 @@ impl Worker<Background> for Scrub {
         if let Some(pause) = ahead(&round, now, interval) {
             return Ok(Next::After(pause.min(IDLE)));
         }
-        self.go_on(background, &round, report).await?;
+        self.advance(background, &round, report).await?;
         Ok(Next::Again)
     }
 }
@@ -230,7 +223,7 @@ struct StepResult {
 }
 
 impl Scrub {
-    async fn go_on(
+    async fn advance(
         &self,
         background: &Arc<Background>,
         round: &Round,
@@ -266,7 +259,7 @@ impl Scrub {
         let encoded = codec::encode(&cursor);
         background
             .block_work
-            .go_on(node, NAME, round.number, |round| {
+            .advance_round(node, NAME, round.number, |round| {
                 round.cursor = encoded;
                 round.done += found.bytes;
                 round.faults += faults;
@@ -281,7 +274,7 @@ impl Scrub {
         }
         let now = node.env.wall_millis();
         tracing::info!(bytes = round.done, bad_copies = round.faults, "scrub finished");
-        background.block_work.go_on(node, NAME, round.number, |round| round.finish(now)).await?;
+        background.block_work.advance_round(node, NAME, round.number, |round| round.finish(now)).await?;
         block_scan::start(background).await
     }
 
@@ -301,7 +294,7 @@ impl Scrub {
         }
         for block in &found.suspects {
             match node.blocks.locate(*block).await? {
-                Some(at) if at.disk == disk && at.place == DiskAddress::Plain => {
+                Some(at) if at.is_file_on(disk) => {
                     faults += u64::from(verify(background, *block, &at).await?);
                 }
                 _ => drop(remove_unnamed(node, *block, disk).await),
@@ -389,7 +382,7 @@ impl StepResult {
             ScanItem::Block { hash, location } => {
                 self.bytes += u64::from(location.len);
                 self.blocks += 1;
-                if !entry(node, &hash)?.is_some_and(|at| at.disk == disk && at.place == DiskAddress::Plain) {
+                if !indexed_location(&*node.rows.engine, &hash)?.is_some_and(|at| at.is_file_on(disk)) {
                     self.unnamed.push(hash);
                 }
                 self.position.after = Some(hash);
@@ -404,11 +397,6 @@ impl StepResult {
         }
         Ok(())
     }
-}
-
-fn entry(node: &Node, block: &Hash) -> Result<Option<Location>, TablesError> {
-    let entry = node.rows.engine.get(Space::BlockIndex, block.as_bytes())?;
-    Ok(entry.and_then(|entry| Location::decode(&entry).ok()))
 }
 
 #[cfg(test)]

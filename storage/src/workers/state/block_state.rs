@@ -55,16 +55,31 @@ impl BlockWork {
         let mut changed = round.clone();
         let result = change(&mut changed);
         if changed != *round {
-            let mut batch = Batch::new();
-            batch.put(Space::Node, round_key(name), codec::encode(&changed));
+            let batch = Batch::of_put(Space::Node, round_key(name), codec::encode(&changed));
             node.rows.plane()?.commit.submit(Job::entries(batch)).await?;
             *round = changed;
         }
         Ok(result)
     }
 
+    /// Begins a round durably, and returns its record. `init` sets the worker's own fields.
+    pub async fn begin_round(
+        &self,
+        node: &Arc<Node>,
+        name: &'static str,
+        now_ms: u64,
+        init: impl FnOnce(&mut Round),
+    ) -> Result<Round, WorkerError> {
+        self.change_round(node, name, |round| {
+            round.begin(now_ms);
+            init(round);
+            round.clone()
+        })
+        .await
+    }
+
     /// As [`BlockWork::change_round`], unless the round `number` is over or was cancelled: then it does nothing.
-    pub async fn go_on(
+    pub async fn advance_round(
         &self,
         node: &Arc<Node>,
         name: &'static str,
@@ -87,7 +102,7 @@ impl BlockWork {
         if !rounds.contains_key(name) {
             let engine = node.rows.engine.clone();
             let read = node.env.run_blocking(move || engine.get(Space::Node, &round_key(name))).await;
-            let kept = read.map_err(|e| WorkerError::Other(e.to_string()))??;
+            let kept = read.map_err(WorkerError::other)??;
             let round = kept.map(|bytes| codec::decode(&bytes)).transpose().unwrap_or_else(|error| {
                 tracing::error!(name, %error, "a worker's progress record is corrupt; restarting its round");
                 None

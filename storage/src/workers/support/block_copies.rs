@@ -6,7 +6,7 @@
 use super::block_fragments;
 use crate::blocks::{BlockError, DiskAddress, DiskId, Location, Purpose};
 use crate::commit::Job;
-use crate::meta::{Direction, KeyRange, Space, Step};
+use crate::meta::{KeyRange, Space};
 use crate::node::{Node, index_entry};
 use crate::tables::queue::Work;
 use crate::workers::state::block_state::StrayBytes;
@@ -269,7 +269,7 @@ pub(crate) async fn verify(
     match node.blocks.store.get(&block, location).await {
         Err(error) if error.is_lost_copy() => give_up(background, block, location, &error).await,
         Err(BlockError::Io { .. }) => {
-            background.check_blocks(&not_queued(node, vec![block]).await?).await?;
+            queue_for_resync(background, vec![block]).await?;
             Ok(true)
         }
         _ => Ok(false),
@@ -286,20 +286,15 @@ pub(crate) async fn entries_in_segment(
     let mut from = Some(Vec::new());
     while let Some(start) = from {
         let read = reading(node, move |node| {
-            let (mut page, mut seen, mut next) = (Vec::new(), 0, None);
+            let mut page = Vec::new();
             let range = KeyRange { from: start, to: None };
-            node.rows.engine.scan(Space::BlockIndex, &range, Direction::Forward, &mut |key, value| {
-                if seen >= INDEX_PAGE {
-                    next = Some(key.to_vec());
-                    return Step::Stop;
-                }
-                seen += 1;
+            let engine = &node.rows.engine;
+            let next = engine.scan_page(Space::BlockIndex, &range, INDEX_PAGE, &mut |key, value| {
                 if let (Ok(hash), Ok(location)) = (<[u8; 32]>::try_from(&key[..]), Location::decode(value))
                     && lies_in(&location, disk, segment)
                 {
                     page.push((Hash(hash), location));
                 }
-                Step::Next
             })?;
             Ok((page, next))
         });
@@ -363,8 +358,7 @@ pub(crate) async fn tidy(node: &Arc<Node>, stray: &StrayBytes) -> Result<(), Wor
         Some(location) => free(node, &block, &location).await,
         None => {
             for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
-                let named = entry.is_some_and(|at| at.disk == disk.disk && at.place == DiskAddress::Plain);
-                if !named {
+                if !entry.is_some_and(|at| at.is_file_on(disk.disk)) {
                     node.blocks.store.remove_orphan(disk.disk, block).await?;
                 }
             }
@@ -378,16 +372,17 @@ pub(crate) async fn remove_unnamed(node: &Arc<Node>, block: Hash, disk: DiskId) 
     let _alone = lock(node, &block).await?;
     node.rows.plane()?.commit.barrier().await?;
     let entry = node.blocks.locate(block).await?;
-    if entry.is_some_and(|at| at.disk == disk && at.place == DiskAddress::Plain) {
+    if entry.is_some_and(|at| at.is_file_on(disk)) {
         return Ok(false);
     }
     Ok(node.blocks.store.remove_orphan(disk, block).await?)
 }
 
-/// Those of the blocks that are not in the resync queue. Queueing the others again would delay their release.
-pub(crate) async fn not_queued(node: &Arc<Node>, blocks: Vec<Hash>) -> Result<Vec<Hash>, WorkerError> {
+/// Queues the blocks that are not in the resync queue yet, and returns their number. Queueing the others again would delay their release.
+pub(crate) async fn queue_for_resync(background: &Background, blocks: Vec<Hash>) -> Result<u64, WorkerError> {
+    let node = &background.node;
     let tables = node.rows.plane()?.tables;
-    reading(node, move |node| {
+    let wanted = reading(node, move |node| {
         let view = node.rows.engine.snapshot();
         let mut wanted = Vec::new();
         for block in blocks {
@@ -398,5 +393,7 @@ pub(crate) async fn not_queued(node: &Arc<Node>, blocks: Vec<Hash>) -> Result<Ve
         }
         Ok(wanted)
     })
-    .await
+    .await?;
+    background.check_blocks(&wanted).await?;
+    Ok(wanted.len() as u64)
 }

@@ -254,7 +254,7 @@ pub(crate) async fn ask<M: Message>(
     }
 }
 
-/// Runs a read of the engine on a blocking thread.
+/// Runs a call to the engine on a blocking thread.
 pub(crate) async fn reading<T: Send + 'static>(
     node: &Arc<Node>,
     work: impl FnOnce(&Node) -> Result<T, TablesError> + Send + 'static,

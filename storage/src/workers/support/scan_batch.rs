@@ -3,8 +3,8 @@
 
 use crate::blocks::format::record_size;
 use crate::blocks::{DiskAddress, Location, Scan, ScanItem};
-use crate::meta::{MetaError, Space};
-use crate::node::Node;
+use crate::meta::MetaError;
+use crate::node::{Node, indexed_location};
 use hayloft_common::hash::Hash;
 
 /// The maximum number of live blocks in a batch.
@@ -38,8 +38,7 @@ impl ScanBatch {
                 }
             };
             batch.records += 1;
-            let entry = node.rows.engine.get(Space::BlockIndex, hash.as_bytes())?;
-            if entry.and_then(|entry| Location::decode(&entry).ok()) == Some(location) {
+            if indexed_location(&*node.rows.engine, &hash)? == Some(location) {
                 batch.live.push((hash, location));
             }
             let size = record_size(location.len as usize);

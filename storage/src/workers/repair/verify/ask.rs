@@ -6,7 +6,7 @@ use crate::node::Node;
 use crate::tables::fingerprint::Leaves;
 use crate::tables::queue::Work;
 use crate::workers::WorkerError;
-use crate::workers::gc::write_merge;
+use crate::workers::gc::{merge_copies, write_merge};
 use crate::workers::state::findings::{LOST_BLOCK, LOST_REFERENCE, StepFindings};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::codec;
@@ -130,18 +130,9 @@ async fn read<R: Row>(
 ) -> Result<Option<R>, WorkerError> {
     let place = Hash::of(&partition_key);
     let ask = ReadRow { table: R::TABLE, partition_key, sort_key };
-    let replies = quorum::read(&node.control.cluster, place, ask).await;
-    let replies = replies.map_err(|e| WorkerError::Other(e.to_string()))?;
-    let mut merged: Option<R> = None;
-    for (_, reply) in replies {
-        let Some(bytes) = reply.row else { continue };
-        let row: R = codec::decode(&bytes).map_err(|e| WorkerError::Other(e.to_string()))?;
-        match &mut merged {
-            Some(have) => have.merge(&row),
-            None => merged = Some(row),
-        }
-    }
-    Ok(merged)
+    let replies = quorum::read(&node.control.cluster, place, ask).await.map_err(WorkerError::other)?;
+    let copies = replies.into_iter().filter_map(|(_, reply)| reply.row).map(|row| codec::decode(&row));
+    Ok(merge_copies(copies.collect::<Result<_, _>>().map_err(WorkerError::other)?))
 }
 
 async fn has_reference(node: &Arc<Node>, block: Hash, version: VersionId) -> Result<bool, WorkerError> {

@@ -2,7 +2,7 @@
 
 use crate::blocks::{DiskAddress, Location, ScanDepth, ScanItem};
 use crate::meta::{Direction, KeyRange, Space, Step};
-use crate::node::Node;
+use crate::node::{Node, indexed_location};
 use crate::tables::Overlay;
 use crate::tables::queue::{Kind, Work};
 use crate::workers::WorkerError;
@@ -15,10 +15,9 @@ const PAGE: usize = 4096;
 
 /// Every block in the index must have a live reference.
 pub(super) async fn index(node: &Arc<Node>, found: &mut StepFindings) -> Result<(), WorkerError> {
-    let mut from = Vec::new();
-    loop {
+    let mut from = Some(Vec::new());
+    while let Some(start) = from {
         let tables = node.rows.plane()?.tables;
-        let start = from.clone();
         let (page, next) = node
             .blocking(move |node| {
                 let view = node.rows.engine.snapshot();
@@ -58,11 +57,9 @@ pub(super) async fn index(node: &Arc<Node>, found: &mut StepFindings) -> Result<
                 found.wrong("block without reference", hash.to_string());
             }
         }
-        match next {
-            Some(next) => from = next,
-            None => return Ok(()),
-        }
+        from = next;
     }
+    Ok(())
 }
 
 /// Every file on the disks must be in the index; dead records of packed files wait for compaction.
@@ -73,8 +70,7 @@ pub(super) async fn files(node: &Arc<Node>, found: &mut StepFindings) -> Result<
             for item in node.blocks.store.scan(ScanDepth::Headers) {
                 match item {
                     ScanItem::Block { hash, location } => {
-                        let entry = node.rows.engine.get(Space::BlockIndex, hash.as_bytes());
-                        let entry = entry?.and_then(|e| Location::decode(&e).ok());
+                        let entry = indexed_location(&*node.rows.engine, &hash)?;
                         let known = entry.is_some_and(|entry| entry.same_place(&location));
                         match location.place {
                             _ if known => {}
@@ -119,16 +115,7 @@ pub(super) async fn queue(node: &Arc<Node>, found: &mut StepFindings) -> Result<
     ] {
         let count = node.blocking(move |node| {
             let mut count = 0;
-            let scanned = node.rows.engine.snapshot().scan(
-                Space::Queue,
-                &kind.range(),
-                Direction::Forward,
-                &mut |_, _| {
-                    count += 1;
-                    Step::Next
-                },
-            );
-            scanned?;
+            node.rows.engine.snapshot().for_each(Space::Queue, &kind.range(), &mut |_, _| count += 1)?;
             Ok(count)
         });
         let count: u64 = count.await?;

@@ -1,11 +1,11 @@
 //! The local checks of rows: reads a page of a partition, collects its references to other rows, and recomputes the partition's sums.
 
-use crate::meta::{Direction, KeyRange, Space, Step, View, range};
+use crate::meta::{KeyRange, Space, View, range};
 use crate::node::Node;
 use crate::tables::fingerprint::Leaves;
-use crate::tables::reaction::{Counts, React};
-use crate::tables::stored::{self, Stored};
-use crate::tables::{TablesError, counters, k2v, key, with_row};
+use crate::tables::reaction::React;
+use crate::tables::stored;
+use crate::tables::{TablesError, counters, k2v, key, recount, with_row};
 use crate::workers::WorkerError;
 use crate::workers::gc::tombstones::is_permanent;
 use crate::workers::state::findings::StepFindings;
@@ -14,12 +14,11 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::{
-    BlockOwner, BlockRefRow, K2vItemRow, ManifestRow, ObjectData, ObjectRow, PartRow, Row, TableId, UploadRow,
+    BlockOwner, BlockRefRow, ManifestRow, ObjectData, ObjectRow, PartRow, Row, TableId,
 };
 use hayloft_proto::message::k2v::K2vCounts;
 use hayloft_proto::message::table::IndexCounters;
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Rows of one page.
@@ -79,15 +78,7 @@ fn read_page<R: React>(
     let prefix = partition.0.to_be_bytes();
     let rows = KeyRange { from: from.unwrap_or_else(|| prefix.to_vec()), to: range::after_prefix(&prefix) };
     let mut keys: Vec<Bytes> = Vec::new();
-    let mut next = None;
-    view.scan(Space::Table(R::TABLE), &rows, Direction::Forward, &mut |key, _| {
-        if keys.len() >= PAGE {
-            next = Some(key.to_vec());
-            return Step::Stop;
-        }
-        keys.push(key.clone());
-        Step::Next
-    })?;
+    let next = view.scan_page(Space::Table(R::TABLE), &rows, PAGE, &mut |key, _| keys.push(key.clone()))?;
     let mut page = Page { partition, claims: Vec::new(), rows: 0, tombstones: 0, damaged: Vec::new(), next };
     for key in keys {
         page.rows += 1;
@@ -152,22 +143,14 @@ fn wrong_sums(view: &dyn View, partition: u16) -> Result<Vec<(&'static str, Stri
             wrong.push(("wrong fingerprint", format!("table {} partition {partition}", table.name())));
         }
     }
-    let mut counted: BTreeMap<Vec<u8>, Counts> = BTreeMap::new();
-    count::<ObjectRow>(view, partition, &mut counted)?;
-    count::<UploadRow>(view, partition, &mut counted)?;
-    count::<PartRow>(view, partition, &mut counted)?;
-    count::<K2vItemRow>(view, partition, &mut counted)?;
+    let mut counted = recount::count_rows(view, partition)?;
+    // A row with a malformed key has no counters.
+    counted.retain(|base, _| key::split(base).is_some());
     k2v::add_totals(&mut counted);
     // Stored counters without any row must be found too.
-    view.scan(
-        Space::Counters,
-        &KeyRange::prefix(&partition.to_be_bytes()),
-        Direction::Forward,
-        &mut |key, _| {
-            counted.entry(key.to_vec()).or_default();
-            Step::Next
-        },
-    )?;
+    view.for_each(Space::Counters, &KeyRange::prefix(&partition.to_be_bytes()), &mut |key, _| {
+        counted.entry(key.to_vec()).or_default();
+    })?;
     for (base, counts) in counted {
         let stored = counters::read(view, &base)?;
         let n = |n: i64| u64::try_from(n).unwrap_or(0);
@@ -196,30 +179,4 @@ fn wrong_sums(view: &dyn View, partition: u16) -> Result<Vec<(&'static str, Stri
         }
     }
     Ok(wrong)
-}
-
-fn count<R: React>(
-    view: &dyn View,
-    partition: u16,
-    counted: &mut BTreeMap<Vec<u8>, Counts>,
-) -> Result<(), TablesError> {
-    let mut failed = None;
-    let range = KeyRange::prefix(&partition.to_be_bytes());
-    view.scan(Space::Table(R::TABLE), &range, Direction::Forward, &mut |stored_key, value| {
-        let row = Stored::parse(R::TABLE, stored_key, value).and_then(|s| s.decode_short::<R>(stored_key));
-        match (row, key::split(stored_key)) {
-            (Ok(row), Some((partition_key, _))) => {
-                let base = stored_key[..4 + partition_key.len()].to_vec();
-                let sum = counted.entry(base).or_default();
-                *sum = *sum - (Counts::default() - row.counts());
-                Step::Next
-            }
-            (Err(e), _) => {
-                failed = Some(e);
-                Step::Stop
-            }
-            (_, None) => Step::Next,
-        }
-    })?;
-    failed.map_or(Ok(()), Err)
 }
