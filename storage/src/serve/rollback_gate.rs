@@ -15,10 +15,6 @@ use hayloft_proto::message::reseal::ScanRows;
 use hayloft_proto::message::table::{ListKeys, ReadRange, ReadRow};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-
-/// A node that reaches no other replica serves after this time, because a gateway may still reach a quorum.
-const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The requests whose rows a gateway may write back.
 const READS: [u16; 7] = [
@@ -57,7 +53,7 @@ impl RollbackGate {
         }
         let (gate, compared) = (self.clone(), node.clone());
         node.env.spawn("rollback check", async move {
-            if tokio::time::timeout(TIMEOUT, rollback::check_all_partitions(&compared)).await.is_ok() {
+            if rollback::check_all_partitions(&compared).await {
                 gate.has_compared.store(true, Ordering::Relaxed);
             }
             gate.waiting.send_modify(|waiting| waiting.retain(|other| *other != gateway));

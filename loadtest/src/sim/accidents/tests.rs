@@ -6,7 +6,7 @@ use crate::sim::clients::{BUCKET, Site};
 use crate::sim::commands::Command;
 use crate::sim::inspect;
 use crate::sim::knobs::Knobs;
-use crate::sim::net::HostId;
+use crate::sim::net::{HostId, Inbound};
 use crate::sim::options::{Bug, Redundancy};
 use crate::sim::quiet::{BLOCK, GATEWAY, MINUTE, QuietCluster, put};
 use crate::sim::world::World;
@@ -349,4 +349,16 @@ fn forcing_a_node_that_is_refilling_names_the_erasure_of_its_blocks() {
         assert_eq!(named.erased.len(), named.loss.partitions);
         assert_eq!(super::force_new_cluster(world, 1).await.unwrap().erased, []);
     });
+}
+
+/// Nodes 1 and 2 reach each other only through node 3, after their direct attempts have timed out.
+#[test]
+fn a_rolled_back_node_waits_for_a_replica_behind_a_bridge() {
+    let behind_nat = |knobs: &mut Knobs| {
+        knobs.add_node(0, 0);
+        knobs.workers.tombstone_delay = Duration::from_secs(1);
+        knobs.gateways[0].zone = 1;
+        (knobs.nat.closed, knobs.nat.inbound) = ([1, 2].into(), Inbound::Dropped);
+    };
+    assert_eq!(violation(None, behind_nat, &[Accident::Stop(0), Accident::RollBack(1)]), None);
 }

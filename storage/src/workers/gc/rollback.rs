@@ -18,6 +18,11 @@ use std::time::Duration;
 /// The delay before retrying a replica that did not answer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// A node that cannot connect to any other replica serves after this time, because a gateway may still reach a quorum.
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The limit while a connection is open or still being attempted. A bridge is tried only after the direct attempt has timed out.
+const CONNECTING_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// Records what a peer knows. If that shows a rollback of this node, it stops serving, and the result is an error.
 pub(crate) async fn merge(node: &Node, told: &BTreeMap<NodeId, u64>, advance: bool) -> Result<(), RpcError> {
     let layout = node.control.cluster.layout();
@@ -55,8 +60,8 @@ pub(crate) async fn check(node: &Node, peer: NodeId) -> Result<(), RpcError> {
     exchange(node, peer, &[node.id, peer].into(), false).await
 }
 
-/// Returns when another replica of each partition has answered, or this node has learned that it was rolled back.
-pub(crate) async fn check_all_partitions(node: &Node) {
+/// Waits until another replica of each partition has answered, or this node has learned that it was rolled back. False after a timeout.
+pub(crate) async fn check_all_partitions(node: &Node) -> bool {
     let (control, layout) = (&node.control, node.control.cluster.layout());
     let served = layout
         .read_layout()
@@ -75,11 +80,23 @@ pub(crate) async fn check_all_partitions(node: &Node) {
     };
     let peers: BTreeSet<NodeId> = unchecked.iter().flatten().copied().filter(|id| *id != node.id).collect();
     let mut answers: FuturesUnordered<_> = peers.into_iter().map(ask).collect();
-    while !unchecked.is_empty()
-        && let Some(peer) = answers.next().await
-    {
-        unchecked.retain(|set| !set.contains(&peer));
+    let (pool, began) = (control.cluster.pool(), node.env.now());
+    let may_answer = |peer: &NodeId| {
+        *peer != node.id && (pool.dial_error(*peer).is_none() || pool.peer_stats(*peer).connected)
+    };
+    while !unchecked.is_empty() {
+        let limit =
+            if unchecked.iter().flatten().any(may_answer) { CONNECTING_TIMEOUT } else { UNREACHABLE_TIMEOUT };
+        let waited = node.env.now().saturating_sub(began);
+        if waited >= limit {
+            return false;
+        }
+        let pause = UNREACHABLE_TIMEOUT.saturating_sub(waited).max(RETRY_INTERVAL);
+        if let Ok(Some(peer)) = tokio::time::timeout(pause, answers.next()).await {
+            unchecked.retain(|set| !set.contains(&peer));
+        }
     }
+    true
 }
 
 /// Begins a new round on each of `replicas`, and records it on all of them.
