@@ -171,6 +171,9 @@ pub(crate) fn is_transient(status: StatusCode) -> bool {
 /// An error response on one line.
 pub(crate) fn describe(status: StatusCode, body: &[u8]) -> String {
     let (code, message) = code_of(body);
+    if code.is_empty() && !body.is_empty() {
+        return format!("{status}, without an S3 error code: check that the endpoint is a gateway's S3 port");
+    }
     format!("{} {code}: {message}", status.as_u16())
 }
 

@@ -122,6 +122,12 @@ async fn rebuild_index(config: &StorageConfig, env: &Env) -> anyhow::Result<()> 
     println!("{} blocks were duplicates (deleted or moved, but not yet compacted).", found.duplicates);
     println!("{} regions are corrupt and hold no valid block.", found.damaged);
     println!("{} entries of the old index were replaced.", found.dropped);
+    if found.missed_disks > 0 {
+        println!(
+            "{} data disks are not mounted, and were NOT scanned. Mount them before you start the node.",
+            found.missed_disks
+        );
+    }
     Ok(())
 }
 

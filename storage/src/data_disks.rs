@@ -267,6 +267,8 @@ pub struct Rebuilt {
     pub damaged: u64,
     /// Old index entries removed before the scan.
     pub dropped: u64,
+    /// Known disks that were not mounted.
+    pub missed_disks: usize,
 }
 
 /// Rebuilds the index by scanning the disks. Entries of unreadable disks are kept. It is safe to interrupt and repeat. The node must not be serving
@@ -287,7 +289,8 @@ pub fn rebuild(
     rounds::ask_at_start(&**engine, BLOCK_SCAN, from)?;
     mark_indexed(&**engine, store)?;
     store.recount(&EngineIndex(engine.clone()));
-    let Rebuilt { blocks, bytes, duplicates, damaged, dropped } = rebuilt;
+    rebuilt.missed_disks = unindexed(&**engine)?.into_iter().filter(|disk| store.is_absent(*disk)).count();
+    let Rebuilt { blocks, bytes, duplicates, damaged, dropped, .. } = rebuilt;
     tracing::warn!(
         blocks,
         bytes,

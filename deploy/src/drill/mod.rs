@@ -56,9 +56,9 @@ pub struct Options {
     /// File to write the report to
     #[arg(long, value_name = "FILE", default_value = "drill.md")]
     page: PathBuf,
-    /// S3 port of a gateway, as http[s]://HOST:PORT
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:3900")]
-    s3_url: String,
+    /// S3 port of a gateway, as http[s]://HOST:PORT [default: that of --cluster, or else port 3900 on this machine]
+    #[arg(long, value_name = "URL")]
+    s3_url: Option<String>,
     /// Region of the cluster
     #[arg(long, default_value = "hayloft")]
     region: String,
@@ -224,10 +224,12 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     check_start(options, &what, &found)?;
     let test_bucket = TestBucket::prepare(&client, &env).await?;
     let access = Access {
-        endpoint: cluster
+        endpoint: options
+            .s3_url
             .as_ref()
-            .and_then(|c| c.s3.endpoints.first().cloned())
-            .unwrap_or(options.s3_url.clone()),
+            .or_else(|| cluster.as_ref()?.s3.endpoints.first())
+            .map_or("http://127.0.0.1:3900", String::as_str)
+            .to_owned(),
         credentials: Credentials {
             region: cluster.as_ref().map_or(&options.region, |cluster| &cluster.s3.region).clone(),
             access_key: test_bucket.key.access_key_id.clone(),

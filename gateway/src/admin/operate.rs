@@ -312,12 +312,12 @@ impl Admin {
             Err(QuorumError::NoQuorum { errors, .. }) => {
                 let silent = errors.iter().find(|(node, error)| !error.is_bad_copy() && !is_given_up(*node));
                 let Some((node, error)) = silent else { return Ok(()) };
-                format!("node {} did not answer ({error})", self.name_of(*node))
+                format!("node {} could not look for it ({error})", self.name_of(*node))
             }
             Err(error) => error.to_string(),
         };
         Err(AdminError::unavailable(format!(
-            "nothing was purged, because block {hash} may still exist: {unanswered}. Bring the node back, or first take it out of the layout"
+            "nothing was purged, because block {hash} may still exist: {unanswered}. Bring the node and its disks back as `hayloft status` advises, or first take it out of the layout"
         )))
     }
 

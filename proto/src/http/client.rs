@@ -173,6 +173,9 @@ fn tls_failure(error: &io::Error, advice: &str) -> String {
                 };
             format!("its certificate is not trusted ({why}). {advice}")
         }
+        Some(rustls::Error::InvalidMessage(_)) => {
+            "it does not use TLS: use http://, or the port that has a certificate".into()
+        }
         _ => error.to_string(),
     }
 }

@@ -248,7 +248,7 @@ fn verdict(answers: &PerNode<Verification>, wrong: u64) -> String {
             .filter(|(kind, _)| has(kind))
             .fold(String::new(), |all, (_, text)| all + text + "\n");
         let next = if has(LOST_BLOCK) {
-            "Unless `hayloft status` names a node that may have them, no repair can restore the lost blocks; `hayloft block purge` gives them up."
+            "Unless `hayloft status` names a node or disk that may have them, no repair can restore the lost blocks; `hayloft block purge` gives them up."
         } else if has(NEEDS_ABSENT) {
             "Bring the node back, then verify again."
         } else {
