@@ -146,6 +146,10 @@ impl Clock for ClusterClock {
         Some(self.membership.confirmed_time_ms()?.saturating_mul(1000).min(self.wall_micros()))
     }
 
+    fn is_disputed(&self) -> bool {
+        self.membership.is_time_disputed()
+    }
+
     fn monotonic(&self) -> Duration {
         self.own.monotonic()
     }

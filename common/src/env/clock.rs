@@ -10,6 +10,10 @@ pub trait Clock: Send + Sync + 'static {
     fn confirmed_wall_micros(&self) -> Option<u64> {
         Some(self.wall_micros())
     }
+    /// Whether the wall time may be days off, because its sources disagree.
+    fn is_disputed(&self) -> bool {
+        false
+    }
     /// Monotonic time since a fixed point in this process.
     fn monotonic(&self) -> Duration;
 }

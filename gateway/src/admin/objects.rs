@@ -9,6 +9,7 @@ use hayloft_common::date::read_iso;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Schedule, Snapshots};
 use hayloft_common::schema::{BlockEntry, Encryption, ObjectData};
+use hayloft_common::worker::Host as _;
 use hayloft_proto::admin::{
     BucketSnapshot, CleanedUploads, CleanupIncompleteUploads, CreateBucketSnapshot, DeleteBucketSnapshot,
     DeletedObjects, InspectedBlock, InspectedObject, InspectedVersion, RestoreObjects, RestoredObjects,
@@ -52,16 +53,12 @@ impl Admin {
 
     /// Parses a point in time: a date, or a duration before now.
     fn moment(&self, text: &str) -> Result<u64, AdminError> {
-        let now_ms = self.now_ms();
+        let now_ms = self.monitor.now_ms();
         let ago = |ago: Duration| now_ms.saturating_sub(ago.as_millis() as u64);
         read_iso(text).or_else(|| parse_duration(text).ok().map(ago)).ok_or_else(|| {
             let ways = "such as 2030-01-31 or 2030-01-31T12:00:00Z, a duration such as 2h, or a snapshot of the bucket";
             AdminError::bad(format!("`{text}` is not a date {ways}"))
         })
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.membership.cluster().env().wall_millis()
     }
 
     pub(super) async fn stored_bucket(&self, id: BucketId) -> Result<Arc<Bucket>, AdminError> {
@@ -102,7 +99,12 @@ impl Admin {
         request: CleanupIncompleteUploads,
     ) -> Result<CleanedUploads, AdminError> {
         let bucket = self.stored_bucket(request.bucket_id).await?;
-        let before = self.now_ms().saturating_sub(request.older_than_secs.saturating_mul(1000));
+        let now_ms = self.gateway.env().confirmed_wall_millis().ok_or_else(|| {
+            AdminError::unavailable(
+                "the age of uploads is unknown until a majority of the storage nodes has reported the time",
+            )
+        })?;
+        let before = now_ms.saturating_sub(request.older_than_secs.saturating_mul(1000));
         Ok(CleanedUploads { uploads_deleted: self.gateway.objects.abort_older(&bucket, before).await? })
     }
 

@@ -61,7 +61,7 @@ impl Admin {
             created: Some(date::iso(row.created_ms)),
             name: row.name.value.clone(),
             expiration: row.expires_ms.value.map(date::iso),
-            expired: row.is_expired(self.membership.cluster().env().wall_millis()),
+            expired: row.is_expired(self.monitor.now_ms()),
             scope: row.scope.value.clone(),
             secret_token: None,
         }

@@ -10,11 +10,24 @@ use std::collections::BTreeMap;
 /// A clock that shows an earlier time has not been set: 1 December 2026, in milliseconds since the epoch.
 const MIN_VALID_TIME_MS: u64 = 1_796_083_200_000;
 
+/// Smaller differences, such as a wrong time zone, are within the precision of retention periods and lifecycle rules.
+const MAX_TIE_MS: u64 = 86_400_000;
+
 impl Membership {
     /// How far the cluster's time is ahead of this member's clock, in milliseconds. It is an estimate, for signatures and `Last-Modified`: a
     /// gateway with an unset clock would otherwise reject every valid request. The order of writes does not depend on it, and deletions use
     /// [`Membership::confirmed_time_ms`].
     pub fn clock_offset_ms(&self) -> i64 {
+        nearest(self.middle_offsets())
+    }
+
+    /// Whether the nodes' clocks are evenly split and far apart, so that the cluster's time is only a guess.
+    pub fn is_time_disputed(&self) -> bool {
+        let [upper, lower] = self.middle_offsets();
+        upper.abs_diff(lower) > MAX_TIE_MS
+    }
+
+    fn middle_offsets(&self) -> [i64; 2] {
         let layout = self.cluster.layout();
         let counts = |node: NodeId| layout.is_empty() || layout.has_role(node);
         let mut offsets: Vec<i64> = self
@@ -27,7 +40,7 @@ impl Membership {
         if self.me.is_some() && counts(self.cluster.pool().local_id()) {
             offsets.push(0);
         }
-        median_offset(self.cluster.env().wall_millis(), offsets)
+        medians(self.cluster.env().wall_millis(), offsets)
     }
 
     /// The latest time that a majority of the layout's nodes has reached. `None` until a majority has been heard. With sparse gossip, a
@@ -58,22 +71,21 @@ impl Membership {
     }
 }
 
-/// The median offset of the clocks that are set: after a power loss, a small computer may start decades in the past. A tie goes to the offset
-/// nearest to the local clock.
-fn median_offset(own_ms: u64, mut offsets: Vec<i64>) -> i64 {
+/// The upper and lower median offset of the clocks that are set: after a power loss, a small computer may start decades in the past.
+fn medians(own_ms: u64, mut offsets: Vec<i64>) -> [i64; 2] {
     let is_set = |ahead: &i64| own_ms.saturating_add_signed(*ahead) >= MIN_VALID_TIME_MS;
     if offsets.iter().any(is_set) {
         offsets.retain(is_set);
     } else if is_set(&0) {
-        return 0;
+        return [0; 2];
     }
     offsets.sort_unstable();
-    let middle = [offsets.len() / 2, offsets.len().saturating_sub(1) / 2];
-    middle
-        .iter()
-        .filter_map(|at| offsets.get(*at).copied())
-        .min_by_key(|ahead| ahead.unsigned_abs())
-        .unwrap_or(0)
+    [offsets.len() / 2, offsets.len().saturating_sub(1) / 2].map(|at| offsets.get(at).copied().unwrap_or(0))
+}
+
+/// A tie goes to the offset nearest to the local clock.
+fn nearest([upper, lower]: [i64; 2]) -> i64 {
+    std::cmp::min_by_key(upper, lower, |ahead| ahead.unsigned_abs())
 }
 
 fn reached_by_majority(mut times: Vec<u64>, voters: usize) -> Option<u64> {
@@ -107,6 +119,7 @@ mod tests {
 
     #[test]
     fn the_median_ignores_unset_clocks_and_prefers_the_local_clock_in_a_tie() {
+        let median_offset = |own_ms, offsets| nearest(medians(own_ms, offsets));
         assert_eq!(median_offset(NOW, vec![YEAR, 5]), 5);
         assert_eq!(median_offset(NOW, vec![YEAR, 5, YEAR]), YEAR);
         assert_eq!(median_offset(NOW, vec![-50 * YEAR, -50 * YEAR, 7]), 7);

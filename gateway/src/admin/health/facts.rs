@@ -48,6 +48,8 @@ pub struct Facts {
     pub stopped_gateways: BTreeSet<String>,
     /// The configured zones of the running gateways that use the shared secret.
     pub secret_gateway_zones: BTreeSet<Option<String>>,
+    /// The nodes' clocks are evenly split, so it is unknown which are wrong.
+    pub is_time_disputed: bool,
     /// This gateway's background workers.
     pub workers: Vec<WorkerInfo>,
     /// A copy of the recovery key is on this gateway's machine.

@@ -307,6 +307,7 @@ impl Monitor {
             feeds: self.survey.feeds(),
             has_recovery_key: state.recovery_key_file.as_deref().is_some_and(Path::exists),
             gateway_machines: gateways.map(|member| (member.name.clone(), member.zone.clone())).collect(),
+            is_time_disputed: self.membership.is_time_disputed(),
             workers: WorkerInfo::list(self.gateway.workers(), self.now()),
             stopped_gateways: state.stopped_gateways.clone(),
             secret_gateway_zones: state.secret_gateway_zones.clone(),

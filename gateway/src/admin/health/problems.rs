@@ -79,7 +79,12 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
             .filter(|(id, _)| !facts.is_bridge_only(*id))
             .flat_map(|(id, report)| disks(&facts.name(id), report, free_space_advice(facts, id))),
     );
-    all.extend(facts.nodes.iter().filter_map(|(id, node)| clock(&facts.name(*id), node.clock_ahead_ms)));
+    all.extend(
+        facts
+            .nodes
+            .iter()
+            .filter_map(|(id, node)| clock(&facts.name(*id), node.clock_ahead_ms, facts.is_time_disputed)),
+    );
     all.extend(match &facts.certificate_renewal {
         Renewal::Manual => facts.certificate_secs_left.and_then(certificate),
         Renewal::Automatic { failure } => acme_certificate(facts.certificate_secs_left, failure.as_deref()),
@@ -349,7 +354,7 @@ fn unwritable_disk(subject: &str, health: &str) -> Problem {
     let (what, advice) = if cause.contains("mounted") {
         (
             "is not mounted, or was emptied",
-            "Mount it: it returns without a restart. If it is lost, replace it.",
+            "Mount it: it returns without a restart, unless the block index was rebuilt meanwhile. If it is lost, replace it.",
         )
     } else if cause.contains("not indexed") {
         (
@@ -376,10 +381,15 @@ fn low_space(available: u64, total: u64) -> Option<String> {
     }
 }
 
-fn clock(name: &str, ahead_ms: i64) -> Option<Problem> {
+fn clock(name: &str, ahead_ms: i64, is_disputed: bool) -> Option<Problem> {
     let offset = Duration::from_millis(ahead_ms.unsigned_abs());
     let side = if ahead_ms > 0 { "ahead" } else { "behind" };
     (offset > MAX_CLOCK_OFFSET).then(|| {
+        if is_disputed {
+            let what = format!("The nodes' clocks have no majority: compared with the others, that of {name} is {} {side}.", human_duration(offset));
+            let advice = "Check the date on every node, and run a time service. Until then, buckets with lifecycle rules or a default retention refuse writes.";
+            return problem(CLOCKS, what, advice);
+        }
         let what = format!("Storage node {name}: its clock is {} {side}.", human_duration(offset));
         problem(CLOCKS, what, "Run a time service on it, such as systemd-timesyncd or chrony.")
     })

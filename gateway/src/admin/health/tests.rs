@@ -92,6 +92,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         gateway_machines: BTreeMap::new(),
         workers: Vec::new(),
         stopped_gateways: [].into(),
+        is_time_disputed: false,
         secret_gateway_zones: [].into(),
         has_recovery_key: false,
     }

@@ -11,6 +11,7 @@ use http::StatusCode;
 use std::sync::Arc;
 
 pub(in crate::api::s3) async fn one(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    lock::check_clock(&cx, &bucket).await?;
     let version = cx.version();
     let condition = condition::of_delete(&cx.request.headers)?.map(|holds| cx.request.with_call(holds));
     let key = cx.object_key()?;
@@ -28,6 +29,7 @@ pub(in crate::api::s3) async fn one(cx: Context, bucket: Arc<Bucket>) -> S3Resul
 }
 
 pub(in crate::api::s3) async fn many(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    lock::check_clock(&cx, &bucket).await?;
     let batch = cx.take_batch();
     let (mut allowed, mut permits, mut refused) = (Vec::new(), Vec::new(), Vec::new());
     for (DeletedObject { key, version, holds, .. }, decided) in batch.entries {

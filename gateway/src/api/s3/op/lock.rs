@@ -13,9 +13,10 @@ use crate::data::{Bucket, DomainError, Right};
 use hayloft_common::capability::Capability;
 use hayloft_common::date::write_iso;
 use hayloft_common::schema::setting::{
-    Enabled, ObjectLock, Setting as _, Versioning, VersioningStatus, encode,
+    Enabled, Lifecycle, ObjectLock, Setting as _, Versioning, VersioningStatus, encode,
 };
 use hayloft_common::schema::{Lock, ObjectMetadata, RetentionMode};
+use hayloft_common::worker::Host as _;
 use http::StatusCode;
 use std::sync::Arc;
 
@@ -61,8 +62,25 @@ async fn check_bucket(cx: &Context, bucket: &Bucket) -> S3Result<ObjectLock> {
     configuration(cx, bucket).await?.ok_or_else(missing)
 }
 
+/// Refuses a write whose date decides when data may be deleted, while the date is unknown.
+pub(super) async fn check_clock(cx: &Context, bucket: &Bucket) -> S3Result<()> {
+    if !cx.gateway.env().clock.is_disputed() {
+        return Ok(());
+    }
+    let settings = cx.gateway.control.settings(bucket.id()).await?;
+    if settings.get::<Lifecycle>()?.is_none()
+        && settings.get::<ObjectLock>()?.is_none_or(|lock| lock.rule.is_none())
+    {
+        return Ok(());
+    }
+    let text = "This bucket's retention or lifecycle rules need the date of each write, but the storage nodes' clocks disagree. \
+                Correct the wrong clock: see `hayloft status`.";
+    Err(S3Error::new(Code::ServiceUnavailable, text))
+}
+
 /// Sets a new object's lock from the request, or else from the bucket's default retention. A copy never inherits its source's lock.
 pub(super) async fn add(cx: &Context, bucket: &Bucket, metadata: &mut ObjectMetadata) -> S3Result<()> {
+    check_clock(cx, bucket).await?;
     let now_ms = cx.request.requester.now_secs * 1000;
     let mut lock = of_request(&cx.request.headers, now_ms)?;
     let rules = if lock == Lock::default() {

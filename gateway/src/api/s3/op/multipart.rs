@@ -139,6 +139,7 @@ pub(in crate::api::s3) async fn list_parts(cx: Context, bucket: Arc<Bucket>) -> 
 }
 
 pub(in crate::api::s3) async fn complete(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    lock::check_clock(&cx, &bucket).await?;
     cx.check_not_blocked(&bucket).await?;
     let target = target(&cx, bucket)?;
     let condition = cx.request.condition()?;
