@@ -82,7 +82,7 @@ impl Md5 {
 
 /// Batches concurrent streams into the SIMD lanes of one thread. Another thread is used only when all lanes are busy.
 #[derive(Default)]
-pub struct Together(Mutex<Shared>);
+pub struct Md5Batcher(Mutex<Shared>);
 
 #[derive(Default)]
 struct Shared {
@@ -101,7 +101,7 @@ struct Job {
     done: oneshot::Sender<Md5>,
 }
 
-impl Together {
+impl Md5Batcher {
     /// Hashes the next bytes of a stream. Until `hurry` completes, it waits for other streams to fill the lanes, because two take as long as eight.
     pub async fn update(
         self: &Arc<Self>,
@@ -216,7 +216,7 @@ mod tests {
     }
 
     /// The digest of a stream of `pieces` times the same data.
-    async fn digest(together: &Arc<Together>, pieces: usize, data: &Bytes) -> [u8; 16] {
+    async fn digest(together: &Arc<Md5Batcher>, pieces: usize, data: &Bytes) -> [u8; 16] {
         let mut md5 = Md5::default();
         for _ in 0..pieces {
             md5 = together.update(&Env::real(), md5, data, tokio::task::yield_now()).await.unwrap();
@@ -226,7 +226,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn many_streams_at_once_have_each_its_own_digest() {
-        let together = Arc::new(Together::default());
+        let together = Arc::new(Md5Batcher::default());
         let mut streams = JoinSet::new();
         for stream in 0..20 {
             let together = together.clone();
@@ -253,7 +253,7 @@ mod tests {
     async fn speed_of_several_streams() {
         let data = data(1, 1 << 20);
         for streams in [1, 2, 4, 8, 16] {
-            let (env, together) = (Env::real(), Arc::new(Together::default()));
+            let (env, together) = (Env::real(), Arc::new(Md5Batcher::default()));
             let began = env.now();
             let mut digests = JoinSet::new();
             for _ in 0..streams {

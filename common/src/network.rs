@@ -4,7 +4,7 @@ use ipnet::Ipv6Net;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 /// Identifies a client for rate limits: its IPv4 address, or its IPv6 /64. `None` if `peer` is not an address with a port.
-pub fn origin_of(peer: &str) -> Option<u128> {
+pub fn rate_limit_key(peer: &str) -> Option<u128> {
     let peer: SocketAddr = peer.parse().ok()?;
     Some(match peer.ip().to_canonical() {
         IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
@@ -41,7 +41,7 @@ impl Network {
     }
 
     /// Whether S3 would count a policy that allows this range as public.
-    pub fn is_wide(self) -> bool {
+    pub fn is_public(self) -> bool {
         let is_mapped = self.0.prefix_len() >= MAPPED && self.0.addr().to_ipv4_mapped().is_some();
         self.0.prefix_len() < if is_mapped { MAPPED + 8 } else { 32 }
     }

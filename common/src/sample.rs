@@ -76,10 +76,10 @@ fn layouts() -> Result<[(&'static str, Vec<u8>); 2], Error> {
 }
 
 /// The encoding of the struct of this name, if it is one of the [`layouts`].
-fn ready_made(name: &str) -> Result<Option<&'static [u8]>, Error> {
-    static MADE: LazyLock<Result<BTreeMap<&str, Vec<u8>>, Error>> =
+fn prebuilt(name: &str) -> Result<Option<&'static [u8]>, Error> {
+    static PREBUILT: LazyLock<Result<BTreeMap<&str, Vec<u8>>, Error>> =
         LazyLock::new(|| layouts().map(BTreeMap::from));
-    Ok(MADE.as_ref().map_err(Error::clone)?.get(name).map(Vec::as_slice))
+    Ok(PREBUILT.as_ref().map_err(Error::clone)?.get(name).map(Vec::as_slice))
 }
 
 macro_rules! numbers {
@@ -185,7 +185,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        match ready_made(name)? {
+        match prebuilt(name)? {
             Some(made) => {
                 Reader::strict(made).deserialize_struct(name, fields, visitor).map_err(Error::custom)
             }

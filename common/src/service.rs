@@ -10,12 +10,12 @@ use std::time::Duration;
 
 /// Reports that the daemon is ready to serve requests.
 pub fn ready() {
-    tell("READY=1");
+    notify("READY=1");
 }
 
 /// Reports that the daemon is draining its requests before it exits.
 pub fn stopping() {
-    tell("STOPPING=1");
+    notify("STOPPING=1");
 }
 
 /// How often to send watchdog keep-alives, if the manager wants them. It kills and restarts a process that stops sending them.
@@ -27,11 +27,11 @@ pub fn watchdog() -> Option<Duration> {
 }
 
 /// Sends a watchdog keep-alive.
-pub fn well() {
-    tell("WATCHDOG=1");
+pub fn ping_watchdog() {
+    notify("WATCHDOG=1");
 }
 
-fn tell(message: &str) {
+fn notify(message: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     if let Err(error) = send(&path, message) {
         tracing::warn!(%error, message, "cannot notify the service manager; check NOTIFY_SOCKET");

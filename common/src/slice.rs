@@ -24,7 +24,7 @@ const LEVELS: usize = 52;
 /// The slice failed verification: it is corrupt, or belongs to another block or range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the slice does not match the block's hash")]
-pub struct NotOfBlock;
+pub struct InvalidSlice;
 
 /// Whether a block of `len` bytes has a slice for `range`.
 pub fn exists(len: usize, range: &Range<usize>) -> bool {
@@ -49,14 +49,14 @@ pub fn cut(block: &[u8], range: &Range<usize>) -> Option<Vec<u8>> {
 }
 
 /// The bytes of `range` of the block with this hash and length.
-pub fn verify(slice: &[u8], block: &Hash, len: usize, range: &Range<usize>) -> Result<Vec<u8>, NotOfBlock> {
+pub fn verify(slice: &[u8], block: &Hash, len: usize, range: &Range<usize>) -> Result<Vec<u8>, InvalidSlice> {
     if !exists(len, range) {
-        return Err(NotOfBlock);
+        return Err(InvalidSlice);
     }
     let mut reader = Reader { rest: slice, range: range.clone(), found: Vec::with_capacity(range.len()) };
     let (left, right) = split(0, len);
     let root = merge_subtrees_root(&reader.value(left)?, &reader.value(right)?, Mode::Hash);
-    if root.as_bytes() == &block.0 && reader.rest.is_empty() { Ok(reader.found) } else { Err(NotOfBlock) }
+    if root.as_bytes() == &block.0 && reader.rest.is_empty() { Ok(reader.found) } else { Err(InvalidSlice) }
 }
 
 /// The exact size of the slice for `range` of a block of `len` bytes, which must [exist](exists).
@@ -122,8 +122,8 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, len: usize) -> Result<&'a [u8], NotOfBlock> {
-        let (taken, rest) = self.rest.split_at_checked(len).ok_or(NotOfBlock)?;
+    fn take(&mut self, len: usize) -> Result<&'a [u8], InvalidSlice> {
+        let (taken, rest) = self.rest.split_at_checked(len).ok_or(InvalidSlice)?;
         self.rest = rest;
         Ok(taken)
     }
@@ -133,7 +133,7 @@ impl<'a> Reader<'a> {
         subtree: Range<usize>,
         wanted: &Range<usize>,
         out: &mut Vec<u8>,
-    ) -> Result<(), NotOfBlock> {
+    ) -> Result<(), InvalidSlice> {
         if is_outside(&subtree, wanted) {
             out.extend_from_slice(&self.value(subtree)?);
         } else if subtree.len() <= LEAF {
@@ -147,9 +147,9 @@ impl<'a> Reader<'a> {
     }
 
     /// The chaining value of a subtree.
-    fn value(&mut self, subtree: Range<usize>) -> Result<ChainingValue, NotOfBlock> {
+    fn value(&mut self, subtree: Range<usize>) -> Result<ChainingValue, InvalidSlice> {
         if is_outside(&subtree, &self.range) {
-            return self.take(VALUE)?.try_into().map_err(|_| NotOfBlock);
+            return self.take(VALUE)?.try_into().map_err(|_| InvalidSlice);
         }
         if subtree.len() <= LEAF {
             let leaf = self.take(subtree.len())?;
@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(cut(&block, &(5..5)), None);
         assert_eq!(cut(&block, &(5..LEAF + 2)), None);
         assert!(cut(&block, &(LEAF..LEAF + 1)).is_some());
-        assert_eq!(verify(&[], &Hash::of(&block), block.len(), &(5..5)), Err(NotOfBlock));
+        assert_eq!(verify(&[], &Hash::of(&block), block.len(), &(5..5)), Err(InvalidSlice));
     }
 
     proptest! {

@@ -38,7 +38,7 @@ impl Stamp {
 
     /// The next higher stamp that a plain write can have, so that any other write above this stamp is also above the result. (Clocks only issue
     /// stamps with a later microsecond.)
-    pub fn right_above(self) -> Option<Self> {
+    pub fn successor(self) -> Option<Self> {
         (self.writer | 1).checked_add(1).map(|writer| Self { writer, ..self })
     }
 

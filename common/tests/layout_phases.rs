@@ -474,7 +474,7 @@ impl World {
     /// A node loses all it has but its name.
     fn wipe(&mut self) {
         let i = self.draw.below(NODES);
-        let lost = |n: &Node| !n.holdings.all_in(PartitionState::Lost).is_empty() || n.at == 0;
+        let lost = |n: &Node| !n.holdings.partitions_in(PartitionState::Lost).is_empty() || n.at == 0;
         if self.nodes.iter().any(lost) {
             return;
         }
@@ -483,12 +483,12 @@ impl World {
         self.nodes[i] = Node { incarnation: self.nodes[i].incarnation + 1, ..Node::default() };
         // It hears of itself before or after it hears of the layout.
         if self.draw.one_in(2) {
-            self.nodes[i].holdings.outlive(node(i), &self.epochs[0]);
+            self.nodes[i].holdings.handle_rollback(node(i), &self.epochs[0]);
             self.learn(i, at, false);
         } else {
             self.learn(i, at, false);
             let active = &self.epochs[at];
-            self.nodes[i].holdings.outlive(node(i), active);
+            self.nodes[i].holdings.handle_rollback(node(i), active);
         }
         self.writes.retain(|write| !write.acks.contains(&i));
     }

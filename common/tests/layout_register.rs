@@ -189,7 +189,7 @@ impl<'a> World<'a> {
                     self.wire.push(Message::Accept { from: who, to, ballot, layout });
                 }
             }
-            Step::Teach(behind) => {
+            Step::SendLearn(behind) => {
                 let Some(attempt) = &self.attempts[who] else { return };
                 self.wire.push(Message::Learn { to: index(&behind), layout: attempt.committed().clone() });
                 self.send_prepare(who);

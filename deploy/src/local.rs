@@ -66,7 +66,7 @@ fn dir_of(process: &Path) -> Option<PathBuf> {
 }
 
 /// Where a process on this machine reaches a daemon that listens on `bind`.
-pub(crate) fn from_this_machine(bind: &str) -> String {
+pub(crate) fn local_dial_addr(bind: &str) -> String {
     match bind.parse::<std::net::SocketAddr>() {
         Ok(address) if address.ip().is_unspecified() => format!("127.0.0.1:{}", address.port()),
         _ => bind.to_owned(),

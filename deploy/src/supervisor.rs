@@ -1,6 +1,6 @@
 //! The daemons of `hayloft dev` and `hayloft server` as child processes: start, watch, stop.
 
-use crate::cluster_file::{remove_if_there, write_private};
+use crate::cluster_file::{remove_if_exists, write_private};
 use anyhow::Context as _;
 use hayloft_common::env::Env;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal, test_kill_process};
@@ -173,19 +173,19 @@ impl Fleet {
 
     /// Stops every daemon. Gateways go first: the requests that they let end need the storage nodes.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
-        let mut killed = self.stop_those(|daemon| daemon.is_gateway).await;
-        killed.extend(self.stop_those(|daemon| !daemon.is_gateway).await);
+        let mut killed = self.stop_matching(|daemon| daemon.is_gateway).await;
+        killed.extend(self.stop_matching(|daemon| !daemon.is_gateway).await);
         anyhow::ensure!(
             killed.is_empty(),
             "did not stop within {} s and were killed: {}",
             STOP_TIMEOUT.as_secs(),
             killed.join(", ")
         );
-        self.pid_file.as_deref().map_or(Ok(()), remove_if_there)
+        self.pid_file.as_deref().map_or(Ok(()), remove_if_exists)
     }
 
     /// Asks some daemons to stop, waits, and kills those that do not; their names.
-    async fn stop_those(&mut self, is_meant: impl Fn(&Running) -> bool) -> Vec<String> {
+    async fn stop_matching(&mut self, is_meant: impl Fn(&Running) -> bool) -> Vec<String> {
         for daemon in self.running.iter().filter(|daemon| is_meant(daemon)) {
             signal(daemon.pid, Signal::TERM);
         }
@@ -256,7 +256,7 @@ pub(crate) async fn stop_leftovers(dir: &Path) -> anyhow::Result<()> {
             daemon.pid
         );
     }
-    remove_if_there(&path)
+    remove_if_exists(&path)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! [`start`] takes its environment from the caller, so that the simulator runs the same gateway on a simulated network and clock. [`run`] uses
 //! the operating system's, and waits for the signal to stop.
 
-use crate::admin::console::{BesideAdmin, Console, Setup};
+use crate::admin::console::{AdminWithConsole, Console, Setup};
 use crate::admin::health::{Monitor, set_gauges};
 use crate::admin::layout_changes::LayoutManager;
 use crate::admin::minio::WithMinioPaths;
@@ -39,7 +39,7 @@ use hayloft_common::service;
 use hayloft_common::stamp::HybridClock;
 use hayloft_common::telemetry::metric::{
     ApiMetrics, BlockBufferMetrics, ClusterMetrics, IgnoredMetrics, MetricError, Metrics, RpcMetrics,
-    certificate_end, peer_rtt, waiting_polls,
+    certificate_expiry, peer_rtt, waiting_polls,
 };
 use hayloft_common::telemetry::worker::WorkerMetrics;
 use hayloft_common::worker::{self, Host as _};
@@ -119,7 +119,7 @@ pub fn start(parts: Parts) -> Core {
     Core { env, gateway, membership, resealer, offline, traffic }
 }
 
-fn answered(traffic: &Arc<Traffic>) -> lifecycle::Answered {
+fn answered(traffic: &Arc<Traffic>) -> lifecycle::RequestCount {
     let traffic = traffic.clone();
     Arc::new(move || traffic.requests.load(Ordering::Relaxed))
 }
@@ -174,7 +174,7 @@ impl Observer for Observed {
 fn server_config(api: &'static str, limits: &LimitsConfig, proxies: &[Network]) -> ServerConfig {
     ServerConfig {
         max_connections: limits.max_connections,
-        max_of_one: (limits.max_connections / 4).max(1),
+        max_per_address: (limits.max_connections / 4).max(1),
         proxies: proxies.to_owned(),
         max_requests: limits.max_concurrent_requests,
         max_header_bytes: limits.max_header_size,
@@ -216,7 +216,7 @@ impl Ports {
         config.access_log.clone_from(&self.access_log);
         config.max_connections += more_connections;
         // Long polls are numerous, and often come from one application.
-        config.max_of_one += more_connections;
+        config.max_per_address += more_connections;
         let server = Server::bind(self.env.clone(), addr, config, tls, handler, observer);
         let server =
             server.await.with_context(|| format!("cannot listen on {addr} ({api} api_bind_addr)"))?;
@@ -360,7 +360,7 @@ fn start_watchdog(env: &Env) {
     if let Some(interval) = service::watchdog() {
         env.spawn("watchdog", async move {
             loop {
-                service::well();
+                service::ping_watchdog();
                 tokio::time::sleep(interval).await;
             }
         });
@@ -432,7 +432,7 @@ async fn operator_ports(
         traffic: ports.traffic.clone(),
     }));
     if let Some(addr) = admin_addr {
-        let both = BesideAdmin { admin: admin.clone(), console: console.clone() };
+        let both = AdminWithConsole { admin: admin.clone(), console: console.clone() };
         let addr = ports.open("admin", addr, None, Arc::new(both), 0).await?;
         tracing::info!(addr, "admin port is open, with the console");
     }
@@ -543,7 +543,7 @@ fn sample_cluster(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig)
     let workers = WorkerMetrics::new(metrics)?;
     let rtt = peer_rtt(metrics)?;
     let polls = waiting_polls(metrics)?;
-    let certificate = admin.tls.is_some().then(|| certificate_end(metrics)).transpose()?;
+    let certificate = admin.tls.is_some().then(|| certificate_expiry(metrics)).transpose()?;
     if let hayloft_common::config::Compression::Level(level) = config.compression_level {
         buffers.compression_level.set(i64::from(level));
     }
@@ -558,7 +558,7 @@ fn sample_cluster(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig)
         let (uploads, downloads) = admin.gateway.free_memory();
         buffers.ram_buffer_free_kb.set(as_i64((uploads + downloads) / 1024));
         polls.set(as_i64(admin.gateway.items.waiting_polls()));
-        let ends = admin.tls.as_ref().and_then(|tls| tls.ends_secs());
+        let ends = admin.tls.as_ref().and_then(|tls| tls.expires_secs());
         if let (Some(certificate), Some(ends)) = (&certificate, ends) {
             certificate.set(i64::try_from(ends).unwrap_or(i64::MAX));
         }
@@ -568,7 +568,7 @@ fn sample_cluster(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig)
             let (stats, capacity) = (pool.peer_stats(*node), role.capacity.to_string());
             let labels = [&node.to_string(), &capacity, "0", &role.zone];
             gauges.layout_node_connected.with_label_values(&labels).set(i64::from(stats.connected));
-            let heard = stats.last_heard.filter(|_| !stats.connected);
+            let heard = stats.last_received.filter(|_| !stats.connected);
             let gone = heard.map_or(Duration::ZERO, |heard| now.saturating_sub(heard));
             gauges.layout_node_disconnected_time.with_label_values(&labels).set(gone.as_secs_f64());
         }

@@ -50,7 +50,7 @@ pub const LIST_MIN_READ: usize = 100;
 /// The refresh interval of control records in use.
 pub const CONTROL_REFRESH: Duration = Duration::from_secs(1);
 /// After this long, every gateway that uses a control record has refreshed it.
-pub const CONTROL_TOLD: Duration = CONTROL_REFRESH.saturating_add(Duration::from_millis(250));
+pub const CONTROL_PROPAGATION: Duration = CONTROL_REFRESH.saturating_add(Duration::from_millis(250));
 /// Control records refreshed per round.
 pub const CONTROL_REFRESH_BATCH: usize = 64;
 /// Concurrent lookups of uncached access keys.
@@ -60,7 +60,7 @@ pub const QUOTA_COUNT_AGE: Duration = Duration::from_secs(10);
 /// Longest wait for writes in progress to release their quota reservations before a write is refused.
 pub const QUOTA_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an open upload's checksum settings are cached.
-pub const UPLOAD_SUMS_AGE: Duration = Duration::from_hours(24);
+pub const CHECKSUM_CACHE_TTL: Duration = Duration::from_hours(24);
 /// The capacity, in blocks, of the cache of parts that this gateway stored (80 bytes each; see `objects::complete`).
 pub const PART_MEMORY_BLOCKS: usize = 64 << 10;
 
@@ -68,9 +68,9 @@ pub const PART_MEMORY_BLOCKS: usize = 64 << 10;
 pub const BACKGROUND_FETCHES: usize = 16;
 
 /// The approximate size limit of a K2V response, raw plus base64. Searches beyond it are truncated.
-pub const MAX_K2V_ANSWER: usize = 16 << 20;
+pub const MAX_K2V_RESPONSE: usize = 16 << 20;
 /// Concurrent searches of one ReadBatch.
-pub const K2V_RANGES_AT_ONCE: usize = 4;
+pub const K2V_RANGE_CONCURRENCY: usize = 4;
 /// Single items of one partition key that are read at once.
 pub const K2V_SINGLES: usize = 50;
 /// The average memory per waiting poll, for markers and keys.

@@ -15,7 +15,7 @@ use hayloft_gateway::data::{
     BodyChecks, Bucket, ClassConversion, CompleteUpload, CopyObject, CreateUpload, DomainError, Gateway,
     ListVersions, NamedPart, NewBucket, PutDone, PutObject, RequestedEncryption, Restore, UploadRef,
 };
-use hayloft_gateway::jobs::lifecycle::{Answered, Converter, LifecycleRules};
+use hayloft_gateway::jobs::lifecycle::{Converter, LifecycleRules, RequestCount};
 use hayloft_gateway::limits::PUT_AGAIN_BLOCKS_IN_FLIGHT;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ struct World {
     bucket: Arc<Bucket>,
 }
 
-fn idle() -> Answered {
+fn idle() -> RequestCount {
     Arc::new(|| 0)
 }
 

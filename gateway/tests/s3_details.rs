@@ -80,7 +80,7 @@ async fn a_repeated_call_is_not_a_rival() {
 /// One address fills its part of the connections, with idle ones and half heads; others are served at once.
 #[tokio::test]
 async fn who_holds_connections_keeps_nobody_out() {
-    let world = world_with(|config| (config.max_connections, config.max_of_one) = (20, 10)).await;
+    let world = world_with(|config| (config.max_connections, config.max_per_address) = (20, 10)).await;
     let mut held = Vec::new();
     for n in 0..60 {
         let mut stream = TcpStream::connect(&world.addr).await.unwrap();

@@ -229,7 +229,7 @@ impl RpcError {
     }
 
     /// Whether the peer may have carried out the call although it ended with this error.
-    pub fn maybe_done(&self) -> bool {
+    pub fn maybe_executed(&self) -> bool {
         match self {
             Self::Unreachable { sent, .. } => *sent,
             Self::Timeout | Self::RejectedRow { .. } => true,

@@ -15,7 +15,7 @@ pub const LOCAL_DATA_FRAME: u32 = 2 << 20;
 /// What a frame may hold besides a head or data: its header, method, deadline, trace context, length.
 pub const FRAME_OVERHEAD: u32 = 64;
 /// Largest hello message of the handshake, in bytes, including a member's credential. Releases before 0.3 accept 1,024.
-pub const MAX_GREETING: usize = 4096;
+pub const MAX_HELLO: usize = 4096;
 /// Longest error text on the wire, in bytes.
 pub const MAX_ERROR_TEXT: usize = 1024;
 /// Frames up to this many bytes are copied out of the read buffer, so that holding one does not keep the whole buffer alive. When written, they

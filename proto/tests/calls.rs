@@ -70,7 +70,7 @@ async fn many_calls_at_once_all_get_their_own_answer() {
         });
         join_all(calls).await;
         let stats = a.pool.peer_stats(b.id);
-        assert!(stats.connected && stats.p95.is_some() && stats.last_heard.is_some());
+        assert!(stats.connected && stats.p95.is_some() && stats.last_received.is_some());
     }
 }
 

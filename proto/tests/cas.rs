@@ -18,7 +18,7 @@ use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, Releas
 use hayloft_proto::message::membership::LearnLayout;
 use hayloft_proto::message::table::{ReadRow, RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply};
 use hayloft_proto::message::{Head, Message, decode_request, encode};
-use hayloft_proto::quorum::cas::{self, Operation, Put, StepOutcome, Why};
+use hayloft_proto::quorum::cas::{self, CasCause, Operation, Put, StepOutcome};
 use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::handshake::hello::{Member, Role};
 use hayloft_proto::transport::pool::Pool;
@@ -228,7 +228,10 @@ async fn a_write_takes_a_prepare_and_an_accept_and_a_failure_on_what_stands_a_pr
     let failed = world.create(2).await;
     assert_eq!((failed.end, failed.row), (End::Failed, Some(row.clone())));
     assert!(world.nodes[..3].iter().all(|node| node.calls(AcceptRow::METHOD) == 1));
-    assert_eq!(cas::look(&world.cluster, &world.clock, ask("name")).await.unwrap(), Some(row.clone()));
+    assert_eq!(
+        cas::read_linearizable(&world.cluster, &world.clock, ask("name")).await.unwrap(),
+        Some(row.clone())
+    );
     assert!(world.nodes[..3].iter().all(|node| node.calls(AcceptRow::METHOD) == 1));
     // Where it is known as a copy only it is written anew first, above.
     for node in &world.nodes[..2] {
@@ -256,7 +259,7 @@ async fn both_sets_of_a_change_of_layout_must_promise_and_accept() {
         let before = accepts(&world);
         let mut operation = world.operation(Wanted::Anything);
         let error = operation.prepare().await.unwrap_err();
-        assert!(matches!(error.why, Why::Nodes(_)) && !error.maybe_written, "{error}");
+        assert!(matches!(error.why, CasCause::Nodes(_)) && !error.maybe_written, "{error}");
         assert_eq!(accepts(&world), before);
         world.nodes[missing].with(|state| state.down = false);
     }
@@ -283,7 +286,7 @@ async fn a_try_ends_with_the_epoch_that_it_was_begun_at() {
     let second = operation.stamp();
     assert_eq!(
         operation.write(rows(second), Vec::new()).await.unwrap(),
-        StepOutcome::Over(End::Written(second))
+        StepOutcome::Finished(End::Written(second))
     );
     world.until(|world| world.holders(&alias("name", second, 1)) == [1, 2, 3, 4, 5, 6]).await;
 }
@@ -329,7 +332,7 @@ async fn rows_written_together_are_accounted_for_one_by_one() {
     };
     assert!(carry_on(0).was_tried() && !carry_on(1).was_tried());
     let mut first = carry_on(0);
-    assert_eq!(first.prepare().await.unwrap(), StepOutcome::Over(End::Written(stamp)), "it took effect");
+    assert_eq!(first.prepare().await.unwrap(), StepOutcome::Finished(End::Written(stamp)), "it took effect");
     for node in &world.nodes {
         node.with(|state| state.outdated = Some(""));
     }

@@ -62,7 +62,7 @@ enum Command {
 }
 
 /// How long a node that has stopped waits for background work on its disks, which may take minutes and survives any crash.
-const LAST_WORK: std::time::Duration = std::time::Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Runs the daemon, or the command selected by the arguments.
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
@@ -99,7 +99,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
         telemetry.shutdown(&env).await;
         result
     });
-    runtime.shutdown_timeout(LAST_WORK);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     result
 }
 

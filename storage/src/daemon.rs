@@ -172,9 +172,9 @@ pub async fn start_wrapped(
             "the metadata may be missing writes that this node acknowledged, so its partitions are resynchronized from other nodes; if \
              those are permanently lost, run `hayloft meta trust` to accept the local data as complete"
         );
-        layout_store.outlive(incarnation).await?;
+        layout_store.handle_rollback(incarnation).await?;
         write_ahead::delete_checkpoints(&*engine, late.drain(..).map(|checkpoint| checkpoint.disk))?;
-        snapshot::forget_restored(&*engine)?;
+        snapshot::clear_restored(&*engine)?;
     }
 
     let pending_replay = ArcSwapOption::new((!late.is_empty()).then(|| Arc::new(late)));
@@ -215,13 +215,13 @@ pub async fn start_wrapped(
     let (space, count_usage) = (MetadataSpace::new(parts.metadata_disk), usage_counter(blocks.clone()));
     let rows = Arc::new(Rows::new(env.clone(), control.clone(), engine, space, parts.commit, count_usage));
     let blocks = Arc::new(Blocks::new(rows.clone(), blocks));
-    let (started, asked, asked_by_client) = (env.now(), LastUse::default(), LastUse::default());
+    let (started, asked, last_client_use) = (env.now(), LastUse::default(), LastUse::default());
     let node = Arc::new(Node {
         env: env.clone(),
         id,
         started,
         asked,
-        asked_by_client,
+        last_client_use,
         forbidden: 0.into(),
         control,
         rows,
@@ -293,7 +293,7 @@ fn start_workers(background: &Arc<Background>) {
     if let (Some(snapshots), Some(interval)) =
         (background.snapshots.clone(), background.settings.snapshot_interval)
     {
-        workers::start(background, scheduled_snapshot::Timed::new(snapshots, interval));
+        workers::start(background, scheduled_snapshot::ScheduledSnapshot::new(snapshots, interval));
     }
 }
 
@@ -562,7 +562,7 @@ async fn engine_fails(node: &Arc<Node>) -> String {
     let pause =
         service::watchdog().map_or(ENGINE_CHECK_INTERVAL, |interval| interval.min(ENGINE_CHECK_INTERVAL));
     loop {
-        service::well();
+        service::ping_watchdog();
         tokio::time::sleep(pause).await;
         let engine = node.rows.engine.clone();
         let synced = tokio::time::timeout(ENGINE_WRITE_TIMEOUT, node.env.run_blocking(move || engine.sync()));

@@ -28,7 +28,7 @@ const BATCH: usize = 4096;
 const PROGRESS: u64 = 20_000;
 /// After metadata loss: the longest wait for references from other nodes before unreferenced blocks are released. The wait ends earlier once the node
 /// has fully synced.
-const UNREFERRED_GRACE: Duration = Duration::from_hours(6);
+const UNREFERENCED_GRACE: Duration = Duration::from_hours(6);
 
 /// The block index in the metadata engine, or in a frozen view of it.
 pub struct EngineIndex(pub Arc<dyn View>);
@@ -72,7 +72,7 @@ pub async fn open(
     config: BlockConfig,
     env: &Env,
 ) -> Result<BlockStore, DisksError> {
-    let disks = remember(&**engine, disks)?;
+    let disks = load_known_ids(&**engine, disks)?;
     let store = BlockStore::open(disks, identity, config, env.clone())?;
     let crashed = engine.get(Space::Node, RUNNING_KEY)?.is_some();
     if engine.get(Space::Node, INDEX_KEY)?.is_none()
@@ -89,7 +89,7 @@ pub async fn open(
     } else {
         index_unknown_disks(&**engine, &store, env)?;
         if crashed {
-            rounds::ask_at_start(&**engine, BLOCK_SCAN, env.wall_millis())?;
+            rounds::request_at_start(&**engine, BLOCK_SCAN, env.wall_millis())?;
         }
     }
     keep(&**engine, &store.stats().await?)?;
@@ -112,7 +112,7 @@ fn index_unknown_disks(engine: &dyn Engine, store: &BlockStore, env: &Env) -> Re
         ScanItem::Damaged { .. } => true,
     };
     let mut added = Rebuilt::default();
-    enter_all(
+    index_all(
         engine,
         store.scan_disks(&unknown, ScanDepth::Headers).filter(is_new),
         &mut added,
@@ -120,7 +120,11 @@ fn index_unknown_disks(engine: &dyn Engine, store: &BlockStore, env: &Env) -> Re
     )?;
     if added != Rebuilt::default() {
         tracing::warn!(blocks = added.blocks, "indexed a data disk that the metadata did not know");
-        rounds::ask_at_start(engine, BLOCK_SCAN, env.wall_millis() + UNREFERRED_GRACE.as_millis() as u64)?;
+        rounds::request_at_start(
+            engine,
+            BLOCK_SCAN,
+            env.wall_millis() + UNREFERENCED_GRACE.as_millis() as u64,
+        )?;
     }
     Ok(())
 }
@@ -206,7 +210,7 @@ fn known_at(engine: &dyn Engine, path: &Path) -> Result<Vec<(Vec<u8>, DiskId)>, 
 }
 
 /// Sets each disk's `known_as` to the id recorded for its path, so that an unmounted disk is not mistaken for a new one.
-pub fn remember(engine: &dyn Engine, mut disks: Vec<DiskConfig>) -> Result<Vec<DiskConfig>, MetaError> {
+pub fn load_known_ids(engine: &dyn Engine, mut disks: Vec<DiskConfig>) -> Result<Vec<DiskConfig>, MetaError> {
     for disk in &mut disks {
         disk.known_as = known_at(engine, Path::new(&disk.disk.name()))?.first().map(|(_, id)| *id);
     }
@@ -217,7 +221,7 @@ pub fn remember(engine: &dyn Engine, mut disks: Vec<DiskConfig>) -> Result<Vec<D
 pub(crate) fn keep(engine: &dyn Engine, disks: &[DiskStats]) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     for disk in disks {
-        let Some(id) = disk.id.filter(|_| disk.health.takes_reads()) else { continue };
+        let Some(id) = disk.id.filter(|_| disk.health.accepts_reads()) else { continue };
         let key = disk_key(&disk.path);
         if engine.get(Space::Node, &key)?.as_deref() != Some(&id.0.to_le_bytes()[..]) {
             batch.put(Space::Node, key, id.0.to_le_bytes().to_vec());
@@ -248,7 +252,7 @@ pub async fn rebuild_stopped(
     env: &Env,
     progress: &mut dyn FnMut(&Rebuilt),
 ) -> Result<Rebuilt, DisksError> {
-    let disks = remember(&**engine, disks)?;
+    let disks = load_known_ids(&**engine, disks)?;
     let store = BlockStore::open(disks, identity, config, env.clone())?;
     let rebuilt = rebuild(engine, &store, env, progress)?;
     keep(&**engine, &store.stats().await?)?;
@@ -281,12 +285,12 @@ pub fn rebuild(
 ) -> Result<Rebuilt, MetaError> {
     // Mark the index as incomplete, so that the next start repeats an interrupted rebuild.
     engine.commit(Batch::of_delete(Space::Node, INDEX_KEY), true)?;
-    let mut rebuilt = Rebuilt { dropped: drop_searched(&**engine, store)?, ..Rebuilt::default() };
-    enter_all(&**engine, store.scan(ScanDepth::Headers), &mut rebuilt, progress)?;
+    let mut rebuilt = Rebuilt { dropped: drop_scanned(&**engine, store)?, ..Rebuilt::default() };
+    index_all(&**engine, store.scan(ScanDepth::Headers), &mut rebuilt, progress)?;
     // References lost with the metadata are restored from other nodes. Blocks that are still unreferenced afterwards are released.
     let lost = engine.is_empty(Space::Table(hayloft_common::schema::TableId::BlockRef))?;
-    let from = env.wall_millis() + if lost { UNREFERRED_GRACE.as_millis() as u64 } else { 0 };
-    rounds::ask_at_start(&**engine, BLOCK_SCAN, from)?;
+    let from = env.wall_millis() + if lost { UNREFERENCED_GRACE.as_millis() as u64 } else { 0 };
+    rounds::request_at_start(&**engine, BLOCK_SCAN, from)?;
     mark_indexed(&**engine, store)?;
     store.recount(&EngineIndex(engine.clone()));
     rebuilt.missed_disks = unindexed(&**engine)?.into_iter().filter(|disk| store.is_absent(*disk)).count();
@@ -303,7 +307,7 @@ pub fn rebuild(
 }
 
 /// Removes the entries of disks that are about to be scanned, and entries that cannot be decoded.
-fn drop_searched(engine: &dyn Engine, store: &BlockStore) -> Result<u64, MetaError> {
+fn drop_scanned(engine: &dyn Engine, store: &BlockStore) -> Result<u64, MetaError> {
     let mut dropped = 0;
     let mut from = Some(Vec::new());
     while let Some(start) = from {
@@ -322,7 +326,7 @@ fn drop_searched(engine: &dyn Engine, store: &BlockStore) -> Result<u64, MetaErr
     Ok(dropped)
 }
 
-fn enter_all(
+fn index_all(
     engine: &dyn Engine,
     items: impl Iterator<Item = ScanItem>,
     rebuilt: &mut Rebuilt,
@@ -345,18 +349,18 @@ fn enter_all(
         }
         if found.len() >= BATCH {
             let before = rebuilt.blocks / PROGRESS;
-            enter(engine, &mut found, rebuilt)?;
+            index_blocks(engine, &mut found, rebuilt)?;
             if rebuilt.blocks / PROGRESS > before {
                 progress(rebuilt);
             }
         }
     }
-    enter(engine, &mut found, rebuilt)
+    index_blocks(engine, &mut found, rebuilt)
 }
 
 /// Adds scanned blocks to the index. The last occurrence of a block wins, which on one disk is the newest, but a fragment never replaces a whole
 /// copy.
-fn enter(
+fn index_blocks(
     engine: &dyn Engine,
     found: &mut Vec<(Hash, Location)>,
     rebuilt: &mut Rebuilt,

@@ -15,8 +15,8 @@ use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
     AcceptReply, ActiveLayout, Ballot, Holdings, LayoutRegister, LearnError, Loss, NotSynced, Parameters,
-    Partition, PartitionState, Phase, PrepareReply, Remains, Role, StagedChanges, ZoneRedundancy, compute,
-    forced_epoch,
+    Partition, PartitionState, Phase, PrepareReply, Role, StagedChanges, SurvivingData, ZoneRedundancy,
+    compute, forced_epoch,
 };
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use serde::{Deserialize, Serialize};
@@ -40,7 +40,7 @@ impl Format for Rounds {
     const NAME: &'static str = "collection rounds";
 }
 
-struct Kept {
+struct Persisted {
     register: LayoutRegister,
     holdings: Holdings,
     staged: StagedChanges,
@@ -84,7 +84,7 @@ pub struct LayoutStore {
     env: Env,
     engine: Arc<dyn Engine>,
     me: NodeId,
-    kept: Mutex<Kept>,
+    kept: Mutex<Persisted>,
     /// The durable holdings, for lookups.
     holdings: ArcSwap<Holdings>,
     /// The epoch of the newest layout that this process has begun to store.
@@ -101,7 +101,7 @@ impl LayoutStore {
     ) -> Result<Self, MetaError> {
         let register = load(&*engine, REGISTER_KEY)?.unwrap_or_else(|| LayoutRegister::new(empty));
         let holdings =
-            load(&*engine, HOLDINGS_KEY)?.unwrap_or_else(|| Holdings::before_moves(me, register.committed()));
+            load(&*engine, HOLDINGS_KEY)?.unwrap_or_else(|| Holdings::from_legacy(me, register.committed()));
         let staged = load(&*engine, STAGED_KEY)?.unwrap_or_default();
         let rounds = load(&*engine, ROUNDS_KEY)?.unwrap_or_default();
         Ok(Self {
@@ -110,7 +110,7 @@ impl LayoutStore {
             me,
             holdings: ArcSwap::from_pointee(holdings.clone()),
             storing_epoch: AtomicU64::new(0),
-            kept: Mutex::new(Kept { register, holdings, staged, rounds, forgotten_round: None }),
+            kept: Mutex::new(Persisted { register, holdings, staged, rounds, forgotten_round: None }),
         })
     }
 
@@ -132,13 +132,13 @@ impl LayoutStore {
 
     /// The partitions whose rows are to be dropped, when `common::layout::may_drop` says so.
     pub fn leftovers(&self) -> Vec<Partition> {
-        self.holdings.load().all_in(PartitionState::Leftover)
+        self.holdings.load().partitions_in(PartitionState::Leftover)
     }
 
     /// The partitions whose rows are to be dropped at once and pulled again, from as many of the others as
     /// `ActiveLayout::sources` says.
     pub fn lost(&self) -> Vec<Partition> {
-        self.holdings.load().all_in(PartitionState::Lost)
+        self.holdings.load().partitions_in(PartitionState::Lost)
     }
 
     /// The newest layout version for which this node is fully synced.
@@ -149,26 +149,26 @@ impl LayoutStore {
     /// Records that a leftover partition's rows are durably deleted. If it was reassigned to this node meanwhile, the node becomes a member.
     pub async fn dropped(&self, partition: Partition) -> Result<(), MetaError> {
         let me = self.me;
-        self.hold(|holdings, active| holdings.dropped(me, active, partition)).await
+        self.update_holdings(|holdings, active| holdings.dropped(me, active, partition)).await
     }
 
     /// A lost partition has been dropped and pulled again, durably: this node is a member of it again.
     pub async fn refilled(&self, partition: Partition) -> Result<(), MetaError> {
-        self.hold(|holdings, _| holdings.refilled(partition)).await
+        self.update_holdings(|holdings, _| holdings.refilled(partition)).await
     }
 
     /// Records that this node is fully synced for `version`. Fails while any partition is incomplete.
     pub async fn set_synced(&self, version: u64) -> Result<(), SyncedError> {
         let me = self.me;
-        Ok(self.hold(|holdings, active| holdings.set_synced(me, active, version)).await??)
+        Ok(self.update_holdings(|holdings, active| holdings.set_synced(me, active, version)).await??)
     }
 
     /// Handles a rollback, in which peers know a later state of this node than its own. Atomically marks all its partitions as untrusted and sets its
     /// incarnation to `incarnation`.
-    pub async fn outlive(&self, incarnation: u64) -> Result<(), MetaError> {
+    pub async fn handle_rollback(&self, incarnation: u64) -> Result<(), MetaError> {
         let mut kept = self.kept.lock().await;
         let mut holdings = kept.holdings.clone();
-        holdings.outlive(self.me, kept.register.committed());
+        holdings.handle_rollback(self.me, kept.register.committed());
         let mut rounds = kept.rounds.clone();
         let own = rounds.0.entry(self.me).or_default();
         *own = kept.forgotten_round.unwrap_or(0).max(*own).saturating_add(SKIPPED_ROUNDS);
@@ -190,7 +190,7 @@ impl LayoutStore {
     }
 
     /// Durably records the rounds that a peer knows, and with `advance` begins the next one of this node. False if this node has forgotten
-    /// a round, and must be [outlived](Self::outlive).
+    /// a round, and must be [outlived](Self::handle_rollback).
     pub async fn merge_rounds(&self, told: &BTreeMap<NodeId, u64>, advance: bool) -> Result<bool, MetaError> {
         let mut kept = self.kept.lock().await;
         let own = kept.rounds.0.get(&self.me).copied().unwrap_or(0);
@@ -214,7 +214,10 @@ impl LayoutStore {
     }
 
     /// Changes the holdings, durably.
-    async fn hold<T>(&self, step: impl FnOnce(&mut Holdings, &ActiveLayout) -> T) -> Result<T, MetaError> {
+    async fn update_holdings<T>(
+        &self,
+        step: impl FnOnce(&mut Holdings, &ActiveLayout) -> T,
+    ) -> Result<T, MetaError> {
         let mut kept = self.kept.lock().await;
         let mut holdings = kept.holdings.clone();
         let answer = step(&mut holdings, kept.register.committed());
@@ -269,8 +272,8 @@ impl LayoutStore {
         batch.put(Space::Node, HOLDINGS_KEY, codec::encode(&holdings));
         self.storing_epoch.fetch_max(layout.epoch, Ordering::SeqCst);
         self.write(batch).await?;
-        let lost = holdings.all_in(PartitionState::Lost).len();
-        if lost > kept.holdings.all_in(PartitionState::Lost).len() {
+        let lost = holdings.partitions_in(PartitionState::Lost).len();
+        if lost > kept.holdings.partitions_in(PartitionState::Lost).len() {
             tracing::error!(
                 partitions = lost,
                 "this node has no record of partitions that the layout assigns to it (was its metadata lost?); it fetches them from \
@@ -287,11 +290,11 @@ impl LayoutStore {
     pub async fn forced_loss(&self) -> ForcedLoss {
         let (layout, _) = self.kept().await;
         let holdings = self.holdings();
-        let complete = holdings.all_in(PartitionState::Member);
+        let complete = holdings.partitions_in(PartitionState::Member);
         let remains = |node, partition| match node {
-            _ if node != self.me => Remains::Abandoned,
-            _ if complete.contains(&partition) => Remains::Everything,
-            _ => Remains::Nothing,
+            _ if node != self.me => SurvivingData::Abandoned,
+            _ if complete.contains(&partition) => SurvivingData::Everything,
+            _ => SurvivingData::Nothing,
         };
         let others = layout.current.roles.iter().filter(|(id, _)| **id != self.me);
         ForcedLoss {
@@ -326,10 +329,10 @@ impl LayoutStore {
         let alone = synced.finish().map_err(|e| invalid(&e))?;
         if !planted.has(PlantedBug::NoScanAfterForce) {
             // The scan finds the blocks that only the others had, so that health reports them.
-            rounds::ask_at_start(&*self.engine, rounds::BLOCK_SCAN, 0)?;
+            rounds::request_at_start(&*self.engine, rounds::BLOCK_SCAN, 0)?;
             // A lost partition takes its block references with it, so only the objects' rows still show what is missing.
             if self.forced_loss().await.loss.rows > 0 {
-                rounds::ask_at_start(&*self.engine, rounds::VERIFY, 0)?;
+                rounds::request_at_start(&*self.engine, rounds::VERIFY, 0)?;
             }
         }
         for step in [&rest, &moving, &synced, &alone] {
@@ -389,7 +392,7 @@ impl hayloft_proto::cluster::LayoutStore for LayoutStore {
     fn has_partitions(&self) -> bool {
         let holdings = self.holdings.load();
         let states = [PartitionState::Member, PartitionState::Leftover, PartitionState::Lost];
-        states.into_iter().any(|state| !holdings.all_in(state).is_empty())
+        states.into_iter().any(|state| !holdings.partitions_in(state).is_empty())
     }
 }
 

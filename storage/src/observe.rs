@@ -112,7 +112,7 @@ impl Observer {
             return text(StatusCode::SERVICE_UNAVAILABLE, reason.into());
         }
         match self.background.node.blocks.store.stats().await {
-            Ok(disks) if disks.iter().any(|disk| disk.health.takes_writes()) => {
+            Ok(disks) if disks.iter().any(|disk| disk.health.accepts_writes()) => {
                 text(StatusCode::OK, format!("{}\n", cluster_state(&self.background.node.control)))
             }
             Ok(_) => text(StatusCode::SERVICE_UNAVAILABLE, "no data disk accepts new blocks\n".into()),
@@ -126,7 +126,7 @@ impl Observer {
             let sum = |part: fn(&crate::blocks::DiskStats) -> u64| disks.iter().map(part).sum();
             self.disks.set("data", sum(disk_free), sum(disk_size));
             for disk in &disks {
-                let healthy = disk.health.takes_reads() && disk.health.takes_writes();
+                let healthy = disk.health.accepts_reads() && disk.health.accepts_writes();
                 self.disks.set_disk(&disk.path, healthy, disk_free(disk), disk_size(disk));
             }
             self.blocks.rc_size.set(i64::try_from(sum(|d| d.blocks)).unwrap_or(i64::MAX));

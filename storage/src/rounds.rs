@@ -78,7 +78,7 @@ impl Round {
 }
 
 /// Requests a round before the node has started.
-pub fn ask_at_start(engine: &dyn Engine, name: &str, from_ms: u64) -> Result<(), MetaError> {
+pub fn request_at_start(engine: &dyn Engine, name: &str, from_ms: u64) -> Result<(), MetaError> {
     let kept = engine.get(Space::Node, &round_key(name))?;
     let mut round: Round = kept.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default();
     round.ask(from_ms);

@@ -13,7 +13,7 @@
 
 use crate::disk::{Disk as _, RealDisk};
 use crate::meta::fjall::{self, FjallEngine};
-use crate::meta::format::{DOUBT_KEY, INDEX_KEY};
+use crate::meta::format::{INDEX_KEY, UNTRUSTED_KEY};
 use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Step, View};
 use crate::space;
 use hayloft_common::env::Env;
@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Snapshots kept; older ones are removed when a new one is complete.
-const SNAPSHOTS_KEPT: usize = 2;
+const MAX_SNAPSHOTS: usize = 2;
 /// Bytes written to the copy at once.
 const BATCH: usize = 4 << 20;
 /// What an unfinished snapshot's name ends with.
@@ -91,7 +91,7 @@ impl Snapshots {
         let copy = FjallEngine::open_unclaimed(&fjall::Config::new(unfinished.join("db")))?;
         let entries = copy_all(&*view, &copy)?;
         let mut mark = Batch::new();
-        mark.put(Space::Node, DOUBT_KEY, name.to_owned());
+        mark.put(Space::Node, UNTRUSTED_KEY, name.to_owned());
         // Blocks move after the snapshot, so a node that starts on it must rebuild its index.
         mark.delete(Space::Node, INDEX_KEY);
         copy.commit(mark, true)?;
@@ -159,7 +159,7 @@ impl Snapshots {
 
     fn remove_old(&self) -> Result<(), SnapshotError> {
         let complete = self.complete()?;
-        for (_, path) in complete.iter().rev().skip(SNAPSHOTS_KEPT) {
+        for (_, path) in complete.iter().rev().skip(MAX_SNAPSHOTS) {
             std::fs::remove_dir_all(path).map_err(io("cannot remove", path))?;
         }
         Ok(())
@@ -169,13 +169,13 @@ impl Snapshots {
 /// Why `engine` may lack acknowledged writes, if it may. For a restored snapshot, this is its time in milliseconds. For other reasons, see
 /// [`crate::meta::format::doubt`].
 pub fn restored(engine: &dyn Engine) -> Result<Option<String>, MetaError> {
-    Ok(engine.get(Space::Node, DOUBT_KEY)?.map(|why| String::from_utf8_lossy(&why).into_owned()))
+    Ok(engine.get(Space::Node, UNTRUSTED_KEY)?.map(|why| String::from_utf8_lossy(&why).into_owned()))
 }
 
 /// Clears the untrusted flag and the K2V log record. Call this once the restore has been durably handled.
-pub fn forget_restored(engine: &dyn Engine) -> Result<(), MetaError> {
+pub fn clear_restored(engine: &dyn Engine) -> Result<(), MetaError> {
     let mut batch = Batch::new();
-    batch.delete(Space::Node, DOUBT_KEY);
+    batch.delete(Space::Node, UNTRUSTED_KEY);
     batch.delete(Space::Node, crate::k2v::LOG_KEY);
     engine.commit(batch, true)
 }
@@ -297,7 +297,7 @@ mod tests {
         assert_eq!(copy.get(Space::BlockIndex, b"block").unwrap().unwrap(), vec![7; 5000]);
         assert_eq!(restored(&copy).unwrap().as_deref(), last.file_name().unwrap().to_str());
         assert_eq!(copy.get(Space::Node, INDEX_KEY).unwrap(), None, "a start rebuilds the index");
-        forget_restored(&copy).unwrap();
+        clear_restored(&copy).unwrap();
         assert_eq!((restored(&copy).unwrap(), restored(&*engine).unwrap()), (None, None));
     }
 }

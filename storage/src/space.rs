@@ -66,7 +66,7 @@ pub fn reserve(total: u64) -> u64 {
 
 /// Bytes that can still be written to a data disk: none if it takes no writes.
 pub fn disk_free(disk: &DiskStats) -> u64 {
-    if disk.health.takes_writes() { disk.available } else { 0 }
+    if disk.health.accepts_writes() { disk.available } else { 0 }
 }
 
 /// What a data disk's free space is measured against: its configured capacity, or else its file system.
@@ -78,7 +78,7 @@ pub fn disk_size(disk: &DiskStats) -> u64 {
 /// Divides a file system's space evenly among the data directories on it, so that sums count it once.
 pub fn share_file_systems(mut disks: Vec<DiskStats>) -> Vec<DiskStats> {
     let in_use: Vec<u64> =
-        disks.iter().filter(|disk| disk.health.takes_writes()).filter_map(|disk| disk.shares).collect();
+        disks.iter().filter(|disk| disk.health.accepts_writes()).filter_map(|disk| disk.shares).collect();
     for disk in &mut disks {
         let directories = in_use.iter().filter(|id| Some(**id) == disk.shares).count().max(1) as u64;
         disk.available /= directories;

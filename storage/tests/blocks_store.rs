@@ -101,7 +101,7 @@ async fn compressed_and_raw_envelopes_of_one_block_replace_each_other() {
             let envelope = store.get(&hash, &location).await.unwrap();
             assert_eq!(block::open(&envelope, &hash, 1 << 20).unwrap(), plain);
         }
-        assert_eq!(old.same_place(&new), first.is_none() && second.is_none());
+        assert_eq!(old.same_address(&new), first.is_none() && second.is_none());
     }
 }
 

@@ -190,7 +190,7 @@ async fn a_plain_write_between_the_phases_is_not_lost() {
         "it has to be judged again"
     );
     assert_eq!(value(creation.row()), Some(7));
-    assert_eq!(creation.fail().await.unwrap(), StepOutcome::Over(End::Failed));
+    assert_eq!(creation.fail().await.unwrap(), StepOutcome::Finished(End::Failed));
     assert_eq!(read(&node).await, Some(7));
 }
 

@@ -7,7 +7,7 @@ use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_common::schema::TableId;
 use hayloft_storage::meta::fjall::{Config, FjallEngine};
 use hayloft_storage::meta::{Batch, Engine, Identity, Space, SpaceStats, View as _};
-use hayloft_storage::workers::disks::metadata_compaction::is_worth_it;
+use hayloft_storage::workers::disks::metadata_compaction::should_compact;
 use std::io::Read as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -292,7 +292,7 @@ fn space_of_data_that_were_overwritten_three_times() {
         let before = ratio();
         // As a node does it, which would not let so much come together.
         let pauses = waits(&engine, || {
-            if is_worth_it(&details(&engine), false) {
+            if should_compact(&details(&engine), false) {
                 engine.compact(Space::Detail).unwrap();
             }
             engine.tidy().unwrap();

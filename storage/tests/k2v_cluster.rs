@@ -144,7 +144,7 @@ async fn a_thousand_items_of_ten_partition_keys_take_a_few_calls_and_read_back_i
         assert!(page.items.len() == 33 || page.next.is_none());
         keys.extend(page.items.into_iter().map(|(key, _)| key));
         let Some(next) = page.next else { break };
-        range = range.on_from(next.as_bytes());
+        range = range.resume_from(next.as_bytes());
     }
     assert_eq!(keys, (0..100).map(|n| format!("s{n:03}")).collect::<Vec<_>>());
     let back = KeyRange::new(Some("s0"), Some("s05"), Some("s02"), true).unwrap();
@@ -155,7 +155,7 @@ async fn a_thousand_items_of_ten_partition_keys_take_a_few_calls_and_read_back_i
     let page = k2v.index(BUCKET, &index).await.unwrap();
     assert_eq!((page.entries.len(), page.next.as_deref()), (4, Some("p4")));
     assert_eq!((page.entries[3].0.as_str(), page.entries[3].1.entries), ("p3", 100));
-    let rest = IndexQuery { range: KeyRange::all().on_from(b"p4"), limit: 100 };
+    let rest = IndexQuery { range: KeyRange::all().resume_from(b"p4"), limit: 100 };
     let page = k2v.index(BUCKET, &rest).await.unwrap();
     assert_eq!((page.entries.len(), page.next), (6, None));
     let totals = k2v.totals(BUCKET).await.unwrap();
@@ -218,7 +218,7 @@ async fn reads_of_many_large_items_end_early() {
                 let page = k2v.range(BUCKET, &ask, false).await.unwrap();
                 found.extend(page.items.into_iter().map(|(key, _)| key));
                 let Some(next) = page.next else { break };
-                range = range.on_from(next.as_bytes());
+                range = range.resume_from(next.as_bytes());
             }
             assert_eq!(found, if reverse { ["11", "00"] } else { ["00", "11"] });
         }

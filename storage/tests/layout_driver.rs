@@ -28,7 +28,7 @@ async fn queued_changes_go_on_without_the_node_that_drives_first_and_it_catches_
     })
     .await;
     let holdings = nodes.node(first).control.layout_store.holdings();
-    assert!(holdings.all_in(PartitionState::Lost).is_empty());
+    assert!(holdings.partitions_in(PartitionState::Lost).is_empty());
     nodes.until_converged().await;
     nodes.check_holders_have(0..40);
     // Now that all have everything, the node that was only passed through forgets.

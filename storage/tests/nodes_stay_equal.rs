@@ -102,7 +102,7 @@ async fn a_node_that_lost_its_metadata_fills_itself_from_the_others_before_it_se
     let node = nodes.node(2).clone();
     retry("it serves again", async || {
         let holdings = node.control.layout_store.holdings();
-        holdings.synced() == 1 && holdings.all_in(PartitionState::Member).len() == 1 << BITS
+        holdings.synced() == 1 && holdings.partitions_in(PartitionState::Member).len() == 1 << BITS
     })
     .await;
     nodes.check_holders_have(0..60);

@@ -14,7 +14,7 @@ use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
 /// The most promises that remain individually releasable. Older ones become permanent, and apply until a higher write is stored.
-const MAX_OPEN: usize = 16;
+const MAX_RELEASABLE: usize = 16;
 
 /// The reply to *prepare*.
 ///
@@ -118,7 +118,7 @@ impl Acceptor {
         }
         self.open.retain(|open| *open != ballot && *open > row_stamp.stamp());
         self.open.push(ballot);
-        if self.open.len() > MAX_OPEN {
+        if self.open.len() > MAX_RELEASABLE {
             self.pinned = self.pinned.max(self.open.remove(0));
         }
         Prepared::Promised { settled }

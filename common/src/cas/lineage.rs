@@ -32,10 +32,10 @@ pub struct Lineage {
 
 /// The outcome of an unacknowledged attempt, as far as the lineage shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum AttemptOutcome {
     /// No write has built or will build on the attempt, and no answer to a client depended on it. It is safe to retry or abort.
-    Without,
-    /// No recorded write built on the attempt, but a plain write hides whether it was ever current. This equals `Without` if the attempt
+    NoEffect,
+    /// No recorded write built on the attempt, but a plain write hides whether it was ever current. This equals `NoEffect` if the attempt
     /// cannot have reached a quorum. Otherwise another client's answer may have depended on it.
     Unseen,
     /// The attempt's row is the current one, or a later write built on it.
@@ -48,7 +48,7 @@ impl Lineage {
     /// Adds a step, and drops the steps that it proves to be dead ends.
     pub fn push(&mut self, step: Step) {
         self.merge(&Self { steps: vec![step], cut: Stamp::ZERO });
-        // No write between a row and its base was ever acknowledged, and `fate` skips that range.
+        // No write between a row and its base was ever acknowledged, and `outcome_of` skips that range.
         if let RowStamp::Row(base) = step.base {
             self.steps.retain(|other| other.stamp <= base || other.stamp >= step.stamp);
         }
@@ -84,12 +84,12 @@ impl Lineage {
     ///
     /// `now` and this lineage must be the merged replies of a write quorum of each replica set, which has promised to refuse all writes
     /// still in flight. The result is final only once `now`, or a row built on it, is stored on a write quorum.
-    pub fn fate(&self, tried: Stamp, now: RowStamp) -> Fate {
+    pub fn outcome_of(&self, tried: Stamp, now: RowStamp) -> AttemptOutcome {
         if now == RowStamp::Row(tried) {
-            return Fate::TookEffect;
+            return AttemptOutcome::TookEffect;
         }
         if now.stamp() < tried {
-            return Fate::Without;
+            return AttemptOutcome::NoEffect;
         }
         // Walk back from the current state, from each row to its base, until the walk reaches or passes the attempt.
         let (mut top, mut is_row) = (now.stamp(), matches!(now, RowStamp::Row(_)));
@@ -101,24 +101,24 @@ impl Lineage {
             hidden |= !(is_row && is_ballot(top));
             if is_row && is_ballot(top) && step.is_none_or(|step| step.stamp != top) {
                 // This conditional write arrived as a copy of its row, without its step, so its base is unknown.
-                return Fate::Unknown;
+                return AttemptOutcome::Unknown;
             }
             let Some(step) = step.filter(|step| step.stamp > tried) else {
-                return if self.cut > tried { Fate::Unknown } else { Fate::Unseen };
+                return if self.cut > tried { AttemptOutcome::Unknown } else { AttemptOutcome::Unseen };
             };
             if step.base.stamp() >= step.stamp {
                 // No acceptor records such a step, and following it might never terminate.
-                return Fate::Unknown;
+                return AttemptOutcome::Unknown;
             }
             (top, is_row) = match step.base {
-                RowStamp::Row(base) if base == tried && hidden => return Fate::Unknown,
-                RowStamp::Row(base) if base == tried => return Fate::TookEffect,
+                RowStamp::Row(base) if base == tried && hidden => return AttemptOutcome::Unknown,
+                RowStamp::Row(base) if base == tried => return AttemptOutcome::TookEffect,
                 RowStamp::Row(base) => (base, true),
-                RowStamp::Absent { floor } if floor >= tried => return Fate::Unknown,
+                RowStamp::Absent { floor } if floor >= tried => return AttemptOutcome::Unknown,
                 RowStamp::Absent { floor } => (floor, false),
             };
         }
-        Fate::Without
+        AttemptOutcome::NoEffect
     }
 }
 
@@ -148,10 +148,10 @@ mod tests {
         let chain = lineage(&[(c(9), c(7)), (c(7), c(5)), (c(5), plain(1))]);
         let now = RowStamp::Row(c(9));
         for tried in [c(9), c(7), c(5), plain(1)] {
-            assert_eq!(chain.fate(tried, now), Fate::TookEffect);
+            assert_eq!(chain.outcome_of(tried, now), AttemptOutcome::TookEffect);
         }
         for tried in [c(8), c(6), plain(2), c(10)] {
-            assert_eq!(chain.fate(tried, now), Fate::Without);
+            assert_eq!(chain.outcome_of(tried, now), AttemptOutcome::NoEffect);
         }
     }
 
@@ -159,34 +159,34 @@ mod tests {
     fn plain_writes_hide_whether_what_was_accepted_before_led_anywhere() {
         let c = conditional;
         let chain = lineage(&[(c(7), c(5)), (c(5), plain(1))]);
-        assert_eq!(chain.fate(c(5), RowStamp::Row(plain(8))), Fate::Unknown);
-        assert_eq!(chain.fate(c(6), RowStamp::Row(plain(8))), Fate::Without);
-        assert_eq!(chain.fate(plain(7), RowStamp::Row(plain(8))), Fate::Unseen);
-        assert_eq!(chain.fate(c(7), RowStamp::Row(plain(8))), Fate::Unseen);
-        assert_eq!(chain.fate(plain(3), RowStamp::Row(plain(8))), Fate::Without);
-        assert_eq!(lineage(&[]).fate(plain(3), RowStamp::Row(plain(8))), Fate::Unseen);
+        assert_eq!(chain.outcome_of(c(5), RowStamp::Row(plain(8))), AttemptOutcome::Unknown);
+        assert_eq!(chain.outcome_of(c(6), RowStamp::Row(plain(8))), AttemptOutcome::NoEffect);
+        assert_eq!(chain.outcome_of(plain(7), RowStamp::Row(plain(8))), AttemptOutcome::Unseen);
+        assert_eq!(chain.outcome_of(c(7), RowStamp::Row(plain(8))), AttemptOutcome::Unseen);
+        assert_eq!(chain.outcome_of(plain(3), RowStamp::Row(plain(8))), AttemptOutcome::NoEffect);
+        assert_eq!(lineage(&[]).outcome_of(plain(3), RowStamp::Row(plain(8))), AttemptOutcome::Unseen);
         let above = lineage(&[(c(9), plain(8)), (c(7), c(5)), (c(5), plain(1))]);
-        assert_eq!(above.fate(c(5), RowStamp::Row(c(9))), Fate::Unknown);
-        assert_eq!(above.fate(plain(8), RowStamp::Row(c(9))), Fate::TookEffect);
+        assert_eq!(above.outcome_of(c(5), RowStamp::Row(c(9))), AttemptOutcome::Unknown);
+        assert_eq!(above.outcome_of(plain(8), RowStamp::Row(c(9))), AttemptOutcome::TookEffect);
     }
 
     #[test]
     fn what_cannot_be_followed_is_unknown() {
         let c = conditional;
-        assert_eq!(lineage(&[]).fate(c(5), RowStamp::Row(c(9))), Fate::Unknown);
-        assert_eq!(lineage(&[(c(9), c(7))]).fate(c(5), RowStamp::Row(c(9))), Fate::Unknown);
-        assert_eq!(lineage(&[(c(9), c(7))]).fate(c(8), RowStamp::Row(c(9))), Fate::Without);
+        assert_eq!(lineage(&[]).outcome_of(c(5), RowStamp::Row(c(9))), AttemptOutcome::Unknown);
+        assert_eq!(lineage(&[(c(9), c(7))]).outcome_of(c(5), RowStamp::Row(c(9))), AttemptOutcome::Unknown);
+        assert_eq!(lineage(&[(c(9), c(7))]).outcome_of(c(8), RowStamp::Row(c(9))), AttemptOutcome::NoEffect);
         let mut long = Lineage::default();
         for micros in 10..300 {
             long.push(Step { stamp: c(micros), base: RowStamp::Row(c(micros - 1)) });
         }
         assert_eq!(long.steps.len(), MAX_STEPS);
-        assert_eq!(long.fate(plain(5), RowStamp::Row(c(299))), Fate::Unknown);
-        assert_eq!(long.fate(c(290), RowStamp::Row(c(299))), Fate::TookEffect);
-        assert_eq!(long.fate(plain(290), RowStamp::Row(c(299))), Fate::Without);
+        assert_eq!(long.outcome_of(plain(5), RowStamp::Row(c(299))), AttemptOutcome::Unknown);
+        assert_eq!(long.outcome_of(c(290), RowStamp::Row(c(299))), AttemptOutcome::TookEffect);
+        assert_eq!(long.outcome_of(plain(290), RowStamp::Row(c(299))), AttemptOutcome::NoEffect);
         let mut after_collection = Lineage::default();
         after_collection.push(Step { stamp: c(9), base: RowStamp::Absent { floor: plain(6) } });
-        assert_eq!(after_collection.fate(plain(6), RowStamp::Row(c(9))), Fate::Unknown);
-        assert_eq!(after_collection.fate(plain(7), RowStamp::Row(c(9))), Fate::Without);
+        assert_eq!(after_collection.outcome_of(plain(6), RowStamp::Row(c(9))), AttemptOutcome::Unknown);
+        assert_eq!(after_collection.outcome_of(plain(7), RowStamp::Row(c(9))), AttemptOutcome::NoEffect);
     }
 }

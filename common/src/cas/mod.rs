@@ -21,8 +21,8 @@ mod row_stamp;
 mod token;
 
 pub use acceptor::{AcceptReply, Acceptor, Forget, Prepared};
-pub use lineage::{Fate, Lineage, MAX_STEPS, Step};
-pub use proposer::{Accept, Answer, Condition, End, Next, Proposer, Sets, Stamped, Try};
+pub use lineage::{AttemptOutcome, Lineage, MAX_STEPS, Step};
+pub use proposer::{Accept, Answer, Condition, End, Next, Proposer, ReplicaSets, Stamped, UnackedWrite};
 pub use row::{CasRow, Wanted};
 pub use row_stamp::RowStamp;
 pub use token::IdempotencyToken;

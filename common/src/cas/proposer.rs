@@ -2,13 +2,13 @@
 //! draws random numbers and backs off.
 //!
 //! One [`Proposer`] runs one operation through all its attempts. A refused attempt is never resumed; the next one has a higher ballot.
-//! Before the condition is evaluated again, the proposer resolves its earlier attempts ([`Lineage::fate`]), so that an operation that
+//! Before the condition is evaluated again, the proposer resolves its earlier attempts ([`Lineage::outcome_of`]), so that an operation that
 //! took effect is neither reported as failed nor applied twice. If they cannot be resolved, it reports an unknown outcome.
 //!
 //! The proposer relies on at-most-once delivery: a node that has refused a row will not accept it later from a duplicate message.
 
 use super::acceptor::{AcceptReply, Prepared};
-use super::lineage::{Fate, Lineage};
+use super::lineage::{AttemptOutcome, Lineage};
 use super::row_stamp::RowStamp;
 use super::token::IdempotencyToken;
 use crate::id::NodeId;
@@ -45,9 +45,9 @@ pub enum End {
 pub enum Next {
     /// Wait for more replies. Report a node that does not reply with [`Proposer::fail`].
     Wait,
-    /// Evaluate the condition on [`Proposer::row`] and pass the result to [`Proposer::judged`]. The caller may delay this until the new
+    /// Evaluate the condition on [`Proposer::row`] and pass the result to [`Proposer::on_condition`]. The caller may delay this until the new
     /// row is ready.
-    Judge,
+    Evaluate,
     /// Send *accept* ([`Proposer::accept`]) to all nodes.
     Accept(Accept),
     /// Call [`Proposer::start`] immediately, with a ballot above [`Proposer::above`].
@@ -57,7 +57,7 @@ pub enum Next {
     /// Too few nodes replied to form a quorum.
     NoQuorum,
     /// The operation has ended.
-    Over(End),
+    Finished(End),
 }
 
 /// Which row the *accept* message must carry.
@@ -84,13 +84,13 @@ pub struct Answer<V> {
 
 /// The replica sets of a row: one, or two during a layout change. Each phase needs a write quorum in every set.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Sets {
+pub struct ReplicaSets {
     pub sets: Vec<Vec<NodeId>>,
     /// The layout version. If the versions of two attempts differ by at most one, no other replica set was in force between them.
     pub version: u64,
 }
 
-impl Sets {
+impl ReplicaSets {
     /// Always counts majorities, whatever consistency mode plain writes use, because any two quorums of a set must intersect.
     fn tracker(&self) -> Tracker {
         Tracker::new(&self.sets, |size| write_quorum(ConsistencyMode::Consistent, size))
@@ -99,18 +99,18 @@ impl Sets {
 
 /// An attempt whose row was sent but not acknowledged by a quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Try {
+pub struct UnackedWrite {
     stamp: Stamp,
-    sets: Sets,
+    sets: ReplicaSets,
     /// The nodes that may hold the row: every recipient that has not explicitly refused it.
-    maybe: Vec<NodeId>,
+    maybe_at: Vec<NodeId>,
 }
 
-impl Try {
+impl UnackedWrite {
     /// Records that a row stamped `stamp` is being sent to all nodes of `sets`.
-    pub fn new(stamp: Stamp, sets: Sets) -> Self {
-        let maybe = Tracker::new(&sets.sets, |_| 1).nodes().collect();
-        Self { stamp, sets, maybe }
+    pub fn new(stamp: Stamp, sets: ReplicaSets) -> Self {
+        let maybe_at = Tracker::new(&sets.sets, |_| 1).nodes().collect();
+        Self { stamp, sets, maybe_at }
     }
 
     /// The same record for a row that carries `stamp`, in a batch whose rows have stamps of their own.
@@ -121,30 +121,30 @@ impl Try {
 
     /// Records that the row was also sent to `nodes`.
     pub fn sent(&mut self, nodes: &[NodeId]) {
-        let new: Vec<NodeId> = nodes.iter().filter(|node| !self.maybe.contains(node)).copied().collect();
-        self.maybe.extend(new);
+        let new: Vec<NodeId> = nodes.iter().filter(|node| !self.maybe_at.contains(node)).copied().collect();
+        self.maybe_at.extend(new);
     }
 
     pub fn may_be_at(&self, node: NodeId) -> bool {
-        self.maybe.contains(&node)
+        self.maybe_at.contains(&node)
     }
 
     /// Records a refusal. The caller must know that no other message delivered the row to this node.
     pub fn refused(&mut self, node: NodeId) {
-        self.maybe.retain(|maybe| *maybe != node);
+        self.maybe_at.retain(|maybe_at| *maybe_at != node);
     }
 
     /// Whether every recipient refused the row.
-    pub fn is_nowhere(&self) -> bool {
-        self.maybe.is_empty()
+    pub fn all_refused(&self) -> bool {
+        self.maybe_at.is_empty()
     }
 
     /// Whether the row may have reached a write quorum: of the sets at the time of the attempt, of the sets `now`, or of unknown sets in
     /// between.
-    fn may_have_reached_quorum(&self, now: &Sets) -> bool {
-        let may = |sets: &Sets| {
+    fn may_have_reached_quorum(&self, now: &ReplicaSets) -> bool {
+        let may = |sets: &ReplicaSets| {
             let mut tracker = sets.tracker();
-            for node in &self.maybe {
+            for node in &self.maybe_at {
                 tracker.ok(*node);
             }
             tracker.state() == QuorumState::Reached
@@ -157,22 +157,22 @@ impl Try {
 enum Stage {
     Idle,
     Preparing,
-    Judging { promised: bool },
+    Evaluating { promised: bool },
     Accepting(Accept),
-    Over,
+    Finished,
 }
 
 /// The state of one conditional write across all its attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposer<V> {
     /// Attempts whose row some node may hold.
-    tried: Vec<Try>,
+    tried: Vec<UnackedWrite>,
     /// The idempotency token of the client's request, which another proposer may already have executed.
     token: Option<IdempotencyToken>,
     /// The condition last failed on a row that must be rewritten, so the next ballot must not carry the token.
-    keeps: bool,
-    /// See [`Proposer::may_repeat`].
-    repeats: bool,
+    keeps_row: bool,
+    /// See [`Proposer::allow_reapply`].
+    may_reapply: bool,
     /// Ballots that replicas may have promised, but under which nothing was written.
     unused: Vec<Stamp>,
     above: Stamp,
@@ -180,7 +180,7 @@ pub struct Proposer<V> {
     /// Whether nodes may decline to promise. Cleared once declining has been inconclusive, or a new row has been sent.
     may_decline: bool,
     stage: Stage,
-    sets: Sets,
+    sets: ReplicaSets,
     /// Counts the nodes that promised or accepted in the current phase.
     tracker: Tracker,
     refused: Vec<NodeId>,
@@ -195,13 +195,13 @@ const NOTHING: RowStamp = RowStamp::Absent { floor: Stamp::ZERO };
 
 impl<V: Stamped> Proposer<V> {
     /// Creates a proposer. `tried` is the refused plain write that this operation continues, which some node may hold.
-    pub fn new(tried: Option<Try>) -> Self {
-        let tried: Vec<Try> = tried.into_iter().filter(|tried| !tried.is_nowhere()).collect();
-        let sets = Sets { sets: Vec::new(), version: 0 };
+    pub fn new(tried: Option<UnackedWrite>) -> Self {
+        let tried: Vec<UnackedWrite> = tried.into_iter().filter(|tried| !tried.all_refused()).collect();
+        let sets = ReplicaSets { sets: Vec::new(), version: 0 };
         Self {
             token: None,
-            keeps: false,
-            repeats: false,
+            keeps_row: false,
+            may_reapply: false,
             unused: Vec::new(),
             above: tried.first().map_or(Stamp::ZERO, |tried| tried.stamp),
             ballot: Stamp::ZERO,
@@ -225,8 +225,8 @@ impl<V: Stamped> Proposer<V> {
 
     /// Allows the operation to be applied twice. If an earlier attempt cannot be resolved, the proposer then continues as if that
     /// attempt had no effect, instead of reporting an unknown outcome.
-    pub fn may_repeat(&mut self) {
-        self.repeats = true;
+    pub fn allow_reapply(&mut self) {
+        self.may_reapply = true;
     }
 
     /// Returns `ballot` in the form that the next attempt must use: normally with the idempotency token embedded.
@@ -234,19 +234,19 @@ impl<V: Stamped> Proposer<V> {
     /// A token in a row's stamp means that this request took effect. It is therefore left out when the attempt only rewrites a row on
     /// which the condition failed.
     pub fn with_token(&self, ballot: Stamp) -> Stamp {
-        self.token.filter(|_| !self.keeps).map_or(ballot, |token| token.on(ballot))
+        self.token.filter(|_| !self.keeps_row).map_or(ballot, |token| token.on(ballot))
     }
 
-    /// Asks for a new attempt, whose ballot carries the idempotency token unless the attempt `keeps` the existing row.
-    fn again(&mut self, keeps: bool) -> Next {
-        self.keeps = keeps;
+    /// Asks for a new attempt, whose ballot carries the idempotency token unless the attempt `keeps_row` the existing row.
+    fn again(&mut self, keeps_row: bool) -> Next {
+        self.keeps_row = keeps_row;
         self.stage = Stage::Idle;
         Next::Again
     }
 
     /// Begins an attempt. The caller must then send *prepare* to all nodes of `sets`. `ballot` must exceed [`Proposer::above`] and be
     /// unique among all proposers.
-    pub fn start(&mut self, ballot: Stamp, sets: Sets) {
+    pub fn start(&mut self, ballot: Stamp, sets: ReplicaSets) {
         debug_assert!(ballot > self.above);
         self.ballot = ballot;
         self.above = ballot;
@@ -305,7 +305,7 @@ impl<V: Stamped> Proposer<V> {
     ///
     /// This abandons the current attempt unless it has reached the accept phase, because a released ballot must never be used.
     pub fn take_unused(&mut self) -> Vec<Stamp> {
-        if !matches!(self.stage, Stage::Accepting(_) | Stage::Over) {
+        if !matches!(self.stage, Stage::Accepting(_) | Stage::Finished) {
             self.stage = Stage::Idle;
         }
         std::mem::take(&mut self.unused)
@@ -405,47 +405,48 @@ impl<V: Stamped> Proposer<V> {
 
     /// Continues without a quorum of promises: the row is settled, and at least one node reports that the condition fails.
     fn declines(&mut self) -> Next {
-        if let Some(stamp) = self.done_before() {
-            return self.over(End::Written(stamp));
+        if let Some(stamp) = self.applied_by_other() {
+            return self.finish(End::Written(stamp));
         }
-        self.stage = Stage::Judging { promised: false };
-        Next::Judge
+        self.stage = Stage::Evaluating { promised: false };
+        Next::Evaluate
     }
 
     /// Continues after a quorum has promised. Earlier attempts are resolved before the condition is evaluated.
     fn promised(&mut self) -> Next {
-        if let Some(stamp) = self.done_before() {
+        if let Some(stamp) = self.applied_by_other() {
             return self.accepting(Accept::Earlier(stamp));
         }
         let mut unknown = false;
         for tried in &self.tried {
-            match self.lineage.fate(tried.stamp, self.row_stamp) {
-                Fate::Without => {}
-                Fate::Unseen => unknown |= tried.may_have_reached_quorum(&self.sets),
-                Fate::Unknown => unknown = true,
-                Fate::TookEffect => return self.accepting(Accept::Earlier(tried.stamp)),
+            match self.lineage.outcome_of(tried.stamp, self.row_stamp) {
+                AttemptOutcome::NoEffect => {}
+                AttemptOutcome::Unseen => unknown |= tried.may_have_reached_quorum(&self.sets),
+                AttemptOutcome::Unknown => unknown = true,
+                AttemptOutcome::TookEffect => return self.accepting(Accept::Earlier(tried.stamp)),
             }
         }
-        if unknown && !(self.repeats && self.is_complete()) {
+        if unknown && !(self.may_reapply && self.is_complete()) {
             // A node that has not replied yet may hold the missing part of the lineage.
-            return if self.is_complete() { self.over(End::Unknown) } else { Next::Wait };
+            return if self.is_complete() { self.finish(End::Unknown) } else { Next::Wait };
         }
-        self.stage = Stage::Judging { promised: true };
-        Next::Judge
+        self.stage = Stage::Evaluating { promised: true };
+        Next::Evaluate
     }
 
     /// Finds an attempt that took effect and carries this request's idempotency token, but was made by another proposer.
-    fn done_before(&self) -> Option<Stamp> {
+    fn applied_by_other(&self) -> Option<Stamp> {
         let token = self.token?;
         let row = matches!(self.row_stamp, RowStamp::Row(_)).then(|| self.row_stamp.stamp());
         let is_other = |stamp: &Stamp| token.is_on(*stamp) && self.tried.iter().all(|t| t.stamp != *stamp);
-        let took_effect = |stamp: &Stamp| self.lineage.fate(*stamp, self.row_stamp) == Fate::TookEffect;
+        let took_effect =
+            |stamp: &Stamp| self.lineage.outcome_of(*stamp, self.row_stamp) == AttemptOutcome::TookEffect;
         self.lineage.stamps().chain(row).find(|stamp| is_other(stamp) && took_effect(stamp))
     }
 
     /// Continues with the result of evaluating the condition on [`Proposer::row`].
-    pub fn judged(&mut self, condition: Condition) -> Next {
-        let Stage::Judging { promised } = self.stage else { return Next::Wait };
+    pub fn on_condition(&mut self, condition: Condition) -> Next {
+        let Stage::Evaluating { promised } = self.stage else { return Next::Wait };
         let has_token = self.token.is_some_and(|token| token.is_on(self.ballot));
         match condition {
             Condition::Holds if promised && self.token.is_some() && !has_token => self.again(false),
@@ -455,18 +456,18 @@ impl<V: Stamped> Proposer<V> {
                 self.stage = Stage::Idle;
                 Next::Again
             }
-            Condition::Fails if !promised => self.over(End::Failed),
+            Condition::Fails if !promised => self.finish(End::Failed),
             // If a node may hold an earlier attempt, that attempt could still take effect. The failure is then final only after a higher
             // ballot has been accepted.
             Condition::Fails if self.tried.is_empty() && self.settled() == QuorumState::Reached => {
-                self.over(End::Failed)
+                self.finish(End::Failed)
             }
             Condition::Fails if self.row.is_some() && has_token => self.again(true),
             Condition::Fails if self.row.is_some() => self.accepting(Accept::Same),
             // The row that the earlier attempt saw has since been deleted, and its tombstone garbage collected.
-            Condition::Fails if self.was_tried() => self.over(End::Unknown),
+            Condition::Fails if self.was_tried() => self.finish(End::Unknown),
             // There is no row and no earlier attempt, so nothing needs to be written back.
-            Condition::Fails => self.over(End::Failed),
+            Condition::Fails => self.finish(End::Failed),
         }
     }
 
@@ -474,15 +475,15 @@ impl<V: Stamped> Proposer<V> {
     /// there is no row.
     pub fn rewrite(&mut self) -> Next {
         match self.stage {
-            Stage::Judging { promised: true } if self.row.is_some() => self.accepting(Accept::Same),
-            Stage::Judging { .. } => self.over(End::Failed),
+            Stage::Evaluating { promised: true } if self.row.is_some() => self.accepting(Accept::Same),
+            Stage::Evaluating { .. } => self.finish(End::Failed),
             _ => Next::Wait,
         }
     }
 
     fn accepting(&mut self, what: Accept) -> Next {
         if what == Accept::New {
-            self.tried.push(Try::new(self.ballot, self.sets.clone()));
+            self.tried.push(UnackedWrite::new(self.ballot, self.sets.clone()));
             // Only a quorum of promises can resolve this attempt later.
             self.may_decline = false;
         }
@@ -511,7 +512,7 @@ impl<V: Stamped> Proposer<V> {
                 if self.tracker.state() != QuorumState::Reached {
                     return Next::Wait;
                 }
-                self.over(match what {
+                self.finish(match what {
                     Accept::New => End::Written(self.ballot),
                     Accept::Earlier(stamp) => End::Written(stamp),
                     Accept::Same => End::Failed,
@@ -551,22 +552,22 @@ impl<V: Stamped> Proposer<V> {
                 }
                 self.restart()
             }
-            Stage::Idle | Stage::Judging { .. } | Stage::Over => Next::Wait,
+            Stage::Idle | Stage::Evaluating { .. } | Stage::Finished => Next::Wait,
         }
     }
 
     /// Abandons the current attempt, for example because it was refused or the layout changed.
     pub fn restart(&mut self) -> Next {
-        if self.stage == Stage::Over {
+        if self.stage == Stage::Finished {
             return Next::Wait;
         }
-        self.tried.retain(|tried| !tried.is_nowhere());
+        self.tried.retain(|tried| !tried.all_refused());
         self.stage = Stage::Idle;
         Next::Restart
     }
 
-    fn over(&mut self, end: End) -> Next {
-        self.stage = Stage::Over;
-        Next::Over(end)
+    fn finish(&mut self, end: End) -> Next {
+        self.stage = Stage::Finished;
+        Next::Finished(end)
     }
 }

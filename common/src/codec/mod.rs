@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use std::cell::Cell;
 
 /// The largest encoding buffer that a thread keeps for reuse, in bytes.
-const SHORT: usize = 16 << 10;
+const MAX_SCRATCH: usize = 16 << 10;
 
 /// A type with a versioned encoding.
 pub trait Format: Serialize + DeserializeOwned {
@@ -58,7 +58,7 @@ pub fn msgpack<T: Serialize>(prefix: &[u8], value: &T) -> Vec<u8> {
     // Writing to memory fails only for types that msgpack cannot represent, which tests would show at once.
     #[expect(clippy::expect_used, reason = "in-memory encoding of our own plain types cannot fail")]
     rmp_serde::encode::write(&mut bytes, value).expect("our types have a msgpack form");
-    if bytes.len() > SHORT {
+    if bytes.len() > MAX_SCRATCH {
         return bytes;
     }
     let exact = bytes.clone();

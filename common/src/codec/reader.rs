@@ -19,7 +19,7 @@ pub struct Reader<'de> {
     parser: rmp_serde::Deserializer<ReadRefReader<'de, [u8]>>,
     heads: Heads,
     /// The structs in which unknown fields must not be skipped. `None` means all structs.
-    kept: Option<&'static [&'static str]>,
+    strict_types: Option<&'static [&'static str]>,
     container: Container,
 }
 
@@ -28,7 +28,7 @@ pub struct Reader<'de> {
 struct Container {
     left: usize,
     depth: u8,
-    /// The enclosing struct that is listed in `kept`, if any.
+    /// The enclosing struct that is listed in `strict_types`, if any.
     within: Option<&'static str>,
 }
 
@@ -36,12 +36,17 @@ impl<'de> Reader<'de> {
     /// A reader that rejects unknown fields.
     pub fn strict(bytes: &'de [u8]) -> Self {
         let parser = rmp_serde::Deserializer::from_read_ref(bytes);
-        Self { parser, heads: Heads { most: bytes.len() }, kept: None, container: Container::default() }
+        Self {
+            parser,
+            heads: Heads { max_count: bytes.len() },
+            strict_types: None,
+            container: Container::default(),
+        }
     }
 
-    /// A reader that skips unknown trailing fields, except in the structs named by `kept` and in anything nested in them.
-    pub fn lenient(bytes: &'de [u8], kept: &'static [&'static str]) -> Self {
-        Self { kept: Some(kept), ..Self::strict(bytes) }
+    /// A reader that skips unknown trailing fields, except in the structs named by `strict_types` and in anything nested in them.
+    pub fn lenient(bytes: &'de [u8], strict_types: &'static [&'static str]) -> Self {
+        Self { strict_types: Some(strict_types), ..Self::strict(bytes) }
     }
 
     pub fn read<T: Deserialize<'de>>(mut self) -> Result<T, Error> {
@@ -73,7 +78,7 @@ impl<'de> Reader<'de> {
             return Err(Error::custom(format_args!("expected an array for {name}")));
         };
         let outer = self.enter(len)?;
-        if self.kept.is_some_and(|kept| kept.contains(&name)) {
+        if self.strict_types.is_some_and(|strict_types| strict_types.contains(&name)) {
             self.container.within = Some(name);
         }
         Ok(outer)
@@ -110,7 +115,7 @@ impl<'de> Reader<'de> {
 
     fn leave(&mut self, outer: Container) -> Result<(), Error> {
         let Container { left, within, .. } = self.container;
-        if left > 0 && (self.kept.is_none() || within.is_some()) {
+        if left > 0 && (self.strict_types.is_none() || within.is_some()) {
             return Err(Error::custom(format_args!("{left} more fields than this release supports")));
         }
         for _ in 0..left {
@@ -289,12 +294,13 @@ enum Head<'de> {
 #[derive(Clone, Copy)]
 struct Heads {
     /// The input length, which is an upper bound on any element count.
-    most: usize,
+    max_count: usize,
 }
 
 impl Heads {
     fn checked<E: serde::de::Error>(self, len: Option<usize>) -> Result<usize, E> {
-        len.filter(|len| *len <= self.most).ok_or_else(|| E::custom("the declared length exceeds the input"))
+        len.filter(|len| *len <= self.max_count)
+            .ok_or_else(|| E::custom("the declared length exceeds the input"))
     }
 }
 

@@ -43,7 +43,7 @@ impl ConsoleConfig {
         }
         let urls = [("public_url", &self.public_url), ("oidc_issuer", &self.oidc_issuer)];
         for (key, url) in urls.into_iter().filter_map(|(key, url)| Some((key, url.as_ref()?))) {
-            if !is_of_the_web(url) {
+            if !is_http_url(url) {
                 let text =
                     format!("`{url}` is not an HTTP(S) URL: it must start with `https://` or `http://`");
                 check.fail(&format!("console.{key}"), text);
@@ -63,6 +63,6 @@ impl ConsoleConfig {
     }
 }
 
-pub(super) fn is_of_the_web(url: &str) -> bool {
+pub(super) fn is_http_url(url: &str) -> bool {
     url.starts_with("https://") || url.starts_with("http://")
 }

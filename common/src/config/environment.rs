@@ -4,7 +4,7 @@
 //! quotes; lists are comma-separated or in TOML syntax. An empty variable counts as unset. Secrets have shorter names and their
 //! own rules: see [`secret`](super::secret).
 
-use super::known::Known;
+use super::known::KnownKeys;
 use super::problem::{Problem, line_of};
 use super::secret::EnvVars;
 use serde::de::DeserializeOwned;
@@ -14,7 +14,7 @@ use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue, Deserializer, Error};
 
 /// Keys whose environment variables do not follow the naming rule.
-const ELSEWHERE: [&str; 7] = [
+const IRREGULAR_KEYS: [&str; 7] = [
     "rpc_secret",
     "rpc_secret_file",
     "admin_token",
@@ -70,9 +70,9 @@ impl<'a> Origin<'a> {
 
 impl Variables {
     /// Reads the environment variable of each known key.
-    pub(super) fn read(known: &Known, env: EnvVars<'_>) -> Self {
+    pub(super) fn read(known: &KnownKeys, env: EnvVars<'_>) -> Self {
         let mut found = Vec::new();
-        look("HAYLOFT", &[], known, env, &mut found);
+        find_variables("HAYLOFT", &[], known, env, &mut found);
         Self(found)
     }
 
@@ -80,8 +80,8 @@ impl Variables {
         self.0.is_empty()
     }
 
-    /// The file's table with all environment overrides applied. `form` selects one of the [`forms`] of each value.
-    pub(super) fn over<'a>(
+    /// The file's table with all environment overrides applied. `form` selects one of the [`interpretations`] of each value.
+    pub(super) fn apply_to<'a>(
         &'a self,
         file: &Spanned<DeTable<'a>>,
         origin: &Origin<'_>,
@@ -89,7 +89,7 @@ impl Variables {
     ) -> Spanned<DeTable<'a>> {
         let mut table = file.clone();
         for (i, variable) in self.0.iter().enumerate() {
-            if let Some(value) = forms(&variable.text).into_iter().nth(form(i)) {
+            if let Some(value) = interpretations(&variable.text).into_iter().nth(form(i)) {
                 set(table.get_mut(), &variable.path, value, &origin.span(i));
             }
         }
@@ -106,7 +106,7 @@ impl Variables {
         let mut tried = vec![0; self.0.len()];
         let mut first: Vec<Option<Error>> = self.0.iter().map(|_| None).collect();
         loop {
-            let table = self.over(file, origin, &|i| tried[i]);
+            let table = self.apply_to(file, origin, &|i| tried[i]);
             let error = match T::deserialize(Deserializer::from(table)) {
                 Ok(config) => return Ok(config),
                 Err(error) => error,
@@ -116,19 +116,25 @@ impl Variables {
             };
             tried[i] += 1;
             let first = first[i].get_or_insert(error);
-            if tried[i] == forms(&self.0[i].text).len() {
+            if tried[i] == interpretations(&self.0[i].text).len() {
                 return Err(first.clone());
             }
         }
     }
 }
 
-fn look(prefix: &str, path: &[&'static str], known: &Known, env: EnvVars<'_>, found: &mut Vec<Variable>) {
-    for key in known.keys.iter().filter(|key| !ELSEWHERE.contains(key)) {
+fn find_variables(
+    prefix: &str,
+    path: &[&'static str],
+    known: &KnownKeys,
+    env: EnvVars<'_>,
+    found: &mut Vec<Variable>,
+) {
+    for key in known.keys.iter().filter(|key| !IRREGULAR_KEYS.contains(key)) {
         let name = format!("{prefix}_{}", key.to_uppercase());
         let path: Vec<_> = path.iter().copied().chain([*key]).collect();
         if let Some((_, inner)) = known.sections.iter().find(|(section, _)| section == key) {
-            look(&name, &path, inner, env, found);
+            find_variables(&name, &path, inner, env, found);
         }
         if let Some(text) = env(&name).filter(|text| !text.trim().is_empty()) {
             found.push(Variable { name, path, text });
@@ -137,7 +143,7 @@ fn look(prefix: &str, path: &[&'static str], known: &Known, env: EnvVars<'_>, fo
 }
 
 /// The possible TOML interpretations of a variable's value, most likely first.
-fn forms(text: &str) -> Vec<DeValue<'_>> {
+fn interpretations(text: &str) -> Vec<DeValue<'_>> {
     let text = text.trim();
     let plain = DeValue::String(text.into());
     let mut items = DeArray::new();
@@ -159,7 +165,7 @@ fn set<'a>(table: &mut DeTable<'a>, path: &[&'static str], value: DeValue<'a>, s
     if rest.is_empty() {
         // Remove it first, because an insert would keep the old key's span.
         table.remove(&key);
-        table.insert(key, placed(value, span));
+        table.insert(key, with_span(value, span));
         return;
     }
     let inner =
@@ -170,16 +176,16 @@ fn set<'a>(table: &mut DeTable<'a>, path: &[&'static str], value: DeValue<'a>, s
 }
 
 /// Assigns `span` to the value and to everything nested in it.
-fn placed<'a>(value: DeValue<'a>, span: &Range<usize>) -> Spanned<DeValue<'a>> {
+fn with_span<'a>(value: DeValue<'a>, span: &Range<usize>) -> Spanned<DeValue<'a>> {
     let value = match value {
         DeValue::Array(items) => {
-            DeValue::Array(items.into_iter().map(|item| placed(item.into_inner(), span)).collect())
+            DeValue::Array(items.into_iter().map(|item| with_span(item.into_inner(), span)).collect())
         }
         DeValue::Table(table) => DeValue::Table(
             table
                 .into_iter()
                 .map(|(key, value)| {
-                    (Spanned::new(span.clone(), key.into_inner()), placed(value.into_inner(), span))
+                    (Spanned::new(span.clone(), key.into_inner()), with_span(value.into_inner(), span))
                 })
                 .collect(),
         ),

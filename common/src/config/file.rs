@@ -3,7 +3,7 @@
 use super::check::Check;
 use super::environment::{Origin, Variables};
 use super::keys::Keys;
-use super::known::Known;
+use super::known::KnownKeys;
 use super::log::LogConfig;
 use super::problem::{ConfigError, Problem};
 use super::secret::EnvVars;
@@ -15,11 +15,11 @@ use toml::de::DeTable;
 /// A configuration file of one of the daemons.
 pub(super) trait File: DeserializeOwned + Send + Sync + 'static {
     /// The default path of the file.
-    const USUAL_FILE: &'static str;
+    const DEFAULT_PATH: &'static str;
     /// The keys that can change while the daemon runs.
-    const LIVE: &'static [&'static str];
+    const RELOADABLE: &'static [&'static str];
     /// The valid keys.
-    fn known() -> Known;
+    fn known() -> KnownKeys;
     /// Whether the file itself holds a secret, so that it must be private.
     fn holds_secret(&self) -> bool;
     /// Whether the file allows world-readable secrets.
@@ -37,7 +37,7 @@ pub(super) fn load<T: File>(path: &Path, env: EnvVars<'_>) -> Result<(T, Keys), 
         Ok(text) => text,
         Err(error)
             if error.kind() == std::io::ErrorKind::NotFound
-                && path == Path::new(T::USUAL_FILE)
+                && path == Path::new(T::DEFAULT_PATH)
                 && !Variables::read(&T::known(), env).is_empty() =>
         {
             return parse_with_keys("", env).map_err(fail);
@@ -73,7 +73,7 @@ pub(super) fn parse_with_keys<T: File>(text: &str, env: EnvVars<'_>) -> Result<(
         vec![origin.problem(error.span().map(|span| span.start), error.message().trim().to_owned())]
     };
     let file = DeTable::parse(text).map_err(syntax)?;
-    let table = variables.over(&file, &origin, &|_| 0);
+    let table = variables.apply_to(&file, &origin, &|_| 0);
     let mut problems = Vec::new();
     keys::unknown(table.get_ref(), &known, &origin, "", &mut problems);
     if !problems.is_empty() {

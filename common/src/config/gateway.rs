@@ -2,9 +2,9 @@
 
 use super::acme;
 use super::check::Check;
-use super::console::{ConsoleConfig, is_of_the_web};
+use super::console::{ConsoleConfig, is_http_url};
 use super::file::{File, parse};
-use super::known::Known;
+use super::known::KnownKeys;
 use super::log::{LogConfig, TraceConfig};
 use super::peer::Peer;
 use super::problem::{ConfigError, Problem};
@@ -440,7 +440,7 @@ impl GatewayConfig {
                 format!("`{proxy}` is not an IP address or CIDR range, such as 192.0.2.7 or 192.0.2.0/24");
             check.fail("trusted_proxies", text);
         }
-        if let Some(url) = s3.public_url.as_ref().filter(|url| !is_of_the_web(url)) {
+        if let Some(url) = s3.public_url.as_ref().filter(|url| !is_http_url(url)) {
             let text = format!("`{url}` is not an HTTP(S) URL: it must start with `https://` or `http://`");
             check.fail("s3_api.public_url", text);
         }
@@ -460,8 +460,8 @@ impl GatewayConfig {
 }
 
 impl File for GatewayConfig {
-    const USUAL_FILE: &'static str = "/etc/hayloft/gateway.toml";
-    const LIVE: &'static [&'static str] = &[
+    const DEFAULT_PATH: &'static str = "/etc/hayloft/gateway.toml";
+    const RELOADABLE: &'static [&'static str] = &[
         "admin.admin_token",
         "admin.admin_token_file",
         "admin.metrics_require_token",
@@ -470,18 +470,18 @@ impl File for GatewayConfig {
         "log.level",
     ];
 
-    fn known() -> Known {
-        let mut root = Known::leaf::<Self>();
+    fn known() -> KnownKeys {
+        let mut root = KnownKeys::leaf::<Self>();
         root.sections = vec![
-            ("s3_api", Known::leaf::<S3ApiConfig>()),
-            ("s3_web", Known::leaf::<S3WebConfig>()),
-            ("k2v_api", Known::leaf::<K2vApiConfig>()),
-            ("admin", Known::leaf::<GatewayAdmin>()),
-            ("console", Known::leaf::<ConsoleConfig>()),
-            ("limits", Known::leaf::<LimitsConfig>()),
-            ("cache", Known::leaf::<CacheConfig>()),
-            ("log", Known::leaf::<LogConfig>()),
-            ("trace", Known::leaf::<TraceConfig>()),
+            ("s3_api", KnownKeys::leaf::<S3ApiConfig>()),
+            ("s3_web", KnownKeys::leaf::<S3WebConfig>()),
+            ("k2v_api", KnownKeys::leaf::<K2vApiConfig>()),
+            ("admin", KnownKeys::leaf::<GatewayAdmin>()),
+            ("console", KnownKeys::leaf::<ConsoleConfig>()),
+            ("limits", KnownKeys::leaf::<LimitsConfig>()),
+            ("cache", KnownKeys::leaf::<CacheConfig>()),
+            ("log", KnownKeys::leaf::<LogConfig>()),
+            ("trace", KnownKeys::leaf::<TraceConfig>()),
         ];
         root
     }

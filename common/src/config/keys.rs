@@ -4,7 +4,7 @@
 //! ignoring `data_fync = true` for a year.
 
 use super::environment::Origin;
-use super::known::Known;
+use super::known::KnownKeys;
 use super::problem::Problem;
 use super::secret::Secret;
 use serde::Deserialize as _;
@@ -42,7 +42,7 @@ const HINTS: [(&str, &str); 10] = [
 /// Every unknown key of `table` (at `path`, such as `s3_api.`), as problems with their line.
 pub(super) fn unknown(
     table: &DeTable<'_>,
-    known: &Known,
+    known: &KnownKeys,
     origin: &Origin<'_>,
     path: &str,
     found: &mut Vec<Problem>,
@@ -68,7 +68,7 @@ pub(super) fn unknown(
     }
 }
 
-fn describe(name: &str, path: &str, known: &Known) -> String {
+fn describe(name: &str, path: &str, known: &KnownKeys) -> String {
     let what = format!("unknown key `{path}{name}`");
     if let Some((_, hint)) = HINTS.iter().find(|(key, _)| *key == name) {
         return format!("{what}: {hint}");

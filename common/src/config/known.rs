@@ -3,14 +3,14 @@
 use serde::de::{self, DeserializeOwned, Error as _, Visitor};
 
 /// The keys of one table of the file, and which of them hold tables of known keys (or lists of such).
-pub struct Known {
+pub struct KnownKeys {
     /// Every key.
     pub keys: &'static [&'static str],
     /// The keys whose value is a table, or a list of tables.
-    pub sections: Vec<(&'static str, Known)>,
+    pub sections: Vec<(&'static str, KnownKeys)>,
 }
 
-impl Known {
+impl KnownKeys {
     /// A table without nested tables.
     pub fn leaf<T: DeserializeOwned>() -> Self {
         Self { keys: fields::<T>(), sections: Vec::new() }
@@ -19,8 +19,8 @@ impl Known {
 
 /// Names of the fields that serde would read for `T`; empty if `T` is not a struct.
 pub fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
-    struct Ask<'a>(&'a mut &'static [&'static str]);
-    impl<'de> de::Deserializer<'de> for Ask<'_> {
+    struct FieldCollector<'a>(&'a mut &'static [&'static str]);
+    impl<'de> de::Deserializer<'de> for FieldCollector<'_> {
         type Error = de::value::Error;
 
         fn deserialize_any<V: Visitor<'de>>(self, _visitor: V) -> Result<V::Value, Self::Error> {
@@ -44,7 +44,7 @@ pub fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
     }
     let mut names: &'static [&'static str] = &[];
     // This always fails. It is called only to capture the field names.
-    let _ = T::deserialize(Ask(&mut names));
+    let _ = T::deserialize(FieldCollector(&mut names));
     names
 }
 

@@ -33,7 +33,7 @@ pub use data_dir::{DataDir, Preallocate};
 pub use gateway::{
     BlockRelay, CacheConfig, Compression, GatewayAdmin, GatewayConfig, K2vApiConfig, LimitsConfig,
 };
-pub use known::{Known, fields};
+pub use known::{KnownKeys, fields};
 pub use log::{LogConfig, LogFormat, TraceConfig};
 pub use peer::{Peer, PeerError, is_host_port};
 pub use problem::{ConfigError, Problem};

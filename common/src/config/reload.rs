@@ -60,7 +60,7 @@ impl<T: File> Loaded<T> {
                         continue;
                     }
                 };
-                for key in changed(&keys, &read.keys, T::LIVE) {
+                for key in changed(&keys, &read.keys, T::RELOADABLE) {
                     tracing::warn!(
                         key,
                         "this configuration key has changed and needs a restart to take effect"

@@ -12,13 +12,13 @@ use std::str::FromStr;
 #[derive(Clone)]
 pub struct RpcSecret {
     own: [u8; 32],
-    other: Option<Other>,
+    other: Option<Secondary>,
     cluster: ClusterId,
 }
 
 /// A second secret that is accepted from peers during a rotation.
 #[derive(Clone, Copy)]
-enum Other {
+enum Secondary {
     /// The secret that will replace the current one.
     Next([u8; 32]),
     /// The previous secret.
@@ -36,7 +36,7 @@ pub enum RpcSecretError {
         "cannot parse the secret ({words} words): expected one secret, optionally with `next:SECRET` or `old:SECRET` and `cluster:ID`; \
          `hayloft rotate-secret` writes them"
     )]
-    Words { words: usize },
+    WordCount { words: usize },
 }
 
 fn digits<const N: usize>(text: &str) -> Result<[u8; N], RpcSecretError> {
@@ -46,7 +46,7 @@ fn digits<const N: usize>(text: &str) -> Result<[u8; N], RpcSecretError> {
 }
 
 /// Derives the cluster ID from the cluster's original secret.
-fn first_cluster(secret: &[u8; 32]) -> ClusterId {
+fn derive_cluster_id(secret: &[u8; 32]) -> ClusterId {
     let hash = blake3::keyed_hash(secret, b"hayloft cluster id");
     let mut id = ClusterId::default();
     id.0.copy_from_slice(&hash.as_bytes()[..ClusterId::LEN]);
@@ -56,7 +56,7 @@ fn first_cluster(secret: &[u8; 32]) -> ClusterId {
 impl RpcSecret {
     /// A secret that has never been rotated.
     pub fn new(own: [u8; 32]) -> Self {
-        Self { own, other: None, cluster: first_cluster(&own) }
+        Self { own, other: None, cluster: derive_cluster_id(&own) }
     }
 
     /// The cluster that its holders belong to.
@@ -71,7 +71,7 @@ impl RpcSecret {
 
     /// The secrets that this node accepts from peers.
     pub fn accepted(&self) -> impl Iterator<Item = &[u8; 32]> {
-        let other = self.other.as_ref().map(|(Other::Next(secret) | Other::Old(secret))| secret);
+        let other = self.other.as_ref().map(|(Secondary::Next(secret) | Secondary::Old(secret))| secret);
         std::iter::once(&self.own).chain(other)
     }
 
@@ -80,9 +80,9 @@ impl RpcSecret {
     #[must_use]
     pub fn step(&self, fresh: [u8; 32]) -> (Self, u8) {
         let (own, other, step) = match self.other {
-            None => (self.own, Some(Other::Next(fresh)), 1),
-            Some(Other::Next(next)) => (next, Some(Other::Old(self.own)), 2),
-            Some(Other::Old(_)) => (self.own, None, 3),
+            None => (self.own, Some(Secondary::Next(fresh)), 1),
+            Some(Secondary::Next(next)) => (next, Some(Secondary::Old(self.own)), 2),
+            Some(Secondary::Old(_)) => (self.own, None, 3),
         };
         (Self { own, other, cluster: self.cluster }, step)
     }
@@ -91,11 +91,11 @@ impl RpcSecret {
     pub fn to_text(&self) -> String {
         let mut text = hex::encode(self.own) + "\n";
         match &self.other {
-            Some(Other::Next(secret)) => text = text + "next:" + &hex::encode(secret) + "\n",
-            Some(Other::Old(secret)) => text = text + "old:" + &hex::encode(secret) + "\n",
+            Some(Secondary::Next(secret)) => text = text + "next:" + &hex::encode(secret) + "\n",
+            Some(Secondary::Old(secret)) => text = text + "old:" + &hex::encode(secret) + "\n",
             None => {}
         }
-        if self.other.is_some() || self.cluster != first_cluster(&self.own) {
+        if self.other.is_some() || self.cluster != derive_cluster_id(&self.own) {
             text = text + "cluster:" + &self.cluster.to_string() + "\n";
         }
         text
@@ -111,13 +111,13 @@ impl FromStr for RpcSecret {
             words += 1;
             let is_first = match word.split_once(':') {
                 None => own.replace(digits(word)?).is_none(),
-                Some(("next", secret)) => other.replace(Other::Next(digits(secret)?)).is_none(),
-                Some(("old", secret)) => other.replace(Other::Old(digits(secret)?)).is_none(),
+                Some(("next", secret)) => other.replace(Secondary::Next(digits(secret)?)).is_none(),
+                Some(("old", secret)) => other.replace(Secondary::Old(digits(secret)?)).is_none(),
                 Some(("cluster", id)) => cluster.replace(ClusterId(digits(id)?)).is_none(),
                 Some(_) => false,
             };
             if !is_first {
-                return Err(RpcSecretError::Words { words: text.split_whitespace().count() });
+                return Err(RpcSecretError::WordCount { words: text.split_whitespace().count() });
             }
         }
         // With two secrets the cluster ID cannot be derived, because it is unknown which is the original.
@@ -125,7 +125,7 @@ impl FromStr for RpcSecret {
             (Some(own), None, None) => Ok(Self::new(own)),
             (Some(own), other, Some(cluster)) => Ok(Self { own, other, cluster }),
             (None, None, None) => Err(RpcSecretError::NotHex { length: 0 }),
-            _ => Err(RpcSecretError::Words { words }),
+            _ => Err(RpcSecretError::WordCount { words }),
         }
     }
 }
@@ -174,7 +174,7 @@ mod tests {
         for text in [format!("{secret} {secret}"), format!("{secret} next:{secret}"), format!("{secret} a:b")]
         {
             let error = text.parse::<RpcSecret>().unwrap_err();
-            assert_eq!(error, RpcSecretError::Words { words: 2 });
+            assert_eq!(error, RpcSecretError::WordCount { words: 2 });
             assert!(!error.to_string().contains(&secret));
         }
         assert_eq!(format!("{:?}", secret.parse::<RpcSecret>().unwrap()), "(secret)");

@@ -3,7 +3,7 @@
 use super::check::Check;
 use super::data_dir::{self, DataDir, Preallocate};
 use super::file::{File, parse};
-use super::known::Known;
+use super::known::KnownKeys;
 use super::log::{LogConfig, TraceConfig};
 use super::peer;
 use super::peer::Peer;
@@ -200,18 +200,18 @@ impl StorageConfig {
 }
 
 impl File for StorageConfig {
-    const USUAL_FILE: &'static str = "/etc/hayloft/storage.toml";
-    const LIVE: &'static [&'static str] =
+    const DEFAULT_PATH: &'static str = "/etc/hayloft/storage.toml";
+    const RELOADABLE: &'static [&'static str] =
         &["admin.metrics_require_token", "admin.metrics_token", "admin.metrics_token_file", "log.level"];
 
-    fn known() -> Known {
-        let mut root = Known::leaf::<Self>();
+    fn known() -> KnownKeys {
+        let mut root = KnownKeys::leaf::<Self>();
         root.sections = vec![
-            ("data_dir", Known::leaf::<DataDir>()),
-            ("admin", Known::leaf::<StorageAdmin>()),
-            ("workers", Known::leaf::<WorkerSettings>()),
-            ("log", Known::leaf::<LogConfig>()),
-            ("trace", Known::leaf::<TraceConfig>()),
+            ("data_dir", KnownKeys::leaf::<DataDir>()),
+            ("admin", KnownKeys::leaf::<StorageAdmin>()),
+            ("workers", KnownKeys::leaf::<WorkerSettings>()),
+            ("log", KnownKeys::leaf::<LogConfig>()),
+            ("trace", KnownKeys::leaf::<TraceConfig>()),
         ];
         root
     }

@@ -267,7 +267,7 @@ fn shown(text: &str) -> Vec<(String, bool)> {
 }
 
 /// The keys of the structs, as `section.key`, without sections and without what is only inside lists.
-fn known_keys(known: &Known) -> Vec<String> {
+fn known_keys(known: &KnownKeys) -> Vec<String> {
     let mut keys = Vec::new();
     for key in known.keys {
         match known.sections.iter().find(|(section, _)| section == key) {
@@ -280,7 +280,7 @@ fn known_keys(known: &Known) -> Vec<String> {
     keys
 }
 
-fn check_example(text: &str, known: &Known) {
+fn check_example(text: &str, known: &KnownKeys) {
     let shown = shown(text);
     for (key, documented) in &shown {
         assert!(documented, "`{key}` has no comment above it");
@@ -410,7 +410,7 @@ fn a_variable_that_cannot_be_used_is_named() {
 /// Kubernetes sets such variables for each service: `HAYLOFT_PORT`, `HAYLOFT_ADMIN_SERVICE_HOST`.
 #[test]
 fn no_key_has_a_variable_that_kubernetes_sets() {
-    fn check(known: &Known, prefix: &str) {
+    fn check(known: &KnownKeys, prefix: &str) {
         for key in known.keys {
             let name = format!("{prefix}_{}", key.to_uppercase());
             assert!(

@@ -25,7 +25,7 @@ pub(super) fn dial(name: &str) -> Option<BoxStream> {
         let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
         // The connect succeeds or fails immediately. "Would block" means that the listener's backlog is full.
         socket.connect(&address(name)?)?;
-        ours(UnixStream::from_std(socket.into())?)
+        require_same_user(UnixStream::from_std(socket.into())?)
     };
     match connect() {
         Ok(stream) => Some(Box::new(stream)),
@@ -39,7 +39,7 @@ pub(super) fn dial(name: &str) -> Option<BoxStream> {
 }
 
 /// Rejects a peer that runs as another user.
-fn ours(stream: UnixStream) -> io::Result<UnixStream> {
+fn require_same_user(stream: UnixStream) -> io::Result<UnixStream> {
     let (us, them) = (rustix::process::geteuid().as_raw(), stream.peer_cred()?.uid());
     if us != them {
         let text = format!("the peer runs as user {them}, expected user {us}");
@@ -65,7 +65,7 @@ pub(super) fn listen(name: &str) -> io::Result<Box<dyn Listener>> {
 impl Listener for Local {
     async fn accept(&self) -> io::Result<Accepted> {
         loop {
-            match ours(self.socket.accept().await?.0) {
+            match require_same_user(self.socket.accept().await?.0) {
                 Ok(stream) => return Ok(Accepted::new(Box::new(stream), "this machine".into())),
                 Err(error) => tracing::debug!(%error, "rejected a connection on the local Unix socket"),
             }

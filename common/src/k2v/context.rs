@@ -54,7 +54,7 @@ impl Context {
     }
 
     /// Records that all writes of `writer` up to `time` have been seen.
-    pub fn see(&mut self, writer: WriterId, time: u64) {
+    pub fn observe(&mut self, writer: WriterId, time: u64) {
         if time > 0 {
             let seen = self.0.entry(writer).or_default();
             *seen = time.max(*seen);
@@ -64,7 +64,7 @@ impl Context {
     /// Merges `other`, keeping the later time for each writer.
     pub fn merge(&mut self, other: &Self) {
         for (writer, time) in other.iter() {
-            self.see(writer, time);
+            self.observe(writer, time);
         }
     }
 
@@ -122,7 +122,7 @@ impl FromIterator<(WriterId, u64)> for Context {
     fn from_iter<I: IntoIterator<Item = (WriterId, u64)>>(pairs: I) -> Self {
         let mut context = Self::new();
         for (writer, time) in pairs {
-            context.see(writer, time);
+            context.observe(writer, time);
         }
         context
     }

@@ -25,7 +25,7 @@ fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// The immediate successor of `key`.
-fn behind(key: &[u8]) -> Vec<u8> {
+fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
@@ -45,7 +45,7 @@ impl KeyRange {
         }
         let prefix = prefix.unwrap_or_default().as_bytes();
         let (low, high) = if reverse {
-            (end.map(|key| behind(key.as_bytes())), start.map(|key| behind(key.as_bytes())))
+            (end.map(|key| successor(key.as_bytes())), start.map(|key| successor(key.as_bytes())))
         } else {
             (start.map(|key| key.as_bytes().to_vec()), end.map(|key| key.as_bytes().to_vec()))
         };
@@ -60,7 +60,7 @@ impl KeyRange {
     /// One key.
     pub fn one(key: &str) -> Self {
         let key = key.as_bytes();
-        Self { from: key.to_vec(), to: Some(behind(key).into()), reverse: false }
+        Self { from: key.to_vec(), to: Some(successor(key).into()), reverse: false }
     }
 
     /// All keys.
@@ -88,11 +88,11 @@ impl KeyRange {
 
     /// The rest of the range from `key` (inclusive), in the direction of iteration.
     #[must_use]
-    pub fn on_from(&self, key: &[u8]) -> Self {
+    pub fn resume_from(&self, key: &[u8]) -> Self {
         if !self.reverse {
             return Self { from: key.to_vec().max(self.from.clone()), ..self.clone() };
         }
-        let to = behind(key);
+        let to = successor(key);
         let to = self.to.as_ref().map_or_else(|| to.clone(), |end| to.clone().min(end.to_vec()));
         Self { to: Some(to.into()), ..self.clone() }
     }

@@ -184,7 +184,7 @@ proptest! {
         let before_end = end.as_deref().is_none_or(|e| if reverse { &*key > e } else { &*key < e });
         let expected = key.starts_with(prefix.as_deref().unwrap_or("")) && behind_start(&key) && before_end;
         prop_assert_eq!(range.contains(key.as_bytes()), expected);
-        let rest = range.on_from(next.as_bytes());
+        let rest = range.resume_from(next.as_bytes());
         let behind_next = if reverse { key <= next } else { key >= next };
         prop_assert_eq!(rest.contains(key.as_bytes()), expected && behind_next);
         prop_assert!(range.includes(&rest));
@@ -271,7 +271,7 @@ fn marker() -> Marker {
     let mut marker =
         Marker::new(crate::hash::Hash::of(b"pk"), KeyRange::new(Some("a"), None, None, false).unwrap());
     marker.logs.insert(LogId(3), 9);
-    marker.note(b"ab", [(WriterId(1), 2)].into_iter().collect());
+    marker.mark_seen(b"ab", [(WriterId(1), 2)].into_iter().collect());
     marker
 }
 
@@ -301,7 +301,10 @@ fn a_marker_is_bounded_and_keeps_the_latest() {
     for n in 0..2 * MAX_MARKER_SEEN as u64 {
         let mut key = crate::hash::Hash::of(&n.to_be_bytes()).0.to_vec();
         key.extend(crate::hash::Hash::of(&key).0);
-        marker.note(&key, [(WriterId(n.wrapping_mul(0x9e37_79b9_7f4a_7c15)), n + 1)].into_iter().collect());
+        marker.mark_seen(
+            &key,
+            [(WriterId(n.wrapping_mul(0x9e37_79b9_7f4a_7c15)), n + 1)].into_iter().collect(),
+        );
     }
     assert_eq!(marker.seen.len(), MAX_MARKER_SEEN);
     let text = marker.to_text();

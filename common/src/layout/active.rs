@@ -185,7 +185,7 @@ impl ActiveLayout {
 
     /// Whether the change under way gives `partition` other nodes or other shares.
     pub fn is_changed(&self, partition: Partition) -> bool {
-        self.old.as_ref().is_some_and(|old| !old.places_like(&self.current, partition))
+        self.old.as_ref().is_some_and(|old| !old.same_placement(&self.current, partition))
     }
 
     /// The partitions that the change under way affects, ascending; none when stable.

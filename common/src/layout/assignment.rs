@@ -120,7 +120,7 @@ impl Layout {
     }
 
     /// Whether `partition` has the same nodes in `other`, with the same shares.
-    pub fn places_like(&self, other: &Self, partition: Partition) -> bool {
+    pub fn same_placement(&self, other: &Self, partition: Partition) -> bool {
         let nodes = self.nodes_of(partition);
         let keeps_same = |node: &NodeId| {
             [StorageClass::Standard, StorageClass::Coded]

@@ -37,7 +37,7 @@ pub fn compute(
         .largest_size()
         .ok_or(LayoutError::CapacityTooSmall { partitions: problem.partitions, copies: problem.copies })?;
     let nodes: Vec<NodeId> = roles.keys().copied().collect();
-    let held = held_before(previous, &nodes, problem.partitions);
+    let held = previous_holders(previous, &nodes, problem.partitions);
     let assignment = place::assign(&problem, partition_size, &held).ok_or_else(|| {
         LayoutError::Internal(InvalidLayout("the flow is smaller than its minimum cut".into()))
     })?;
@@ -59,7 +59,7 @@ pub fn compute(
 }
 
 /// For each partition, its current holders as indexes into the new node list.
-fn held_before(previous: Option<&Layout>, nodes: &[NodeId], partitions: usize) -> Vec<Vec<u16>> {
+fn previous_holders(previous: Option<&Layout>, nodes: &[NodeId], partitions: usize) -> Vec<Vec<u16>> {
     let Some(previous) = previous else { return vec![Vec::new(); partitions] };
     let renumbered: Vec<Option<u16>> =
         previous.nodes.iter().map(|node| nodes.binary_search(node).ok().map(|i| i as u16)).collect();

@@ -56,7 +56,7 @@ impl Network {
         let outgoing = Outgoing::new(&self.from, self.vertices);
         let mut potential = vec![0i32; self.vertices];
         let mut total = 0;
-        while self.lift(&outgoing, &mut potential, source, sink) {
+        while self.raise_potentials(&outgoing, &mut potential, source, sink) {
             while let Some(level) = self.levels(&outgoing, &potential, source, sink) {
                 total += self.push(&outgoing, &potential, &level, source, sink);
             }
@@ -71,7 +71,13 @@ impl Network {
 
     /// Raises the potentials by the distances from `source`; false if `sink` cannot be reached. Then the potentials beyond
     /// the minimum cut rise so far that any new arc across it is worth its cost.
-    fn lift(&self, outgoing: &Outgoing, potential: &mut [i32], source: usize, sink: usize) -> bool {
+    fn raise_potentials(
+        &self,
+        outgoing: &Outgoing,
+        potential: &mut [i32],
+        source: usize,
+        sink: usize,
+    ) -> bool {
         let mut distance = vec![i32::MAX; self.vertices];
         let mut queue = BinaryHeap::from([Reverse((0, source))]);
         distance[source] = 0;

@@ -81,7 +81,7 @@ impl Format for Holdings {
 
 impl Holdings {
     /// The holdings of a node that stored `active` under a release without rebalancing.
-    pub fn before_moves(me: NodeId, active: &ActiveLayout) -> Self {
+    pub fn from_legacy(me: NodeId, active: &ActiveLayout) -> Self {
         let mut holdings = Self::default();
         if !active.is_empty() {
             let state = |p| if active.holds(me, p) { PartitionState::Member } else { PartitionState::None };
@@ -104,7 +104,7 @@ impl Holdings {
     }
 
     /// The partitions in that state, ascending.
-    pub fn all_in(&self, state: PartitionState) -> Vec<Partition> {
+    pub fn partitions_in(&self, state: PartitionState) -> Vec<Partition> {
         let all = (0..self.states.len()).map(|p| Partition(p as u16));
         all.filter(|p| self.state(*p) == state).collect()
     }
@@ -123,25 +123,25 @@ impl Holdings {
         self.states.resize(after.current.partitions(), None.byte());
         for partition in partitions(after) {
             let held = after.holds(me, partition);
-            let unsure = self.forgetful || (first && !remembers && counts_on(after, me, partition));
+            let unsure = self.forgetful || (first && !remembers && reads_rely_on(after, me, partition));
             let state = match (self.state(partition), held) {
                 (None, false) => None,
                 (None, true) if unsure => Lost,
                 (None, true) => Member,
-                (Member, true) if !was_away(before, after, me, partition) => Member,
+                (Member, true) if !may_have_left(before, after, me, partition) => Member,
                 (Member | Leftover, _) | (Lost, false) => Leftover,
                 (Lost, true) => Lost,
             };
             self.set(partition, state);
         }
         if first {
-            let complete = after.current.version == 1 && self.all_in(Lost).is_empty();
+            let complete = after.current.version == 1 && self.partitions_in(Lost).is_empty();
             self.synced = u64::from(complete);
         }
     }
 
     /// Handles a rollback: peers know a later state of this node than it has, so any partition may lack acknowledged writes.
-    pub fn outlive(&mut self, me: NodeId, active: &ActiveLayout) {
+    pub fn handle_rollback(&mut self, me: NodeId, active: &ActiveLayout) {
         self.forgetful = true;
         self.synced = 0;
         for partition in (0..self.states.len()).map(|p| Partition(p as u16)) {
@@ -204,13 +204,13 @@ fn partitions(active: &ActiveLayout) -> impl Iterator<Item = Partition> + use<> 
 }
 
 /// Whether reads may rely on what a node acknowledged for the partition.
-fn counts_on(active: &ActiveLayout, node: NodeId, partition: Partition) -> bool {
+fn reads_rely_on(active: &ActiveLayout, node: NodeId, partition: Partition) -> bool {
     active.old.as_ref().is_some_and(|old| old.holds(node, partition))
         || (active.phase != Phase::Introduced && active.current.holds(node, partition))
 }
 
 /// Whether `me` may have been outside all sets of the partition at some time after `before` and up to `after`.
-fn was_away(before: &ActiveLayout, after: &ActiveLayout, me: NodeId, partition: Partition) -> bool {
+fn may_have_left(before: &ActiveLayout, after: &ActiveLayout, me: NodeId, partition: Partition) -> bool {
     // Every version is eventually the only live one for a time. Find the versions that have been so already.
     let first = before.current.version;
     let last = match after.phase {
@@ -357,7 +357,7 @@ mod tests {
         let all = states(&[2, 1, 2, 1]);
         // Epochs: 1 on node 2; 4 on node 1; 7 on node 2; 8, 9, 10 back to node 1.
         let (mut holdings, _) = after(&all, &[1]);
-        holdings.outlive(node(1), &all[1]);
+        holdings.handle_rollback(node(1), &all[1]);
         assert_eq!((holdings.state(P), holdings.synced()), (None, 0));
         // The node cannot know that it never held this partition.
         holdings.learn(node(1), &all[1], &all[4], true);
@@ -377,16 +377,16 @@ mod tests {
         holdings.dropped(node(1), &all[7], P);
         holdings.learn(node(1), &all[7], &all[8], true);
         assert_eq!(holdings.state(P), Member);
-        holdings.outlive(node(1), &all[8]);
+        holdings.handle_rollback(node(1), &all[8]);
         assert_eq!(holdings.state(P), Lost);
     }
 
     #[test]
     fn what_a_release_without_moves_kept_is_complete() {
         let all = states(&[1, 2]);
-        let holdings = Holdings::before_moves(node(1), &all[1]);
+        let holdings = Holdings::from_legacy(node(1), &all[1]);
         assert_eq!((holdings.state(P), holdings.synced()), (Member, 1));
-        assert_eq!(Holdings::before_moves(node(2), &all[1]).state(P), None);
-        assert_eq!(Holdings::before_moves(node(1), &all[0]), Holdings::default());
+        assert_eq!(Holdings::from_legacy(node(2), &all[1]).state(P), None);
+        assert_eq!(Holdings::from_legacy(node(1), &all[0]), Holdings::default());
     }
 }

@@ -9,7 +9,7 @@ use crate::schema::StorageClass;
 
 /// What a replica still contributes to a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Remains {
+pub enum SurvivingData {
     /// The operator has abandoned the node.
     Abandoned,
     /// It is down, or has lost its rows.
@@ -35,16 +35,16 @@ pub struct Loss {
 
 impl Loss {
     /// The loss in the partitions of `layout` that have an abandoned replica.
-    pub fn of(layout: &Layout, remains: impl Fn(NodeId, Partition) -> Remains) -> Self {
+    pub fn of(layout: &Layout, remains: impl Fn(NodeId, Partition) -> SurvivingData) -> Self {
         let mut loss = Self { partitions: layout.partitions(), ..Self::default() };
         for partition in (0..layout.partitions()).map(|number| Partition(number as u16)) {
             let nodes = layout.nodes_of(partition).unwrap_or_default();
             let replicas: Vec<_> = nodes.into_iter().map(|node| (node, remains(node, partition))).collect();
-            if replicas.iter().all(|(_, remains)| *remains != Remains::Abandoned) {
+            if replicas.iter().all(|(_, remains)| *remains != SurvivingData::Abandoned) {
                 continue;
             }
-            let without_rows = replicas.iter().filter(|(_, remains)| *remains < Remains::Rows).count();
-            let complete = replicas.iter().filter(|(_, remains)| *remains == Remains::Everything);
+            let without_rows = replicas.iter().filter(|(_, remains)| *remains < SurvivingData::Rows).count();
+            let complete = replicas.iter().filter(|(_, remains)| *remains == SurvivingData::Everything);
             let shares: Vec<Share> =
                 complete.map(|(node, _)| layout.share(*node, partition, StorageClass::Coded)).collect();
             let has_rows = without_rows < replicas.len();
@@ -82,12 +82,12 @@ impl Loss {
 
 #[cfg(test)]
 mod tests {
-    use super::Remains::{Abandoned, Everything, Nothing, Rows};
+    use super::SurvivingData::{Abandoned, Everything, Nothing, Rows};
     use super::*;
     use crate::layout::{Parameters, Role, ZoneRedundancy, compute};
 
     /// The partitions, of four, that lose all rows, recent writes and blocks.
-    fn loss(coding: bool, remains: [Remains; 3]) -> (usize, usize, usize) {
+    fn loss(coding: bool, remains: [SurvivingData; 3]) -> (usize, usize, usize) {
         let role =
             |n: u8| Role { zone: format!("z{n}"), capacity: 1 << 40, tags: Vec::new(), witness: false };
         let roles = (0..3).map(|n| (NodeId([n; 32]), role(n))).collect();

@@ -34,7 +34,7 @@ pub use error::{InvalidLayout, LayoutError, LookupError};
 pub use explain::{Explanation, NodeStatistics, Statistics, ZoneStatistics};
 pub use forced::{forced_epoch, is_forced_since};
 pub use holdings::{Holdings, NotSynced, PartitionState};
-pub use loss::{Loss, Remains};
+pub use loss::{Loss, SurvivingData};
 pub use partition::{Partition, partition_bits_for, partition_of, partition_of_key};
 pub use progress::{Acks, Progress, Wait, WaitReason, may_advance, may_drop, risk, waits_for};
 pub use proposer::{Acceptors, Proposer, Step, acceptors};

@@ -63,11 +63,11 @@ pub enum WaitReason {
     Copies { partitions_left: u32, blocks_left: u64 },
 }
 
-fn knows(acks: &Acks, node: NodeId, epoch: u64) -> bool {
+fn has_acked(acks: &Acks, node: NodeId, epoch: u64) -> bool {
     acks.get(&node).is_some_and(|progress| progress.epoch >= epoch)
 }
 
-fn has_all(acks: &Acks, node: NodeId, version: u64) -> bool {
+fn has_synced(acks: &Acks, node: NodeId, version: u64) -> bool {
     acks.get(&node).is_some_and(|progress| progress.synced >= version)
 }
 
@@ -106,14 +106,14 @@ pub fn may_advance(active: &ActiveLayout, acks: &Acks, down: &BTreeSet<NodeId>) 
     let waited_for = |wait: &Wait| !down.contains(&wait.node);
     match (active.phase, &active.old) {
         (Phase::Introduced, Some(_)) => {
-            let lacks = |node| !has_all(acks, node, active.current.version);
+            let lacks = |node| !has_synced(acks, node, active.current.version);
             !waits_for(active, acks).iter().any(waited_for)
                 && bound_holds(active, &active.current, lacks)
                 && shares_are_complete(active, lacks)
         }
         (Phase::Synced, Some(old)) => {
             !waits_for(active, acks).iter().any(waited_for)
-                && bound_holds(active, old, |node| !knows(acks, node, active.epoch))
+                && bound_holds(active, old, |node| !has_acked(acks, node, active.epoch))
         }
         _ => !active.queued.is_empty(),
     }
@@ -156,9 +156,9 @@ pub fn risk(active: &ActiveLayout, acks: &Acks, nodes: &BTreeSet<NodeId>) -> usi
             set.iter().filter(|node| gone(node) && lacks(**node)).count() >= consistent_read_quorum(set.len())
         };
         // Until the new replicas are synced, the old nodes are also needed as their sources.
-        let unread = lost(old, &|node| introduced || !knows(acks, node, active.epoch));
+        let unread = lost(old, &|node| introduced || !has_acked(acks, node, active.epoch));
         let incomplete =
-            introduced && lost(&active.current, &|node| !has_all(acks, node, active.current.version));
+            introduced && lost(&active.current, &|node| !has_synced(acks, node, active.current.version));
         unread || incomplete
     };
     active.changed_partitions().iter().filter(|partition| at_risk(partition)).count()
@@ -173,7 +173,7 @@ pub fn may_drop(active: &ActiveLayout, acks: &Acks, node: NodeId, partition: Par
     let set = active.current.nodes_of(partition).unwrap_or_default();
     active.phase == Phase::Stable
         && !set.is_empty()
-        && set.iter().all(|member| has_all(acks, *member, active.current.version))
+        && set.iter().all(|member| has_synced(acks, *member, active.current.version))
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub enum Step {
     /// Wait for more answers; a node that does not answer is reported with [`Proposer::fail`].
     Wait,
     /// Send *learn* with [`Proposer::committed`] to this node, then repeat the request to it.
-    Teach(NodeId),
+    SendLearn(NodeId),
     /// Send *accept* with [`Proposer::ballot`] and [`Proposer::value`] to all [`Proposer::nodes`].
     Accept,
     /// Back off for a random time, call [`Proposer::restart`], and send *prepare* to all [`Proposer::nodes`].
@@ -65,7 +65,7 @@ pub enum Step {
 enum Stage {
     Preparing,
     Accepting,
-    Over,
+    Finished,
 }
 
 /// One proposal to commit a layout, including its retries.
@@ -159,7 +159,7 @@ impl Proposer {
         }
         match reply {
             PrepareReply::Decided(layout) => self.decided(layout),
-            PrepareReply::Behind { .. } => Step::Teach(node),
+            PrepareReply::Behind { .. } => Step::SendLearn(node),
             PrepareReply::Outbid { promised } => self.outbid_by(node, promised),
             PrepareReply::Promise { accepted } => {
                 if self.tracker.ok(node)
@@ -184,7 +184,7 @@ impl Proposer {
             self.value = found;
             if self.committed.is_empty() {
                 // The acceptors of a first layout are its own nodes, and this round did not contact all of them.
-                self.stage = Stage::Over;
+                self.stage = Stage::Finished;
                 return Step::Restart;
             }
         }
@@ -203,10 +203,10 @@ impl Proposer {
         }
         match reply {
             AcceptReply::Decided(layout) => self.decided(layout),
-            AcceptReply::Behind { .. } => Step::Teach(node),
+            AcceptReply::Behind { .. } => Step::SendLearn(node),
             AcceptReply::Outbid { promised } => self.outbid_by(node, promised),
             AcceptReply::Invalid { why } => {
-                self.stage = Stage::Over;
+                self.stage = Stage::Finished;
                 Step::Invalid { node, why }
             }
             AcceptReply::Accepted => {
@@ -221,7 +221,7 @@ impl Proposer {
 
     /// Records that `node` did not answer the request of this round.
     pub fn fail(&mut self, node: NodeId) -> Step {
-        if self.stage == Stage::Over {
+        if self.stage == Stage::Finished {
             return Step::Wait;
         }
         self.tracker.fail(node);
@@ -237,7 +237,7 @@ impl Proposer {
         if self.tracker.state() != QuorumState::Impossible {
             return Step::Wait;
         }
-        self.stage = Stage::Over;
+        self.stage = Stage::Finished;
         if self.outbid > self.ballot {
             return Step::Restart;
         }
@@ -249,7 +249,7 @@ impl Proposer {
         if layout.epoch < self.wanted.epoch {
             return Step::Wait;
         }
-        self.stage = Stage::Over;
+        self.stage = Stage::Finished;
         let won = layout.includes(&self.wanted);
         Step::Done { layout, won }
     }

@@ -112,15 +112,15 @@ impl Tracker {
     /// Records that `node` succeeded. This overrides an earlier failure (a retry that worked). False if the node is in no set: the answer does not
     /// count.
     pub fn ok(&mut self, node: NodeId) -> bool {
-        self.note(node, Answer::Ok)
+        self.record(node, Answer::Ok)
     }
 
     /// Records that `node` failed; ignored if it had already succeeded. False if the node is in no set.
     pub fn fail(&mut self, node: NodeId) -> bool {
-        self.note(node, Answer::Failed)
+        self.record(node, Answer::Failed)
     }
 
-    fn note(&mut self, node: NodeId, answer: Answer) -> bool {
+    fn record(&mut self, node: NodeId, answer: Answer) -> bool {
         let Some((_, known)) = self.nodes.iter_mut().find(|(n, _)| *n == node) else { return false };
         if *known != Answer::Ok {
             *known = answer;

@@ -7,7 +7,7 @@
 
 use super::assignment::Layout;
 use super::share::Share;
-use super::share_rules::SEATS;
+use super::share_rules::SHARE_HOLDERS;
 use crate::fragment;
 use crate::id::NodeId;
 
@@ -78,7 +78,7 @@ fn inherit(layout: &Layout, previous: Option<&Layout>, partition: usize) -> Vec<
         layout.assignment[partition].iter().map(|node| layout.nodes[usize::from(*node)]).collect()
     };
     let Some((previous, shares)) = previous.and_then(|old| Some((old, old.shares.get(partition)?))) else {
-        return vec![Share::Whole; SEATS];
+        return vec![Share::Whole; SHARE_HOLDERS];
     };
     let mut unclaimed: Vec<(NodeId, Share)> = ids(previous).into_iter().zip(shares.iter().copied()).collect();
     let mut seats: Vec<(NodeId, Option<Share>)> = ids(layout).into_iter().map(|node| (node, None)).collect();
@@ -183,11 +183,11 @@ fn number_fragments(layout: &Layout, shapes: &[Shape], inherited: &[Vec<Share>])
     }
     let shares = partitions().map(|((set, shape), old)| match *shape {
         Shape::Pair(empty) => {
-            (0..SEATS).map(|seat| if seat == empty { Share::Nothing } else { Share::Whole }).collect()
+            (0..SHARE_HOLDERS).map(|seat| if seat == empty { Share::Nothing } else { Share::Whole }).collect()
         }
         Shape::Halves if is_coded(old) => old.clone(),
         Shape::Halves => {
-            let parity = (0..SEATS).max_by_key(|seat| owed[usize::from(set[*seat])]).unwrap_or(0);
+            let parity = (0..SHARE_HOLDERS).max_by_key(|seat| owed[usize::from(set[*seat])]).unwrap_or(0);
             let mut shares = vec![PARITY, Share::Fragment(0), Share::Fragment(1)];
             shares.rotate_right(parity);
             count(&mut owed, set, &shares);

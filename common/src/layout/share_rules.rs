@@ -7,7 +7,7 @@ use crate::id::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Nodes of a partition that has shares.
-pub(super) const SEATS: usize = 3;
+pub(super) const SHARE_HOLDERS: usize = 3;
 
 /// Checks that erasure coding or a witness, if asked for, is possible with these roles and parameters.
 pub(super) fn check(roles: &BTreeMap<NodeId, Role>, parameters: &Parameters) -> Result<(), LayoutError> {
@@ -21,20 +21,22 @@ pub(super) fn check(roles: &BTreeMap<NodeId, Role>, parameters: &Parameters) -> 
             if roles.values().any(|other| !other.witness && other.zone == role.zone) {
                 return Err(LayoutError::WitnessNotAlone { node, zone: role.zone.clone() });
             }
-            if zones != SEATS {
+            if zones != SHARE_HOLDERS {
                 return Err(LayoutError::WitnessZones { node, found: zones - 1 });
             }
-            if copies != SEATS {
+            if copies != SHARE_HOLDERS {
                 return Err(LayoutError::WitnessReplicationFactor { found: copies });
             }
         }
         (None, _) if !parameters.coding => return Ok(()),
-        (None, _) if zones < SEATS => return Err(LayoutError::CodingZones { found: zones }),
-        (None, _) if copies != SEATS => return Err(LayoutError::CodingReplicationFactor { found: copies }),
+        (None, _) if zones < SHARE_HOLDERS => return Err(LayoutError::CodingZones { found: zones }),
+        (None, _) if copies != SHARE_HOLDERS => {
+            return Err(LayoutError::CodingReplicationFactor { found: copies });
+        }
         (None, _) => {}
     }
     match parameters.effective_zone_redundancy(zones) {
-        SEATS => Ok(()),
+        SHARE_HOLDERS => Ok(()),
         found => Err(LayoutError::SharesZoneRedundancy { found }),
     }
 }
@@ -58,7 +60,7 @@ pub(super) fn validate(
         let is_allowed = |(node, share): (&u16, &Share)| match (witness, share) {
             (Some(witness), _) if witness == usize::from(*node) => *share == Share::Nothing,
             (Some(_), _) => *share == Share::Whole,
-            (None, Share::Fragment(index)) => usize::from(*index) < SEATS,
+            (None, Share::Fragment(index)) => usize::from(*index) < SHARE_HOLDERS,
             (None, _) => true,
         };
         if shares.len() != set.len() || !set.iter().zip(shares).all(is_allowed) {

@@ -30,7 +30,7 @@ pub(super) struct Problem {
     /// For each zone its nodes.
     members: Vec<Vec<usize>>,
     /// For each zone, the least partition size with which the slots of its nodes are counted.
-    least_size: Vec<u64>,
+    min_size: Vec<u64>,
     /// The seeds of the pseudorandom preference order, for each node and zone.
     node_key: Vec<u64>,
     zone_key: Vec<u64>,
@@ -63,7 +63,7 @@ impl Problem {
                 .values()
                 .map(|role| if role.witness { u64::MAX } else { role.capacity })
                 .collect(),
-            least_size: vec![0; zones.len()],
+            min_size: vec![0; zones.len()],
             node_key: roles.keys().map(|node| key(node.as_bytes())).collect(),
             zone_key: zones.iter().map(|name| key(name.as_bytes())).collect(),
             zones,
@@ -80,12 +80,12 @@ impl Problem {
         let size_of = |nodes: &Vec<usize>| {
             largest(u64::MAX, |size| nodes.iter().map(|&node| self.slots(node, size)).sum::<u64>() >= all)
         };
-        self.least_size = self.members.iter().map(size_of).collect();
+        self.min_size = self.members.iter().map(size_of).collect();
     }
 
     /// The partitions of `size` bytes that `node` can take.
     fn slots(&self, node: usize, size: u64) -> u64 {
-        (self.capacity[node] / size.max(self.least_size[self.zone[node]])).min(self.partitions as u64)
+        (self.capacity[node] / size.max(self.min_size[self.zone[node]])).min(self.partitions as u64)
     }
 
     /// The partitions of `size` bytes that each node can take.

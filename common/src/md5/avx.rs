@@ -11,17 +11,17 @@ use std::arch::x86_64::{
 };
 
 /// The implementations that this CPU supports.
-pub(super) fn ways() -> Vec<Compress> {
-    let mut ways: Vec<Compress> = Vec::new();
+pub(super) fn backends() -> Vec<Compress> {
+    let mut backends: Vec<Compress> = Vec::new();
     if has!("avx2") {
         // SAFETY: the CPU supports the function's target features.
-        ways.push(|states, blocks| unsafe { with_avx2(states, blocks) });
+        backends.push(|states, blocks| unsafe { with_avx2(states, blocks) });
     }
     if has!("avx512f") && has!("avx512vl") {
         // SAFETY: the CPU supports the function's target features.
-        ways.push(|states, blocks| unsafe { with_avx512(states, blocks) });
+        backends.push(|states, blocks| unsafe { with_avx512(states, blocks) });
     }
-    ways
+    backends
 }
 
 #[target_feature(enable = "avx2")]

@@ -3,46 +3,46 @@
 //! The implementations use intrinsics, because auto-vectorized loops are three times slower.
 
 #[cfg(target_arch = "x86_64")]
-use super::avx::ways;
+use super::avx::backends;
 #[cfg(all(target_arch = "aarch64", target_endian = "little"))]
-use super::neon::ways;
+use super::neon::backends;
 use super::steps::{Blocks, Compress, LANES, States};
 use std::array::from_fn;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 #[cfg(not(any(target_arch = "x86_64", all(target_arch = "aarch64", target_endian = "little"))))]
-fn ways() -> Vec<Compress> {
+fn backends() -> Vec<Compress> {
     Vec::new()
 }
 
 /// The fastest implementation, if any beats hashing the streams sequentially. It is benchmarked once, because a barely optimised build does not
 /// inline the intrinsics, which makes SIMD slower than scalar code.
-static QUICKEST: LazyLock<Option<Compress>> = LazyLock::new(|| {
-    let (plain, expected) = trial(one_by_one);
-    let timed = ways().into_iter().filter_map(|way| {
-        let (took, states) = trial(way);
+static FASTEST: LazyLock<Option<Compress>> = LazyLock::new(|| {
+    let (plain, expected) = benchmark(sequential);
+    let timed = backends().into_iter().filter_map(|backend| {
+        let (took, states) = benchmark(backend);
         if states != expected {
             tracing::error!(
                 "the SIMD implementation of MD5 failed its self-test on this processor and is disabled"
             );
         }
-        (took < plain && states == expected).then_some((took, way))
+        (took < plain && states == expected).then_some((took, backend))
     });
-    timed.min_by_key(|(took, _)| *took).map(|(_, way)| way)
+    timed.min_by_key(|(took, _)| *took).map(|(_, backend)| backend)
 });
 
 /// The number of streams worth hashing in one batch.
 pub(super) fn count() -> usize {
-    if QUICKEST.is_some() { LANES } else { 1 }
+    if FASTEST.is_some() { LANES } else { 1 }
 }
 
 /// Runs the MD5 compression function on each lane's blocks.
 pub(super) fn compress(states: &mut States, blocks: &Blocks<'_>) {
-    QUICKEST.unwrap_or(one_by_one)(states, blocks);
+    FASTEST.unwrap_or(sequential)(states, blocks);
 }
 
-fn one_by_one(states: &mut States, blocks: &Blocks<'_>) {
+fn sequential(states: &mut States, blocks: &Blocks<'_>) {
     for (lane, blocks) in blocks.iter().enumerate() {
         let mut state = states.map(|words| words[lane]);
         md5::block_api::compress(&mut state, blocks);
@@ -54,12 +54,12 @@ fn one_by_one(states: &mut States, blocks: &Blocks<'_>) {
 
 /// Benchmarks an implementation on distinct streams. Returns its best time and the resulting states.
 #[expect(clippy::disallowed_methods, reason = "how quick a processor is, only the real clock tells")]
-fn trial(way: Compress) -> (Duration, States) {
+fn benchmark(backend: Compress) -> (Duration, States) {
     let data: [[u8; 64]; 64 + LANES] = from_fn(|block| from_fn(|byte| ((block * 64 + byte) % 251) as u8));
     let mut states = States::default();
     let run = |_| {
         let began = Instant::now();
-        way(&mut states, &from_fn(|lane| &data[lane..][..64]));
+        backend(&mut states, &from_fn(|lane| &data[lane..][..64]));
         began.elapsed()
     };
     ((0..5).map(run).min().unwrap_or_default(), states)
@@ -71,9 +71,9 @@ mod tests {
 
     #[test]
     fn every_way_that_this_processor_has_gives_the_same() {
-        let (plain, expected) = trial(one_by_one);
-        for way in ways() {
-            let (took, states) = trial(way);
+        let (plain, expected) = benchmark(sequential);
+        for backend in backends() {
+            let (took, states) = benchmark(backend);
             println!("{took:?} instead of {plain:?}");
             assert_eq!(states, expected);
         }

@@ -10,7 +10,7 @@ use std::arch::aarch64::{
 type Register = [uint32x4_t; 2];
 
 /// The implementations that this CPU supports.
-pub(super) fn ways() -> Vec<Compress> {
+pub(super) fn backends() -> Vec<Compress> {
     if !std::arch::is_aarch64_feature_detected!("neon") {
         return Vec::new();
     }

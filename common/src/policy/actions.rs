@@ -10,7 +10,7 @@ pub enum Level {
 }
 
 /// Actions on a bucket, without `s3:`. ListenBucketNotification is MinIO's.
-const OF_BUCKETS: &[&str] = &[
+const BUCKET_ACTIONS: &[&str] = &[
     "CreateBucket",
     "DeleteBucket",
     "DeleteBucketPolicy",
@@ -68,7 +68,7 @@ const OF_BUCKETS: &[&str] = &[
 ];
 
 /// Actions on objects, without `s3:`.
-const OF_OBJECTS: &[&str] = &[
+const OBJECT_ACTIONS: &[&str] = &[
     "AbortMultipartUpload",
     "BypassGovernanceRetention",
     "DeleteObject",
@@ -105,7 +105,7 @@ const OF_OBJECTS: &[&str] = &[
 ];
 
 /// K2V's actions, each with the S3 action whose denial also denies it.
-const OF_K2V: &[(&str, &str)] = &[
+const K2V_ACTIONS: &[(&str, &str)] = &[
     ("k2v:DeleteBatch", "s3:DeleteObject"),
     ("k2v:DeleteItem", "s3:DeleteObject"),
     ("k2v:InsertBatch", "s3:PutObject"),
@@ -121,13 +121,13 @@ pub(super) const K2V: &str = "k2v:";
 
 /// The S3 action that is nearest to an action of K2V. `None` for any other action.
 pub(super) fn nearest_in_s3(action: &str) -> Option<&'static str> {
-    OF_K2V.iter().find(|(name, _)| *name == action).map(|(_, nearest)| *nearest)
+    K2V_ACTIONS.iter().find(|(name, _)| *name == action).map(|(_, nearest)| *nearest)
 }
 
 /// The levels of the actions that a pattern matches. Empty if it matches none.
 pub(super) fn levels(pattern: &Pattern) -> Vec<Level> {
     if pattern.starts_with(K2V) {
-        let is_known = OF_K2V.iter().any(|(action, _)| is_named(pattern, action));
+        let is_known = K2V_ACTIONS.iter().any(|(action, _)| matches_action(pattern, action));
         return if is_known { vec![Level::Bucket, Level::Object] } else { Vec::new() };
     }
     s3_levels(pattern, &[])
@@ -135,14 +135,15 @@ pub(super) fn levels(pattern: &Pattern) -> Vec<Level> {
 
 /// Like `levels`, but only for S3 actions that are not in `except`.
 pub(super) fn s3_levels(pattern: &Pattern, except: &[&str]) -> Vec<Level> {
-    let is_match = |action: &&str| !except.contains(action) && is_named(pattern, &["s3:", action].concat());
+    let is_match =
+        |action: &&str| !except.contains(action) && matches_action(pattern, &["s3:", action].concat());
     let names = |actions: &[&str]| actions.iter().any(is_match);
-    let tables = [(Level::Bucket, OF_BUCKETS), (Level::Object, OF_OBJECTS)];
+    let tables = [(Level::Bucket, BUCKET_ACTIONS), (Level::Object, OBJECT_ACTIONS)];
     tables.into_iter().filter(|(_, actions)| names(actions)).map(|(level, _)| level).collect()
 }
 
 /// Action names are case-insensitive.
-pub(super) fn is_named(pattern: &Pattern, action: &str) -> bool {
+pub(super) fn matches_action(pattern: &Pattern, action: &str) -> bool {
     pattern.matches_any_case(action)
 }
 

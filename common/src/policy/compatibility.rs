@@ -3,7 +3,7 @@
 use super::actions;
 use super::condition::Condition;
 use super::document::{Policy, Statement};
-use super::fact::Fact;
+use super::fact::ConditionKey;
 use super::pattern::Pattern;
 use crate::capability::{Capability, Requirement};
 
@@ -11,18 +11,18 @@ use crate::capability::{Capability, Requirement};
 const NEW_ACTIONS: &[&str] =
     &["ListAllMyBuckets", "ListTagsForResource", "ListenBucketNotification", "TagResource", "UntagResource"];
 
-fn is_new(fact: &Fact) -> bool {
+fn is_new(fact: &ConditionKey) -> bool {
     matches!(
         fact,
-        Fact::PrincipalAccount
-            | Fact::ResourceAccount
-            | Fact::S3ResourceAccount
-            | Fact::TlsVersion
-            | Fact::LockMode
-            | Fact::LockRetainUntilDate
-            | Fact::LockRemainingRetentionDays
-            | Fact::LockLegalHold
-            | Fact::Header("x-amz-server-side-encryption-aws-kms-key-id")
+        ConditionKey::PrincipalAccount
+            | ConditionKey::ResourceAccount
+            | ConditionKey::S3ResourceAccount
+            | ConditionKey::TlsVersion
+            | ConditionKey::LockMode
+            | ConditionKey::LockRetainUntilDate
+            | ConditionKey::LockRemainingRetentionDays
+            | ConditionKey::LockLegalHold
+            | ConditionKey::Header("x-amz-server-side-encryption-aws-kms-key-id")
     )
 }
 

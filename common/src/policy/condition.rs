@@ -2,7 +2,7 @@
 
 use super::PolicyError;
 use super::evaluation::Evaluation;
-use super::fact::Fact;
+use super::fact::ConditionKey;
 use super::pattern::Pattern;
 use crate::network::Network;
 use jiff::Timestamp;
@@ -12,7 +12,7 @@ use std::cmp::Ordering;
 
 /// How many of several values must fulfil a condition.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Of {
+enum Quantifier {
     Any,
     All,
 }
@@ -57,12 +57,12 @@ enum Test {
 /// One operator and key of a `Condition` element, with its values.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Condition {
-    fact: Fact,
+    fact: ConditionKey,
     test: Test,
     /// `Not…`: none of the values may match.
     negated: bool,
     /// `ForAnyValue:` and `ForAllValues:`.
-    of: Option<Of>,
+    of: Option<Quantifier>,
     /// `…IfExists`: it holds for requests that lack the key.
     if_exists: bool,
 }
@@ -77,14 +77,14 @@ impl Condition {
         let unknown = || PolicyError::new(at, format!("unknown operator `{operator}`"));
         let (of, name) = match operator.split_once(':') {
             None => (None, operator),
-            Some(("ForAnyValue", name)) => (Some(Of::Any), name),
-            Some(("ForAllValues", name)) => (Some(Of::All), name),
+            Some(("ForAnyValue", name)) => (Some(Quantifier::Any), name),
+            Some(("ForAllValues", name)) => (Some(Quantifier::All), name),
             Some(_) => return Err(unknown()),
         };
         let (name, if_exists) = name.strip_suffix("IfExists").map_or((name, false), |name| (name, true));
         let place = format!("{at}.{operator}.{key}");
-        let fact =
-            Fact::find(key).ok_or_else(|| PolicyError::new(&place, "this condition key is not supported"))?;
+        let fact = ConditionKey::find(key)
+            .ok_or_else(|| PolicyError::new(&place, "this condition key is not supported"))?;
         if values.is_empty() {
             return Err(PolicyError::new(&place, "at least one value is required"));
         }
@@ -104,14 +104,14 @@ impl Condition {
             return found.is_empty() == missing;
         }
         if found.is_empty() {
-            return self.if_exists || self.of == Some(Of::All) || (self.negated && self.of.is_none());
+            return self.if_exists || self.of == Some(Quantifier::All) || (self.negated && self.of.is_none());
         }
         let mut found = found.iter().map(|value| self.test.is_met(value, facts) != self.negated);
         // Without a set operator, a negated condition requires that no value matches.
-        let of = self.of.unwrap_or(if self.negated { Of::All } else { Of::Any });
+        let of = self.of.unwrap_or(if self.negated { Quantifier::All } else { Quantifier::Any });
         match of {
-            Of::Any => found.any(|met| met),
-            Of::All => found.all(|met| met),
+            Quantifier::Any => found.any(|met| met),
+            Quantifier::All => found.all(|met| met),
         }
     }
 
@@ -119,39 +119,42 @@ impl Condition {
         if let Test::Text { wanted, .. } = &self.test { wanted } else { &[] }
     }
 
-    pub(super) fn key(&self) -> &Fact {
+    pub(super) fn key(&self) -> &ConditionKey {
         &self.fact
     }
 
     /// Its key, and the keys of its variables.
-    pub(super) fn facts(&self) -> impl Iterator<Item = &Fact> {
+    pub(super) fn facts(&self) -> impl Iterator<Item = &ConditionKey> {
         std::iter::once(&self.fact).chain(self.patterns().iter().flat_map(Pattern::variables))
     }
 
     /// If it tests the prefix of a listing: the patterns, and whether the test is negated.
     pub(super) fn prefixes(&self) -> Option<(&[Pattern], bool)> {
-        (self.fact == Fact::Prefix).then(|| (self.patterns(), self.negated))
+        (self.fact == ConditionKey::Prefix).then(|| (self.patterns(), self.negated))
     }
 
     /// Whether the condition tests an existing object's tags.
-    pub(super) fn asks_for_tags(&self) -> bool {
-        matches!(self.fact, Fact::ExistingObjectTag(_))
+    pub(super) fn needs_object_tags(&self) -> bool {
+        matches!(self.fact, ConditionKey::ExistingObjectTag(_))
     }
 
     /// Whether the condition restricts access to specific callers, so that S3 would not consider the statement public.
-    pub(super) fn is_narrow(&self) -> bool {
-        if self.negated || self.if_exists || self.of == Some(Of::All) {
+    pub(super) fn restricts_callers(&self) -> bool {
+        if self.negated || self.if_exists || self.of == Some(Quantifier::All) {
             return false;
         }
         match (&self.fact, &self.test) {
-            (Fact::SourceIp, Test::Address(networks)) => !networks.iter().any(|network| network.is_wide()),
+            (ConditionKey::SourceIp, Test::Address(networks)) => {
+                !networks.iter().any(|network| network.is_public())
+            }
             // Anonymous callers have a value for this key too.
-            (Fact::PrincipalAccount, Test::Text { wanted, .. }) => {
+            (ConditionKey::PrincipalAccount, Test::Text { wanted, .. }) => {
                 wanted.iter().all(|pattern| *pattern == Pattern::exact(super::ACCOUNT))
             }
-            (Fact::UserId | Fact::Username | Fact::PrincipalArn, Test::Text { wanted, .. }) => {
-                !wanted.iter().any(Pattern::is_everything)
-            }
+            (
+                ConditionKey::UserId | ConditionKey::Username | ConditionKey::PrincipalArn,
+                Test::Text { wanted, .. },
+            ) => !wanted.iter().any(Pattern::is_everything),
             _ => false,
         }
     }
@@ -181,7 +184,7 @@ fn test(name: &str, values: &[String]) -> Option<Result<(Test, bool), (String, S
         let read = |value: &str| value.parse::<f64>().ok().filter(|number| number.is_finite());
         all(values, "a number", read).map(|numbers| Test::Number(relation, numbers))
     };
-    let date = |relation| all(values, "a date", moment).map(|dates| Test::Date(relation, dates));
+    let date = |relation| all(values, "a date", parse_date).map(|dates| Test::Date(relation, dates));
     let test = match name {
         "StringEquals" | "StringNotEquals" => text(false, false),
         "StringEqualsIgnoreCase" | "StringNotEqualsIgnoreCase" => text(false, true),
@@ -207,12 +210,12 @@ fn test(name: &str, values: &[String]) -> Option<Result<(Test, bool), (String, S
 }
 
 /// Parses a date, a date and time, or epoch seconds into milliseconds since the epoch.
-fn moment(text: &str) -> Option<i64> {
+fn parse_date(text: &str) -> Option<i64> {
     if let Ok(seconds) = text.parse::<i64>() {
         return seconds.checked_mul(1000);
     }
-    if let Ok(moment) = text.parse::<Timestamp>() {
-        return Some(moment.as_millisecond());
+    if let Ok(parse_date) = text.parse::<Timestamp>() {
+        return Some(parse_date.as_millisecond());
     }
     let day: Date = text.parse().ok()?;
     Some(day.to_zoned(TimeZone::UTC).ok()?.timestamp().as_millisecond())
@@ -230,9 +233,8 @@ impl Test {
             Self::Number(relation, wanted) => found
                 .parse()
                 .is_ok_and(|found: f64| wanted.iter().any(|wanted| relation.holds(&found, wanted))),
-            Self::Date(relation, wanted) => {
-                moment(found).is_some_and(|found| wanted.iter().any(|wanted| relation.holds(&found, wanted)))
-            }
+            Self::Date(relation, wanted) => parse_date(found)
+                .is_some_and(|found| wanted.iter().any(|wanted| relation.holds(&found, wanted))),
             Self::Bool(wanted) => found.parse().is_ok_and(|found: bool| wanted.contains(&found)),
             Self::Address(networks) => {
                 found.parse().is_ok_and(|found| networks.iter().any(|network| network.has(found)))
@@ -245,13 +247,13 @@ impl Test {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::{Facts, MAX_STEPS};
+    use crate::policy::{MAX_STEPS, PolicyContext};
 
     /// A request with some values for every key.
     struct With(&'static [&'static str]);
 
-    impl Facts for With {
-        fn values(&self, _: &Fact) -> Vec<String> {
+    impl PolicyContext for With {
+        fn values(&self, _: &ConditionKey) -> Vec<String> {
             self.0.iter().map(ToString::to_string).collect()
         }
     }

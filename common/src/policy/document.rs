@@ -5,7 +5,7 @@ use super::condition::Condition;
 use super::evaluation::{Evaluation, MAX_STEPS};
 use super::json::Json;
 use super::pattern::Pattern;
-use super::{ACCOUNT, Facts, PolicyError, PolicyQuery, Verdict};
+use super::{ACCOUNT, PolicyContext, PolicyError, PolicyQuery, Verdict};
 
 const VERSION: &str = "2012-10-17";
 const ARN: &str = "arn:aws:s3:::";
@@ -36,9 +36,9 @@ pub enum Principals {
 
 /// A list of patterns, or its negation (`NotAction`, `NotResource`).
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Listed {
+pub(super) struct PatternList {
     pub(super) patterns: Vec<Pattern>,
-    pub(super) but: bool,
+    pub(super) negated: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -47,9 +47,9 @@ pub struct Statement {
     pub principals: Principals,
     /// Whether the account is written among the principals, even if a later `*` makes that redundant.
     pub(super) names_account: bool,
-    pub(super) actions: Listed,
+    pub(super) actions: PatternList,
     /// Patterns for `bucket` and `bucket/object`.
-    pub(super) resources: Listed,
+    pub(super) resources: PatternList,
     pub(super) conditions: Vec<Condition>,
 }
 
@@ -61,7 +61,7 @@ impl Policy {
 
     /// Parses a session policy, which restricts one caller in all buckets and has no principals. Statements about other
     /// services have no effect.
-    pub fn of_caller(text: &[u8]) -> Result<Self, PolicyError> {
+    pub fn parse_session(text: &[u8]) -> Result<Self, PolicyError> {
         Self::read(text, None)
     }
 
@@ -75,9 +75,9 @@ impl Policy {
             serde_json::from_slice(text).map_err(|e| PolicyError::new(top, format!("invalid JSON: {e}")))?;
         let mut fields = Fields::of(json, top)?;
         if let Some(id) = fields.take("Id") {
-            one_text(id, "Id")?;
+            one_string(id, "Id")?;
         }
-        match fields.take("Version").map(|version| one_text(version, "Version")).transpose()? {
+        match fields.take("Version").map(|version| one_string(version, "Version")).transpose()? {
             Some(version) if version == VERSION => {}
             // The older version has no variables, so `${` would have a different meaning in it.
             Some(version) if version == "2008-10-17" && !contains(text, b"${") => {}
@@ -105,12 +105,17 @@ impl Policy {
     }
 
     /// Evaluates a request against the policy. An explicit deny overrides any allow.
-    pub fn judge(&self, query: &PolicyQuery<'_>, facts: &dyn Facts) -> Verdict {
+    pub fn decide(&self, query: &PolicyQuery<'_>, facts: &dyn PolicyContext) -> Verdict {
         self.evaluate_session(&self.bucket, query, facts)
     }
 
     /// Evaluates a request against a session policy. `bucket` is the name that the caller used.
-    pub fn evaluate_session(&self, bucket: &str, query: &PolicyQuery<'_>, facts: &dyn Facts) -> Verdict {
+    pub fn evaluate_session(
+        &self,
+        bucket: &str,
+        query: &PolicyQuery<'_>,
+        facts: &dyn PolicyContext,
+    ) -> Verdict {
         self.evaluate(bucket, query, &Evaluation::new(facts, MAX_STEPS))
     }
 
@@ -127,11 +132,11 @@ impl Policy {
             None if query.action.starts_with(actions::K2V) => vec![bucket.to_owned(), format!("{bucket}/")],
             None => vec![bucket.to_owned()],
         };
-        let mut verdict = Verdict::Silent;
+        let mut verdict = Verdict::NoMatch;
         for statement in &self.statements {
             let is_denial = statement.effect == Effect::Deny;
             let matches = |pattern: &Pattern| {
-                let assumed = request.assumed(is_denial != statement.resources.but, pattern.variables());
+                let assumed = request.assumed(is_denial != statement.resources.negated, pattern.variables());
                 assumed.unwrap_or_else(|| resources.iter().any(|name| pattern.matches(name, request)))
             };
             let holds = |condition: &Condition| {
@@ -141,8 +146,8 @@ impl Policy {
                 request.assumed(is_denial, condition.facts()).unwrap_or_else(|| condition.holds(request))
             };
             // Conditions may cost most, so they come last.
-            let applies = (is_denial || verdict == Verdict::Silent)
-                && self.concerns(statement, query)
+            let applies = (is_denial || verdict == Verdict::NoMatch)
+                && self.applies_to(statement, query)
                 && statement.resources.has(matches)
                 && statement.conditions.iter().all(holds);
             match statement.effect {
@@ -159,29 +164,29 @@ impl Policy {
     pub fn could_allow(&self, query: &PolicyQuery<'_>) -> bool {
         self.statements
             .iter()
-            .any(|statement| statement.effect == Effect::Allow && self.concerns(statement, query))
+            .any(|statement| statement.effect == Effect::Allow && self.applies_to(statement, query))
     }
 
     /// Whether a statement is about this caller and this action.
     ///
     /// Policies are written with S3 in mind. So a denial of the nearest S3 action also denies a K2V action, but only
     /// a `k2v:` action allows one; in a session policy, which grants nothing by itself, `*` does too.
-    pub(super) fn concerns(&self, statement: &Statement, query: &PolicyQuery<'_>) -> bool {
+    pub(super) fn applies_to(&self, statement: &Statement, query: &PolicyQuery<'_>) -> bool {
         if !statement.principals.include(query.key, statement.effect) {
             return false;
         }
         let listed = &statement.actions;
-        let names = |action| listed.has(|pattern| actions::is_named(pattern, action));
+        let names = |action| listed.has(|pattern| actions::matches_action(pattern, action));
         match (actions::nearest_in_s3(query.action), statement.effect) {
             (None, _) => names(query.action),
-            (Some(nearest), Effect::Deny) => names(query.action) || (!listed.but && names(nearest)),
+            (Some(nearest), Effect::Deny) => names(query.action) || (!listed.negated && names(nearest)),
             (Some(_), Effect::Allow) => {
                 let is_session = self.bucket.is_empty();
                 let allows = |pattern: &Pattern| {
                     (is_session || pattern.starts_with(actions::K2V))
-                        && actions::is_named(pattern, query.action)
+                        && actions::matches_action(pattern, query.action)
                 };
-                !listed.but && listed.patterns.iter().any(allows)
+                !listed.negated && listed.patterns.iter().any(allows)
             }
         }
     }
@@ -191,13 +196,13 @@ impl Policy {
         self.statements.iter().any(|statement| {
             statement.effect == Effect::Allow
                 && !matches!(statement.principals, Principals::Keys(_))
-                && !statement.conditions.iter().any(Condition::is_narrow)
+                && !statement.conditions.iter().any(Condition::restricts_callers)
         })
     }
 
     /// Whether the result depends on an existing object's tags.
-    pub fn asks_for_tags(&self) -> bool {
-        self.statements.iter().flat_map(|statement| &statement.conditions).any(Condition::asks_for_tags)
+    pub fn needs_object_tags(&self) -> bool {
+        self.statements.iter().flat_map(|statement| &statement.conditions).any(Condition::needs_object_tags)
     }
 
     /// The access keys that it names.
@@ -284,9 +289,9 @@ fn key_of(name: &str) -> Option<String> {
     (is_id && !id.bytes().all(|b| b.is_ascii_digit())).then(|| id.to_owned())
 }
 
-impl Listed {
+impl PatternList {
     fn has(&self, is_meant: impl Fn(&Pattern) -> bool) -> bool {
-        self.patterns.iter().any(is_meant) != self.but
+        self.patterns.iter().any(is_meant) != self.negated
     }
 
     /// Takes `name` or `Not` and `name`; exactly one of them must be there.
@@ -296,8 +301,8 @@ impl Listed {
         read: impl Fn(&str, &str) -> Result<Pattern, PolicyError>,
     ) -> Result<Self, PolicyError> {
         let at = format!("{}.{name}", fields.at);
-        let (plain, but) = (fields.take(name), fields.take(&format!("Not{name}")));
-        let (json, but) = match (plain, but) {
+        let (plain, negated) = (fields.take(name), fields.take(&format!("Not{name}")));
+        let (json, negated) = match (plain, negated) {
             (Some(json), None) => (json, false),
             (None, Some(json)) => (json, true),
             (None, None) => return Err(PolicyError::new(&at, "is missing")),
@@ -306,7 +311,11 @@ impl Listed {
             }
         };
         let patterns = texts(json, &at)?.iter().map(|text| read(text, &at)).collect::<Result<Vec<_>, _>>()?;
-        if patterns.is_empty() { Err(PolicyError::new(&at, "is empty")) } else { Ok(Self { patterns, but }) }
+        if patterns.is_empty() {
+            Err(PolicyError::new(&at, "is empty"))
+        } else {
+            Ok(Self { patterns, negated })
+        }
     }
 }
 
@@ -314,10 +323,10 @@ impl Statement {
     fn parse(json: Json, at: &str, bucket: Option<&str>) -> Result<Self, PolicyError> {
         let mut fields = Fields::of(json, at)?;
         if let Some(sid) = fields.take("Sid") {
-            one_text(sid, &format!("{at}.Sid"))?;
+            one_string(sid, &format!("{at}.Sid"))?;
         }
         let effect =
-            fields.take("Effect").map(|effect| one_text(effect, &format!("{at}.Effect"))).transpose()?;
+            fields.take("Effect").map(|effect| one_string(effect, &format!("{at}.Effect"))).transpose()?;
         let effect = match effect.as_deref() {
             Some("Allow") => Effect::Allow,
             Some("Deny") => Effect::Deny,
@@ -347,7 +356,7 @@ impl Statement {
                 ));
             }
         };
-        let actions = Listed::take(&mut fields, "Action", |text, at| {
+        let actions = PatternList::take(&mut fields, "Action", |text, at| {
             let pattern = Pattern::plain(text);
             let is_of_others = bucket.is_none() && text.contains(':') && !text.starts_with("s3:");
             if actions::levels(&pattern).is_empty() && !is_of_others {
@@ -355,7 +364,7 @@ impl Statement {
             }
             Ok(pattern)
         })?;
-        let resources = Listed::take(&mut fields, "Resource", |text, at| resource(text, at, bucket))?;
+        let resources = PatternList::take(&mut fields, "Resource", |text, at| resource(text, at, bucket))?;
         let conditions = match fields.take("Condition") {
             None => Vec::new(),
             Some(json) => conditions(json, &format!("{at}.Condition"))?,
@@ -372,9 +381,9 @@ impl Statement {
     pub(super) fn accepts_level(&self, level: Level, bucket: &str) -> bool {
         let is_of_level = |pattern: &Pattern| match level {
             Level::Bucket => pattern.matches_any_case(bucket),
-            Level::Object => pattern.reaches_into(bucket),
+            Level::Object => pattern.may_match_below(bucket),
         };
-        self.actions.but || self.resources.but || self.resources.patterns.iter().any(is_of_level)
+        self.actions.negated || self.resources.negated || self.resources.patterns.iter().any(is_of_level)
     }
 
     /// Rejects actions that apply to none of the resources: `s3:GetObject` on a bucket without `/*` does nothing.
@@ -403,7 +412,7 @@ fn resource(text: &str, at: &str, bucket: Option<&str>) -> Result<Pattern, Polic
         return Err(wrong(format!("is not an S3 resource: use `{ARN}{bucket}` or `{ARN}{bucket}/*`")));
     };
     let pattern = Pattern::parse(name, true).map_err(wrong)?;
-    if pattern.reaches_into(bucket) || pattern.matches_any_case(bucket) {
+    if pattern.may_match_below(bucket) || pattern.matches_any_case(bucket) {
         Ok(pattern)
     } else {
         Err(wrong(format!("is not in the bucket `{bucket}`")))
@@ -432,12 +441,12 @@ fn map(json: Json, at: &str) -> Result<Vec<(String, Json)>, PolicyError> {
 /// Parses a string or a list of strings.
 fn texts(json: Json, at: &str) -> Result<Vec<String>, PolicyError> {
     match json {
-        Json::List(list) => list.into_iter().map(|json| one_text(json, at)).collect(),
-        one => Ok(vec![one_text(one, at)?]),
+        Json::List(list) => list.into_iter().map(|json| one_string(json, at)).collect(),
+        one => Ok(vec![one_string(one, at)?]),
     }
 }
 
-fn one_text(json: Json, at: &str) -> Result<String, PolicyError> {
+fn one_string(json: Json, at: &str) -> Result<String, PolicyError> {
     match json {
         Json::Text(text) | Json::Plain(text) => Ok(text),
         _ => Err(PolicyError::new(at, "must be a string")),

@@ -3,8 +3,8 @@
 //! Callers choose both the patterns (session policies) and the text (headers, object keys), and wildcard matching is
 //! quadratic in the worst case. Every compared character and every fetched byte is therefore counted.
 
-use super::Facts;
-use super::fact::Fact;
+use super::PolicyContext;
+use super::fact::ConditionKey;
 use std::cell::Cell;
 
 /// Steps that one authorization may take: a few milliseconds. A policy of the maximum size needs about half of
@@ -13,7 +13,7 @@ pub const MAX_STEPS: usize = 1 << 20;
 
 /// The condition values of a request, with the steps that are left to evaluate policies against them.
 pub struct Evaluation<'a> {
-    facts: &'a dyn Facts,
+    facts: &'a dyn PolicyContext,
     /// `None` once the limit is exceeded.
     steps_left: Cell<Option<usize>>,
     /// `None` for a real request.
@@ -30,12 +30,12 @@ pub enum Assumption {
 }
 
 impl<'a> Evaluation<'a> {
-    pub fn new(facts: &'a dyn Facts, max_steps: usize) -> Self {
+    pub fn new(facts: &'a dyn PolicyContext, max_steps: usize) -> Self {
         Self { facts, steps_left: Cell::new(Some(max_steps)), assumption: None }
     }
 
     /// For reports on what a caller could do. Never authorize a request with it.
-    pub fn assuming(facts: &'a dyn Facts, assumption: Assumption) -> Self {
+    pub fn assuming(facts: &'a dyn PolicyContext, assumption: Assumption) -> Self {
         Self { assumption: Some(assumption), ..Self::new(facts, MAX_STEPS) }
     }
 
@@ -43,13 +43,13 @@ impl<'a> Evaluation<'a> {
     pub(super) fn assumed<'f>(
         &self,
         is_denial: bool,
-        mut keys: impl Iterator<Item = &'f Fact>,
+        mut keys: impl Iterator<Item = &'f ConditionKey>,
     ) -> Option<bool> {
         let is_best_case = self.assumption? == Assumption::BestCase;
         keys.any(|fact| self.facts.is_unknown(fact)).then_some(is_best_case != is_denial)
     }
 
-    pub(super) fn was_checked(&self, fact: &Fact) -> bool {
+    pub(super) fn was_checked(&self, fact: &ConditionKey) -> bool {
         self.facts.was_checked(fact)
     }
 
@@ -64,7 +64,7 @@ impl<'a> Evaluation<'a> {
         !self.is_exhausted()
     }
 
-    pub(super) fn values(&self, fact: &Fact) -> Vec<String> {
+    pub(super) fn values(&self, fact: &ConditionKey) -> Vec<String> {
         if self.is_exhausted() {
             return Vec::new();
         }

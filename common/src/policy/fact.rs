@@ -6,7 +6,7 @@ macro_rules! facts {
     ($($(#[$about:meta])* $variant:ident $name:literal,)*) => {
         /// A condition key.
         #[derive(Clone, Debug, PartialEq, Eq)]
-        pub enum Fact {
+        pub enum ConditionKey {
             $($(#[$about])* $variant,)*
             /// A header of the request, by its name in lower case.
             Header(&'static str),
@@ -16,7 +16,7 @@ macro_rules! facts {
             RequestObjectTag(String),
         }
 
-        const FACTS: &[(&str, Fact)] = &[$(($name, Fact::$variant),)*];
+        const CONDITION_KEYS: &[(&str, ConditionKey)] = &[$(($name, ConditionKey::$variant),)*];
     };
 }
 
@@ -81,7 +81,7 @@ const HEADERS: &[&str] = &[
     "x-amz-website-redirect-location",
 ];
 
-impl Fact {
+impl ConditionKey {
     /// Looks up a condition key by name, ignoring case. A tag key within the name stays case-sensitive.
     pub(super) fn find(name: &str) -> Option<Self> {
         if let Some((family, tag)) = name.split_once('/') {
@@ -91,7 +91,7 @@ impl Fact {
                 _ => None,
             };
         }
-        if let Some((_, fact)) = FACTS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)) {
+        if let Some((_, fact)) = CONDITION_KEYS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)) {
             return Some(fact.clone());
         }
         let header = name.get(..3).filter(|start| start.eq_ignore_ascii_case("s3:")).and(name.get(3..))?;
@@ -99,13 +99,15 @@ impl Fact {
     }
 }
 
-impl fmt::Display for Fact {
+impl fmt::Display for ConditionKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Header(name) => write!(f, "s3:{name}"),
             Self::ExistingObjectTag(tag) => write!(f, "s3:ExistingObjectTag/{tag}"),
             Self::RequestObjectTag(tag) => write!(f, "s3:RequestObjectTag/{tag}"),
-            other => f.write_str(FACTS.iter().find(|(_, fact)| fact == other).map_or("", |(name, _)| name)),
+            other => f.write_str(
+                CONDITION_KEYS.iter().find(|(_, fact)| fact == other).map_or("", |(name, _)| name),
+            ),
         }
     }
 }
@@ -122,11 +124,11 @@ mod tests {
             ("s3:X-Amz-Acl", "s3:x-amz-acl"),
             ("s3:existingobjecttag/Team a", "s3:ExistingObjectTag/Team a"),
         ] {
-            assert_eq!(Fact::find(asked).unwrap().to_string(), name);
+            assert_eq!(ConditionKey::find(asked).unwrap().to_string(), name);
         }
         for unknown in ["aws:SourceVpc", "s3:x-amz-of-later-years", "aws:RequestTag/a", "prefix", "é", "s3é"]
         {
-            assert_eq!(Fact::find(unknown), None, "{unknown}");
+            assert_eq!(ConditionKey::find(unknown), None, "{unknown}");
         }
     }
 }

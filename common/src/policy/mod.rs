@@ -1,7 +1,7 @@
 //! Bucket policies and session policies, in S3's policy language.
 //!
 //! An unsupported element is refused when the policy is set, with its path in the document, because ignoring it could expose a
-//! bucket or lock users out. Pure: no I/O and no clock. [`Facts`] supplies the values of a request.
+//! bucket or lock users out. Pure: no I/O and no clock. [`PolicyContext`] supplies the values of a request.
 
 mod actions;
 mod compatibility;
@@ -17,8 +17,8 @@ mod region;
 pub use actions::Level;
 pub use document::{Effect, Policy, Principals, Statement};
 pub use evaluation::{Assumption, Evaluation, MAX_STEPS};
-pub use fact::Fact;
-pub use publish::{PUBLISHED, WEBSITE, creators, let_create, publish};
+pub use fact::ConditionKey;
+pub use publish::{PUBLISHED, WEBSITE, creators, publish, set_create_only};
 pub use region::{Region, is_listing};
 
 /// Longest policy, in bytes, as in S3.
@@ -43,18 +43,18 @@ impl PolicyError {
 }
 
 /// The request context, which supplies the values of condition keys.
-pub trait Facts {
+pub trait PolicyContext {
     /// The request's values for a condition key. Empty if the key is absent.
-    fn values(&self, fact: &Fact) -> Vec<String>;
+    fn values(&self, fact: &ConditionKey) -> Vec<String>;
 
     /// Whether the values of a key are unknown in a hypothetical request. Used by [`Evaluation::assuming`].
-    fn is_unknown(&self, _: &Fact) -> bool {
+    fn is_unknown(&self, _: &ConditionKey) -> bool {
         false
     }
 
     /// Whether conditions on a key were checked for an earlier request, which this one continues. They then hold in
     /// permissions and fail in denials.
-    fn was_checked(&self, _: &Fact) -> bool {
+    fn was_checked(&self, _: &ConditionKey) -> bool {
         false
     }
 }
@@ -77,7 +77,7 @@ pub enum Verdict {
     /// An explicit deny, which overrides every allow.
     Denied,
     /// No statement applies.
-    Silent,
+    NoMatch,
 }
 
 /// How policies name an access key.

@@ -1,7 +1,7 @@
 //! Policy patterns with wildcards and variables: `home/${aws:username}/*`.
 
 use super::evaluation::Evaluation;
-use super::fact::Fact;
+use super::fact::ConditionKey;
 
 /// Longest pattern after its variables are replaced, in characters. A longer one exhausts the evaluation.
 const MAX_RESOLVED: usize = super::MAX_POLICY;
@@ -20,7 +20,7 @@ enum Piece {
     /// `*`
     Any,
     /// `${…}`, with the default value for requests that lack the key.
-    Variable(Fact, Option<String>),
+    Variable(ConditionKey, Option<String>),
 }
 
 impl Pattern {
@@ -78,7 +78,7 @@ impl Pattern {
     }
 
     /// Whether it may match something below `folder`, as `bucket/*` does below `bucket`.
-    pub(super) fn reaches_into(&self, folder: &str) -> bool {
+    pub(super) fn may_match_below(&self, folder: &str) -> bool {
         let folder: Vec<char> = folder.chars().chain(['/']).collect();
         let mut seen = 0;
         for piece in &self.0 {
@@ -99,7 +99,7 @@ impl Pattern {
         self.0.iter().all(|piece| *piece == Piece::Any)
     }
 
-    pub(super) fn variables(&self) -> impl Iterator<Item = &Fact> {
+    pub(super) fn variables(&self) -> impl Iterator<Item = &ConditionKey> {
         self.0.iter().filter_map(|piece| if let Piece::Variable(fact, _) = piece { Some(fact) } else { None })
     }
 
@@ -174,7 +174,7 @@ fn variable(inside: &str) -> Result<Piece, String> {
         }
         None => (inside, None),
     };
-    let fact = Fact::find(name.trim()).ok_or_else(|| format!("unknown variable `{name}`"))?;
+    let fact = ConditionKey::find(name.trim()).ok_or_else(|| format!("unknown variable `{name}`"))?;
     Ok(Piece::Variable(fact, instead))
 }
 
@@ -216,13 +216,13 @@ fn matches(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::{Facts, MAX_STEPS};
+    use crate::policy::{MAX_STEPS, PolicyContext};
 
     struct Named(&'static str);
 
-    impl Facts for Named {
-        fn values(&self, fact: &Fact) -> Vec<String> {
-            if *fact == Fact::Username { vec![self.0.to_owned()] } else { Vec::new() }
+    impl PolicyContext for Named {
+        fn values(&self, fact: &ConditionKey) -> Vec<String> {
+            if *fact == ConditionKey::Username { vec![self.0.to_owned()] } else { Vec::new() }
         }
     }
 

@@ -36,7 +36,7 @@ pub fn publish(
 }
 
 /// Updates a policy setting to grant or revoke a key's permission to create objects without overwriting existing ones.
-pub fn let_create(
+pub fn set_create_only(
     key: &str,
     old: Option<&Value>,
     name: &str,
@@ -65,7 +65,7 @@ pub fn let_create(
     })
 }
 
-/// The keys that have create-only access through [`let_create`].
+/// The keys that have create-only access through [`set_create_only`].
 pub fn creators(policy: &Value) -> BTreeSet<String> {
     let document: Value =
         policy["Policy"].as_str().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
@@ -107,14 +107,14 @@ fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::{Fact, Facts, PolicyQuery, Verdict};
+    use crate::policy::{ConditionKey, PolicyContext, PolicyQuery, Verdict};
     use crate::schema::setting::{BucketPolicy, Setting as _};
 
     /// A request with these condition values.
-    struct Told(&'static [(Fact, &'static str)]);
+    struct Told(&'static [(ConditionKey, &'static str)]);
 
-    impl Facts for Told {
-        fn values(&self, fact: &Fact) -> Vec<String> {
+    impl PolicyContext for Told {
+        fn values(&self, fact: &ConditionKey) -> Vec<String> {
             self.0.iter().filter(|(known, _)| known == fact).map(|(_, value)| (*value).to_owned()).collect()
         }
     }
@@ -146,27 +146,27 @@ mod tests {
 
     #[test]
     fn a_key_may_write_new_names_and_prepare_them() {
-        let evaluate = |policy: &BucketPolicy, key, action, told: &'static [(Fact, &str)]| {
+        let evaluate = |policy: &BucketPolicy, key, action, told: &'static [(ConditionKey, &str)]| {
             let facts = Told(told);
-            policy.read().unwrap().judge(&PolicyQuery { key: Some(key), action, object: Some("a") }, &facts)
+            policy.read().unwrap().decide(&PolicyQuery { key: Some(key), action, object: Some("a") }, &facts)
         };
-        const NEW: &[(Fact, &str)] =
-            &[(Fact::Header("if-none-match"), "*"), (Fact::ObjectCreationOperation, "true")];
-        const OVER: &[(Fact, &str)] = &[(Fact::ObjectCreationOperation, "true")];
-        const PART: &[(Fact, &str)] = &[(Fact::ObjectCreationOperation, "false")];
-        let one = let_create("GK1", None, "drop", true).unwrap().unwrap();
-        let both = let_create("GK2", Some(&one), "drop", true).unwrap().unwrap();
+        const NEW: &[(ConditionKey, &str)] =
+            &[(ConditionKey::Header("if-none-match"), "*"), (ConditionKey::ObjectCreationOperation, "true")];
+        const OVER: &[(ConditionKey, &str)] = &[(ConditionKey::ObjectCreationOperation, "true")];
+        const PART: &[(ConditionKey, &str)] = &[(ConditionKey::ObjectCreationOperation, "false")];
+        let one = set_create_only("GK1", None, "drop", true).unwrap().unwrap();
+        let both = set_create_only("GK2", Some(&one), "drop", true).unwrap().unwrap();
         assert_eq!(creators(&both), ["GK1".to_owned(), "GK2".to_owned()].into());
         let policy = read(&both);
         for key in ["GK1", "GK2"] {
             assert_eq!(evaluate(&policy, key, "s3:PutObject", NEW), Verdict::Allowed);
             assert_eq!(evaluate(&policy, key, "s3:PutObject", PART), Verdict::Allowed);
-            assert_eq!(evaluate(&policy, key, "s3:PutObject", OVER), Verdict::Silent);
-            assert_eq!(evaluate(&policy, key, "s3:DeleteObject", NEW), Verdict::Silent);
+            assert_eq!(evaluate(&policy, key, "s3:PutObject", OVER), Verdict::NoMatch);
+            assert_eq!(evaluate(&policy, key, "s3:DeleteObject", NEW), Verdict::NoMatch);
         }
-        assert_eq!(evaluate(&policy, "GK3", "s3:PutObject", NEW), Verdict::Silent);
-        let rest = let_create("GK1", Some(&both), "drop", false).unwrap().unwrap();
+        assert_eq!(evaluate(&policy, "GK3", "s3:PutObject", NEW), Verdict::NoMatch);
+        let rest = set_create_only("GK1", Some(&both), "drop", false).unwrap().unwrap();
         assert_eq!(creators(&rest), ["GK2".to_owned()].into());
-        assert_eq!(let_create("GK2", Some(&rest), "drop", false).unwrap(), None);
+        assert_eq!(set_create_only("GK2", Some(&rest), "drop", false).unwrap(), None);
     }
 }

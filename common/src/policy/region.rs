@@ -55,7 +55,7 @@ impl Policy {
         }
         // `required`: a denial applies outside them, so access may exist only where they overlap with `allowed`.
         let (mut allowed, mut required, mut excluded) = (Vec::new(), Vec::new(), Vec::new());
-        for statement in self.statements.iter().filter(|statement| self.concerns(statement, query)) {
+        for statement in self.statements.iter().filter(|statement| self.applies_to(statement, query)) {
             let mut add = |pattern: Option<Pattern>, is_negated: bool| match (statement.effect, is_negated) {
                 (Effect::Allow, false) => allowed.extend(pattern),
                 (Effect::Deny, true) => required.extend(pattern),
@@ -72,7 +72,7 @@ impl Policy {
             } else {
                 for pattern in &statement.resources.patterns {
                     let pattern = pattern.with_values(request).and_then(|all| all.below(self.bucket()));
-                    add(pattern, statement.resources.but);
+                    add(pattern, statement.resources.negated);
                 }
             }
         }

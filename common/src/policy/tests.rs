@@ -7,13 +7,13 @@ const ANNA: &str = "HK0123456789abcdef01234567";
 /// A request from an address, by TLS or not, for a prefix.
 struct From<'a>(&'a str, bool, Option<&'a str>);
 
-impl Facts for From<'_> {
-    fn values(&self, fact: &Fact) -> Vec<String> {
+impl PolicyContext for From<'_> {
+    fn values(&self, fact: &ConditionKey) -> Vec<String> {
         match fact {
-            Fact::SourceIp => vec![self.0.to_owned()],
-            Fact::SecureTransport => vec![self.1.to_string()],
-            Fact::Prefix => self.2.map(str::to_owned).into_iter().collect(),
-            Fact::Username => vec!["anna".to_owned()],
+            ConditionKey::SourceIp => vec![self.0.to_owned()],
+            ConditionKey::SecureTransport => vec![self.1.to_string()],
+            ConditionKey::Prefix => self.2.map(str::to_owned).into_iter().collect(),
+            ConditionKey::Username => vec!["anna".to_owned()],
             _ => Vec::new(),
         }
     }
@@ -26,8 +26,8 @@ fn policy(statements: &str) -> Policy {
     Policy::parse(text.as_bytes(), "photos").unwrap()
 }
 
-fn judge(policy: &Policy, key: Option<&str>, action: &str, object: Option<&str>) -> Verdict {
-    policy.judge(&PolicyQuery { key, action, object }, &HOME)
+fn decide(policy: &Policy, key: Option<&str>, action: &str, object: Option<&str>) -> Verdict {
+    policy.decide(&PolicyQuery { key, action, object }, &HOME)
 }
 
 #[test]
@@ -36,15 +36,15 @@ fn a_published_folder() {
         r#"[{"Sid": "Web", "Effect": "Allow", "Principal": "*", "Action": "s3:GetObject",
              "Resource": "arn:aws:s3:::photos/public/*"}]"#,
     );
-    assert_eq!(judge(&policy, None, "s3:GetObject", Some("public/a.jpg")), Verdict::Allowed);
-    assert_eq!(judge(&policy, Some(ANNA), "s3:GetObject", Some("public/a.jpg")), Verdict::Allowed);
+    assert_eq!(decide(&policy, None, "s3:GetObject", Some("public/a.jpg")), Verdict::Allowed);
+    assert_eq!(decide(&policy, Some(ANNA), "s3:GetObject", Some("public/a.jpg")), Verdict::Allowed);
     for (action, object) in [
         ("s3:GetObject", Some("private/a.jpg")),
         ("s3:GetObjectVersion", Some("public/a.jpg")),
         ("s3:PutObject", Some("public/a.jpg")),
         ("s3:ListBucket", None),
     ] {
-        assert_eq!(judge(&policy, None, action, object), Verdict::Silent, "{action} {object:?}");
+        assert_eq!(decide(&policy, None, action, object), Verdict::NoMatch, "{action} {object:?}");
     }
     assert!(policy.is_public());
 }
@@ -58,13 +58,13 @@ fn a_denial_counts_more_than_any_permission() {
             {{"Effect": "Deny", "Principal": {{"AWS": "*"}}, "Action": "s3:*", "Resource": "*",
               "Condition": {{"Bool": {{"aws:SecureTransport": false}}}}}}]"#
     ));
-    assert_eq!(judge(&policy, Some(ANNA), "s3:ListBucket", None), Verdict::Allowed);
-    assert_eq!(judge(&policy, Some(ANNA), "s3:DeleteObject", Some("2025/a")), Verdict::Allowed);
-    assert_eq!(judge(&policy, Some(ANNA), "s3:DeleteObject", Some("2026/a")), Verdict::Denied);
-    assert_eq!(judge(&policy, Some(ANNA), "s3:GetObject", Some("2026/a")), Verdict::Allowed);
-    assert_eq!(judge(&policy, None, "s3:GetObject", Some("2025/a")), Verdict::Silent);
+    assert_eq!(decide(&policy, Some(ANNA), "s3:ListBucket", None), Verdict::Allowed);
+    assert_eq!(decide(&policy, Some(ANNA), "s3:DeleteObject", Some("2025/a")), Verdict::Allowed);
+    assert_eq!(decide(&policy, Some(ANNA), "s3:DeleteObject", Some("2026/a")), Verdict::Denied);
+    assert_eq!(decide(&policy, Some(ANNA), "s3:GetObject", Some("2026/a")), Verdict::Allowed);
+    assert_eq!(decide(&policy, None, "s3:GetObject", Some("2025/a")), Verdict::NoMatch);
     let query = PolicyQuery { key: Some(ANNA), action: "s3:GetObject", object: Some("2025/a") };
-    assert_eq!(policy.judge(&query, &From("192.0.2.7", false, None)), Verdict::Denied);
+    assert_eq!(policy.decide(&query, &From("192.0.2.7", false, None)), Verdict::Denied);
     assert!(!policy.is_public());
     assert_eq!(policy.keys().collect::<Vec<_>>(), [ANNA]);
 }
@@ -82,14 +82,14 @@ fn conditions_and_variables_see_the_request() {
     let list = PolicyQuery { key: None, action: "s3:ListBucket", object: None };
     for (from, wanted) in [
         (From("192.0.2.7", true, Some("home/anna/a")), Verdict::Allowed),
-        (From("192.0.2.7", true, Some("home/bert/a")), Verdict::Silent),
-        (From("192.0.3.7", true, Some("home/anna/a")), Verdict::Silent),
-        (From("192.0.2.7", true, None), Verdict::Silent),
+        (From("192.0.2.7", true, Some("home/bert/a")), Verdict::NoMatch),
+        (From("192.0.3.7", true, Some("home/anna/a")), Verdict::NoMatch),
+        (From("192.0.2.7", true, None), Verdict::NoMatch),
     ] {
-        assert_eq!(policy.judge(&list, &from), wanted, "{:?}", from.2);
+        assert_eq!(policy.decide(&list, &from), wanted, "{:?}", from.2);
     }
-    assert_eq!(judge(&policy, None, "s3:PutObject", Some("home/anna/a")), Verdict::Allowed);
-    assert_eq!(judge(&policy, None, "s3:PutObject", Some("home/bert/a")), Verdict::Silent);
+    assert_eq!(decide(&policy, None, "s3:PutObject", Some("home/anna/a")), Verdict::Allowed);
+    assert_eq!(decide(&policy, None, "s3:PutObject", Some("home/bert/a")), Verdict::NoMatch);
     assert!(!policy.is_public(), "its addresses were chosen");
 }
 
@@ -99,9 +99,9 @@ fn a_policy_for_all_but_one_key() {
         r#"{{"Effect": "Deny", "NotPrincipal": {{"AWS": "{}"}}, "Action": "s3:DeleteObject", "Resource": "arn:aws:s3:::photos/*"}}"#,
         arn_of_key(ANNA)
     ));
-    assert_eq!(judge(&policy, Some(ANNA), "s3:DeleteObject", Some("a")), Verdict::Silent);
-    assert_eq!(judge(&policy, Some("HKother"), "s3:DeleteObject", Some("a")), Verdict::Denied);
-    assert_eq!(judge(&policy, None, "s3:DeleteObject", Some("a")), Verdict::Denied);
+    assert_eq!(decide(&policy, Some(ANNA), "s3:DeleteObject", Some("a")), Verdict::NoMatch);
+    assert_eq!(decide(&policy, Some("HKother"), "s3:DeleteObject", Some("a")), Verdict::Denied);
+    assert_eq!(decide(&policy, None, "s3:DeleteObject", Some("a")), Verdict::Denied);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn a_policy_of_a_caller_narrows_what_he_may() {
         {"Effect": "Allow", "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::lake",
          "Condition": {"StringLike": {"s3:prefix": "t1/*"}}},
         {"Effect": "Allow", "Action": ["kms:Decrypt"], "Resource": "arn:aws:kms:eu-west-1:1:key/a"}]}"#;
-    let policy = Policy::of_caller(text).unwrap();
+    let policy = Policy::parse_session(text).unwrap();
     let evaluate = |bucket, action, object| {
         policy.evaluate_session(bucket, &PolicyQuery { key: Some("k"), action, object }, &Asks)
     };
@@ -186,7 +186,7 @@ fn a_policy_of_a_caller_narrows_what_he_may() {
         ("pond", "s3:GetObject", Some("t1/a")),
         ("lake", "s3:PutObject", Some("t1/a")),
     ] {
-        assert_eq!(evaluate(bucket, action, object), Verdict::Silent);
+        assert_eq!(evaluate(bucket, action, object), Verdict::NoMatch);
     }
     let with_somebody =
         br#"{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "*", "Resource": "*"}]}"#;
@@ -196,9 +196,9 @@ fn a_policy_of_a_caller_narrows_what_he_may() {
 /// A request for a list of `t1/`.
 struct Asks;
 
-impl Facts for Asks {
-    fn values(&self, fact: &Fact) -> Vec<String> {
-        if *fact == Fact::Prefix { vec!["t1/x".into()] } else { Vec::new() }
+impl PolicyContext for Asks {
+    fn values(&self, fact: &ConditionKey) -> Vec<String> {
+        if *fact == ConditionKey::Prefix { vec!["t1/x".into()] } else { Vec::new() }
     }
 }
 
@@ -207,18 +207,18 @@ fn k2v_is_denied_with_the_nearest_s3_action_and_allowed_only_by_name() {
     for (effect, actions, resource, action, wanted) in [
         ("Deny", r#""Action": "s3:*""#, "photos/*", "k2v:ReadItem", Verdict::Denied),
         ("Deny", r#""Action": "s3:DeleteObject""#, "photos/*", "k2v:DeleteBatch", Verdict::Denied),
-        ("Deny", r#""Action": "s3:DeleteObject""#, "photos/*", "k2v:ReadItem", Verdict::Silent),
-        ("Deny", r#""Action": "s3:GetObject""#, "photos/private/*", "k2v:ReadItem", Verdict::Silent),
-        ("Deny", r#""NotAction": "k2v:*""#, "photos/*", "k2v:ReadItem", Verdict::Silent),
-        ("Allow", r#""NotAction": "s3:Delete*""#, "photos", "k2v:DeleteBatch", Verdict::Silent),
-        ("Allow", r#""Action": "*""#, "photos", "k2v:ReadItem", Verdict::Silent),
+        ("Deny", r#""Action": "s3:DeleteObject""#, "photos/*", "k2v:ReadItem", Verdict::NoMatch),
+        ("Deny", r#""Action": "s3:GetObject""#, "photos/private/*", "k2v:ReadItem", Verdict::NoMatch),
+        ("Deny", r#""NotAction": "k2v:*""#, "photos/*", "k2v:ReadItem", Verdict::NoMatch),
+        ("Allow", r#""NotAction": "s3:Delete*""#, "photos", "k2v:DeleteBatch", Verdict::NoMatch),
+        ("Allow", r#""Action": "*""#, "photos", "k2v:ReadItem", Verdict::NoMatch),
         ("Allow", r#""Action": "k2v:Read*""#, "photos", "k2v:ReadItem", Verdict::Allowed),
-        ("Allow", r#""Action": "k2v:Read*""#, "photos/*", "k2v:InsertItem", Verdict::Silent),
+        ("Allow", r#""Action": "k2v:Read*""#, "photos/*", "k2v:InsertItem", Verdict::NoMatch),
     ] {
         let statement = format!(
             r#"{{"Effect": "{effect}", "Principal": "*", {actions}, "Resource": "arn:aws:s3:::{resource}"}}"#
         );
-        assert_eq!(judge(&policy(&statement), Some(ANNA), action, None), wanted, "{statement} {action}");
+        assert_eq!(decide(&policy(&statement), Some(ANNA), action, None), wanted, "{statement} {action}");
     }
 }
 
@@ -230,18 +230,18 @@ fn the_account_as_principal_denies_every_key_and_allows_none() {
                 "Resource": "arn:aws:s3:::photos/*"}}"#
         ))
     };
-    assert_eq!(judge(&for_account("Deny"), Some(ANNA), "s3:GetObject", Some("a")), Verdict::Denied);
-    assert_eq!(judge(&for_account("Deny"), None, "s3:GetObject", Some("a")), Verdict::Silent);
-    assert_eq!(judge(&for_account("Allow"), Some(ANNA), "s3:GetObject", Some("a")), Verdict::Silent);
+    assert_eq!(decide(&for_account("Deny"), Some(ANNA), "s3:GetObject", Some("a")), Verdict::Denied);
+    assert_eq!(decide(&for_account("Deny"), None, "s3:GetObject", Some("a")), Verdict::NoMatch);
+    assert_eq!(decide(&for_account("Allow"), Some(ANNA), "s3:GetObject", Some("a")), Verdict::NoMatch);
     assert_eq!(for_account("Allow").keys().count(), 0);
 }
 
 /// A request with very long headers, which counts the bytes that are fetched.
 struct LongHeaders(std::cell::Cell<usize>);
 
-impl Facts for LongHeaders {
-    fn values(&self, fact: &Fact) -> Vec<String> {
-        let len = if *fact == Fact::Referer { 8000 } else { 16_000 };
+impl PolicyContext for LongHeaders {
+    fn values(&self, fact: &ConditionKey) -> Vec<String> {
+        let len = if *fact == ConditionKey::Referer { 8000 } else { 16_000 };
         self.0.set(self.0.get() + len);
         vec!["a".repeat(len)]
     }
@@ -255,7 +255,7 @@ fn an_evaluation_beyond_the_step_limit_is_a_denial() {
         let statement = serde_json::json!({"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": "*",
             "Condition": {"StringNotLike": {"aws:UserAgent": patterns}}});
         let request = LongHeaders(0.into());
-        assert_eq!(policy(&statement.to_string()).judge(&query, &request), Verdict::Denied);
+        assert_eq!(policy(&statement.to_string()).decide(&query, &request), Verdict::Denied);
         assert!(request.0.get() < 100_000, "{} bytes were fetched", request.0.get());
     }
 }
@@ -265,5 +265,5 @@ fn the_largest_ordinary_policy_stays_within_the_step_limit() {
     let resources: Vec<String> = (0..600).map(|n| format!("arn:aws:s3:::photos/*.{n}")).collect();
     let statement = serde_json::json!({"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": resources});
     let key = format!("{}.599", "k".repeat(1020));
-    assert_eq!(judge(&policy(&statement.to_string()), None, "s3:GetObject", Some(&key)), Verdict::Allowed);
+    assert_eq!(decide(&policy(&statement.to_string()), None, "s3:GetObject", Some(&key)), Verdict::Allowed);
 }

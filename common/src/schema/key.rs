@@ -22,17 +22,17 @@ impl KeyId {
         Self(format!("HK{}", hex::encode(env.random_bytes::<12>())))
     }
 
-    /// The rules of [`KeyId::is_possible`] and [`KeyId::is_possible_secret`], for messages.
+    /// The rules of [`KeyId::is_well_formed`] and [`KeyId::is_valid_secret`], for messages.
     pub const RULES: &str = "an ID has 3 to 128 letters, digits or characters of _-+/=.@, and a secret has 3 to 128 bytes without \
                              control characters";
 
     /// A secret is only hashed, so any password will do.
-    pub fn is_possible_secret(text: &str) -> bool {
+    pub fn is_valid_secret(text: &str) -> bool {
         (3..=128).contains(&text.len()) && !text.contains(char::is_control)
     }
 
     /// Whether the text is a well-formed key id. Anything else can be refused without a lookup.
-    pub fn is_possible(text: &str) -> bool {
+    pub fn is_well_formed(text: &str) -> bool {
         (3..=128).contains(&text.len())
             && text.bytes().all(|c| c.is_ascii_alphanumeric() || b"_-+/=.@".contains(&c))
     }

@@ -13,7 +13,7 @@ use crate::id::VersionId;
 use crate::stamp::Stamp;
 
 /// The prefix of the ids of kept versions. Other ids are random, so one in four billion has it by chance. That is harmless as long
-/// as the id alone is not taken as proof that a version is kept ([`ObjectRow::is_kept_apart`]).
+/// as the id alone is not taken as proof that a version is kept ([`ObjectRow::has_version_row`]).
 const KEPT: [u8; 4] = [0xff, b'v', b'e', b'r'];
 /// The prefix for the `null` version while it is noncurrent.
 const KEPT_NULL: [u8; 4] = [0xff, b'n', b'u', b'l'];
@@ -23,28 +23,28 @@ const TIME: usize = 7;
 /// Bytes of the writer's number that fit into an id.
 const WRITER: usize = 12 - TIME;
 
-fn id_of(mark: [u8; 4], born: Stamp) -> VersionId {
+fn id_of(mark: [u8; 4], created_at: Stamp) -> VersionId {
     let mut id = [0; 16];
     id[..4].copy_from_slice(&mark);
-    id[4..4 + TIME].copy_from_slice(&born.micros.to_be_bytes()[8 - TIME..]);
-    id[4 + TIME..].copy_from_slice(&born.writer.to_be_bytes()[..WRITER]);
+    id[4..4 + TIME].copy_from_slice(&created_at.micros.to_be_bytes()[8 - TIME..]);
+    id[4 + TIME..].copy_from_slice(&created_at.writer.to_be_bytes()[..WRITER]);
     VersionId(id)
 }
 
 impl VersionId {
     /// The id of a kept version that is written with this stamp or soon after.
-    pub fn kept(born: Stamp) -> Self {
-        id_of(KEPT, born)
+    pub fn kept(created_at: Stamp) -> Self {
+        id_of(KEPT, created_at)
     }
 
     /// As [`VersionId::kept`], for the `null` version.
-    pub fn kept_null(born: Stamp) -> Self {
-        id_of(KEPT_NULL, born)
+    pub fn kept_null(created_at: Stamp) -> Self {
+        id_of(KEPT_NULL, created_at)
     }
 
     /// The stamp in the id of a kept version, with the writer truncated. `None` for other ids.
-    pub fn born(self) -> Option<Stamp> {
-        let micros = self.born_micros()?;
+    pub fn created_at(self) -> Option<Stamp> {
+        let micros = self.created_micros()?;
         let writer = self.0[4 + TIME..].iter().fold(0, |writer, byte| writer << 8 | u64::from(*byte));
         Some(Stamp { micros, writer: writer << (64 - 8 * WRITER) })
     }
@@ -55,7 +55,7 @@ impl VersionId {
     }
 
     /// When a kept version was written, in microseconds. `None` for other ids.
-    pub fn born_micros(self) -> Option<u64> {
+    pub fn created_micros(self) -> Option<u64> {
         let is_kept = self.is_versioned() || self.0.starts_with(&KEPT_NULL);
         let time = is_kept.then_some(&self.0[4..4 + TIME])?;
         Some(time.iter().fold(0, |micros, byte| micros << 8 | u64::from(*byte)))
@@ -63,7 +63,7 @@ impl VersionId {
 
     /// The slot of a kept version's row. `None` if the version exists only in the current row.
     pub fn slot(self) -> Option<Slot> {
-        let stamp = self.born()?;
+        let stamp = self.created_at()?;
         Some(if self.is_versioned() { Slot::Named { stamp, version: self } } else { Slot::KEPT_NULL })
     }
 }
@@ -88,7 +88,7 @@ impl ObjectRow {
     }
 
     /// Whether this is a current row whose blocks and bytes are accounted to the version's own row.
-    pub fn is_kept_apart(&self) -> bool {
+    pub fn has_version_row(&self) -> bool {
         self.is_current() && self.live().is_some_and(|version| version.id.slot().is_some())
     }
 }
@@ -101,15 +101,15 @@ mod tests {
     fn ids_tell_time_and_place() {
         let at = |micros, writer| Stamp { micros, writer };
         let (old, new) = (VersionId::kept(at(7, u64::MAX)), VersionId::kept(at(1_800_000_000_000_000, 3)));
-        assert_eq!((old.born_micros(), new.born_micros()), (Some(7), Some(1_800_000_000_000_000)));
+        assert_eq!((old.created_micros(), new.created_micros()), (Some(7), Some(1_800_000_000_000_000)));
         let key = |id: VersionId| ObjectRow::sort_key_of("k", id.slot().unwrap());
         let null = VersionId::kept_null(at(1_900_000_000_000_000, 9));
         assert!(ObjectRow::current_key("k") < key(new) && key(new) < key(old) && key(old) < key(null));
         assert!(key(null) < ObjectRow::current_key("k\0"));
         // Two gateways may write in the same microsecond.
         let [first, second] = [1, 2].map(|n| VersionId::kept(at(9, n << 32)));
-        assert!(first < second && key(second) < key(first) && first.born() < second.born());
-        assert_eq!(second.born(), Some(at(9, 2 << 32)));
+        assert!(first < second && key(second) < key(first) && first.created_at() < second.created_at());
+        assert_eq!(second.created_at(), Some(at(9, 2 << 32)));
         assert_eq!(VersionId([7; 16]).slot(), None);
         assert!(new.is_versioned() && !null.is_versioned());
     }

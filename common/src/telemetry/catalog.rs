@@ -3,8 +3,8 @@
 use super::bandwidth::BandwidthMetrics;
 use super::metric::{
     ApiMetrics, BlockBufferMetrics, BlockMetrics, BlockState, ClusterMetrics, CommitMetrics, Description,
-    DiskMetrics, IgnoredMetrics, MetricError, Metrics, RpcMetrics, TableMetrics, certificate_end, peer_rtt,
-    waiting_polls,
+    DiskMetrics, IgnoredMetrics, MetricError, Metrics, RpcMetrics, TableMetrics, certificate_expiry,
+    peer_rtt, waiting_polls,
 };
 use super::worker::WorkerMetrics;
 
@@ -36,7 +36,7 @@ impl Catalog {
         BlockBufferMetrics::new(m)?;
         ClusterMetrics::new(m)?;
         IgnoredMetrics::new(m)?;
-        certificate_end(m)?;
+        certificate_expiry(m)?;
         peer_rtt(m)?;
         waiting_polls(m)?;
         let gateway = take();

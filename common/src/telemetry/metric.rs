@@ -275,9 +275,9 @@ impl BlockMetrics {
 
 /// A counter that mirrors a value maintained elsewhere. It is updated before each scrape.
 #[derive(Clone, Debug)]
-pub struct Counted(IntCounter);
+pub struct MirroredCounter(IntCounter);
 
-impl Counted {
+impl MirroredCounter {
     pub fn set(&self, count: u64) {
         self.0.inc_by(count.saturating_sub(self.0.get()));
     }
@@ -291,9 +291,9 @@ pub struct BlockState {
     pub resync_queue_length: IntGauge,
     /// Blocks that could not be fetched. Operators should alert if it does not return to 0.
     pub resync_errored_blocks: IntGauge,
-    pub resync_counter: Counted,
+    pub resync_counter: MirroredCounter,
     /// Copies found damaged on disk.
-    pub corruption_counter: Counted,
+    pub corruption_counter: MirroredCounter,
     pub shares: NodeShareMetrics,
 }
 
@@ -307,8 +307,10 @@ impl BlockState {
                 "block_resync_errored_blocks",
                 "Blocks that resync could not fetch; should return to 0",
             )?,
-            resync_counter: Counted(m.int_counter("block_resync_counter", "Blocks checked by resync")?),
-            corruption_counter: Counted(
+            resync_counter: MirroredCounter(
+                m.int_counter("block_resync_counter", "Blocks checked by resync")?,
+            ),
+            corruption_counter: MirroredCounter(
                 m.int_counter("block_corruption_counter", "Corrupt block copies found")?,
             ),
             shares: NodeShareMetrics::new(|name, help| m.int_gauge(name, help))?,
@@ -498,8 +500,8 @@ impl ClusterMetrics {
     }
 
     /// The counter of one node's rejected rows.
-    pub fn rejected_rows(&self, node: &str) -> Counted {
-        Counted(self.rejected_rows.with_label_values(&[node]))
+    pub fn rejected_rows(&self, node: &str) -> MirroredCounter {
+        MirroredCounter(self.rejected_rows.with_label_values(&[node]))
     }
 
     /// Sets the replication factor.
@@ -520,17 +522,17 @@ pub fn peer_rtt(m: &Metrics) -> Result<GaugeVec, MetricError> {
 #[derive(Clone, Debug)]
 pub struct CommitMetrics {
     /// Completed writes, including failed ones.
-    pub writes: Counted,
+    pub writes: MirroredCounter,
     /// Batches written. The ratio of writes to batches shows the gain from group commit.
-    pub batches: Counted,
+    pub batches: MirroredCounter,
     /// Writes that failed.
-    pub failed: Counted,
+    pub failed: MirroredCounter,
 }
 
 impl CommitMetrics {
     /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
-        let counted = |name: &str, help: &str| m.int_counter(name, help).map(Counted);
+        let counted = |name: &str, help: &str| m.int_counter(name, help).map(MirroredCounter);
         Ok(Self {
             writes: counted("hayloft_commit_writes_total", "Metadata writes")?,
             batches: counted("hayloft_commit_batches_total", "Group commits of metadata writes")?,
@@ -554,7 +556,7 @@ impl IgnoredMetrics {
 }
 
 /// The expiry of the client-facing TLS certificate, as Unix time: `hayloft_certificate_end_seconds`.
-pub fn certificate_end(m: &Metrics) -> Result<IntGauge, MetricError> {
+pub fn certificate_expiry(m: &Metrics) -> Result<IntGauge, MetricError> {
     m.int_gauge(
         "hayloft_certificate_end_seconds",
         "Expiry of the TLS certificate as a Unix time; absent without TLS",

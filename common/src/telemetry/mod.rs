@@ -32,7 +32,7 @@ use tracing_subscriber::filter::{EnvFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::{Layer as _, Registry, reload};
 
-/// See [`are_traces_on`].
+/// See [`traces_enabled`].
 static TRACES: AtomicBool = AtomicBool::new(false);
 
 /// Why telemetry could not be set up.
@@ -43,9 +43,9 @@ pub enum TelemetryError {
     #[error("cannot export traces to {endpoint}: {source}")]
     Exporter { endpoint: String, source: ExporterBuildError },
     #[error("cannot change the log level: {0}")]
-    Ended(#[from] reload::Error),
+    Reload(#[from] reload::Error),
     #[error("logging was already set up in this process: {0}")]
-    Twice(#[from] SetGlobalDefaultError),
+    AlreadyInitialized(#[from] SetGlobalDefaultError),
 }
 
 /// Keeps the export of traces going; [`Telemetry::shutdown`] flushes the remaining spans.
@@ -96,7 +96,7 @@ fn log_filter(log: &LogConfig, rust_log: Option<String>) -> Result<EnvFilter, Te
 }
 
 /// Whether spans are exported. If not, callers can skip recording expensive fields.
-pub fn are_traces_on() -> bool {
+pub fn traces_enabled() -> bool {
     TRACES.load(Ordering::Relaxed)
 }
 

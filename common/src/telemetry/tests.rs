@@ -62,6 +62,6 @@ async fn spans_reach_the_collector_and_follow_the_peers_trace() {
     assert!(text.contains("object_insert") && text.contains("hayloft-test"), "{text}");
     assert!(matches!(
         init(&LogConfig::default(), &TraceConfig::default(), "x"),
-        Err(TelemetryError::Twice(_))
+        Err(TelemetryError::AlreadyInitialized(_))
     ));
 }

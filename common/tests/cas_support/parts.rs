@@ -1,7 +1,9 @@
 //! What the model is made of: replicas, operations, messages, and the actions of whoever plays it.
 
 use super::history::{If, Outcome, Value};
-use hayloft_common::cas::{AcceptReply, Acceptor, Answer, Lineage, Proposer, RowStamp, Stamped, Try};
+use hayloft_common::cas::{
+    AcceptReply, Acceptor, Answer, Lineage, Proposer, RowStamp, Stamped, UnackedWrite,
+};
 use hayloft_common::layout::Tracker;
 use hayloft_common::stamp::Stamp;
 
@@ -97,7 +99,7 @@ pub(super) enum Run {
     Waiting,
     /// A plain write: 1 R.
     Plain {
-        tried: Try,
+        tried: UnackedWrite,
         stamp: Stamp,
         tracker: Tracker,
         above: Stamp,

@@ -9,7 +9,7 @@ use super::history::{If, Outcome, Seen, is_linearizable};
 use super::parts::{Action, Body, Broken, Layout, Message, Op, Plan, Replica, Row, Run};
 use hayloft_common::cas::{
     Accept, AcceptReply, Acceptor, Answer, Condition, End, Forget, IdempotencyToken, Next, Proposer,
-    RowStamp, Sets, Try, ballot,
+    ReplicaSets, RowStamp, UnackedWrite, ballot,
 };
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{QuorumState, Tracker};
@@ -43,7 +43,7 @@ fn distinct(sets: &[Vec<usize>]) -> Vec<usize> {
 }
 
 /// Each operation is a call of its own. Nobody sends one twice, so none may be taken for done before.
-fn proposer(op: usize, tried: Option<Try>) -> Proposer<Row> {
+fn proposer(op: usize, tried: Option<UnackedWrite>) -> Proposer<Row> {
     let mut proposer = Proposer::new(tried);
     proposer.set_token(IdempotencyToken::of(&[op as u8]));
     proposer
@@ -259,14 +259,14 @@ impl World {
         let named = sets.iter().map(|set| set.iter().copied().map(id).collect()).collect();
         let nodes = distinct(&sets);
         let version = if self.epoch == 0 { 1 } else { 2 };
-        let sets = Sets { sets: named, version };
+        let sets = ReplicaSets { sets: named, version };
         let op = &mut self.ops[i];
         let micros = (op.plan.clock + u64::from(op.tries)).max(op.proposer.above().micros + 1);
         // Writers: even numbers, one for each try of each operation.
         let stamp = Stamp { micros, writer: 2 * (16 * i as u64 + u64::from(op.tries)) };
         if op.plan.when == If::Always && !op.proposer.was_tried() {
             let tracker = Tracker::new(&sets.sets, majority);
-            op.run = Run::Plain { tried: Try::new(stamp, sets), stamp, tracker, above: stamp };
+            op.run = Run::Plain { tried: UnackedWrite::new(stamp, sets), stamp, tracker, above: stamp };
             let row = Row { stamp, value: op.plan.new };
             self.send(i, nodes, &Body::Write(row));
         } else {
@@ -413,13 +413,13 @@ impl World {
             let op = &mut self.ops[i];
             match next {
                 Next::Wait => return,
-                Next::Judge => {
+                Next::Evaluate => {
                     let value = op.proposer.row().and_then(|row| row.value);
                     let holds = op.plan.when.holds(value);
-                    next = op.proposer.judged(if holds { Condition::Holds } else { Condition::Fails });
+                    next = op.proposer.on_condition(if holds { Condition::Holds } else { Condition::Fails });
                 }
                 Next::Accept(Accept::Same) if self.broken == Broken::NoWriteBack => {
-                    next = Next::Over(End::Failed);
+                    next = Next::Finished(End::Failed);
                 }
                 Next::Accept(what) => {
                     let stamp = op.proposer.ballot();
@@ -440,7 +440,7 @@ impl World {
                     return;
                 }
                 Next::NoQuorum => return self.end(i, Outcome::Unknown),
-                Next::Over(end) => {
+                Next::Finished(end) => {
                     let value = op.proposer.row().and_then(|row| row.value);
                     let outcome = match end {
                         End::Written(_) => Outcome::Done,

@@ -161,8 +161,8 @@ fn main() -> ExitCode {
         Command::RecoveryKey(command) => server::key_file::run(command),
         Command::Storage(arguments) => return exit(storage::NAME, storage::run(arguments)),
         Command::Gateway(arguments) => return exit(gateway::NAME, gateway::run(arguments)),
-        Command::Lock(command) => return wait(locked(&cli.connection, command)),
-        Command::Watch(options) => return wait(watched(&cli.connection, options)),
+        Command::Lock(command) => return wait(run_lock(&cli.connection, command)),
+        Command::Watch(options) => return wait(run_watch(&cli.connection, options)),
         Command::Completions { shell } => manual::completions(*shell),
         Command::RotateSecret { file } => {
             rotate_secret::run(file).map(|instructions| print!("{instructions}"))
@@ -217,7 +217,7 @@ fn exit(name: &str, result: anyhow::Result<()>) -> ExitCode {
 }
 
 /// Exits with the code that the command gives.
-async fn locked(connection: &ctl::Connection, command: &lock::LockCommand) -> ExitCode {
+async fn run_lock(connection: &ctl::Connection, command: &lock::LockCommand) -> ExitCode {
     let ca_cert = connection.ca_cert();
     match lock::run(command, connection.cluster.as_deref(), ca_cert.as_deref(), connection.json.is_some())
         .await
@@ -232,7 +232,7 @@ async fn locked(connection: &ctl::Connection, command: &lock::LockCommand) -> Ex
     }
 }
 
-async fn watched(connection: &ctl::Connection, options: &watch::Options) -> ExitCode {
+async fn run_watch(connection: &ctl::Connection, options: &watch::Options) -> ExitCode {
     let ca_cert = connection.ca_cert();
     match watch::run(options, connection.cluster.as_deref(), ca_cert.as_deref(), connection.json.is_some())
         .await

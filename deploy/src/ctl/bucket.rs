@@ -499,7 +499,7 @@ async fn permit(client: &Client, endpoint: Endpoint, rights: &Rights) -> anyhow:
     };
     if rights.create {
         let id = &key.access_key_id;
-        let change = |old: Option<&Value>, name: &str| policy::let_create(id, old, name, may);
+        let change = |old: Option<&Value>, name: &str| policy::set_create_only(id, old, name, may);
         let done = change_policy(client, &bucket, change).await?;
         if !(rights.read || rights.write || rights.owner) {
             return Ok(report(done));

@@ -63,12 +63,12 @@ pub struct Encryption {
 }
 
 /// An answer of GetEncryption.
-struct Answer {
+struct Response {
     json: Value,
     info: EncryptionInfo,
 }
 
-impl Answer {
+impl Response {
     async fn get(client: &Client) -> anyhow::Result<Self> {
         let (json, info) = client.get_as(Endpoint::GetEncryption, &[]).await?;
         Ok(Self { json, info })
@@ -88,7 +88,7 @@ impl Answer {
 }
 
 pub(super) async fn state(client: &Client, options: &Encryption) -> anyhow::Result<Report> {
-    let answer = Answer::get(client).await?;
+    let answer = Response::get(client).await?;
     if !options.wait {
         return Ok(answer.report());
     }
@@ -107,7 +107,7 @@ fn oldest_for_rotation(keys: KeyState, readmit: bool) -> Generation {
 }
 
 pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {
-    let answer = Answer::get(client).await?;
+    let answer = Response::get(client).await?;
     if !answer.info.prerequisites.is_empty() {
         let refusal = "the cluster cannot be encrypted yet, so nothing was changed: follow the steps, then repeat this command";
         return Ok(Report { refusal: Some(refusal.to_owned()), ..answer.report() });
@@ -159,7 +159,7 @@ async fn check_space(client: &Client) -> anyhow::Result<()> {
 
 pub(super) async fn rotate(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {
     anyhow::ensure!(
-        Answer::get(client).await?.keys().is_encrypted(),
+        Response::get(client).await?.keys().is_encrypted(),
         "this cluster is not encrypted, so it has no keys to rotate: see `hayloft encrypt`, or `hayloft rotate-secret` for rpc_secret"
     );
     let what = if options.readmit {
@@ -186,15 +186,15 @@ async fn start_generation(client: &Client, mut signer: Signer, oldest: Generatio
 }
 
 async fn follow(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {
-    let answer = Answer::get(client).await.map_err(lost_sight)?;
+    let answer = Response::get(client).await.map_err(poll_failed)?;
     if options.no_wait { Ok(answer.report()) } else { wait(client, answer).await }
 }
 
-fn lost_sight(error: anyhow::Error) -> anyhow::Error {
+fn poll_failed(error: anyhow::Error) -> anyhow::Error {
     error.context(format!("cannot read the progress, but {CONTINUES}"))
 }
 
-async fn wait(client: &Client, mut answer: Answer) -> anyhow::Result<Report> {
+async fn wait(client: &Client, mut answer: Response) -> anyhow::Result<Report> {
     let (mut line, start) = (ProgressLine::new(), Instant::now());
     let poll = async {
         if answer.is_blocked() {
@@ -206,7 +206,7 @@ async fn wait(client: &Client, mut answer: Answer) -> anyhow::Result<Report> {
             }
             line.show(&one_line(&answer.info.status), false);
             tokio::time::sleep(POLL_INTERVAL).await;
-            answer = Answer::get(client).await.map_err(lost_sight)?;
+            answer = Response::get(client).await.map_err(poll_failed)?;
         }
         anyhow::Ok(None)
     };

@@ -40,5 +40,5 @@ pub(super) async fn run(client: &Client, command: &ImportCommand) -> anyhow::Res
             (minio::plan(dir, root_user.as_deref(), Env::real().wall_millis())?, how)
         }
     };
-    steps::carry_out(client, plan, how).await
+    steps::execute_plan(client, plan, how).await
 }

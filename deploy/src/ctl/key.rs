@@ -109,7 +109,7 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
             let expiration = expires_in.map(expiry_after);
             let body = KeySettings { name: Some(name.clone()), allow, expiration, ..KeySettings::default() };
             let (json, key) = client.post_as(Endpoint::CreateKey, &[], &body).await?;
-            warn_of_namesakes(client, &key).await;
+            warn_duplicate_name(client, &key).await;
             Ok(Report::new(json, show(&key)))
         }
         KeyCommand::Expire { key, r#in } => {
@@ -133,7 +133,7 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
             };
             let body = ImportKey { access_key_id: id.clone(), secret_access_key, name: name.clone() };
             let (json, key) = client.post_as(Endpoint::ImportKey, &[], &body).await?;
-            warn_of_namesakes(client, &key).await;
+            warn_duplicate_name(client, &key).await;
             Ok(Report::new(json, show(&key)))
         }
         KeyCommand::Allow { key, create_bucket } => {
@@ -166,7 +166,7 @@ pub(super) fn expiry(date: Option<&str>, is_expired: bool) -> String {
 }
 
 /// Names need not be unique, but one that is not can no longer select a key.
-async fn warn_of_namesakes(client: &Client, key: &KeyInfo) {
+async fn warn_duplicate_name(client: &Client, key: &KeyInfo) {
     // The token may lack ListKeys, and the command must still show the new secret.
     let (_, keys) = client.get_as::<Vec<KeyListItem>>(Endpoint::ListKeys, &[]).await.unwrap_or_default();
     let others = keys.iter().filter(|other| other.name == key.name && other.id != key.access_key_id);
@@ -198,7 +198,7 @@ async fn update(client: &Client, key: &str, settings: KeySettings) -> anyhow::Re
     client.post(Endpoint::UpdateKey, &query, &settings).await?;
     let (json, key) = find_key(client, &info.access_key_id, &[("access", "true")]).await?;
     if settings.name.is_some() {
-        warn_of_namesakes(client, &key).await;
+        warn_duplicate_name(client, &key).await;
     }
     Ok(Report::new(json, show_with_access(&key)))
 }

@@ -142,7 +142,7 @@ impl Connection {
 /// A client of the gateway in a server's directory, or of its storage node if it has none.
 fn server_client(dir: &Path, token: Option<&Secret>) -> anyhow::Result<Client> {
     let url = |bind: Option<&str>| {
-        bind.map(|bind| format!("http://{}", local::from_this_machine(bind)))
+        bind.map(|bind| format!("http://{}", local::local_dial_addr(bind)))
             .context("the server has no admin port: set admin.api_bind_addr")
     };
     let (gateway, storage) = (dir.join(local::GATEWAY_CONFIG), dir.join(local::STORAGE_CONFIG));
@@ -168,7 +168,7 @@ fn server_client(dir: &Path, token: Option<&Secret>) -> anyhow::Result<Client> {
 
 fn s3_url(config: &GatewayConfig) -> String {
     let s3 = &config.s3_api;
-    let address = local::from_this_machine(&s3.api_bind_addr);
+    let address = local::local_dial_addr(&s3.api_bind_addr);
     let port = address.rsplit(':').next().unwrap_or_default();
     let named = s3.acme_names.first().map(|name| format!("https://{name}:{port}"));
     let scheme = if s3.tls_cert.is_some() { "https" } else { "http" };

@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Differences that are printed; `--json` has all.
-const NAMED: usize = 50;
+const MAX_LISTED: usize = 50;
 /// Rounds that may send the same version of an object before the export gives up.
-const MAX_REPEATS: usize = 3;
+const MAX_RESENDS: usize = 3;
 /// Between two rounds of `export --follow` that found nothing to do, in a cluster that has no change feed yet.
-const PAUSE: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Migrate a bucket from another S3 store while it is in use.
 #[derive(Subcommand, Debug)]
@@ -238,7 +238,7 @@ fn advance(seen: &mut BTreeSet<String>, next: Option<String>) -> anyhow::Result<
 
 /// A section with the first lines of a list that may be long.
 fn abridged(heading: &str, mut all: impl Iterator<Item = String>) -> String {
-    let mut lines: Vec<String> = all.by_ref().take(NAMED).collect();
+    let mut lines: Vec<String> = all.by_ref().take(MAX_LISTED).collect();
     let more = all.count();
     lines.extend((more > 0).then(|| format!("and {more} more: --json lists them all")));
     section(heading, &lines)
@@ -406,9 +406,9 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
             break;
         }
         repeats = if round.first_sent == previous { repeats + 1 } else { 1 };
-        if let Some(object) = round.first_sent.as_ref().filter(|_| repeats == MAX_REPEATS) {
+        if let Some(object) = round.first_sent.as_ref().filter(|_| repeats == MAX_RESENDS) {
             anyhow::bail!(
-                "{} was sent {MAX_REPEATS} times, but the other store still does not list it. Some stores hide a key like a/b \
+                "{} was sent {MAX_RESENDS} times, but the other store still does not list it. Some stores hide a key like a/b \
                  while an object a exists: rename one of them",
                 shown(&object.key)
             );
@@ -419,7 +419,7 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
             exporter.follow(position).await?;
             previous = None;
         } else if is_equal {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     let mut text = line(&sum, options.yes) + &section("Warnings", &exporter.warnings);
@@ -449,7 +449,7 @@ mod tests {
     fn extra_objects_and_warnings_do_not_fail_a_replica() {
         let all = ReplicaComparison {
             extra: 1,
-            warnings: vec!["k: SSE-C".into(); NAMED + 2],
+            warnings: vec!["k: SSE-C".into(); MAX_LISTED + 2],
             ..ReplicaComparison::default()
         };
         let (text, count) = show_replica(&all, "photos");

@@ -12,13 +12,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Between two looks.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Before that, a rate says nothing.
 const RATE_AFTER: Duration = Duration::from_secs(5);
 /// Width of the bar, in characters.
-const BAR: u64 = 20;
+const BAR_WIDTH: u64 = 20;
 /// How many nodes a line names.
-const NAMED: usize = 3;
+const MAX_LISTED: usize = 3;
 
 pub(super) async fn get_history(client: &Client) -> Parsed<ClusterLayoutHistory> {
     client.get_as(Endpoint::GetClusterLayoutHistory, &[]).await
@@ -48,7 +48,7 @@ pub(super) async fn wait(client: &Client, timeout: Option<Duration>) -> anyhow::
             return Ok(Report { json, text: show(&history), refusal: Some(refusal) });
         }
         display.show(&history);
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -141,11 +141,11 @@ pub(super) fn one_line(history: &ClusterLayoutHistory) -> Option<String> {
     }
     let waiting: Vec<String> = history.nodes.iter().filter(|node| node.waited_for).map(name).collect();
     if !waiting.is_empty() {
-        let more = match waiting.len().saturating_sub(NAMED) {
+        let more = match waiting.len().saturating_sub(MAX_LISTED) {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        let _ = write!(line, "; waits for {}{more}", waiting[..waiting.len().min(NAMED)].join(", "));
+        let _ = write!(line, "; waits for {}{more}", waiting[..waiting.len().min(MAX_LISTED)].join(", "));
     }
     if !history.queued.is_empty() {
         let _ = write!(line, "; {} more queued", history.queued.len());
@@ -204,8 +204,8 @@ fn version_row(version: &LayoutVersion, phase: LayoutPhase) -> [String; 5] {
 /// `[#####…….] 25%`
 fn bar(done: u64, total: u64) -> String {
     let share = |of: u64| (done.min(total) * of).checked_div(total).unwrap_or(of);
-    let full = share(BAR) as usize;
-    format!("[{}{}] {}%", "#".repeat(full), ".".repeat(BAR as usize - full), share(100))
+    let full = share(BAR_WIDTH) as usize;
+    format!("[{}{}] {}%", "#".repeat(full), ".".repeat(BAR_WIDTH as usize - full), share(100))
 }
 
 /// Time that is left if the rest goes as fast as what was done in `passed`. None below a second: the change then waits for
@@ -227,12 +227,12 @@ struct Display {
     /// Epoch, time and partitions done when the present phase was first seen.
     start: Option<(u64, Instant, u64)>,
     /// The most blocks that were left in the present phase, and when.
-    most_blocks: (u64, Instant),
+    peak_blocks: (u64, Instant),
 }
 
 impl Display {
     fn new() -> Self {
-        Self { line: ProgressLine::new(), start: None, most_blocks: (0, Instant::now()) }
+        Self { line: ProgressLine::new(), start: None, peak_blocks: (0, Instant::now()) }
     }
 
     fn show(&mut self, history: &ClusterLayoutHistory) {
@@ -248,10 +248,10 @@ impl Display {
         }
         line += &one_line(history).unwrap_or_default();
         let blocks = blocks_left(history);
-        if fresh || blocks > self.most_blocks.0 {
-            self.most_blocks = (blocks, Instant::now());
+        if fresh || blocks > self.peak_blocks.0 {
+            self.peak_blocks = (blocks, Instant::now());
         }
-        let (most, most_at) = self.most_blocks;
+        let (most, most_at) = self.peak_blocks;
         let for_rows = time_left(done_then, done, total, since.elapsed());
         let for_blocks = time_left(0, most - blocks, most, most_at.elapsed());
         if history.nodes.iter().any(|node| node.waited_for && !node.is_up) {

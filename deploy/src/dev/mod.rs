@@ -17,7 +17,7 @@ use files::write_if_missing;
 pub use options::Options;
 
 use crate::cluster_file::{
-    AdminAccess, ClusterFile, Front, K2vAccess, Process, S3Access, remove_if_there, write_private,
+    AdminAccess, ClusterFile, Front, K2vAccess, Process, S3Access, remove_if_exists, write_private,
 };
 use crate::supervisor::{self, Fleet, Stop};
 use anyhow::Context as _;
@@ -35,7 +35,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     supervisor::stop_leftovers(&dir).await?;
     let file = options.json.as_ref().map(std::path::absolute).transpose().context("--json")?;
     for stale in file.iter().chain([&dir.join("cluster.json")]) {
-        remove_if_there(stale)?;
+        remove_if_exists(stale)?;
     }
     let mut state = State::open(&dir, options, &env)?;
     for (name, _) in &options.clock_offsets {
@@ -55,7 +55,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     eprintln!("Stopping the cluster; its data stays in {}.", dir.display());
     let stopped = fleet.stop().await;
     for stale in file.iter().chain([&dir.join("cluster.json")]) {
-        remove_if_there(stale)?;
+        remove_if_exists(stale)?;
     }
     outcome.and(stopped)
 }
@@ -73,7 +73,7 @@ async fn serve(
     if state.is_encrypted() {
         roster::complete(state, &ids, dir, env)?;
     }
-    announce_fronts(state, dir)?;
+    announce_proxies(state, dir)?;
     for node in &state.nodes {
         let offset = options.clock_offsets.iter().find(|(name, _)| *name == node.name).map(|(_, ms)| *ms);
         process::start(fleet, node, dir, options.log.as_deref(), offset)?;
@@ -91,7 +91,7 @@ async fn serve(
 }
 
 /// Announces the addresses on which proxies must listen, if the storage nodes are behind proxies (fronts).
-fn announce_fronts(state: &State, dir: &Path) -> anyhow::Result<()> {
+fn announce_proxies(state: &State, dir: &Path) -> anyhow::Result<()> {
     let fronts: Vec<Front> = state
         .storage()
         .filter_map(|node| {
@@ -101,7 +101,7 @@ fn announce_fronts(state: &State, dir: &Path) -> anyhow::Result<()> {
         .collect();
     let path = dir.join("fronts.json");
     if fronts.is_empty() {
-        remove_if_there(&path)
+        remove_if_exists(&path)
     } else {
         write_private(&path, &serde_json::to_vec(&fronts)?)
     }

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// How long each step may take, for every ten daemons: they share the cores of one machine.
 const STEP_TIMEOUT: Duration = Duration::from_mins(1);
 /// The poll interval.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The name of the key.
 const KEY_NAME: &str = "dev";
 
@@ -111,7 +111,7 @@ async fn wait<T>(
         Ok(()) => step().await.map(Ok),
         Err(exit) => Ok(Err(exit)),
     };
-    poll(limit, PAUSE, attempt).await.map_err(|last| {
+    poll(limit, POLL_INTERVAL, attempt).await.map_err(|last| {
         let error = last.unwrap_or_else(|| anyhow::anyhow!("no answer"));
         error.context(format!("waited {} s for {what}", limit.as_secs()))
     })?

@@ -33,7 +33,7 @@ pub(super) fn complete(state: &State, node_ids: &[String], dir: &Path, env: &Env
     let mut known = files.iter().flatten().map(|saved| &saved.roster);
     let mut roster = match known.next() {
         Some(first) => known.try_fold(first.clone(), |all, next| all.merged(&next.encode()))?,
-        None => found(dir, env)?,
+        None => create_roster(dir, env)?,
     };
     for (node, id) in &daemons {
         anyhow::ensure!(
@@ -57,7 +57,7 @@ pub(super) fn complete(state: &State, node_ids: &[String], dir: &Path, env: &Env
 }
 
 /// The roster of a new cluster, without members. The recovery key is durable before anything depends on it.
-fn found(dir: &Path, env: &Env) -> anyhow::Result<Roster> {
+fn create_roster(dir: &Path, env: &Env) -> anyhow::Result<Roster> {
     let file = recovery_key_file(dir);
     if !file.try_exists().with_context(|| format!("cannot access {}", file.display()))? {
         let text = RecoveryKey::new(env.random_bytes()).to_text() + "\n";

@@ -251,8 +251,8 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     eprintln!("Taking {what} offline for {} s.", options.lasts.as_secs());
     outage.take().await?;
     let taken = env.now();
-    let away = async {
-        page.noticed = until(&env, options.lasts, async || {
+    let during = async {
+        page.detected = until(&env, options.lasts, async || {
             client.cluster_health().await.is_ok_and(|health| health.status != HealthStatus::Healthy)
         })
         .await;
@@ -260,10 +260,10 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     };
     // Ctrl-C must end the outage too.
     let is_over = tokio::select! {
-        () = away => true,
+        () = during => true,
         _ = tokio::signal::ctrl_c() => false,
     };
-    page.away = probe.take();
+    page.during = probe.take();
     eprintln!("Bringing it back online.");
     outage.bring().await?;
     if !is_over {
@@ -274,8 +274,9 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     // The gateway learns of the change at its next poll.
     let detection_delay = 5 * POLL_INTERVAL;
     tokio::time::sleep(detection_delay).await;
-    page.whole = until(&env, RECOVERY_TIMEOUT, async || has_recovered(&client).await.unwrap_or(false)).await;
-    page.whole = page.whole.map(|time| time + detection_delay);
+    page.recovered =
+        until(&env, RECOVERY_TIMEOUT, async || has_recovered(&client).await.unwrap_or(false)).await;
+    page.recovered = page.recovered.map(|time| time + detection_delay);
     page.after = probe.take();
     drop(probe);
     test_bucket.clear(&client, &object).await;

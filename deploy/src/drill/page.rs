@@ -11,22 +11,30 @@ pub(super) struct Page {
     what: String,
     at: String,
     pub(super) before: Vec<Sample>,
-    pub(super) away: Vec<Sample>,
+    pub(super) during: Vec<Sample>,
     pub(super) after: Vec<Sample>,
     /// The time until the cluster reported the failure.
-    pub(super) noticed: Option<Duration>,
+    pub(super) detected: Option<Duration>,
     /// The time until full redundancy was restored.
-    pub(super) whole: Option<Duration>,
+    pub(super) recovered: Option<Duration>,
 }
 
 impl Page {
     pub(super) fn new(what: &str, at_ms: u64) -> Self {
-        let (before, away, after) = Default::default();
-        Self { what: what.to_owned(), at: write_iso(at_ms), before, away, after, noticed: None, whole: None }
+        let (before, during, after) = Default::default();
+        Self {
+            what: what.to_owned(),
+            at: write_iso(at_ms),
+            before,
+            during,
+            after,
+            detected: None,
+            recovered: None,
+        }
     }
 
     pub(super) fn failed(&self) -> usize {
-        let all = [&self.before, &self.away, &self.after];
+        let all = [&self.before, &self.during, &self.after];
         all.into_iter().flatten().filter(|sample| sample.failure.is_some()).count()
     }
 
@@ -39,8 +47,8 @@ impl Page {
             json!({"requests": samples.len(), "failed": failed, "longestMs": longest})
         };
         json!({
-            "what": self.what, "at": self.at, "noticedAfterSeconds": seconds(self.noticed),
-            "wholeAfterSeconds": seconds(self.whole), "before": of(&self.before), "away": of(&self.away),
+            "what": self.what, "at": self.at, "noticedAfterSeconds": seconds(self.detected),
+            "wholeAfterSeconds": seconds(self.recovered), "before": of(&self.before), "away": of(&self.during),
             "after": of(&self.after),
         })
     }
@@ -79,19 +87,23 @@ impl fmt::Display for Page {
             failed => format!("Requests that failed: {failed}."),
         };
         writeln!(f, "{verdict}\n")?;
-        writeln!(f, "- The cluster reported the failure {}.", seconds(self.noticed))?;
-        writeln!(f, "- Once it was back online, full redundancy was restored {}.\n", seconds(self.whole))?;
+        writeln!(f, "- The cluster reported the failure {}.", seconds(self.detected))?;
+        writeln!(
+            f,
+            "- Once it was back online, full redundancy was restored {}.\n",
+            seconds(self.recovered)
+        )?;
         writeln!(
             f,
             "| | requests | failed | median | p99 | max |\n| --- | ---: | ---: | ---: | ---: | ---: |"
         )?;
         for (name, samples) in
-            [("before", &self.before), ("during the outage", &self.away), ("afterwards", &self.after)]
+            [("before", &self.before), ("during the outage", &self.during), ("afterwards", &self.after)]
         {
             writeln!(f, "| writes {name} | {} |", row(samples, true))?;
             writeln!(f, "| reads {name} | {} |", row(samples, false))?;
         }
-        let failures = [&self.before, &self.away, &self.after].into_iter().flatten();
+        let failures = [&self.before, &self.during, &self.after].into_iter().flatten();
         let mut failures: Vec<&String> = failures.filter_map(|sample| sample.failure.as_ref()).collect();
         failures.dedup();
         for failure in failures.iter().take(10) {
@@ -113,14 +125,14 @@ mod tests {
             failure: failure.map(str::to_owned),
         };
         let mut page = Page::new("node nas", 0);
-        page.away = (1..=100).map(|ms| sample(ms, None)).collect();
-        page.noticed = Some(Duration::from_secs(4));
+        page.during = (1..=100).map(|ms| sample(ms, None)).collect();
+        page.detected = Some(Duration::from_secs(4));
         assert!(page.to_string().contains("No client impact"));
         assert!(
             page.to_string().contains("| writes during the outage | 100 | 0 | 51 ms | 100 ms | 100 ms |"),
             "{page}"
         );
-        page.away.push(sample(30_000, Some("503")));
+        page.during.push(sample(30_000, Some("503")));
         let text = page.to_string();
         assert!(
             text.contains("Requests that failed: 1.")

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(50);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 /// Above the default `inline_max`, and small enough for a home uplink.
 const BLOCK_OBJECT_BYTES: usize = 32 << 10;
 
@@ -44,7 +44,7 @@ impl Probe {
                     if let Ok(mut samples) = samples.lock() {
                         samples.push(Sample { is_write, took, failure });
                     }
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(REQUEST_INTERVAL).await;
                 }
             })
         });

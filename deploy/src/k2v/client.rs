@@ -45,7 +45,7 @@ pub struct Call<'a> {
 }
 
 /// A successful response.
-pub struct Answer {
+pub struct K2vResponse {
     pub status: StatusCode,
     pub token: Option<String>,
     pub body: Bytes,
@@ -83,7 +83,7 @@ impl K2vClientError {
     }
 }
 
-impl Answer {
+impl K2vResponse {
     /// The body as JSON.
     pub fn json(&self, url: &str) -> Result<Value, K2vClientError> {
         serde_json::from_slice(&self.body)
@@ -103,11 +103,11 @@ impl K2vClient {
     }
 
     /// Sends a call. A status of 400 or more is an error.
-    pub async fn send(&self, call: Call<'_>) -> Result<Answer, K2vClientError> {
+    pub async fn send(&self, call: Call<'_>) -> Result<K2vResponse, K2vClientError> {
         let limits = Limits { timeout: TIMEOUT + call.wait, max_response_bytes: MAX_RESPONSE_BYTES };
         let response = self.http.send(self.request(call)?, limits).await?;
         let token = http::header(&response, TOKEN);
-        let answer = Answer { status: response.status(), token, body: response.into_body() };
+        let answer = K2vResponse { status: response.status(), token, body: response.into_body() };
         if answer.status.as_u16() < 400 {
             return Ok(answer);
         }

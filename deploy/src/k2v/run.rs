@@ -1,6 +1,6 @@
 //! The commands: one call of the interface each, or a read before it.
 
-use super::client::{Answer, Call, K2vClient, K2vClientError};
+use super::client::{Call, K2vClient, K2vClientError, K2vResponse};
 use super::options::{BatchCommand, K2vCommand, K2vOptions, Range};
 use super::show;
 use crate::ctl::table::{quoted, shown};
@@ -142,7 +142,7 @@ async fn read(client: &K2vClient, pk: &str, sk: &str, out: &Output) -> anyhow::R
 }
 
 /// One value as it is; several with a hint.
-fn show_item(client: &K2vClient, answer: &Answer, out: &Output) -> anyhow::Result<()> {
+fn show_item(client: &K2vClient, answer: &K2vResponse, out: &Output) -> anyhow::Result<()> {
     let values = answer.json(client.url())?;
     let token = answer.token.clone().unwrap_or_default();
     if out.json {

@@ -5,7 +5,7 @@
 //! back when it has ended.
 
 use super::exit::{Exit, LOST};
-use super::holder::{Held, Lock, Object, Want};
+use super::holder::{AcquireRequest, Held, Lock, Object};
 use anyhow::Context as _;
 use rustix::process::{Pid, Signal};
 use std::io::IsTerminal as _;
@@ -24,7 +24,7 @@ const NOT_EXECUTABLE: u8 = 126;
 struct Running {
     child: Child,
     /// Whether it leads a process group of its own.
-    leads: bool,
+    is_group_leader: bool,
 }
 
 impl Running {
@@ -32,20 +32,20 @@ impl Running {
         let (program, arguments) =
             words.split_first().ok_or_else(|| std::io::Error::other("no command is given"))?;
         // In another group it could not read from the terminal.
-        let leads = !std::io::stdin().is_terminal();
+        let is_group_leader = !std::io::stdin().is_terminal();
         let mut command = Command::new(program);
         command.args(arguments).env(FENCE, held.state.fence.to_string()).kill_on_drop(true);
-        if leads {
+        if is_group_leader {
             command.process_group(0);
         }
-        Ok(Self { child: command.spawn()?, leads })
+        Ok(Self { child: command.spawn()?, is_group_leader })
     }
 
     fn send(&self, what: Signal) {
         let Some(pid) = self.child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw) else {
             return;
         };
-        let sent = if self.leads {
+        let sent = if self.is_group_leader {
             rustix::process::kill_process_group(pid, what)
         } else {
             rustix::process::kill_process(pid, what)
@@ -66,7 +66,7 @@ impl Running {
                 status = self.child.wait() => return Ok(status?),
                 _ = terminate.recv() => self.send(Signal::TERM),
                 // One that shares our terminal has got it already.
-                _ = interrupt.recv() => if self.leads { self.send(Signal::INT) },
+                _ = interrupt.recv() => if self.is_group_leader { self.send(Signal::INT) },
             }
         }
     }
@@ -78,7 +78,11 @@ fn code_of(status: ExitStatus) -> u8 {
 }
 
 /// Acquires the lock, runs the command, and releases the lock.
-pub(super) async fn run<O: Object>(lock: &Lock<O>, want: &Want, words: &[String]) -> anyhow::Result<Exit> {
+pub(super) async fn run<O: Object>(
+    lock: &Lock<O>,
+    want: &AcquireRequest,
+    words: &[String],
+) -> anyhow::Result<Exit> {
     let Some(mut held) = lock.acquire(want).await? else { return Ok(Exit::not_acquired()) };
     let token = held.state.token.clone().unwrap_or_default();
     let mut running = match Running::start(words, &held) {
@@ -102,7 +106,7 @@ pub(super) async fn run<O: Object>(lock: &Lock<O>, want: &Want, words: &[String]
             };
             return Ok(Exit { code, message });
         }
-        lost = lock.keep(&mut held) => lost,
+        lost = lock.keep_alive(&mut held) => lost,
     };
     running.send(Signal::KILL);
     running.child.wait().await.context("waiting for the command that was killed")?;

@@ -5,19 +5,20 @@
 //! A waiting client asks the store to hold its read until the lock changes or the lease may have expired. With a store that
 //! answers at once, it polls at random intervals of at most 15 s.
 
-use super::state::{LockState, NotALock, Replaces, Seen, Step, Watch, holds_until};
+use super::state::{LockState, NotALock, Observed, Precondition, Step, Watch, holds_until};
 use crate::ctl::table::shown;
 use hayloft_common::env::{BackOff, Env};
 use std::time::Duration;
 
 /// The polling interval of a waiting client.
-const PAUSE: BackOff = BackOff { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
+const POLL_INTERVAL: BackOff =
+    BackOff { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
 /// Longest delay before retrying a write that conflicted or got no response.
 const RETRY: Duration = Duration::from_millis(500);
 /// Longest wait of one read. Proxies commonly time out after a minute.
 const MAX_WAIT_SECS: u64 = 30;
 /// Attempts to release a lock.
-const RELEASE_TRIES: usize = 5;
+const RELEASE_ATTEMPTS: usize = 5;
 
 /// Why an operation on a lock failed.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +35,7 @@ pub enum LockError {
 
 /// The outcome of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wrote {
+pub enum PutOutcome {
     /// With this `ETag`.
     Written(String),
     /// The condition failed, and nothing was written.
@@ -46,24 +47,24 @@ pub enum Wrote {
 /// The object that a lock lives in.
 pub trait Object: Send + Sync {
     /// Reads the current state.
-    fn get(&self) -> impl Future<Output = Result<Option<Seen>, LockError>> + Send;
+    fn get(&self) -> impl Future<Output = Result<Option<Observed>, LockError>> + Send;
     /// Reads the state once it differs from `known`, or after `seconds`. A store that cannot wait answers at once.
     fn wait(
         &self,
-        known: &Seen,
+        known: &Observed,
         seconds: u64,
-    ) -> impl Future<Output = Result<Option<Seen>, LockError>> + Send;
+    ) -> impl Future<Output = Result<Option<Observed>, LockError>> + Send;
     /// Replaces it.
     fn put(
         &self,
-        replaces: &Replaces,
+        replaces: &Precondition,
         state: &LockState,
-    ) -> impl Future<Output = Result<Wrote, LockError>> + Send;
+    ) -> impl Future<Output = Result<PutOutcome, LockError>> + Send;
 }
 
 /// A request to acquire a lock.
 #[derive(Clone, Debug)]
-pub struct Want {
+pub struct AcquireRequest {
     /// Informational only.
     pub owner: String,
     pub lease: Duration,
@@ -109,12 +110,12 @@ pub enum Renewed {
 /// When a waiting client reads the lock.
 enum Read {
     Now,
-    OnChange { known: Seen, seconds: u64 },
+    OnChange { known: Observed, seconds: u64 },
 }
 
 impl Read {
     /// Whether the store was asked to wait, but returned an unchanged state early.
-    fn has_not_waited(&self, seen: Option<&Seen>, took: Duration) -> bool {
+    fn has_not_waited(&self, seen: Option<&Observed>, took: Duration) -> bool {
         match self {
             Self::Now => false,
             Self::OnChange { known, seconds } => {
@@ -149,7 +150,7 @@ impl<O: Object> Lock<O> {
     }
 
     /// Waits for the lock and takes it; `None`: not within the time given.
-    pub async fn acquire(&self, want: &Want) -> Result<Option<Held>, LockError> {
+    pub async fn acquire(&self, want: &AcquireRequest) -> Result<Option<Held>, LockError> {
         let token = hex::encode(self.env.random_bytes::<16>());
         let mut watch = Watch::new(&token);
         let deadline = want.wait.map(|wait| self.env.now() + wait);
@@ -163,14 +164,14 @@ impl<O: Object> Lock<O> {
             };
             let previous = std::mem::replace(&mut next, Read::Now);
             let now = self.env.now();
-            let sleep = match read.map(|seen| (watch.look(seen.as_ref(), now), seen)) {
+            let sleep = match read.map(|seen| (watch.observe(seen.as_ref(), now), seen)) {
                 Ok((Step::Take { replaces, fence }, _)) => {
                     let state = self.fresh(LockState::held(fence, &token, &want.owner, want.lease));
                     let sent = self.env.now();
                     match self.object.put(&replaces, &state).await {
-                        Ok(Wrote::Written(etag)) => return Ok(Some(Held { etag, state, sent })),
+                        Ok(PutOutcome::Written(etag)) => return Ok(Some(Held { etag, state, sent })),
                         // Another client won, and may release the lock again soon.
-                        Ok(Wrote::Refused) if refusals == 0 => {
+                        Ok(PutOutcome::Refused) if refusals == 0 => {
                             refusals += 1;
                             Duration::ZERO
                         }
@@ -211,7 +212,7 @@ impl<O: Object> Lock<O> {
     /// The next polling interval. Each is longer than the one before.
     fn pause(&self, pauses: &mut u32) -> Duration {
         *pauses = pauses.saturating_add(1);
-        let longest = PAUSE.wait(*pauses);
+        let longest = POLL_INTERVAL.wait(*pauses);
         longest / 2 + self.random(longest / 2)
     }
 
@@ -219,7 +220,7 @@ impl<O: Object> Lock<O> {
     pub async fn find(&self, token: &str) -> Result<Option<Held>, LockError> {
         let sent = self.env.now();
         let seen = self.object.get().await?.filter(|seen| seen.state.token.as_deref() == Some(token));
-        Ok(seen.map(|Seen { etag, state }| Held { etag, state, sent }))
+        Ok(seen.map(|Observed { etag, state }| Held { etag, state, sent }))
     }
 
     /// Restarts the lease.
@@ -227,13 +228,13 @@ impl<O: Object> Lock<O> {
         loop {
             let state = self.fresh(held.state.clone());
             let sent = self.env.now();
-            match self.object.put(&Replaces::Etag(held.etag.clone()), &state).await? {
-                Wrote::Written(etag) => {
+            match self.object.put(&Precondition::Etag(held.etag.clone()), &state).await? {
+                PutOutcome::Written(etag) => {
                     *held = Held { etag, state, sent };
                     return Ok(Renewed::Yes);
                 }
-                Wrote::Unknown(why) => return Ok(Renewed::Unknown(why)),
-                Wrote::Refused => match self.find(held.token()).await {
+                PutOutcome::Unknown(why) => return Ok(Renewed::Unknown(why)),
+                PutOutcome::Refused => match self.find(held.token()).await {
                     // An earlier renewal succeeded after all, or this one only met a write conflict.
                     Ok(Some(found)) => {
                         held.etag = found.etag;
@@ -248,7 +249,7 @@ impl<O: Object> Lock<O> {
     }
 
     /// Renews the lock after each third of the lease. Returns only when it is lost, or must be assumed lost.
-    pub async fn keep(&self, held: &mut Held) -> Result<String, LockError> {
+    pub async fn keep_alive(&self, held: &mut Held) -> Result<String, LockError> {
         loop {
             let end = held.until();
             let mut pause = held.lease() / 3;
@@ -280,14 +281,14 @@ impl<O: Object> Lock<O> {
     /// Releases the lock of `token`. Returns false if `token` no longer holds it.
     pub async fn release(&self, token: &str) -> Result<bool, LockError> {
         let mut last = "it kept being modified concurrently".to_owned();
-        for _ in 0..RELEASE_TRIES {
+        for _ in 0..RELEASE_ATTEMPTS {
             match self.object.get().await {
-                Ok(Some(Seen { etag, state })) if state.token.as_deref() == Some(token) => {
+                Ok(Some(Observed { etag, state })) if state.token.as_deref() == Some(token) => {
                     let free = self.fresh(state.free(token));
-                    match self.object.put(&Replaces::Etag(etag), &free).await {
-                        Ok(Wrote::Written(_)) => return Ok(true),
-                        Ok(Wrote::Refused) => {}
-                        Ok(Wrote::Unknown(why)) | Err(LockError::Unavailable(why)) => last = why,
+                    match self.object.put(&Precondition::Etag(etag), &free).await {
+                        Ok(PutOutcome::Written(_)) => return Ok(true),
+                        Ok(PutOutcome::Refused) => {}
+                        Ok(PutOutcome::Unknown(why)) | Err(LockError::Unavailable(why)) => last = why,
                         Err(error) => return Err(error),
                     }
                 }

@@ -16,7 +16,7 @@ use crate::s3::{AccessOptions, S3Object};
 use clap::{Args, Subcommand};
 use hayloft_common::config::size::parse_duration;
 use hayloft_common::env::Env;
-use holder::{Held, Lock, Renewed, Want};
+use holder::{AcquireRequest, Held, Lock, Renewed};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -98,7 +98,7 @@ fn parse_location(text: &str) -> Result<(String, String), String> {
 }
 
 fn parse_lease(text: &str) -> Result<Duration, String> {
-    let (least, most) = state::LEASES;
+    let (least, most) = state::LEASE_BOUNDS;
     match parse_duration(text).map_err(|error| error.to_string())? {
         lease if (least..=most).contains(&lease) => Ok(lease),
         _ => Err("the lease must be between 2s and 24h".into()),
@@ -123,12 +123,12 @@ impl Target {
 }
 
 impl Wait {
-    fn want(&self) -> Want {
+    fn want(&self) -> AcquireRequest {
         let owner = self.owner.clone().unwrap_or_else(|| {
             let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
             format!("{host} process {}", std::process::id())
         });
-        Want { owner, lease: self.lease, wait: self.wait }
+        AcquireRequest { owner, lease: self.lease, wait: self.wait }
     }
 }
 

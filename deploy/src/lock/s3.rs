@@ -2,8 +2,8 @@
 //!
 //! Nothing is retried here, so the caller learns for each write whether it succeeded, failed or has an unknown outcome.
 
-use super::holder::{LockError, Object, Wrote};
-use super::state::{LockState, Replaces, Seen};
+use super::holder::{LockError, Object, PutOutcome};
+use super::state::{LockState, Observed, Precondition};
 use crate::http::HttpError;
 use crate::s3::{S3Object, code_of, describe, is_transient};
 use bytes::Bytes;
@@ -28,11 +28,13 @@ fn refused(status: StatusCode, body: &[u8]) -> LockError {
 }
 
 /// The state in the response to a GET.
-fn state_of((status, etag, body): (StatusCode, Option<String>, Bytes)) -> Result<Option<Seen>, LockError> {
+fn state_of(
+    (status, etag, body): (StatusCode, Option<String>, Bytes),
+) -> Result<Option<Observed>, LockError> {
     match status {
         StatusCode::OK => {
             let etag = etag.ok_or_else(|| LockError::Unavailable("the response has no ETag".into()))?;
-            Ok(Some(Seen { etag, state: LockState::parse(&body)? }))
+            Ok(Some(Observed { etag, state: LockState::parse(&body)? }))
         }
         StatusCode::NOT_FOUND if code_of(&body).0 == "NoSuchKey" => Ok(None),
         status => Err(refused(status, &body)),
@@ -40,34 +42,34 @@ fn state_of((status, etag, body): (StatusCode, Option<String>, Bytes)) -> Result
 }
 
 impl Object for S3Object {
-    async fn get(&self) -> Result<Option<Seen>, LockError> {
+    async fn get(&self) -> Result<Option<Observed>, LockError> {
         state_of(self.send("GET", None, Vec::new()).await.map_err(failed)?)
     }
 
-    async fn wait(&self, known: &Seen, seconds: u64) -> Result<Option<Seen>, LockError> {
+    async fn wait(&self, known: &Observed, seconds: u64) -> Result<Option<Observed>, LockError> {
         match self.get_changed(&known.etag, seconds).await.map_err(failed)? {
             (StatusCode::NOT_MODIFIED, ..) => Ok(Some(known.clone())),
             response => state_of(response),
         }
     }
 
-    async fn put(&self, replaces: &Replaces, state: &LockState) -> Result<Wrote, LockError> {
+    async fn put(&self, replaces: &Precondition, state: &LockState) -> Result<PutOutcome, LockError> {
         let condition = match replaces {
-            Replaces::Nothing => ("if-none-match", "*"),
-            Replaces::Etag(etag) => ("if-match", etag.as_str()),
+            Precondition::Nothing => ("if-none-match", "*"),
+            Precondition::Etag(etag) => ("if-match", etag.as_str()),
         };
         let body = serde_json::to_vec(state).map_err(|e| LockError::Refused(e.to_string()))?;
         let (status, etag, body) = match self.send("PUT", Some(condition), body).await {
             Ok(answer) => answer,
-            Err(error) if error.may_have_been_sent() => return Ok(Wrote::Unknown(error.to_string())),
+            Err(error) if error.may_have_been_sent() => return Ok(PutOutcome::Unknown(error.to_string())),
             Err(error) => return Err(failed(error)),
         };
         match (status, etag) {
-            (StatusCode::OK, Some(etag)) => Ok(Wrote::Written(etag)),
-            (StatusCode::PRECONDITION_FAILED | StatusCode::CONFLICT, _) => Ok(Wrote::Refused),
-            (StatusCode::NOT_FOUND, _) if code_of(&body).0 == "NoSuchKey" => Ok(Wrote::Refused),
+            (StatusCode::OK, Some(etag)) => Ok(PutOutcome::Written(etag)),
+            (StatusCode::PRECONDITION_FAILED | StatusCode::CONFLICT, _) => Ok(PutOutcome::Refused),
+            (StatusCode::NOT_FOUND, _) if code_of(&body).0 == "NoSuchKey" => Ok(PutOutcome::Refused),
             (status, _) => match refused(status, &body) {
-                LockError::Unavailable(why) => Ok(Wrote::Unknown(why)),
+                LockError::Unavailable(why) => Ok(PutOutcome::Unknown(why)),
                 error => Err(error),
             },
         }
@@ -128,7 +130,7 @@ mod tests {
         let body = serde_json::to_string(&state).unwrap();
         let (seen, request) =
             one_answer(&answer("200 OK", "etag: \"e\"\r\n", &body), async |object| object.get().await).await;
-        assert_eq!(seen.unwrap(), Some(Seen { etag: "\"e\"".into(), state }));
+        assert_eq!(seen.unwrap(), Some(Observed { etag: "\"e\"".into(), state }));
         assert!(request.starts_with("GET /locks/a%20b/c HTTP/1.1\r\n"), "{request}");
         let missing = answer("404 Not Found", "", "<Error><Code>NoSuchKey</Code></Error>");
         assert_eq!(one_answer(&missing, async |object| object.get().await).await.0.unwrap(), None);
@@ -140,7 +142,7 @@ mod tests {
     #[tokio::test]
     async fn a_wait_is_a_conditional_read_and_304_means_unchanged() {
         let known =
-            Seen { etag: "\"e\"".into(), state: LockState::held(3, "t", "me", Duration::from_secs(9)) };
+            Observed { etag: "\"e\"".into(), state: LockState::held(3, "t", "me", Duration::from_secs(9)) };
         let (seen, request) =
             one_answer(&answer("304 Not Modified", "", ""), async |object| object.wait(&known, 7).await)
                 .await;
@@ -154,19 +156,19 @@ mod tests {
     #[tokio::test]
     async fn a_write_says_what_is_known_of_it() {
         let state = LockState::held(3, "t", "me", Duration::from_secs(9));
-        let put = async |answer: String, replaces: Replaces| {
+        let put = async |answer: String, replaces: Precondition| {
             one_answer(&answer, async |object| object.put(&replaces, &state).await).await
         };
-        let etag = Replaces::Etag("\"old\"".into());
+        let etag = Precondition::Etag("\"old\"".into());
         let (wrote, request) = put(answer("200 OK", "etag: \"n\"\r\n", ""), etag.clone()).await;
-        assert_eq!(wrote.unwrap(), Wrote::Written("\"n\"".into()));
+        assert_eq!(wrote.unwrap(), PutOutcome::Written("\"n\"".into()));
         assert!(request.contains("if-match: \"old\"\r\n"), "{request}");
-        let (wrote, request) = put(answer("412 Precondition Failed", "", ""), Replaces::Nothing).await;
-        assert_eq!(wrote.unwrap(), Wrote::Refused);
+        let (wrote, request) = put(answer("412 Precondition Failed", "", ""), Precondition::Nothing).await;
+        assert_eq!(wrote.unwrap(), PutOutcome::Refused);
         assert!(request.contains("if-none-match: *\r\n"), "{request}");
-        assert_eq!(put(answer("409 Conflict", "", ""), etag.clone()).await.0.unwrap(), Wrote::Refused);
+        assert_eq!(put(answer("409 Conflict", "", ""), etag.clone()).await.0.unwrap(), PutOutcome::Refused);
         for unknown in [answer("503 Slow Down", "", ""), answer("500 Oops", "", ""), String::new()] {
-            assert!(matches!(put(unknown, etag.clone()).await.0.unwrap(), Wrote::Unknown(_)));
+            assert!(matches!(put(unknown, etag.clone()).await.0.unwrap(), PutOutcome::Unknown(_)));
         }
         let error = put(answer("403 Forbidden", "", ""), etag.clone()).await.0.unwrap_err();
         assert!(matches!(error, LockError::Refused(_)));

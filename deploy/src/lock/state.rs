@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The format of [`LockState`].
 const FORMAT: u32 = 1;
 /// Shortest and longest lease.
-pub const LEASES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_hours(24));
+pub const LEASE_BOUNDS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_hours(24));
 
 /// The content of a lock's object, as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,20 +69,20 @@ impl LockState {
     }
 
     fn lease(&self) -> Duration {
-        Duration::from_millis(self.lease_ms).min(LEASES.1)
+        Duration::from_millis(self.lease_ms).min(LEASE_BOUNDS.1)
     }
 }
 
 /// An object with its `ETag`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct Observed {
     pub etag: String,
     pub state: LockState,
 }
 
 /// What a write replaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Replaces {
+pub enum Precondition {
     /// Nothing: there must be no object.
     Nothing,
     /// The object with this `ETag`.
@@ -93,7 +93,7 @@ pub enum Replaces {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Try to take it, with this fence.
-    Take { replaces: Replaces, fence: u64 },
+    Take { replaces: Precondition, fence: u64 },
     /// Another client holds it, at least until this time.
     Wait { until: Duration },
 }
@@ -113,11 +113,11 @@ impl Watch {
     }
 
     /// Decides the next step. `now` is the monotonic time after the read.
-    pub fn look(&mut self, seen: Option<&Seen>, now: Duration) -> Step {
-        let Some(Seen { etag, state }) = seen else {
-            return Step::Take { replaces: Replaces::Nothing, fence: 1 };
+    pub fn observe(&mut self, seen: Option<&Observed>, now: Duration) -> Step {
+        let Some(Observed { etag, state }) = seen else {
+            return Step::Take { replaces: Precondition::Nothing, fence: 1 };
         };
-        let replaces = Replaces::Etag(etag.clone());
+        let replaces = Precondition::Etag(etag.clone());
         let next = Step::Take { replaces: replaces.clone(), fence: state.fence.saturating_add(1) };
         let Some(holder) = &state.token else { return next };
         if *holder == self.token {
@@ -149,34 +149,34 @@ mod tests {
         Duration::from_secs(n)
     }
 
-    fn seen(etag: &str, token: Option<&str>, fence: u64) -> Seen {
+    fn seen(etag: &str, token: Option<&str>, fence: u64) -> Observed {
         let mut state = LockState::held(fence, "", "me", secs(10));
         state.token = token.map(str::to_owned);
-        Seen { etag: etag.into(), state }
+        Observed { etag: etag.into(), state }
     }
 
     fn take(etag: &str, fence: u64) -> Step {
-        Step::Take { replaces: Replaces::Etag(etag.into()), fence }
+        Step::Take { replaces: Precondition::Etag(etag.into()), fence }
     }
 
     #[test]
     fn a_lock_is_taken_if_it_is_not_there_or_free() {
         let mut watch = Watch::new("a");
-        assert_eq!(watch.look(None, secs(0)), Step::Take { replaces: Replaces::Nothing, fence: 1 });
-        assert_eq!(watch.look(Some(&seen("e", None, 7)), secs(0)), take("e", 8));
+        assert_eq!(watch.observe(None, secs(0)), Step::Take { replaces: Precondition::Nothing, fence: 1 });
+        assert_eq!(watch.observe(Some(&seen("e", None, 7)), secs(0)), take("e", 8));
         // Our write succeeded without a response: it is confirmed, and the fence does not increase.
-        assert_eq!(watch.look(Some(&seen("e", Some("a"), 7)), secs(0)), take("e", 7));
+        assert_eq!(watch.observe(Some(&seen("e", Some("a"), 7)), secs(0)), take("e", 7));
     }
 
     #[test]
     fn a_held_lock_is_taken_over_when_it_was_seen_unchanged_for_the_lease_and_more() {
         let mut watch = Watch::new("a");
         let held = seen("e", Some("b"), 3);
-        assert_eq!(watch.look(Some(&held), secs(100)), Step::Wait { until: secs(111) });
-        assert_eq!(watch.look(Some(&held), secs(110)), Step::Wait { until: secs(111) });
+        assert_eq!(watch.observe(Some(&held), secs(100)), Step::Wait { until: secs(111) });
+        assert_eq!(watch.observe(Some(&held), secs(110)), Step::Wait { until: secs(111) });
         let renewed = seen("f", Some("b"), 3);
-        assert_eq!(watch.look(Some(&renewed), secs(111)), Step::Wait { until: secs(122) });
-        assert_eq!(watch.look(Some(&renewed), secs(122)), take("f", 4));
+        assert_eq!(watch.observe(Some(&renewed), secs(111)), Step::Wait { until: secs(122) });
+        assert_eq!(watch.observe(Some(&renewed), secs(122)), take("f", 4));
         assert!(holds_until(secs(111), secs(10)) < secs(122));
     }
 

@@ -79,9 +79,9 @@ impl Declared {
         }
         for key in &declared.keys {
             let has_secret =
-                key.secret.as_ref().is_some_and(|secret| KeyId::is_possible_secret(secret.expose()));
+                key.secret.as_ref().is_some_and(|secret| KeyId::is_valid_secret(secret.expose()));
             ensure!(
-                KeyId::is_possible(&key.id) && has_secret,
+                KeyId::is_well_formed(&key.id) && has_secret,
                 "the declared key {:?} is not valid: {}",
                 key.id,
                 KeyId::RULES

@@ -6,8 +6,8 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 /// Directories that file systems and NAS systems create by themselves, besides hidden ones.
-const HARMLESS: [&str; 4] = ["lost+found", "@eaDir", "#recycle", "#snapshot"];
-const OURS: [&str; 2] = ["etc", "var"];
+const IGNORED_ENTRIES: [&str; 4] = ["lost+found", "@eaDir", "#recycle", "#snapshot"];
+const OWN_ENTRIES: [&str; 2] = ["etc", "var"];
 
 /// Keeps a second server out for as long as the file stays open.
 pub(super) fn lock(dir: &Path, data_dirs: &[std::path::PathBuf]) -> anyhow::Result<File> {
@@ -65,7 +65,8 @@ fn refuse_minio(dir: &Path) -> anyhow::Result<()> {
 
 fn refuse_foreign(entry: &Path, data_dirs: &[std::path::PathBuf]) -> anyhow::Result<()> {
     let name = entry.file_name().unwrap_or_default().to_string_lossy();
-    let is_expected = name.starts_with('.') || HARMLESS.contains(&&*name) || OURS.contains(&&*name);
+    let is_expected =
+        name.starts_with('.') || IGNORED_ENTRIES.contains(&&*name) || OWN_ENTRIES.contains(&&*name);
     if is_expected || !entry.is_dir() || data_dirs.iter().any(|disk| disk.starts_with(entry)) {
         return Ok(());
     }

@@ -75,7 +75,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 
 /// Whether an error lasts until the operator changes something.
 fn is_permanent(error: &anyhow::Error) -> bool {
-    error.is::<provision::OtherSecret>()
+    error.is::<provision::SecretMismatch>()
         || match error.downcast_ref() {
             Some(ClientError::Refused { status, code, .. }) => {
                 code == "InvalidBucketName"
@@ -104,7 +104,7 @@ async fn retry<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Resul
 
 /// Whether a daemon listens on `bind` within [`MAX_HOLD`].
 async fn opens_soon(bind: &str) -> bool {
-    let is_open = async || Ok(TcpStream::connect(local::from_this_machine(bind)).await?);
+    let is_open = async || Ok(TcpStream::connect(local::local_dial_addr(bind)).await?);
     tokio::time::timeout(MAX_HOLD, retry(is_open)).await.is_ok()
 }
 

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
     "the key {0:?} exists with another secret, and a secret cannot be changed. Declare the new secret with a new ID, and grant that key \
      any undeclared buckets with `hayloft bucket allow`. Then delete the old key with `hayloft key delete`"
 )]
-pub(super) struct OtherSecret(String);
+pub(super) struct SecretMismatch(String);
 
 pub(super) async fn apply(client: &Client, declared: &Declared) -> anyhow::Result<()> {
     for key in &declared.keys {
@@ -58,7 +58,7 @@ async fn apply_key(client: &Client, key: &Key) -> anyhow::Result<()> {
         );
         return Ok(());
     };
-    ensure!(info.secret_access_key.as_deref() == Some(secret), OtherSecret(id.clone()));
+    ensure!(info.secret_access_key.as_deref() == Some(secret), SecretMismatch(id.clone()));
     if key.create_buckets && !info.permissions.create_bucket {
         let settings =
             KeySettings { allow: Some(KeyPermissions { create_bucket: true }), ..KeySettings::default() };
@@ -137,11 +137,11 @@ fn anonymous_actions(policy: &Value) -> BTreeSet<&str> {
     fn listed(value: &Value) -> &[Value] {
         value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
     }
-    let is_for_all =
+    let allows_any_origin =
         |principal: &Value| principal == "*" || listed(&principal["AWS"]).iter().any(|one| one == "*");
     let statements = listed(&policy["Statement"]).iter();
     statements
-        .filter(|statement| statement["Effect"] == "Allow" && is_for_all(&statement["Principal"]))
+        .filter(|statement| statement["Effect"] == "Allow" && allows_any_origin(&statement["Principal"]))
         .flat_map(|statement| listed(&statement["Action"]))
         .filter_map(Value::as_str)
         .collect()

@@ -48,7 +48,7 @@ pub(super) async fn run(options: &AddPeerOptions) -> anyhow::Result<Outcome> {
             Started::Yes => format!("Restarted hayloft-{}, which now dials {peer}.", kind.name()),
             Started::LeftToUser => format!("Restart hayloft-{}, so that it dials {peer}.", kind.name()),
         };
-        outcome.say(line);
+        outcome.add_line(line);
     }
     // Only a warning, because the peer may be set up afterwards.
     let probe = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(&peer)).await;

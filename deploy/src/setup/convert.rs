@@ -36,7 +36,7 @@ struct Gateway {
 }
 
 impl Gateway {
-    async fn ask(options: &InitOptions, connection: &Connection, paths: Paths) -> anyhow::Result<Self> {
+    async fn query(options: &InitOptions, connection: &Connection, paths: Paths) -> anyhow::Result<Self> {
         let file =
             options.config.as_deref().map_or_else(|| Ok(paths.config(Kind::Gateway)), paths::absolute)?;
         let config = GatewayConfig::load(&file).context(
@@ -79,7 +79,7 @@ impl Gateway {
 pub(super) async fn run(options: &InitOptions, connection: &Connection) -> anyhow::Result<Outcome> {
     let paths = Paths::new(&options.machine.prefix)?;
     let (mut files, mut outcome) = (Files::lock(&paths)?, Outcome::default());
-    let gateway = Gateway::ask(options, connection, paths).await?;
+    let gateway = Gateway::query(options, connection, paths).await?;
     let key_file = gateway.key_file();
     let mut key = files::exists(&key_file)?.then(|| Identity::load(&key_file)).transpose()?;
     let nodes = gateway.client.status().await?.nodes;
@@ -164,7 +164,7 @@ fn add_nodes(
         let host = node.hostname.clone().unwrap_or_else(|| format!("node-{}", node.id.short()));
         let name = free_name(&roster, &names::from_host(&host));
         let zone = zone_or(node.role.as_ref().map(|role| role.zone.as_str()), &name);
-        outcome.say(format!("Added storage node {name} ({}), in zone {zone}.", node.id.short()));
+        outcome.add_line(format!("Added storage node {name} ({}), in zone {zone}.", node.id.short()));
         outcome.changes.push(format!("added storage node {name} to the roster"));
         let keys = MachineKeys { node: Some(node.id), gateway: None };
         roster = roster.signed(
@@ -204,7 +204,7 @@ fn add_gateway(
     };
     let zone = options.zone.as_ref().or(gateway.config.zone.as_ref()).or(node.map(|node| &node.zone));
     let zone = zone_or(zone.map(String::as_str), &name);
-    outcome.say(format!("Added this machine's gateway as {name}."));
+    outcome.add_line(format!("Added this machine's gateway as {name}."));
     outcome.changes.push(format!("added gateway {name} to the roster"));
     let keys = MachineKeys { node: None, gateway: Some(id) };
     Ok(roster.signed(
@@ -258,8 +258,8 @@ fn write_files(gateway: &Gateway, files: &mut Files, roster: Roster) -> anyhow::
 }
 
 fn describe(options: &InitOptions, gateway: &Gateway, must_restart: bool, outcome: &mut Outcome) {
-    outcome.say(format!("Cluster ID: {}", outcome.cluster_id));
-    outcome.say("Keep it with the recovery key: `hayloft recover` needs both.");
+    outcome.add_line(format!("Cluster ID: {}", outcome.cluster_id));
+    outcome.add_line("Keep it with the recovery key: `hayloft recover` needs both.");
     new_key::advise(options.recovery_key_file.as_deref(), outcome);
     if must_restart {
         let commands = if services::is_systemd_running(&gateway.paths) {
@@ -271,20 +271,20 @@ fn describe(options: &InitOptions, gateway: &Gateway, must_restart: bool, outcom
         outcome.start_commands = commands;
     }
     if gateway.info.secret_retired {
-        outcome.say("The conversion is finished: rpc_secret is no longer accepted.");
+        outcome.add_line("The conversion is finished: rpc_secret is no longer accepted.");
     } else {
         outcome.next(
             "The secret still works. On the machine of every other gateway, run:",
             &["hayloft init --existing".into()],
         );
         outcome.next("Then stop accepting the secret:", &["hayloft init --existing --finish".into()]);
-        outcome.say("This does not encrypt the data. `hayloft encrypt` can do that afterwards.");
+        outcome.add_line("This does not encrypt the data. `hayloft encrypt` can do that afterwards.");
     }
 }
 
 /// Retires the secret, unless that would cut off a node or a gateway.
 pub(super) async fn finish(options: &InitOptions, connection: &Connection) -> anyhow::Result<Outcome> {
-    let gateway = Gateway::ask(options, connection, Paths::new(&options.machine.prefix)?).await?;
+    let gateway = Gateway::query(options, connection, Paths::new(&options.machine.prefix)?).await?;
     let roster = gateway
         .roster
         .as_ref()
@@ -306,17 +306,20 @@ pub(super) async fn finish(options: &InitOptions, connection: &Connection) -> an
         outcome.changes.push("retired rpc_secret".into());
     }
     outcome.identify(roster, None, Some(gateway.info.gateway_id));
-    outcome.say(
+    outcome.add_line(
         "The conversion is finished: rpc_secret is no longer accepted. Add machines with `hayloft invite`.",
     );
-    outcome.say("");
-    outcome.say("To delete the secret, on each machine:");
-    outcome.say("  1. Remove rpc_secret_file or rpc_secret from storage.toml and gateway.toml.");
-    outcome.say(
+    outcome.add_line("");
+    outcome.add_line("To delete the secret, on each machine:");
+    outcome.add_line("  1. Remove rpc_secret_file or rpc_secret from storage.toml and gateway.toml.");
+    outcome.add_line(
         "  2. In its place in storage.toml, name the file `roster` in that node's metadata_dir. By default:",
     );
-    outcome.say(format!("       {}", config::path_line("roster_file", &gateway.paths.roster(Kind::Storage))));
-    outcome.say("  3. Delete the secret's file. No restart is needed.");
+    outcome.add_line(format!(
+        "       {}",
+        config::path_line("roster_file", &gateway.paths.roster(Kind::Storage))
+    ));
+    outcome.add_line("  3. Delete the secret's file. No restart is needed.");
     if !roster.key_state().is_encrypted() {
         outcome.next(
             "The data is not encrypted. To encrypt it while the cluster runs:",

@@ -55,7 +55,7 @@ pub(super) struct Disks {
 }
 
 /// A data directory that may not exist yet.
-struct Place {
+struct ResolvedDir {
     dir: PathBuf,
     /// Without symbolic links.
     real: PathBuf,
@@ -64,7 +64,7 @@ struct Place {
     device: u64,
 }
 
-impl Place {
+impl ResolvedDir {
     fn of(dir: PathBuf) -> anyhow::Result<Self> {
         let ancestor = dir.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(&dir);
         let existing = ancestor.canonicalize().map_err(failed("resolve", ancestor))?;
@@ -85,12 +85,13 @@ pub(super) fn check(
     if dirs.is_empty() {
         dirs.push(paths.data_dir());
     }
-    let (root, metadata) = (Place::of(paths.prefix().to_owned())?, Place::of(paths.metadata_dir())?);
+    let (root, metadata) =
+        (ResolvedDir::of(paths.prefix().to_owned())?, ResolvedDir::of(paths.metadata_dir())?);
     let unmounted = unmounted(&read_text(&paths.at("etc/fstab"))?.unwrap_or_default(), &root.real)?;
     let is_sandboxed = services::is_systemd_running(paths) && !options.no_start;
-    let (mut places, mut doubts, mut free) = (Vec::<Place>::new(), Vec::new(), 0_u64);
+    let (mut places, mut doubts, mut free) = (Vec::<ResolvedDir>::new(), Vec::new(), 0_u64);
     for dir in &dirs {
-        let place = Place::of(dir.clone())?;
+        let place = ResolvedDir::of(dir.clone())?;
         let is_below = |area: &&str| place.real.starts_with(root.real.join(area));
         if let Some(mount) = unmounted.iter().find(|mount| place.real.starts_with(mount)) {
             anyhow::bail!(DiskError::NotMounted { dir: dir.clone(), mount: mount.clone() });
@@ -99,7 +100,7 @@ pub(super) fn check(
             anyhow::bail!(DiskError::Sandboxed { dir: dir.clone(), area });
         }
         let overlaps =
-            |other: &&Place| other.real.starts_with(&place.real) || place.real.starts_with(&other.real);
+            |other: &&ResolvedDir| other.real.starts_with(&place.real) || place.real.starts_with(&other.real);
         if let Some(other) = places.iter().chain([&metadata]).find(overlaps) {
             anyhow::bail!(DiskError::Overlap(other.dir.clone(), dir.clone()));
         }
@@ -137,7 +138,7 @@ pub(super) fn check(
     Ok(Disks { dirs, capacity })
 }
 
-fn check_directory(place: &Place, paths: &Paths) -> anyhow::Result<()> {
+fn check_directory(place: &ResolvedDir, paths: &Paths) -> anyhow::Result<()> {
     let dir = &place.dir;
     if place.real == place.existing {
         for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
@@ -152,7 +153,7 @@ fn check_directory(place: &Place, paths: &Paths) -> anyhow::Result<()> {
 }
 
 /// The directory itself will be the user's, so only its ancestors matter.
-fn check_reachable(place: &Place, root: &Path, user: User) -> anyhow::Result<()> {
+fn check_reachable(place: &ResolvedDir, root: &Path, user: User) -> anyhow::Result<()> {
     for parent in place.existing.ancestors().filter(|path| *path != place.real && !root.starts_with(path)) {
         let found = fs::metadata(parent).map_err(failed("access", parent))?;
         let search = match (found.uid() == user.uid, found.gid() == user.gid) {

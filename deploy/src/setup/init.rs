@@ -145,7 +145,7 @@ fn new_keys(
             installer.make_keys(plan)?;
             installer.files.write(&marker, key.authority().cluster.to_string().as_bytes(), Access::State)?;
         }
-        new_key::hand_over(&key, file, &mut installer.outcome)?;
+        new_key::deliver(&key, file, &mut installer.outcome)?;
         key
     };
     installer.files.keep();
@@ -270,7 +270,7 @@ async fn apply(client: &Client, id: NodeId, role: &NodeRole, plan_for: Option<u1
 
 fn describe_encryption(options: &InitOptions, outcome: &mut Outcome) {
     if outcome.encryption == Some(EncryptionState::Off) {
-        outcome.say("The cluster is not encrypted: whoever controls a storage node can read its data. `hayloft encrypt` changes that.");
+        outcome.add_line("The cluster is not encrypted: whoever controls a storage node can read its data. `hayloft encrypt` changes that.");
         return;
     }
     if options.no_encryption {
@@ -279,7 +279,7 @@ fn describe_encryption(options: &InitOptions, outcome: &mut Outcome) {
                 .into(),
         );
     }
-    outcome.say("The cluster is encrypted. Without the recovery key and without a gateway, its data is lost for good.");
+    outcome.add_line("The cluster is encrypted. Without the recovery key and without a gateway, its data is lost for good.");
 }
 
 fn describe(options: &InitOptions, installer: &mut Installer<'_>, is_applied: bool) {
@@ -294,21 +294,23 @@ fn describe(options: &InitOptions, installer: &mut Installer<'_>, is_applied: bo
             outcome.name
         ));
     }
-    outcome.say(format!(
+    outcome.add_line(format!(
         "This machine is {}, in zone {} of cluster {}.",
         outcome.name, outcome.zone, outcome.cluster_id
     ));
     describe_encryption(options, outcome);
     new_key::advise(options.recovery_key_file.as_deref(), outcome);
     if let Some(capacity) = outcome.capacity.filter(|_| is_applied) {
-        outcome
-            .say(format!("The cluster is running, with {} and one copy of its data.", human_size(capacity)));
+        outcome.add_line(format!(
+            "The cluster is running, with {} and one copy of its data.",
+            human_size(capacity)
+        ));
     }
     let bind =
         machine.node.config.as_ref().and_then(|config| config.rpc_bind_addr.parse::<SocketAddr>().ok());
     if let Some((address, bind)) = outcome.address.clone().zip(bind) {
         let port = address.rsplit(':').next().unwrap_or_default();
-        outcome.say(if network::is_private(&address) {
+        outcome.add_line(if network::is_private(&address) {
             format!("Other machines will dial {address}, which works only inside this network or VPN.")
         } else {
             format!(

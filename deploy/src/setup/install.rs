@@ -143,7 +143,7 @@ impl<'a> Installer<'a> {
             node_bind = Some(ports.rpc.to_string());
         }
         if plan.sets_up_gateway {
-            let local = node_bind.as_deref().map(crate::local::from_this_machine);
+            let local = node_bind.as_deref().map(crate::local::local_dial_addr);
             let peers: Vec<String> = local.into_iter().chain(peers.iter().cloned()).collect();
             let gateway = config::Gateway { zone, s3: ports.s3, admin: ports.admin, peers: &peers };
             texts.push((Kind::Gateway, gateway.text(paths)));
@@ -175,7 +175,7 @@ impl<'a> Installer<'a> {
         }
         // Not a warning: the capacity in force is not known here, and a playbook repeats the same one.
         if self.options.capacity.is_some() && self.outcome.capacity.is_none() {
-            self.outcome.say(format!(
+            self.outcome.add_line(format!(
                 "--capacity counts only when the node is set up. To change it, run `hayloft layout assign {} --capacity SIZE` on a \
                  gateway's machine.",
                 self.outcome.name

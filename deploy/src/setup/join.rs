@@ -228,14 +228,16 @@ fn describe(
 ) {
     let verb = if is_new { "Joined" } else { "Already joined" };
     let outcome = &mut installer.outcome;
-    outcome
-        .say(format!("{verb} cluster {} as {}, in zone {}.", outcome.cluster_id, outcome.name, outcome.zone));
+    outcome.add_line(format!(
+        "{verb} cluster {} as {}, in zone {}.",
+        outcome.cluster_id, outcome.name, outcome.zone
+    ));
     if let Some(reachability) = reachability {
         describe_reachability(installer, &reachability);
     }
     let Installer { machine, outcome, .. } = installer;
     if let Some(size) = outcome.capacity.map(human_size) {
-        outcome.say(if is_witness {
+        outcome.add_line(if is_witness {
             format!("This machine is a witness: it holds all metadata, and up to {size} of new data while a site is down. \
                      The data has two copies: it survives one loss, not two.")
         } else {
@@ -243,14 +245,14 @@ fn describe(
         });
     }
     if machine.gateway.config.is_some() {
-        outcome.say(
+        outcome.add_line(
             "It runs a gateway: anyone who controls this machine can read and change all data in the cluster.",
         );
         if is_new && outcome.encryption != Some(EncryptionState::Off) {
-            outcome.say("It gets the encryption keys from another gateway, and serves requests once any of them has been running.");
+            outcome.add_line("It gets the encryption keys from another gateway, and serves requests once any of them has been running.");
         }
     } else if outcome.capacity.is_some() {
-        outcome.say(match outcome.encryption {
+        outcome.add_line(match outcome.encryption {
             // The roster does not tell whether the blocks of a converted cluster are done.
             Some(EncryptionState::On | EncryptionState::Rotating) if machine.roster.as_ref().is_some_and(was_converted) => {
                 "This machine has no key. Once `hayloft encrypt` has finished, it sees names, sizes and times, but no contents."
@@ -266,7 +268,8 @@ fn describe(
             }
         });
     } else if is_new {
-        outcome.say("It is a bridge: it stores no data, and cannot read the connections that it carries.");
+        outcome
+            .add_line("It is a bridge: it stores no data, and cannot read the connections that it carries.");
     }
     services::describe(&machine.daemons(), outcome);
     let bind = machine.node.config.as_ref().and_then(|config| config.admin.api_bind_addr.as_deref());
@@ -300,10 +303,10 @@ fn describe_reachability(installer: &mut Installer<'_>, reachability: &Reachabil
             file.display()
         )),
         (Some(address), _) if network::is_private(address) => {
-            outcome.say(format!("It is reachable at {address} inside this network. Other sites reach it through a bridge."));
+            outcome.add_line(format!("It is reachable at {address} inside this network. Other sites reach it through a bridge."));
         }
-        (Some(address), Some(_)) => outcome.say(format!("It is reachable at {address}.")),
-        (Some(address), None) => outcome.say(format!(
+        (Some(address), Some(_)) => outcome.add_line(format!("It is reachable at {address}.")),
+        (Some(address), None) => outcome.add_line(format!(
             "It is reachable at {address}. If that IP address can change, set rpc_public_addr in {} to a DNS name.",
             file.display()
         )),
@@ -312,8 +315,8 @@ fn describe_reachability(installer: &mut Installer<'_>, reachability: &Reachabil
              the firewall, and forward that TCP port to port {port} of {here}"
         )),
         (None, None) => {
-            outcome.say("No open port is needed: this machine is reached through a bridge.");
-            outcome.say(format!(
+            outcome.add_line("No open port is needed: this machine is reached through a bridge.");
+            outcome.add_line(format!(
                 "To connect directly, forward TCP port {port} to {here}, set rpc_public_addr in {} to your public address, \
                  and restart the node.",
                 file.display()

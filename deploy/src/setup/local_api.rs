@@ -2,7 +2,7 @@
 
 use crate::client::{Client, poll};
 use crate::ctl::Connection;
-use crate::local::from_this_machine;
+use crate::local::local_dial_addr;
 use anyhow::Context as _;
 use hayloft_common::config::GatewayConfig;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn url(bind: &str) -> String {
-    format!("http://{}", from_this_machine(bind))
+    format!("http://{}", local_dial_addr(bind))
 }
 
 /// A client of the gateway that has this configuration. Options on the command line come first, but the environment does not,

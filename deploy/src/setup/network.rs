@@ -160,7 +160,7 @@ impl PortTest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::local::from_this_machine;
+    use crate::local::local_dial_addr;
     use std::io::Write as _;
 
     #[test]
@@ -197,8 +197,8 @@ mod tests {
 
     #[test]
     fn a_wildcard_is_dialled_on_loopback() {
-        assert_eq!(["[::]:1", "0.0.0.0:1"].map(from_this_machine), ["127.0.0.1:1"; 2]);
-        assert_eq!(from_this_machine("192.0.2.7:1"), "192.0.2.7:1");
+        assert_eq!(["[::]:1", "0.0.0.0:1"].map(local_dial_addr), ["127.0.0.1:1"; 2]);
+        assert_eq!(local_dial_addr("192.0.2.7:1"), "192.0.2.7:1");
         assert!(
             is_private("[::ffff:192.168.1.2]:1") && !is_private("192.0.2.7:1") && !is_private("a.example:1")
         );

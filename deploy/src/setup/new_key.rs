@@ -28,12 +28,12 @@ pub(super) fn obtain(file: Option<&Path>, outcome: &mut Outcome) -> anyhow::Resu
         return Ok(recovery_key::read(file)?);
     }
     let key = RecoveryKey::new(Env::real().random_bytes());
-    hand_over(&key, file, outcome)?;
+    deliver(&key, file, outcome)?;
     Ok(key)
 }
 
 /// Writes a new key to `file`, or else shows it on the terminal.
-pub(super) fn hand_over(key: &RecoveryKey, file: Option<&Path>, outcome: &mut Outcome) -> anyhow::Result<()> {
+pub(super) fn deliver(key: &RecoveryKey, file: Option<&Path>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let Some(file) = file else { return show(key) };
     replace_private(file, (key.to_text() + "\n").as_bytes()).map_err(failed("write", file))?;
     outcome.changes.push(format!("wrote {}", file.display()));
@@ -43,7 +43,7 @@ pub(super) fn hand_over(key: &RecoveryKey, file: Option<&Path>, outcome: &mut Ou
 /// Reminds the user that a key in a file should not stay there.
 pub(super) fn advise(file: Option<&Path>, outcome: &mut Outcome) {
     if let Some(file) = file.filter(|file| file.exists()) {
-        outcome.say(format!(
+        outcome.add_line(format!(
             "The recovery key is in {}. Move it off this machine, such as into a password manager.",
             file.display()
         ));

@@ -57,7 +57,7 @@ impl Outcome {
     }
 
     /// Adds a line of text.
-    pub(super) fn say(&mut self, line: impl AsRef<str>) {
+    pub(super) fn add_line(&mut self, line: impl AsRef<str>) {
         self.text += &shown(line.as_ref());
         self.text.push('\n');
     }
@@ -69,10 +69,10 @@ impl Outcome {
     }
 
     pub(super) fn show_commands(&mut self, text: &str, commands: &[String]) {
-        self.say("");
-        self.say(text);
+        self.add_line("");
+        self.add_line(text);
         for command in commands {
-            self.say(format!("  {command}"));
+            self.add_line(format!("  {command}"));
         }
     }
 

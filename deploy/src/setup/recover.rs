@@ -177,14 +177,14 @@ fn describe_encryption(machine: &Machine, outcome: &mut Outcome) -> bool {
     };
     let keys = roster.key_state();
     if !keys.is_encrypted() {
-        outcome.say(
+        outcome.add_line(
             "According to the nodes, the cluster is not encrypted. If you know that it is, they are out of date or dishonest: let no \
              client use this gateway until `hayloft encryption` agrees with you.",
         );
     } else if lacks_key(machine) {
         outcome.warn("this gateway lacks the cluster's newest key: run `hayloft rotate`".into());
     } else {
-        outcome.say(format!(
+        outcome.add_line(format!(
             "The cluster is encrypted, and this gateway has its keys (generation {}).",
             keys.newest
         ));
@@ -197,18 +197,18 @@ fn describe(installer: &mut Installer<'_>, peers: &[String]) {
     let gateway =
         machine.roster.as_ref().zip(machine.gateway.id()).and_then(|(roster, id)| roster.member(id));
     let name = gateway.map_or(&outcome.name, |member| &member.name).clone();
-    outcome.say(format!("This machine is the gateway {name} of cluster {}.", outcome.cluster_id));
+    outcome.add_line(format!("This machine is the gateway {name} of cluster {}.", outcome.cluster_id));
     if let Some(address) = outcome.address.clone().filter(|_| peers.is_empty() && outcome.capacity.is_some())
     {
-        outcome.say(format!(
+        outcome.add_line(format!(
             "It waits for the other nodes to dial {address}. Point that name at this site, and forward its TCP port to port {} of \
              this machine.",
             ports.rpc.port()
         ));
-        outcome.say(format!(
+        outcome.add_line(format!(
             "If the lost machine had another address, run `hayloft add-peer {address}` on each surviving machine."
         ));
-        outcome.say("If none appears, check the recovery key; a cluster that was converted from rpc_secret needs --cluster-id.");
+        outcome.add_line("If none appears, check the recovery key; a cluster that was converted from rpc_secret needs --cluster-id.");
     }
     let is_known = describe_encryption(machine, outcome);
     services::describe(&machine.daemons(), outcome);
@@ -229,8 +229,9 @@ fn describe(installer: &mut Installer<'_>, peers: &[String]) {
             format!("hayloft layout assign {id} --zone {zone} --capacity {}", capacity_text(capacity));
         outcome.next("The layout is unchanged. Stage a role for this machine's node:", &[assign]);
     } else if machine.node.config.is_some() {
-        outcome
-            .say("If this machine's node has no role yet, the status ends with the command that stages one.");
+        outcome.add_line(
+            "If this machine's node has no role yet, the status ends with the command that stages one.",
+        );
     }
     let text = if outcome.encryption == Some(EncryptionState::Off) {
         "Remove each lost machine. That command shows how to apply the layout:"

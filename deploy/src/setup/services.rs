@@ -47,8 +47,8 @@ pub(super) async fn start(
         for (question, action, done) in
             [("is-enabled", "enable", "enabled"), ("is-active", "start", "started")]
         {
-            if !ask(question, *kind).await? {
-                act(action, *kind).await?;
+            if !query(question, *kind).await? {
+                execute(action, *kind).await?;
                 outcome.changes.push(format!("{done} {}", unit(*kind)));
             }
         }
@@ -61,7 +61,7 @@ pub(super) fn describe(daemons: &[Kind], outcome: &mut Outcome) {
     let commands = outcome.start_commands.clone();
     if commands.is_empty() {
         let units: Vec<String> = daemons.iter().copied().map(unit).collect();
-        outcome.say(format!("Running, and enabled at boot: {}.", units.join(", ")));
+        outcome.add_line(format!("Running, and enabled at boot: {}.", units.join(", ")));
     } else {
         outcome
             .show_commands("Start these, unless they are running already, and keep them running:", &commands);
@@ -70,10 +70,10 @@ pub(super) fn describe(daemons: &[Kind], outcome: &mut Outcome) {
 
 /// Restarts a daemon if systemd runs it.
 pub(super) async fn restart(paths: &Paths, kind: Kind, outcome: &mut Outcome) -> anyhow::Result<Started> {
-    if !is_systemd_running(paths) || !ask("is-active", kind).await? {
+    if !is_systemd_running(paths) || !query("is-active", kind).await? {
         return Ok(Started::LeftToUser);
     }
-    act("restart", kind).await?;
+    execute("restart", kind).await?;
     outcome.changes.push(format!("restarted {}", unit(kind)));
     Ok(Started::Yes)
 }
@@ -85,11 +85,11 @@ async fn systemctl(arguments: &[&str]) -> anyhow::Result<Output> {
     )
 }
 
-async fn ask(question: &str, kind: Kind) -> anyhow::Result<bool> {
+async fn query(question: &str, kind: Kind) -> anyhow::Result<bool> {
     Ok(systemctl(&[question, "--quiet", &unit(kind)]).await?.status.success())
 }
 
-async fn act(action: &str, kind: Kind) -> anyhow::Result<()> {
+async fn execute(action: &str, kind: Kind) -> anyhow::Result<()> {
     let unit = unit(kind);
     let output = systemctl(&[action, &unit]).await?;
     anyhow::ensure!(

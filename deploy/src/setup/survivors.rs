@@ -75,11 +75,12 @@ pub(super) async fn merged_roster(
     let remembered: Vec<_> =
         remembered.filter_map(|(node, addresses)| Some((*node, addresses.first()?))).collect();
     // A node that fails here is not counted below.
-    join_all(nodes.iter().chain(&remembered).map(|(node, address)| membership.meet(*node, address))).await;
+    join_all(nodes.iter().chain(&remembered).map(|(node, address)| membership.gossip_at(*node, address)))
+        .await;
     let answers = membership.sync_roster_everywhere().await;
     if !answers.is_empty() {
         let answered = answers.iter().filter(|(_, result)| result.is_ok()).count();
-        outcome.say(format!("{answered} of {} storage nodes have sent their rosters.", answers.len()));
+        outcome.add_line(format!("{answered} of {} storage nodes have sent their rosters.", answers.len()));
     }
     let roster = pool.trust().roster().context("the gateway has no roster")?;
     Ok(Roster::clone(&roster))

@@ -28,7 +28,7 @@ pub const GAP: u8 = 77;
 
 /// Seconds between the gateway's pings. A connection counts as dead after three are missed.
 const PING: &str = "5";
-const SILENCE: Duration = Duration::from_secs(17);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(17);
 const RECONNECT: BackOff = BackOff { first: Duration::from_millis(250), longest: Duration::from_secs(10) };
 const MAX_ERROR_BYTES: usize = 64 << 10;
 
@@ -150,7 +150,7 @@ impl Watcher<'_> {
     async fn listen(&mut self) -> Result<End, Interruption> {
         let mut body = self.connect().await?;
         let mut buffer = LineBuffer::default();
-        while let Some(piece) = self.http.next_chunk(&mut body, SILENCE).await? {
+        while let Some(piece) = self.http.next_chunk(&mut body, IDLE_TIMEOUT).await? {
             if let Some(end) = self.print(&buffer.push(&piece)?)? {
                 return Ok(end);
             }
@@ -169,7 +169,7 @@ impl Watcher<'_> {
         query.extend(self.cursor.as_deref().map(|cursor| ("hayloft-after", cursor)));
         let request = self.http.request("GET", &format!("/{}", encode(bucket)), &query);
         let request = self.http.build(request, Bytes::new())?;
-        let (head, mut body) = self.http.open(request, SILENCE).await?.into_parts();
+        let (head, mut body) = self.http.open(request, IDLE_TIMEOUT).await?.into_parts();
         if head.status == StatusCode::OK {
             if head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind == "application/x-ndjson") {
                 return Ok(body);
@@ -181,7 +181,7 @@ impl Watcher<'_> {
         }
         let mut document = Vec::new();
         while document.len() < MAX_ERROR_BYTES
-            && let Some(piece) = self.http.next_chunk(&mut body, SILENCE).await?
+            && let Some(piece) = self.http.next_chunk(&mut body, IDLE_TIMEOUT).await?
         {
             document.extend_from_slice(&piece);
         }

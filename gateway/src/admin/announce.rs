@@ -65,7 +65,7 @@ impl Gateways {
 
 /// The latest announcement to all nodes.
 #[derive(Default)]
-struct Reached {
+struct LastBroadcast {
     /// The nodes that accepted it.
     nodes: BTreeSet<NodeId>,
     /// The announcements since then.
@@ -103,14 +103,14 @@ impl Announcer {
 
     /// Announces the gateway before it reports that it is ready, so that the others do not take it for stopped until its first sample.
     pub async fn announce_start(&self) {
-        self.announce(TrafficSamples::new(), &mut Reached::default()).await;
+        self.announce(TrafficSamples::new(), &mut LastBroadcast::default()).await;
     }
 
     /// Runs for as long as the gateway does.
     pub async fn run(self: Arc<Self>) {
         let interval_ms = INTERVAL.as_millis() as u64;
         let (mut before, mut traffic) = (RequestTotals::default(), TrafficSamples::new());
-        let mut reached = Reached::default();
+        let mut reached = LastBroadcast::default();
         loop {
             tokio::time::sleep(Duration::from_millis(interval_ms - self.env.wall_millis() % interval_ms))
                 .await;
@@ -129,7 +129,7 @@ impl Announcer {
         }
     }
 
-    async fn announce(&self, traffic: TrafficSamples, reached: &mut Reached) {
+    async fn announce(&self, traffic: TrafficSamples, reached: &mut LastBroadcast) {
         let bandwidth = Some(self.bandwidth.report());
         let announcement = &AnnounceGateway { info: self.info.clone(), traffic, bandwidth };
         self.own.record(announcement.clone(), self.env.now());
@@ -151,7 +151,7 @@ impl Announcer {
         }
         let accepted = join_all(nodes.iter().map(|node| self.send(*node, announcement))).await;
         let nodes = nodes.into_iter().zip(accepted).filter_map(|(node, accepted)| accepted.then_some(node));
-        *reached = Reached { nodes: nodes.collect(), rounds_ago: 0 };
+        *reached = LastBroadcast { nodes: nodes.collect(), rounds_ago: 0 };
     }
 
     /// If so, the cluster secret must not be retired, whichever nodes the retiring gateway reaches.

@@ -6,7 +6,7 @@ use super::{Admin, AdminError, Call, access, aws_json};
 use crate::api::s3::xml::encode_setting;
 use crate::data::{self, Bucket, BucketCounters, DomainError, NewBucket};
 use crate::http::date;
-use crate::limits::{CONTROL_TOLD, FAN_OUT};
+use crate::limits::{CONTROL_PROPAGATION, FAN_OUT};
 use hayloft_common::id::BucketId;
 use hayloft_common::policy;
 use hayloft_common::schema::setting::{BucketPolicy, Kind, Refusal, SETTINGS, Setting as _, Versioning};
@@ -24,11 +24,11 @@ fn rights(given: BucketPermissions) -> Permissions {
     Permissions { read: given.read, write: given.write, owner: given.owner }
 }
 
-fn shown_quotas(row: &BucketRow) -> Quotas {
+fn quotas_to_api(row: &BucketRow) -> Quotas {
     Quotas { max_size: row.quotas.value.max_bytes, max_objects: row.quotas.value.max_objects }
 }
 
-fn shown_conversion(record: &data::ClassConversion) -> ClassConversion {
+fn conversion_to_api(record: &data::ClassConversion) -> ClassConversion {
     let data::ClassConversion { converted, converted_bytes, failed, is_done, .. } = *record;
     ClassConversion { converted, converted_bytes, failed, done: is_done }
 }
@@ -55,7 +55,7 @@ impl Admin {
         }
         let size = |i: usize, row: &BucketRow| {
             let BucketCounters { objects, bytes, .. } = *sizes.get(i)?;
-            Some(BucketSize { objects, bytes, quotas: shown_quotas(row) })
+            Some(BucketSize { objects, bytes, quotas: quotas_to_api(row) })
         };
         let mut settings = if call.flag("access") { Some(self.all_settings().await?) } else { None };
         let items = buckets.iter().enumerate().map(|(i, row)| BucketListItem {
@@ -81,7 +81,7 @@ impl Admin {
     pub(super) async fn list_buckets_info(&self, call: &Call) -> Result<Vec<BucketInfo>, AdminError> {
         let mut out = Vec::new();
         for row in paged(call, self.gateway.control.list_buckets().await?)? {
-            out.push(self.shown_bucket(row.id).await?);
+            out.push(self.bucket_to_api(row.id).await?);
         }
         Ok(out)
     }
@@ -94,7 +94,7 @@ impl Admin {
             (None, None, Some(text)) => self.find_bucket(text).await?,
             _ => return Err(AdminError::bad("give one of `id`, `globalAlias` and `search`")),
         };
-        let mut info = self.shown_bucket(id).await?;
+        let mut info = self.bucket_to_api(id).await?;
         if call.flag("access") {
             info.access = Some(self.bucket_access(id).await?);
         }
@@ -125,7 +125,7 @@ impl Admin {
         }
     }
 
-    async fn shown_bucket(&self, id: BucketId) -> Result<BucketInfo, AdminError> {
+    async fn bucket_to_api(&self, id: BucketId) -> Result<BucketInfo, AdminError> {
         let data::BucketInfo { row, keys, counters, items } = self.gateway.control.bucket_info(id).await?;
         let settings = self.gateway.control.read_settings(id).await?;
         let has_origin = matches!(settings.active_origin(), Ok(Some(_)));
@@ -158,12 +158,12 @@ impl Admin {
             website_config: website,
             cors_rules: list("cors", "CORSRule"),
             lifecycle_rules: list("lifecycle", "Rule"),
-            quotas: shown_quotas(&row),
+            quotas: quotas_to_api(&row),
             monotonic_reads: row.monotonic_reads.value,
             offline_reads,
             index_shards: Some(row.index_shards),
             storage_class,
-            class_conversion: conversion.as_ref().map(shown_conversion),
+            class_conversion: conversion.as_ref().map(conversion_to_api),
             has_coding: self.gateway.control.has_coding(),
             settings,
             access: None,
@@ -192,7 +192,7 @@ impl Admin {
             index_shards: request.index_shards,
         };
         let row = self.gateway.control.create_bucket(new).await?;
-        self.shown_bucket(row.id).await
+        self.bucket_to_api(row.id).await
     }
 
     pub(super) async fn update_bucket(
@@ -227,12 +227,12 @@ impl Admin {
         if let Some(SetStorageClass { default, convert_existing }) = request.storage_class {
             self.gateway.control.set_default_class(id, default, convert_existing).await?;
             // Waits for all gateways to see the setting, so that every upload after the response has the new class.
-            tokio::time::sleep(CONTROL_TOLD).await;
+            tokio::time::sleep(CONTROL_PROPAGATION).await;
         }
         for (name, value) in &request.settings {
             self.set_setting(id, name, value).await?;
         }
-        self.shown_bucket(id).await
+        self.bucket_to_api(id).await
     }
 
     /// Sets a setting, given as JSON (stored form or the AWS CLI's) or as a text with S3's XML; `null` deletes it.
@@ -264,7 +264,7 @@ impl Admin {
         self.gateway.control.set_setting(id, kind.number, document).await?;
         if kind.number == Versioning::NUMBER {
             // Waits for all gateways to see the setting, so that every write after the response is versioned.
-            tokio::time::sleep(CONTROL_TOLD).await;
+            tokio::time::sleep(CONTROL_PROPAGATION).await;
             let bucket = self.stored_bucket(id).await?;
             self.gateway.objects.versioning_began(&bucket).await?;
         }
@@ -274,7 +274,7 @@ impl Admin {
     /// Enables or disables website hosting, together with public read access.
     async fn set_website(&self, id: BucketId, access: &WebsiteAccess) -> Result<(), AdminError> {
         let row = self.gateway.control.bucket_row(id).await?;
-        let shown = self.shown_bucket(id).await?;
+        let shown = self.bucket_to_api(id).await?;
         let name = row.names().into_iter().next();
         let WebsiteAccess { enabled, index_document, error_document, routing_rules } = access;
         let website = enabled.then(|| {
@@ -324,7 +324,7 @@ impl Admin {
                 self.gateway.control.add_local_alias(id, &KeyId(access_key_id), &local_alias).await?;
             }
         }
-        self.shown_bucket(id).await
+        self.bucket_to_api(id).await
     }
 
     pub(super) async fn remove_alias(&self, request: BucketAlias) -> Result<BucketInfo, AdminError> {
@@ -337,7 +337,7 @@ impl Admin {
                 self.gateway.control.remove_local_alias(id, &KeyId(access_key_id), &local_alias).await?;
             }
         }
-        self.shown_bucket(id).await
+        self.bucket_to_api(id).await
     }
 
     pub(super) async fn allow(
@@ -351,7 +351,7 @@ impl Admin {
         } else {
             self.gateway.control.deny(id, &key, rights(request.permissions)).await?;
         }
-        self.shown_bucket(id).await
+        self.bucket_to_api(id).await
     }
 }
 

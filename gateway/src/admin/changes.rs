@@ -392,7 +392,7 @@ impl Admin {
             E::ImportRoster => {
                 format!(
                     "applied a signed change{}",
-                    details(self.roster_news(body["roster"].as_str().unwrap_or_default()))
+                    details(self.roster_additions(body["roster"].as_str().unwrap_or_default()))
                 )
             }
             E::CreateInvitation => {
@@ -402,7 +402,7 @@ impl Admin {
             }
             E::RemoveMachine => {
                 let force = when(&body["force"], ", with force");
-                let signed = details(self.roster_news(body["roster"].as_str().unwrap_or_default()));
+                let signed = details(self.roster_additions(body["roster"].as_str().unwrap_or_default()));
                 format!("removed {}{force}{signed}", self.removal_label(&text(&body["name"])))
             }
             E::RevertClusterLayout => "discarded the staged layout changes".to_owned(),

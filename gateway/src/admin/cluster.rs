@@ -14,7 +14,7 @@ use std::time::Duration;
 const STATUS_DEADLINE: Duration = Duration::from_secs(3);
 
 impl Admin {
-    pub(super) async fn ask_status(&self, node: NodeId) -> Option<NodeStatus> {
+    pub(super) async fn fetch_status(&self, node: NodeId) -> Option<NodeStatus> {
         let cluster = self.membership.cluster();
         let answer = cluster.call(node, &ReadStatus {}, Body::empty(), STATUS_DEADLINE).await;
         answer.ok().map(|(status, _)| status)
@@ -96,7 +96,7 @@ impl Admin {
     pub(super) fn node(&self, layout: &ActiveLayout, id: NodeId, status: Option<NodeStatus>) -> Node {
         let cluster = self.membership.cluster();
         let info = self.membership.peers().into_iter().find(|info| info.id == id);
-        let last_heard = cluster.pool().peer_stats(id).last_heard;
+        let last_received = cluster.pool().peer_stats(id).last_received;
         let disks = status.as_ref().map(|s| DiskSpace {
             available: s.disks.iter().filter(|d| d.healthy).map(|d| d.available).sum(),
             total: s.disks.iter().map(|d| d.total).sum(),
@@ -109,7 +109,7 @@ impl Admin {
             addr: info.as_ref().and_then(|info| info.addresses.first().cloned()),
             hostname: info.as_ref().map(|info| info.hostname.clone()),
             garage_version: info.as_ref().map(|info| info.program.clone()),
-            last_seen_secs_ago: match (&status, last_heard) {
+            last_seen_secs_ago: match (&status, last_received) {
                 (None, Some(at)) => Some((cluster.env().now().saturating_sub(at)).as_secs()),
                 _ => None,
             },
@@ -120,7 +120,7 @@ impl Admin {
             bridge_only: false,
             removed: false,
             staged_role: None,
-            disks: status.iter().flat_map(|status| &status.disks).map(shown_disk).collect(),
+            disks: status.iter().flat_map(|status| &status.disks).map(disk_to_api).collect(),
             resync_queue_len: status.as_ref().map(|s| s.to_fetch.map_or(0, |left| left.blocks)),
             resync_secs_left: status.as_ref().and_then(|s| s.to_fetch?.secs),
             metadata_partition: status.map(|s| DiskSpace { available: s.metadata.0, total: s.metadata.1 }),
@@ -128,7 +128,7 @@ impl Admin {
     }
 }
 
-fn shown_disk(disk: &DiskStatus) -> Disk {
+fn disk_to_api(disk: &DiskStatus) -> Disk {
     let DiskStatus { path, available, total, health, healthy } = disk;
     Disk {
         path: path.clone(),

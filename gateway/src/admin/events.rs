@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Most events in one answer.
-const MOST: usize = 1000;
+const MAX_EVENTS: usize = 1000;
 /// Consecutive polls in which a problem must be present, or absent, before it is logged, because connections flap.
 const CONFIRMING_POLLS: u32 = 3;
 /// How long the answer to a change of the roster waits for its event to be stored.
@@ -16,16 +16,16 @@ const STORE_WAIT: Duration = Duration::from_secs(2);
 
 /// What a gateway has seen so far.
 #[derive(Default)]
-pub(super) struct Watched {
-    /// Logged problems that are not resolved, by their `gist`.
-    told: BTreeMap<String, String>,
+pub(super) struct HealthTracker {
+    /// Logged problems that are not resolved, by their `problem_key`.
+    logged: BTreeMap<String, String>,
     /// For how many consecutive polls a problem has differed from the log.
     differs: BTreeMap<String, u32>,
     layout: Option<(u64, Phase)>,
 }
 
 /// A problem's text without its numbers and their units, which change while it lasts.
-pub(super) fn gist(problem: &str) -> String {
+pub(super) fn problem_key(problem: &str) -> String {
     const UNITS: [&str; 12] = ["B", "kB", "MB", "GB", "TB", "PB", "EB", "s", "min", "h", "days", "years"];
     let is_figure = |word: &&str| {
         word.starts_with(|c: char| c.is_ascii_digit()) || UNITS.contains(&word.trim_end_matches(['.', ',']))
@@ -33,38 +33,41 @@ pub(super) fn gist(problem: &str) -> String {
     problem.split(' ').filter(|word| !is_figure(word)).collect::<Vec<_>>().join(" ")
 }
 
-impl Watched {
+impl HealthTracker {
     /// Starts from the unresolved problems in the log, so that a restarted gateway does not log them again.
     pub(super) fn of(events: &EventList) -> Self {
         let mut last = BTreeMap::new();
         for event in &events.events {
             if [EventKind::Problem, EventKind::Over].contains(&event.kind) {
-                last.entry(gist(&event.what)).or_insert(event);
+                last.entry(problem_key(&event.what)).or_insert(event);
             }
         }
         let open = last.into_iter().filter(|(_, event)| event.kind == EventKind::Problem);
-        Self { told: open.map(|(gist, event)| (gist, event.what.clone())).collect(), ..Self::default() }
+        Self {
+            logged: open.map(|(problem_key, event)| (problem_key, event.what.clone())).collect(),
+            ..Self::default()
+        }
     }
 
     /// The events to log after a poll.
-    pub(super) fn look(&mut self, problems: &[String], layout: (u64, Phase)) -> Vec<(EventKind, String)> {
-        let now: BTreeMap<String, &String> = problems.iter().map(|text| (gist(text), text)).collect();
+    pub(super) fn observe(&mut self, problems: &[String], layout: (u64, Phase)) -> Vec<(EventKind, String)> {
+        let now: BTreeMap<String, &String> = problems.iter().map(|text| (problem_key(text), text)).collect();
         let mut news = Vec::new();
-        let new = now.keys().filter(|gist| !self.told.contains_key(*gist));
-        let over = self.told.keys().filter(|gist| !now.contains_key(*gist));
+        let new = now.keys().filter(|problem_key| !self.logged.contains_key(*problem_key));
+        let over = self.logged.keys().filter(|problem_key| !now.contains_key(*problem_key));
         let differs: Vec<String> = new.chain(over).cloned().collect();
-        self.differs.retain(|gist, _| differs.contains(gist));
-        for gist in differs {
-            let looks = self.differs.entry(gist.clone()).or_default();
+        self.differs.retain(|problem_key, _| differs.contains(problem_key));
+        for problem_key in differs {
+            let looks = self.differs.entry(problem_key.clone()).or_default();
             *looks += 1;
             if *looks < CONFIRMING_POLLS {
                 continue;
             }
-            self.differs.remove(&gist);
-            match (self.told.remove(&gist), now.get(&gist)) {
+            self.differs.remove(&problem_key);
+            match (self.logged.remove(&problem_key), now.get(&problem_key)) {
                 (Some(text), _) => news.push((EventKind::Over, text)),
                 (None, Some(text)) => {
-                    self.told.insert(gist, (*text).clone());
+                    self.logged.insert(problem_key, (*text).clone());
                     news.push((EventKind::Problem, (*text).clone()));
                 }
                 (None, None) => {}
@@ -108,7 +111,7 @@ impl Admin {
         let (events, items) = (&self.gateway.events, &self.gateway.items);
         let failed = |e: crate::data::ItemError| AdminError::unavailable(e.to_string());
         events.write(items).await.map_err(failed)?;
-        events.list(items, call.query.get("before"), limit.min(MOST)).await.map_err(failed)
+        events.list(items, call.query.get("before"), limit.min(MAX_EVENTS)).await.map_err(failed)
     }
 }
 
@@ -119,17 +122,17 @@ mod tests {
 
     #[test]
     fn a_problem_is_told_once_and_so_is_its_end() {
-        let mut watched = Watched::default();
+        let mut watched = HealthTracker::default();
         let stable = (1, Phase::Stable);
         let full =
             |left: u32| vec![format!("Storage node a1: disk /1 is nearly full: {left} GB of 40 GB left.")];
-        assert!(watched.look(&full(3), stable).is_empty());
-        assert!(watched.look(&[], stable).is_empty(), "it was only once");
-        let told: Vec<_> = (0..9).flat_map(|left| watched.look(&full(left), stable)).collect();
-        assert_eq!(told, [(EventKind::Problem, full(2).remove(0))]);
-        let told: Vec<_> = (0..9).flat_map(|_| watched.look(&[], stable)).collect();
-        assert_eq!(told, [(EventKind::Over, full(2).remove(0))]);
-        let moving = watched.look(&[], (2, Phase::Introduced));
+        assert!(watched.observe(&full(3), stable).is_empty());
+        assert!(watched.observe(&[], stable).is_empty(), "it was only once");
+        let logged: Vec<_> = (0..9).flat_map(|left| watched.observe(&full(left), stable)).collect();
+        assert_eq!(logged, [(EventKind::Problem, full(2).remove(0))]);
+        let logged: Vec<_> = (0..9).flat_map(|_| watched.observe(&[], stable)).collect();
+        assert_eq!(logged, [(EventKind::Over, full(2).remove(0))]);
+        let moving = watched.observe(&[], (2, Phase::Introduced));
         assert_eq!(moving[0].1, "Data is moving to layout version 2.");
     }
 
@@ -141,8 +144,8 @@ mod tests {
             event(EventKind::Problem, "b is down."),
             event(EventKind::Problem, "a is down."),
         ];
-        let mut watched = Watched::of(&EventList { events, next: None });
+        let mut watched = HealthTracker::of(&EventList { events, next: None });
         let problems = ["b is down.".to_owned()];
-        assert!((0..9).all(|_| watched.look(&problems, (1, Phase::Stable)).is_empty()));
+        assert!((0..9).all(|_| watched.observe(&problems, (1, Phase::Stable)).is_empty()));
     }
 }

@@ -20,7 +20,7 @@ use std::ops::RangeInclusive;
 const KEEP_SECS: RangeInclusive<u64> = 60..=366 * 86_400;
 const MAX_EVENTS: RangeInclusive<u64> = 100..=1_000_000_000;
 
-fn shown_event(event: Event) -> Option<FeedEvent> {
+fn event_to_api(event: Event) -> Option<FeedEvent> {
     let name = EventName::of(&event)?.as_str().to_owned();
     Some(FeedEvent { name, key: event.change.key, time: date::iso(event.time_ms) })
 }
@@ -41,7 +41,7 @@ impl Admin {
             if one.kind == SubscriberKind::Notification && one.failing_secs.is_some() {
                 let row = self.gateway.control.bucket_row(id).await?;
                 let event = delivery::failing_event(&self.gateway, &row, &one.target).await?;
-                one.failing_event = event.and_then(shown_event);
+                one.failing_event = event.and_then(event_to_api);
             }
         }
         Ok(feed)
@@ -74,6 +74,6 @@ impl Admin {
         let row = self.gateway.control.bucket_row(request.bucket_id).await?;
         let skip = if request.all { Skip::All } else { Skip::Oldest };
         let skipped = delivery::skip(&self.gateway, &row, &request.target, skip).await?;
-        Ok(SkippedEvents { skipped: skipped.count, event: skipped.event.and_then(shown_event) })
+        Ok(SkippedEvents { skipped: skipped.count, event: skipped.event.and_then(event_to_api) })
     }
 }

@@ -20,19 +20,19 @@ impl Admin {
             Phase::Stable => Vec::new(),
             Phase::Introduced | Phase::Synced => layout.storage_nodes(),
         };
-        let heard: BTreeMap<NodeId, Heard> = ids.iter().map(|id| (*id, self.heard(*id))).collect();
-        Ok(history(&layout, &acks, &heard))
+        let liveness: BTreeMap<NodeId, Liveness> = ids.iter().map(|id| (*id, self.liveness(*id))).collect();
+        Ok(history(&layout, &acks, &liveness))
     }
 
-    fn heard(&self, node: NodeId) -> Heard {
+    fn liveness(&self, node: NodeId) -> Liveness {
         let cluster = self.membership.cluster();
         let stats = cluster.pool().peer_stats(node);
         let ago = |at| cluster.env().now().saturating_sub(at).as_secs();
-        Heard {
+        Liveness {
             hostname: self.hostname_of(node),
             is_up: stats.connected,
             is_down: !stats.connected && self.membership.silent_for(node) >= DOWN_AFTER,
-            secs_ago: stats.last_heard.map(ago),
+            secs_ago: stats.last_received.map(ago),
         }
     }
 
@@ -52,7 +52,7 @@ impl Admin {
 
 /// What the gateway itself knows of a node.
 #[derive(Clone, Debug, Default)]
-struct Heard {
+struct Liveness {
     hostname: Option<String>,
     /// Connected now.
     is_up: bool,
@@ -62,9 +62,13 @@ struct Heard {
 }
 
 /// Builds the response from the active layout, the nodes' reported progress and their connection state.
-fn history(layout: &ActiveLayout, acks: &Acks, heard: &BTreeMap<NodeId, Heard>) -> ClusterLayoutHistory {
+fn history(
+    layout: &ActiveLayout,
+    acks: &Acks,
+    liveness: &BTreeMap<NodeId, Liveness>,
+) -> ClusterLayoutHistory {
     let trackers: BTreeMap<NodeId, LayoutTracker> =
-        heard.keys().map(|node| (*node, tracker(layout, acks, *node))).collect();
+        liveness.keys().map(|node| (*node, tracker(layout, acks, *node))).collect();
     let current = version(&layout.current, LayoutVersionStatus::Current);
     let old = layout.old.iter().map(|old| version(old, LayoutVersionStatus::Draining));
     ClusterLayoutHistory {
@@ -75,7 +79,7 @@ fn history(layout: &ActiveLayout, acks: &Acks, heard: &BTreeMap<NodeId, Heard>) 
         epoch: layout.epoch,
         phase: layout.phase,
         queued: layout.queued.iter().map(|queued| version(queued, LayoutVersionStatus::Queued)).collect(),
-        nodes: nodes(layout, acks, heard),
+        nodes: nodes(layout, acks, liveness),
     }
 }
 
@@ -102,10 +106,14 @@ fn tracker(layout: &ActiveLayout, acks: &Acks, node: NodeId) -> LayoutTracker {
     }
 }
 
-fn nodes(layout: &ActiveLayout, acks: &Acks, heard: &BTreeMap<NodeId, Heard>) -> Vec<LayoutNodeProgress> {
+fn nodes(
+    layout: &ActiveLayout,
+    acks: &Acks,
+    liveness: &BTreeMap<NodeId, Liveness>,
+) -> Vec<LayoutNodeProgress> {
     let waits: BTreeSet<NodeId> = waits_for(layout, acks).into_iter().map(|wait| wait.node).collect();
     let down: BTreeSet<NodeId> =
-        heard.iter().filter(|(_, heard)| heard.is_down).map(|(node, _)| *node).collect();
+        liveness.iter().filter(|(_, liveness)| liveness.is_down).map(|(node, _)| *node).collect();
     // Nodes that are down block a phase only if skipping them would put a quorum at risk.
     let down_matter = risk(layout, acks, &down) > 0;
     let mut to_sync: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -114,16 +122,16 @@ fn nodes(layout: &ActiveLayout, acks: &Acks, heard: &BTreeMap<NodeId, Heard>) ->
             *to_sync.entry(node).or_default() += 1;
         }
     }
-    let row = |(node, heard): (&NodeId, &Heard)| {
+    let row = |(node, liveness): (&NodeId, &Liveness)| {
         let progress = acks.get(node);
         let synced = progress.is_some_and(|progress| progress.synced >= layout.current.version);
         // Progress from an earlier epoch refers to another change.
         let told = progress.filter(|progress| progress.epoch >= layout.epoch);
         LayoutNodeProgress {
             id: *node,
-            hostname: heard.hostname.clone(),
-            is_up: heard.is_up,
-            last_seen_secs_ago: heard.secs_ago.filter(|_| !heard.is_up),
+            hostname: liveness.hostname.clone(),
+            is_up: liveness.is_up,
+            last_seen_secs_ago: liveness.secs_ago.filter(|_| !liveness.is_up),
             waited_for: waits.contains(node) && (down_matter || !down.contains(node)),
             skipped: layout.skipped.contains(node),
             epoch: progress.map(|progress| progress.epoch),
@@ -133,7 +141,7 @@ fn nodes(layout: &ActiveLayout, acks: &Acks, heard: &BTreeMap<NodeId, Heard>) ->
             blocks_left: told.map(|progress| progress.blocks_left),
         }
     };
-    heard.iter().map(row).collect()
+    liveness.iter().map(row).collect()
 }
 
 #[cfg(test)]
@@ -162,12 +170,12 @@ mod tests {
         second.apply(layout(&second.current, &[1, 2, 3])).unwrap()
     }
 
-    fn up() -> Heard {
-        Heard { is_up: true, ..Heard::default() }
+    fn up() -> Liveness {
+        Liveness { is_up: true, ..Liveness::default() }
     }
 
-    fn down() -> Heard {
-        Heard { is_down: true, secs_ago: Some(90), ..Heard::default() }
+    fn down() -> Liveness {
+        Liveness { is_down: true, secs_ago: Some(90), ..Liveness::default() }
     }
 
     fn rows(history: &ClusterLayoutHistory) -> Vec<(bool, bool, Option<u64>)> {
@@ -182,8 +190,8 @@ mod tests {
         let busy = Progress { epoch, synced: 1, partitions_left: 7, blocks_left: 8, ..Progress::default() };
         let done = Progress { epoch, synced: version, ..Progress::default() };
         let acks = Acks::from([(node(1), done), (node(2), done), (node(3), behind), (node(4), busy)]);
-        let heard = (1..5).map(|i| (node(i), up())).collect();
-        let history = history(&layout, &acks, &heard);
+        let liveness = (1..5).map(|i| (node(i), up())).collect();
+        let history = history(&layout, &acks, &liveness);
         assert_eq!((history.current_version, history.min_ack, history.queued.len()), (2, 1, 1));
         let expected =
             [(false, true, Some(0)), (false, true, Some(0)), (true, false, None), (true, false, Some(7))];
@@ -199,16 +207,16 @@ mod tests {
     fn nodes_that_are_down_are_waited_for_only_where_a_quorum_needs_them() {
         let layout = moving();
         let acks = Acks::new();
-        let mut heard: BTreeMap<NodeId, Heard> = (1..5).map(|i| (node(i), up())).collect();
-        heard.insert(node(3), down());
-        let waited = |heard: &BTreeMap<NodeId, Heard>| -> Vec<bool> {
-            history(&layout, &acks, heard).nodes.iter().map(|row| row.waited_for).collect()
+        let mut liveness: BTreeMap<NodeId, Liveness> = (1..5).map(|i| (node(i), up())).collect();
+        liveness.insert(node(3), down());
+        let waited = |liveness: &BTreeMap<NodeId, Liveness>| -> Vec<bool> {
+            history(&layout, &acks, liveness).nodes.iter().map(|row| row.waited_for).collect()
         };
-        assert_eq!(waited(&heard), [true, true, false, true]);
-        heard.insert(node(2), down());
-        assert_eq!(waited(&heard), [true, true, true, true], "two of three copies");
+        assert_eq!(waited(&liveness), [true, true, false, true]);
+        liveness.insert(node(2), down());
+        assert_eq!(waited(&liveness), [true, true, true, true], "two of three copies");
         let skipped = layout.skip(&BTreeSet::from([node(2)])).unwrap();
-        let rows = history(&skipped, &acks, &heard).nodes;
+        let rows = history(&skipped, &acks, &liveness).nodes;
         assert!(rows[1].skipped && !rows[1].waited_for);
     }
 

@@ -43,7 +43,7 @@ impl Admin {
             _ => return Err(AdminError::bad("give either `id` or `search`")),
         };
         let row = self.gateway.control.key_info(&id).await?;
-        let mut info = self.shown_key(&row, show).await?;
+        let mut info = self.key_to_api(&row, show).await?;
         if call.flag("access") {
             info.access = Some(self.key_access(KeyRow::clone(&row)).await?);
         }
@@ -71,13 +71,13 @@ impl Admin {
             authorize_create_bucket(holder)?;
         }
         let row = self.gateway.control.create_key(new).await?;
-        self.shown_key(&row, true).await
+        self.key_to_api(&row, true).await
     }
 
     pub(super) async fn import_key(&self, import: ImportKey) -> Result<KeyInfo, AdminError> {
         for (what, is_valid) in [
-            ("accessKeyId", KeyId::is_possible(&import.access_key_id)),
-            ("secretAccessKey", KeyId::is_possible_secret(&import.secret_access_key)),
+            ("accessKeyId", KeyId::is_well_formed(&import.access_key_id)),
+            ("secretAccessKey", KeyId::is_valid_secret(&import.secret_access_key)),
         ] {
             if !is_valid {
                 return Err(AdminError::bad(format!("`{what}` is not valid: {}", KeyId::RULES)));
@@ -89,7 +89,7 @@ impl Admin {
             .control
             .import_key(KeyId(import.access_key_id), import.secret_access_key, new)
             .await?;
-        self.shown_key(&row, true).await
+        self.key_to_api(&row, true).await
     }
 
     pub(super) async fn update_key(
@@ -119,14 +119,14 @@ impl Admin {
             create_bucket,
         };
         let row = self.gateway.control.update_key(&id, change).await?;
-        self.shown_key(&row, false).await
+        self.key_to_api(&row, false).await
     }
 
     pub(super) async fn delete_key(&self, id: &str) -> Result<(), AdminError> {
         Ok(self.gateway.control.delete_key(&KeyId(id.to_owned())).await?)
     }
 
-    async fn shown_key(&self, row: &KeyRow, show_secret: bool) -> Result<KeyInfo, AdminError> {
+    async fn key_to_api(&self, row: &KeyRow, show_secret: bool) -> Result<KeyInfo, AdminError> {
         Ok(self.describe_key(row, &self.buckets_by_id().await?, show_secret))
     }
 

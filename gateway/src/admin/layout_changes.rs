@@ -52,11 +52,11 @@ pub enum ApplyError {
     #[error("not enough storage nodes answered: {detail}")]
     Unreachable { detail: String },
     #[error("no layout change is in progress, so there are no nodes to skip")]
-    NothingUnderWay,
+    NoChangeInProgress,
     #[error("the change in progress is to version {under_way}, not {asked}; check `hayloft layout history`")]
     OtherChange { asked: u64, under_way: u64 },
     #[error("every node that the change to version {version} waits for is reachable, so none can be skipped")]
-    NobodyDead { version: u64 },
+    NoDeadNodes { version: u64 },
     #[error(
         "without {nodes}, acknowledged writes of {partitions} partition(s) may be lost or missed: too few other copies are known to be complete. {loss}Bring a node back, or accept that with --allow-missing-data (`allowMissingData`)"
     )]
@@ -340,7 +340,7 @@ impl LayoutManager {
         let dead: BTreeSet<NodeId> =
             answers.into_iter().filter(|(_, answer)| answer.is_err()).map(|(node, _)| node).collect();
         if dead.is_empty() {
-            return Err(ApplyError::NobodyDead { version });
+            return Err(ApplyError::NoDeadNodes { version });
         }
         let acks = self.membership.progress();
         let loss = if self.cluster().has_bug(PlantedBug::OnlyRowsCount) {
@@ -372,7 +372,7 @@ impl LayoutManager {
 
     fn check_change(layout: &ActiveLayout, version: u64) -> Result<(), ApplyError> {
         if layout.phase == Phase::Stable {
-            return Err(ApplyError::NothingUnderWay);
+            return Err(ApplyError::NoChangeInProgress);
         }
         if layout.current.version != version {
             return Err(ApplyError::OtherChange { asked: version, under_way: layout.current.version });

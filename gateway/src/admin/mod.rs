@@ -203,7 +203,7 @@ impl From<ApplyError> for AdminError {
                 (StatusCode::NOT_IMPLEMENTED, "NotImplemented")
             }
             E::DataAtRisk { .. } => (StatusCode::BAD_REQUEST, "DataAtRisk"),
-            E::NothingUnderWay | E::NobodyDead { .. } => (StatusCode::BAD_REQUEST, "NothingToSkip"),
+            E::NoChangeInProgress | E::NoDeadNodes { .. } => (StatusCode::BAD_REQUEST, "NothingToSkip"),
             E::NothingStaged
             | E::Layout(_)
             | E::Invalid(_)
@@ -295,7 +295,7 @@ impl Admin {
     }
 
     /// Handles a request of a caller that is already authenticated, ignoring its `Authorization` header.
-    pub(crate) async fn answer_to(
+    pub(crate) async fn handle_as(
         &self,
         holder: Holder,
         path: &str,
@@ -357,7 +357,7 @@ impl Admin {
             Endpoint::GetNodeStatistics => json(&self.node_statistics(call).await?),
             Endpoint::ListAdminTokens => json(&self.list_tokens().await?),
             Endpoint::GetAdminTokenInfo => json(&self.token_info(call).await?),
-            Endpoint::GetCurrentAdminTokenInfo => json(&self.shown_holder(&call.holder)),
+            Endpoint::GetCurrentAdminTokenInfo => json(&self.holder_to_api(&call.holder)),
             Endpoint::CreateAdminToken => json(&self.create_token(&call.holder, call.json()?).await?),
             Endpoint::UpdateAdminToken => {
                 json(&self.update_token(&call.holder, call.need("id")?, call.json()?).await?)

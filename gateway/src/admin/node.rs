@@ -29,7 +29,7 @@ impl Admin {
             }
             Named::Nodes(nodes) => nodes,
         };
-        let statuses = join_all(nodes.iter().map(|node| self.ask_status(*node))).await;
+        let statuses = join_all(nodes.iter().map(|node| self.fetch_status(*node))).await;
         for (node, status) in nodes.into_iter().zip(statuses) {
             if status.is_none() {
                 out.error.insert(node, "the node did not respond".to_owned());
@@ -80,7 +80,7 @@ impl Admin {
         let mut out = PerNode { success: BTreeMap::new(), error: BTreeMap::new() };
         let ask = |node: NodeId| async move {
             let errors = cluster.call(node, &ListBlockErrors {}, Body::empty(), DEADLINE).await;
-            (node, self.ask_status(node).await, errors)
+            (node, self.fetch_status(node).await, errors)
         };
         for (node, status, errors) in join_all(self.nodes(call)?.into_iter().map(ask)).await {
             let (Some(status), Ok((errors, _))) = (status, errors) else {

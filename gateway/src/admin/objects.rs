@@ -29,7 +29,7 @@ impl Admin {
         let kept = self.gateway.control.read_settings(bucket_id).await?.get::<Snapshots>()?;
         let at_ms = match kept.as_ref().and_then(|kept| kept.named(&at)) {
             Some(snapshot) => snapshot.at_ms(),
-            None => self.moment(&at)?,
+            None => self.parse_time(&at)?,
         };
         let bucket = self.stored_bucket(bucket_id).await?;
         let restore = Restore { prefix, at_ms, exact, dry_run, after };
@@ -52,7 +52,7 @@ impl Admin {
     }
 
     /// Parses a point in time: a date, or a duration before now.
-    fn moment(&self, text: &str) -> Result<u64, AdminError> {
+    fn parse_time(&self, text: &str) -> Result<u64, AdminError> {
         let now_ms = self.monitor.now_ms();
         let ago = |ago: Duration| now_ms.saturating_sub(ago.as_millis() as u64);
         read_iso(text).or_else(|| parse_duration(text).ok().map(ago)).ok_or_else(|| {
@@ -72,7 +72,7 @@ impl Admin {
     ) -> Result<BucketSnapshot, AdminError> {
         let CreateBucketSnapshot { bucket_id, name, at } = request;
         let row = self.gateway.control.bucket_row(bucket_id).await?;
-        let at_ms = at.map(|at| self.moment(&at)).transpose()?;
+        let at_ms = at.map(|at| self.parse_time(&at)).transpose()?;
         let snapshot = self.gateway.control.take_snapshot(row.id, name, at_ms).await?;
         Ok(BucketSnapshot { name: snapshot.name, at: snapshot.at })
     }

@@ -303,7 +303,8 @@ impl Admin {
             let has_left = !layout.newest().roles.contains_key(&node) && !others.contains(&node);
             has_left || cluster.pool().trust().role_of(node).is_err()
         };
-        let unanswered = match fetch::block_also_from(cluster, (hash, &others), length, None, open).await {
+        let unanswered = match fetch::block_with_fallback(cluster, (hash, &others), length, None, open).await
+        {
             Ok(_) => {
                 return Err(AdminError::bad(format!(
                     "nothing was purged, because block {hash} can be read. `hayloft block retry {hash}` repairs its other copies"

@@ -55,7 +55,7 @@ impl Admin {
         row.map(Holder::Token).ok_or_else(wrong)
     }
 
-    fn shown_token(&self, row: &AdminTokenRow) -> AdminToken {
+    fn token_to_api(&self, row: &AdminTokenRow) -> AdminToken {
         AdminToken {
             id: Some(row.id.clone()),
             created: Some(date::iso(row.created_ms)),
@@ -80,10 +80,10 @@ impl Admin {
         }
     }
 
-    pub(super) fn shown_holder(&self, holder: &Holder) -> AdminToken {
+    pub(super) fn holder_to_api(&self, holder: &Holder) -> AdminToken {
         match holder {
             Holder::Master => Self::configured("admin_token", "*"),
-            Holder::Token(row) => self.shown_token(row),
+            Holder::Token(row) => self.token_to_api(row),
             Holder::Person(name) => AdminToken { name: name.clone(), ..Self::configured("", "*") },
         }
     }
@@ -95,7 +95,7 @@ impl Admin {
             access.admin_token.is_some().then(|| Self::configured("admin_token", "*")),
             access.metrics_token.is_some().then(|| Self::configured("metrics_token", METRICS)),
         ];
-        Ok(configured.into_iter().flatten().chain(rows.iter().map(|row| self.shown_token(row))).collect())
+        Ok(configured.into_iter().flatten().chain(rows.iter().map(|row| self.token_to_api(row))).collect())
     }
 
     async fn token_row(&self, id: &str) -> Result<Arc<AdminTokenRow>, AdminError> {
@@ -104,11 +104,11 @@ impl Admin {
 
     pub(super) async fn token_info(&self, call: &Call) -> Result<AdminToken, AdminError> {
         match (call.query.get("id"), call.query.get("search")) {
-            (Some(id), None) => Ok(self.shown_token(&*self.token_row(id).await?)),
+            (Some(id), None) => Ok(self.token_to_api(&*self.token_row(id).await?)),
             (None, Some(text)) => {
                 let rows = self.gateway.control.list_admin_tokens().await?;
                 let found = find_one("tokens", text, &rows, |row| (row.id.clone(), row.name.value.clone()))?;
-                found.map(|row| self.shown_token(row)).ok_or_else(|| no_such_token(text))
+                found.map(|row| self.token_to_api(row)).ok_or_else(|| no_such_token(text))
             }
             _ => Err(AdminError::bad("give either `id` or `search`")),
         }
@@ -121,7 +121,7 @@ impl Admin {
     ) -> Result<AdminToken, AdminError> {
         let new = holder.authorize_new_token(change(settings)?)?;
         let (row, text) = self.gateway.control.create_admin_token(new).await?;
-        Ok(AdminToken { secret_token: Some(text), ..self.shown_token(&row) })
+        Ok(AdminToken { secret_token: Some(text), ..self.token_to_api(&row) })
     }
 
     pub(super) async fn update_token(
@@ -132,7 +132,7 @@ impl Admin {
     ) -> Result<AdminToken, AdminError> {
         let (row, change) = (self.token_row(id).await?, change(settings)?);
         holder.authorize_token_change(&row, &change)?;
-        Ok(self.shown_token(&self.gateway.control.update_admin_token(&row, change).await?))
+        Ok(self.token_to_api(&self.gateway.control.update_admin_token(&row, change).await?))
     }
 
     pub(super) async fn delete_token(&self, id: &str) -> Result<(), AdminError> {

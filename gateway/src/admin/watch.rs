@@ -1,7 +1,7 @@
 //! Polls the storage nodes in the background, so that `/health` and `/metrics` wait for no node, and logs what changes as events.
 
 use super::Admin;
-use super::events::Watched;
+use super::events::HealthTracker;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ impl Admin {
         }
     }
 
-    async fn log_events(&self, watched: &mut Option<Watched>) {
+    async fn log_events(&self, watched: &mut Option<HealthTracker>) {
         let layout = self.membership.cluster().layout();
         if layout.is_empty() {
             return;
@@ -36,13 +36,13 @@ impl Admin {
                 Ok(events) => {
                     // The cluster has answered for the first time. Count now, so that the first scrape has a value.
                     self.monitor.count_for_metrics();
-                    watched.insert(Watched::of(&events))
+                    watched.insert(HealthTracker::of(&events))
                 }
                 Err(_) => return,
             },
         };
         let problems = self.monitor.last_health().problems;
-        for (kind, what) in watched.look(&problems, (layout.current.version, layout.phase)) {
+        for (kind, what) in watched.observe(&problems, (layout.current.version, layout.phase)) {
             self.gateway.events.seen(kind, what);
         }
     }

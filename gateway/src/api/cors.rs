@@ -94,7 +94,7 @@ async fn rules(gateway: &Gateway, bucket: &str) -> Result<Option<Cors>, DomainEr
 }
 
 fn admit(rule: &CorsRule, origin: &str, out: &mut HeaderMap) {
-    if rule.is_for_all() {
+    if rule.allows_any_origin() {
         out.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     } else {
         set(out, ACCESS_CONTROL_ALLOW_ORIGIN, origin);

@@ -24,7 +24,7 @@ pub trait Api: Send + Sync + 'static {
     /// The result of routing.
     type Operation: Send;
     /// The API's own error type.
-    type Failure: From<FrontError> + std::fmt::Display + Send;
+    type Failure: From<PipelineError> + std::fmt::Display + Send;
 
     /// Finds the operation.
     fn find(&self, head: &Head) -> Result<Self::Operation, Self::Failure>;
@@ -47,7 +47,7 @@ pub trait Api: Send + Sync + 'static {
 
 /// Why the pipeline rejects a request.
 #[derive(Debug, Clone, thiserror::Error)]
-pub enum FrontError {
+pub enum PipelineError {
     #[error("Couldn't parse the specified URI: {0}.")]
     Uri(#[from] PercentError),
     #[error(transparent)]
@@ -62,7 +62,7 @@ pub enum FrontError {
     NoHost,
 }
 
-impl From<Refusal> for FrontError {
+impl From<Refusal> for PipelineError {
     fn from(why: Refusal) -> Self {
         match why {
             Refusal::Overloaded => Self::Overloaded,
@@ -98,7 +98,7 @@ pub struct Head {
 
 /// A request extension with a caller that another port of this gateway has authenticated. Clients cannot set it.
 #[derive(Clone)]
-pub(crate) struct Known(pub(crate) Caller);
+pub(crate) struct Preauthenticated(pub(crate) Caller);
 
 /// An authenticated request.
 pub struct Accepted<O> {
@@ -112,14 +112,14 @@ pub struct Accepted<O> {
 }
 
 /// The handler of a port: the pipeline around an API.
-pub struct Front<A> {
+pub struct Pipeline<A> {
     api: A,
     gateway: Arc<Gateway>,
     env: Env,
     auth: AuthConfig,
 }
 
-impl<A: Api> Front<A> {
+impl<A: Api> Pipeline<A> {
     pub(crate) fn of(api: A, gateway: Arc<Gateway>, env: Env, auth: AuthConfig) -> Self {
         Self { api, gateway, env, auth }
     }
@@ -136,23 +136,24 @@ impl<A: Api> Front<A> {
         info: RequestInfo,
         endpoint: &mut &'static str,
     ) -> Result<Response<ResponseBody>, A::Failure> {
-        let signed_query = Query::parse(parts.uri.query().unwrap_or_default()).map_err(FrontError::from)?;
-        let decoded_path = percent::decode(parts.uri.path(), false).map_err(FrontError::from)?;
+        let signed_query =
+            Query::parse(parts.uri.query().unwrap_or_default()).map_err(PipelineError::from)?;
+        let decoded_path = percent::decode(parts.uri.path(), false).map_err(PipelineError::from)?;
         let host = host_of(&parts);
         if host.is_empty() && parts.version == Version::HTTP_11 {
-            return Err(FrontError::NoHost.into());
+            return Err(PipelineError::NoHost.into());
         }
         if presigned::is_version_2(&signed_query) && !self.auth.version_2 {
             // Report this first, or its parameters would be rejected one by one.
-            return Err(FrontError::Auth(AuthError::UnsupportedMechanism).into());
+            return Err(PipelineError::Auth(AuthError::UnsupportedMechanism).into());
         }
         if parts.method == Method::OPTIONS {
             *endpoint = "Preflight";
             let bucket = self.api.bucket(&host, parts.uri.path());
             let answer = Box::pin(cors::preflight(&self.gateway, bucket.as_deref(), &parts.headers)).await;
-            return Ok(answer.map_err(FrontError::from)?);
+            return Ok(answer.map_err(PipelineError::from)?);
         }
-        let known = parts.extensions.get::<Known>().cloned();
+        let known = parts.extensions.get::<Preauthenticated>().cloned();
         let mut query = signed_query.clone();
         let hoisted = if presigned::is_presigned(&query) {
             presigned::hoisted(&mut query)
@@ -176,10 +177,10 @@ impl<A: Api> Front<A> {
         };
         let now_secs = self.env.wall_millis() / 1000;
         let caller = match known {
-            Some(Known(caller)) => caller,
+            Some(Preauthenticated(caller)) => caller,
             None => auth::authenticate(&self.auth, now_secs, signed, self.gateway.as_ref())
                 .await
-                .map_err(FrontError::from)?,
+                .map_err(PipelineError::from)?,
         };
         access_log::note(|request| request.access_key = caller.key.as_ref().map(|key| key.id.to_string()));
         self.api.run(Accepted { operation, caller, now_secs, head, body, info }).await
@@ -215,7 +216,7 @@ pub(crate) fn host_of(parts: &Parts) -> String {
     parts.headers.get(header::HOST).and_then(|h| h.to_str().ok()).unwrap_or_default().to_owned()
 }
 
-impl<A: Api> Handler for Front<A> {
+impl<A: Api> Handler for Pipeline<A> {
     fn handle(
         &self,
         request: Request<RequestBody>,
@@ -240,6 +241,6 @@ impl<A: Api> Handler for Front<A> {
     }
 
     fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {
-        self.answer(FrontError::from(why).into(), request.uri.path(), &info.id, &request.method)
+        self.answer(PipelineError::from(why).into(), request.uri.path(), &info.id, &request.method)
     }
 }

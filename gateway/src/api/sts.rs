@@ -5,7 +5,7 @@
 
 use crate::api::auth::session::{self, Credentials, Session};
 use crate::api::auth::{self, AuthConfig, Caller, Proof, RequestHead};
-use crate::api::pipeline::{FrontError, host_of};
+use crate::api::pipeline::{PipelineError, host_of};
 use crate::api::s3::error::{Code, S3Error, S3Result};
 use crate::api::s3::xml::XmlWriter;
 use crate::data::Gateway;
@@ -65,8 +65,8 @@ impl<H: Handler> WithSts<H> {
         let hash = HeaderValue::from_str(&auth::sigv4::sha256_hex(&text)).ok();
         parts.headers.remove("x-amz-content-sha256");
         parts.headers.extend(hash.map(|hash| (http::HeaderName::from_static("x-amz-content-sha256"), hash)));
-        let query = Query::parse(parts.uri.query().unwrap_or_default()).map_err(FrontError::from)?;
-        let path = percent::decode(parts.uri.path(), false).map_err(FrontError::from)?;
+        let query = Query::parse(parts.uri.query().unwrap_or_default()).map_err(PipelineError::from)?;
+        let path = percent::decode(parts.uri.path(), false).map_err(PipelineError::from)?;
         // These are never signed, so the refusal must come before authentication.
         let form = Query::parse(&String::from_utf8_lossy(&text)).unwrap_or_default();
         if let Some(name) = [&form, &query]
@@ -89,8 +89,8 @@ impl<H: Handler> WithSts<H> {
         };
         let now_secs = self.env.wall_millis() / 1000;
         let caller = auth::authenticate(&self.auth, now_secs, head, self.gateway.as_ref()).await;
-        let Caller { key, session, proof, .. } = caller.map_err(FrontError::from)?;
-        let key = key.ok_or_else(|| S3Error::from(FrontError::Auth(auth::AuthError::Anonymous)))?;
+        let Caller { key, session, proof, .. } = caller.map_err(PipelineError::from)?;
+        let key = key.ok_or_else(|| S3Error::from(PipelineError::Auth(auth::AuthError::Anonymous)))?;
         access_log::note(|request| request.access_key = Some(key.id.to_string()));
 
         if proof != Proof::Header {
@@ -112,7 +112,7 @@ impl<H: Handler> WithSts<H> {
                 format!("The parameter `{name}` is given more than once."),
             ));
         }
-        let ask = Ask { form, key: &key, now_secs, id: &info.id };
+        let ask = StsRequest { form, key: &key, now_secs, id: &info.id };
         let only_keys = || match session {
             Some(_) => Err(S3Error::new(
                 Code::AccessDenied,
@@ -141,14 +141,14 @@ impl<H: Handler> WithSts<H> {
 }
 
 /// An authenticated request.
-struct Ask<'a> {
+struct StsRequest<'a> {
     form: Query,
     key: &'a KeyRow,
     now_secs: u64,
     id: &'a str,
 }
 
-impl Ask<'_> {
+impl StsRequest<'_> {
     fn document(&self, action: &str, result: impl FnOnce(&mut XmlWriter)) -> XmlWriter {
         let mut xml = XmlWriter::in_namespace(
             &format!("{action}Response"),

@@ -7,12 +7,12 @@ use crate::api::auth::Caller;
 use crate::api::authorize::{self, NotAuthorized, Permit, Requester};
 use crate::api::cors;
 use crate::api::offline::BucketHandler;
-use crate::api::pipeline::{self, FrontError};
+use crate::api::pipeline::{self, PipelineError};
 use crate::api::s3::actions::{self, Call};
 use crate::api::s3::conceal;
 use crate::api::s3::error::{Code, S3Error};
 use crate::api::s3::headers::REDIRECT;
-use crate::api::s3::op::answer_read;
+use crate::api::s3::op::read_response;
 use crate::api::s3::operation::GET_OBJECT;
 use crate::data::{DomainError, Gateway, OpenObject};
 use crate::http::body::{RequestBody, ResponseBody};
@@ -36,7 +36,7 @@ pub struct Web {
 }
 
 /// One website request.
-struct Visit<'a> {
+struct WebRequest<'a> {
     gateway: &'a Arc<Gateway>,
     parts: &'a Parts,
     info: &'a RequestInfo,
@@ -47,20 +47,20 @@ struct Visit<'a> {
 }
 
 /// A redirect or error instead of a page.
-enum Detour {
+enum RedirectOrError {
     Redirect(RedirectTarget),
     /// A verbatim `Location`.
     Location(StatusCode, String),
     Error(S3Error),
 }
 
-impl From<S3Error> for Detour {
+impl From<S3Error> for RedirectOrError {
     fn from(error: S3Error) -> Self {
         Self::Error(error)
     }
 }
 
-impl From<DomainError> for Detour {
+impl From<DomainError> for RedirectOrError {
     fn from(error: DomainError) -> Self {
         Self::Error(error.into())
     }
@@ -77,7 +77,7 @@ impl Web {
         let bucket = self.bucket(&host);
         if parts.method == Method::OPTIONS {
             let answer = cors::preflight(&self.gateway, Some(&bucket), &parts.headers).await;
-            return answer.unwrap_or_else(|error| page(&FrontError::from(error).into(), info));
+            return answer.unwrap_or_else(|error| page(&PipelineError::from(error).into(), info));
         }
         let visit = match self.begin(parts, info, &host, &bucket).await {
             Ok(visit) => visit,
@@ -86,13 +86,13 @@ impl Web {
         let path = parts.uri.path();
         let key = match percent::decode(path.strip_prefix('/').unwrap_or(path), false) {
             Ok(key) => key,
-            Err(error) => return page(&FrontError::Uri(error).into(), info),
+            Err(error) => return page(&PipelineError::Uri(error).into(), info),
         };
         match visit.page(&key).await {
             Ok(response) => response,
-            Err(Detour::Redirect(to)) => redirect(&visit, &to),
-            Err(Detour::Location(status, to)) => moved(status, &to),
-            Err(Detour::Error(error)) => visit.error_page(&key, error).await,
+            Err(RedirectOrError::Redirect(to)) => redirect(&visit, &to),
+            Err(RedirectOrError::Location(status, to)) => moved(status, &to),
+            Err(RedirectOrError::Error(error)) => visit.error_page(&key, error).await,
         }
     }
 
@@ -102,7 +102,7 @@ impl Web {
         info: &'a RequestInfo,
         host: &'a str,
         bucket: &'a str,
-    ) -> Result<Visit<'a>, S3Error> {
+    ) -> Result<WebRequest<'a>, S3Error> {
         if ![Method::GET, Method::HEAD].contains(&parts.method) {
             let text = "The specified method is not allowed against this resource.";
             return Err(S3Error::new(Code::MethodNotAllowed, text));
@@ -115,20 +115,20 @@ impl Web {
         })?;
         let requester =
             Requester::new(Caller::anonymous(), &parts.headers, info, self.env.wall_millis() / 1000);
-        Ok(Visit { gateway: &self.gateway, parts, info, host, bucket, site, requester })
+        Ok(WebRequest { gateway: &self.gateway, parts, info, host, bucket, site, requester })
     }
 }
 
-impl Visit<'_> {
-    async fn page(&self, path: &str) -> Result<Response<ResponseBody>, Detour> {
+impl WebRequest<'_> {
+    async fn page(&self, path: &str) -> Result<Response<ResponseBody>, RedirectOrError> {
         if let Some(to) = self.site.redirect(path, None) {
-            return Err(Detour::Redirect(to));
+            return Err(RedirectOrError::Redirect(to));
         }
         let key = self.site.key_of(path);
         match self.open(&key).await {
             Ok((open, permit)) => {
                 if let Some(to) = open.head.metadata().header(REDIRECT) {
-                    return Err(Detour::Location(StatusCode::MOVED_PERMANENTLY, to.to_owned()));
+                    return Err(RedirectOrError::Location(StatusCode::MOVED_PERMANENTLY, to.to_owned()));
                 }
                 Ok(self.response(&self.parts.headers, open, &permit).await?)
             }
@@ -136,7 +136,7 @@ impl Visit<'_> {
                 // The path may be a folder without its trailing slash.
                 let folder = format!("{path}/");
                 match self.open(&self.site.key_of(&folder)).await {
-                    Ok(_) => Err(Detour::Location(StatusCode::FOUND, folder_location(&folder))),
+                    Ok(_) => Err(RedirectOrError::Location(StatusCode::FOUND, folder_location(&folder))),
                     Err(_) => Err(error.into()),
                 }
             }
@@ -194,13 +194,13 @@ impl Visit<'_> {
         open: OpenObject,
         permit: &Permit,
     ) -> Result<Response<ResponseBody>, S3Error> {
-        let mut response = answer_read(&self.parts.method, asked, &Query::default(), open).await?;
+        let mut response = read_response(&self.parts.method, asked, &Query::default(), open).await?;
         conceal::headers(permit, &mut response);
         Ok(response)
     }
 }
 
-fn redirect(visit: &Visit<'_>, to: &RedirectTarget) -> Response<ResponseBody> {
+fn redirect(visit: &WebRequest<'_>, to: &RedirectTarget) -> Response<ResponseBody> {
     let protocol = match to.protocol {
         Some(Protocol::Https) => "https",
         None if visit.info.tls => "https",
@@ -283,6 +283,6 @@ impl Handler for Web {
     }
 
     fn refuse(&self, _: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {
-        page(&FrontError::from(why).into(), info)
+        page(&PipelineError::from(why).into(), info)
     }
 }

@@ -11,7 +11,7 @@ use hayloft_common::schema::setting::{
 use hayloft_common::schema::{Permissions, SettingsRow};
 
 /// The actions that the bucket's ACL can allow.
-const OF_BUCKETS: &[(&str, Permission)] = &[
+const BUCKET_ACL_ACTIONS: &[(&str, Permission)] = &[
     ("s3:ListBucket", Permission::Read),
     ("s3:ListBucketVersions", Permission::Read),
     ("s3:ListBucketMultipartUploads", Permission::Read),
@@ -22,7 +22,7 @@ const OF_BUCKETS: &[(&str, Permission)] = &[
     ("s3:PutBucketAcl", Permission::WriteAcp),
 ];
 /// The actions that an object's own ACL can allow.
-const OF_OBJECTS: &[&str] = &[
+const OBJECT_ACL_ACTIONS: &[&str] = &[
     "s3:GetObject",
     "s3:GetObjectVersion",
     "s3:GetObjectAcl",
@@ -66,7 +66,7 @@ pub enum Basis {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AclRefusal {
     /// The bucket has ACLs disabled.
-    SwitchedOff,
+    Disabled,
     /// It is public, and the bucket blocks public ACLs.
     Public,
 }
@@ -103,19 +103,19 @@ impl Rules {
         let verdict = self
             .policy
             .as_ref()
-            .map_or(Verdict::Silent, |policy| policy.evaluate(policy.bucket(), query, request));
+            .map_or(Verdict::NoMatch, |policy| policy.evaluate(policy.bucket(), query, request));
         match verdict {
             Verdict::Denied => return (Answer::No, None),
             _ if is_enough => return allowed(Basis::KeyRights),
             Verdict::Allowed if !self.is_restricted(given) => return allowed(Basis::Policy),
-            Verdict::Allowed | Verdict::Silent => {}
+            Verdict::Allowed | Verdict::NoMatch => {}
         }
-        let of_bucket = OF_BUCKETS.iter().find(|(action, _)| *action == query.action);
+        let of_bucket = BUCKET_ACL_ACTIONS.iter().find(|(action, _)| *action == query.action);
         if self.without_acls {
             (Answer::No, None)
         } else if of_bucket.is_some_and(|(_, permission)| self.opens(&self.acl, *permission, query.key)) {
             allowed(Basis::BucketAcl)
-        } else if OF_OBJECTS.contains(&query.action)
+        } else if OBJECT_ACL_ACTIONS.contains(&query.action)
             && (query.key.is_some() || !self.block.ignore_public_acls)
         {
             (Answer::CheckObjectAcl, None)
@@ -135,8 +135,8 @@ impl Rules {
             *action == query.action && self.opens(&self.acl, *permission, query.key)
         };
         self.policy_could_allow(query)
-            || OF_BUCKETS.iter().any(by_acl)
-            || (!self.without_acls && OF_OBJECTS.contains(&query.action))
+            || BUCKET_ACL_ACTIONS.iter().any(by_acl)
+            || (!self.without_acls && OBJECT_ACL_ACTIONS.contains(&query.action))
     }
 
     pub fn acl_allows_writes(&self, key: Option<&str>) -> bool {
@@ -148,8 +148,8 @@ impl Rules {
     }
 
     /// Whether the bucket's policy depends on object tags.
-    pub fn ask_for_tags(&self) -> bool {
-        self.policy.as_ref().is_some_and(Policy::asks_for_tags)
+    pub fn uses_object_tags(&self) -> bool {
+        self.policy.as_ref().is_some_and(Policy::needs_object_tags)
     }
 
     /// Whether a public policy's grants are withheld from a caller without permissions of its own.
@@ -163,16 +163,16 @@ impl Rules {
     pub fn opens(&self, acl: &AccessList, permission: Permission, key: Option<&str>) -> bool {
         !self.without_acls
             && if self.block.ignore_public_acls {
-                acl.without_public().gives(permission, key)
+                acl.without_public().allows(permission, key)
             } else {
-                acl.gives(permission, key)
+                acl.allows(permission, key)
             }
     }
 
     /// Whether an ACL may be put on the bucket or on something in it.
-    pub fn takes_acl(&self, acl: &AccessList) -> Result<(), AclRefusal> {
+    pub fn check_acl(&self, acl: &AccessList) -> Result<(), AclRefusal> {
         if self.without_acls {
-            Err(AclRefusal::SwitchedOff)
+            Err(AclRefusal::Disabled)
         } else if self.block.block_public_acls && acl.is_public() {
             Err(AclRefusal::Public)
         } else {
@@ -181,7 +181,7 @@ impl Rules {
     }
 
     /// Whether the public access block permits this policy.
-    pub fn takes_policy(&self, policy: &Policy) -> bool {
+    pub fn permits_policy(&self, policy: &Policy) -> bool {
         !(self.block.block_public_policy && policy.is_public())
     }
 
@@ -200,13 +200,13 @@ fn read<S: Setting>(settings: &SettingsRow) -> Result<Option<S>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hayloft_common::policy::{Fact, Facts, MAX_STEPS};
+    use hayloft_common::policy::{ConditionKey, MAX_STEPS, PolicyContext};
     use hayloft_common::schema::setting::CannedAcl;
 
     struct Nothing;
 
-    impl Facts for Nothing {
-        fn values(&self, _: &Fact) -> Vec<String> {
+    impl PolicyContext for Nothing {
+        fn values(&self, _: &ConditionKey) -> Vec<String> {
             Vec::new()
         }
     }
@@ -285,14 +285,14 @@ mod tests {
         assert_eq!(evaluate(&closed, Some("k"), writer, "s3:GetObject", Some("a")), Answer::Yes);
         let public = AccessList::Canned(CannedAcl::PublicRead);
         assert!(!closed.opens(&public, Permission::Read, None));
-        assert_eq!(closed.takes_acl(&public), Err(AclRefusal::Public));
-        assert_eq!(closed.takes_acl(&AccessList::PRIVATE), Ok(()));
+        assert_eq!(closed.check_acl(&public), Err(AclRefusal::Public));
+        assert_eq!(closed.check_acl(&AccessList::PRIVATE), Ok(()));
         let chosen: AccessList = "grants:READ=k".parse().unwrap();
         assert!(closed.opens(&chosen, Permission::Read, Some("k")), "he was chosen");
-        assert_eq!(closed.takes_acl(&chosen), Ok(()));
-        assert!(!closed.takes_policy(&policy("Allow", "s3:GetObject")));
+        assert_eq!(closed.check_acl(&chosen), Ok(()));
+        assert!(!closed.permits_policy(&policy("Allow", "s3:GetObject")));
         let enforced = Rules { without_acls: true, ..open() };
         assert_eq!(evaluate(&enforced, None, NONE, "s3:ListBucket", None), Answer::No);
-        assert_eq!(enforced.takes_acl(&AccessList::PRIVATE), Err(AclRefusal::SwitchedOff));
+        assert_eq!(enforced.check_acl(&AccessList::PRIVATE), Err(AclRefusal::Disabled));
     }
 }

@@ -18,15 +18,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// The hidden bucket. Other buckets have random ids.
-const HOME: BucketId = BucketId(*b"hayloft's events");
+const SYSTEM_BUCKET: BucketId = BucketId(*b"hayloft's events");
 const PARTITION: &str = "events";
-const KEPT: Duration = Duration::from_hours(30 * 24);
+const RETENTION: Duration = Duration::from_hours(30 * 24);
 /// The interval between deletions of expired events.
-const FORGETTING: Duration = Duration::from_hours(12);
+const PRUNE_INTERVAL: Duration = Duration::from_hours(12);
 /// The limit on queued events. Beyond it the oldest are dropped, and remain only in the process log.
-const MOST_WAITING: usize = 1000;
+const MAX_QUEUED: usize = 1000;
 /// The window in which equal observations of several gateways are deduplicated.
-const SAME_MS: u64 = 60_000;
+const DEDUP_WINDOW_MS: u64 = 60_000;
 
 /// A gateway's event queue.
 pub struct Events {
@@ -57,7 +57,7 @@ impl Events {
         let now_ms = self.env.wall_millis();
         let mark = Hash::of(format!("{kind:?} {what}").as_bytes()).to_string();
         self.note(
-            now_ms / SAME_MS * SAME_MS,
+            now_ms / DEDUP_WINDOW_MS * DEDUP_WINDOW_MS,
             &mark[..8],
             Event { at: write_iso(now_ms), kind, who: None, what },
         );
@@ -66,7 +66,7 @@ impl Events {
     fn note(&self, place_ms: u64, mark: &str, event: Event) {
         tracing::info!(kind = ?event.kind, who = event.who, "event: {}", event.what);
         let mut waiting = self.waiting.lock();
-        if waiting.len() >= MOST_WAITING {
+        if waiting.len() >= MAX_QUEUED {
             waiting.pop_front();
         }
         waiting.push_back((format!("{} {mark}", write_iso(place_ms)), event));
@@ -75,7 +75,7 @@ impl Events {
     /// Flushes the queue, and deletes expired events.
     pub async fn write(&self, items: &Items) -> ItemResult<()> {
         let mut forgotten = self.writing.lock().await;
-        let home = Bucket::system(HOME);
+        let home = Bucket::system(SYSTEM_BUCKET);
         loop {
             let Some((key, event)) = self.waiting.lock().front().cloned() else { break };
             let json = Bytes::from(serde_json::to_vec(&event).unwrap_or_default());
@@ -83,8 +83,8 @@ impl Events {
             self.waiting.lock().pop_front_if(|(first, _)| *first == key);
         }
         let now = self.env.now();
-        if forgotten.is_none_or(|at| now.saturating_sub(at) >= FORGETTING) {
-            let end = self.env.wall_millis().saturating_sub(KEPT.as_millis() as u64);
+        if forgotten.is_none_or(|at| now.saturating_sub(at) >= PRUNE_INTERVAL) {
+            let end = self.env.wall_millis().saturating_sub(RETENTION.as_millis() as u64);
             let old = K2vDelete {
                 partition_key: PARTITION.into(),
                 end: Some(write_iso(end)),
@@ -126,7 +126,7 @@ async fn read_into(
     items: &Items,
     search: K2vSearch,
 ) -> ItemResult<Option<String>> {
-    let pages = items.read_batch(&Bucket::system(HOME), &[search]).await?;
+    let pages = items.read_batch(&Bucket::system(SYSTEM_BUCKET), &[search]).await?;
     let Some(page) = pages.get().first() else { return Ok(None) };
     for (key, item) in &page.items {
         // If several gateways wrote one event, the earliest wins. Formats of later releases are skipped.

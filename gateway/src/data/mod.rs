@@ -43,7 +43,7 @@ pub use items::types::*;
 pub use objects::Objects;
 pub use objects::convert::Conversion;
 pub use objects::get::OpenObject;
-pub use objects::parts::USUAL_CHECKSUM;
+pub use objects::parts::DEFAULT_CHECKSUM;
 pub use objects::purge::PurgedVersion;
 pub use objects::transition::Transition;
 pub use objects::types::*;

@@ -28,7 +28,7 @@ impl Conditions {
 
     /// Evaluates the conditions on an existing object. `etag` has no quotes. `modified_secs` is in whole seconds since the epoch, like HTTP
     /// dates.
-    pub fn judge(&self, etag: &str, modified_secs: u64) -> Verdict {
+    pub fn evaluate(&self, etag: &str, modified_secs: u64) -> Verdict {
         // A matching ETag overrides the date, in both pairs.
         if let Some(wanted) = &self.if_match {
             // `If-Match` uses strong comparison, so weak tags never match.
@@ -62,7 +62,7 @@ fn matches_any(list: &str, etag: &str, also_weak: bool) -> bool {
 mod tests {
     use super::*;
 
-    fn judge(
+    fn evaluate(
         if_match: Option<&str>,
         if_none_match: Option<&str>,
         modified: Option<u64>,
@@ -74,37 +74,37 @@ mod tests {
             if_modified_since: modified,
             if_unmodified_since: unmodified,
         };
-        conditions.judge("abc", 1000)
+        conditions.evaluate("abc", 1000)
     }
 
     #[test]
     fn etags_match_with_quotes_without_in_lists_and_as_star() {
-        assert_eq!(judge(None, Some("W/\"abc\""), None, None), Verdict::NotModified);
-        assert_eq!(judge(Some("W/\"abc\""), None, None, None), Verdict::Failed("If-Match"));
+        assert_eq!(evaluate(None, Some("W/\"abc\""), None, None), Verdict::NotModified);
+        assert_eq!(evaluate(Some("W/\"abc\""), None, None, None), Verdict::Failed("If-Match"));
         for list in ["abc", "\"abc\"", "*", "\"x\", \"abc\""] {
-            assert_eq!(judge(Some(list), None, None, None), Verdict::Proceed, "{list}");
-            assert_eq!(judge(None, Some(list), None, None), Verdict::NotModified, "{list}");
+            assert_eq!(evaluate(Some(list), None, None, None), Verdict::Proceed, "{list}");
+            assert_eq!(evaluate(None, Some(list), None, None), Verdict::NotModified, "{list}");
         }
         for list in ["", "\"x\"", "ab", "\"abc", "**"] {
-            assert_eq!(judge(Some(list), None, None, None), Verdict::Failed("If-Match"), "{list}");
-            assert_eq!(judge(None, Some(list), None, None), Verdict::Proceed, "{list}");
+            assert_eq!(evaluate(Some(list), None, None, None), Verdict::Failed("If-Match"), "{list}");
+            assert_eq!(evaluate(None, Some(list), None, None), Verdict::Proceed, "{list}");
         }
     }
 
     #[test]
     fn dates_are_compared_in_whole_seconds() {
-        assert_eq!(judge(None, None, Some(1000), None), Verdict::NotModified);
-        assert_eq!(judge(None, None, Some(999), None), Verdict::Proceed);
-        assert_eq!(judge(None, None, None, Some(1000)), Verdict::Proceed);
-        assert_eq!(judge(None, None, None, Some(999)), Verdict::Failed("If-Unmodified-Since"));
+        assert_eq!(evaluate(None, None, Some(1000), None), Verdict::NotModified);
+        assert_eq!(evaluate(None, None, Some(999), None), Verdict::Proceed);
+        assert_eq!(evaluate(None, None, None, Some(1000)), Verdict::Proceed);
+        assert_eq!(evaluate(None, None, None, Some(999)), Verdict::Failed("If-Unmodified-Since"));
     }
 
     #[test]
     fn an_etag_condition_overrides_the_date_beside_it() {
-        assert_eq!(judge(Some("abc"), None, None, Some(1)), Verdict::Proceed);
-        assert_eq!(judge(Some("x"), None, None, Some(2000)), Verdict::Failed("If-Match"));
-        assert_eq!(judge(None, Some("x"), Some(2000), None), Verdict::Proceed);
-        assert_eq!(judge(None, Some("abc"), Some(1), None), Verdict::NotModified);
-        assert_eq!(judge(Some("x"), Some("abc"), None, None), Verdict::Failed("If-Match"));
+        assert_eq!(evaluate(Some("abc"), None, None, Some(1)), Verdict::Proceed);
+        assert_eq!(evaluate(Some("x"), None, None, Some(2000)), Verdict::Failed("If-Match"));
+        assert_eq!(evaluate(None, Some("x"), Some(2000), None), Verdict::Proceed);
+        assert_eq!(evaluate(None, Some("abc"), Some(1), None), Verdict::NotModified);
+        assert_eq!(evaluate(Some("x"), Some("abc"), None, None), Verdict::Failed("If-Match"));
     }
 }

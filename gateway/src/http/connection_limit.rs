@@ -6,7 +6,7 @@
 use super::io::Activity;
 use super::proxies;
 use hayloft_common::map::HashMap;
-use hayloft_common::network::{Network, origin_of};
+use hayloft_common::network::{Network, rate_limit_key};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +70,7 @@ impl ConnectionLimiter {
     /// Acquires a slot for a connection from `peer`, waiting if the port is at its limit and no connection is idle. Returns `None` if
     /// the peer's address is at its own limit and all its connections are busy.
     pub(super) async fn acquire(self: &Arc<Self>, peer: &str) -> Option<ConnectionPermit> {
-        let origin = if proxies::is_one(&self.proxies, peer) { None } else { origin_of(peer) };
+        let origin = if proxies::is_trusted_proxy(&self.proxies, peer) { None } else { rate_limit_key(peer) };
         loop {
             let changed = self.changed.notified();
             {

@@ -13,7 +13,7 @@ pub struct ForwardedHost(pub String);
 const UNKNOWN_PEER: &str = "unknown";
 
 /// Whether an address with its port is one of the proxies.
-pub(super) fn is_one(proxies: &[Network], peer: &str) -> bool {
+pub(super) fn is_trusted_proxy(proxies: &[Network], peer: &str) -> bool {
     !proxies.is_empty()
         && peer.parse::<SocketAddr>().is_ok_and(|peer| proxies.iter().any(|proxy| proxy.has(peer.ip())))
 }
@@ -34,8 +34,8 @@ fn address(entry: &str) -> Option<IpAddr> {
 }
 
 /// Replaces a trusted proxy's address, scheme and host by the client's.
-pub(super) fn see_through(proxies: &[Network], parts: &mut Parts, peer: &mut String, tls: &mut bool) {
-    if !is_one(proxies, peer) {
+pub(super) fn apply_forwarded(proxies: &[Network], parts: &mut Parts, peer: &mut String, tls: &mut bool) {
+    if !is_trusted_proxy(proxies, peer) {
         return;
     }
     let headers = &parts.headers;
@@ -72,7 +72,7 @@ mod tests {
         }
         let mut parts = request.body(()).unwrap().into_parts().0;
         let (mut peer, mut tls) = (peer.to_owned(), false);
-        see_through(&proxies, &mut parts, &mut peer, &mut tls);
+        apply_forwarded(&proxies, &mut parts, &mut peer, &mut tls);
         (peer, tls, parts.extensions.get::<ForwardedHost>().map(|host| host.0.clone()))
     }
 

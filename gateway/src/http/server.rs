@@ -48,7 +48,7 @@ pub struct ServerConfig {
     /// Open connections; more wait in the listener's queue.
     pub max_connections: usize,
     /// Connections per client address. Trusted proxies are exempt.
-    pub max_of_one: usize,
+    pub max_per_address: usize,
     /// Trusted reverse proxies.
     pub proxies: Vec<Network>,
     /// Concurrent requests; more are refused with `SlowDown`.
@@ -72,7 +72,7 @@ impl ServerConfig {
         Self {
             api,
             max_connections: 4096,
-            max_of_one: 1024,
+            max_per_address: 1024,
             proxies: Vec::new(),
             max_requests: 1024,
             max_header_bytes: 32 << 10,
@@ -188,8 +188,8 @@ impl Server {
     /// Serves until `stop`, then lets requests finish for at most the grace time.
     pub async fn run(self, stop: CancellationToken) {
         let Self { shared, listener, tls } = self;
-        let ServerConfig { max_connections, max_of_one, proxies, .. } = &shared.config;
-        let limiter = ConnectionLimiter::new(*max_connections, *max_of_one, proxies.clone());
+        let ServerConfig { max_connections, max_per_address, proxies, .. } = &shared.config;
+        let limiter = ConnectionLimiter::new(*max_connections, *max_per_address, proxies.clone());
         let connections = TaskTracker::new();
         // Aborts the remaining connections after the grace period.
         let kill = CancellationToken::new();
@@ -377,7 +377,7 @@ async fn serve_request(
     let (connection, accepts_interim) = (active.connection(), expects_continue(&request));
     let (mut parts, body) = request.into_parts();
     let connected = info.tls_version.map(|_| info.peer.clone());
-    proxies::see_through(&config.proxies, &mut parts, &mut info.peer, &mut info.tls);
+    proxies::apply_forwarded(&config.proxies, &mut parts, &mut info.peer, &mut info.tls);
     if connected.is_some_and(|peer| peer != info.peer) {
         // That is the proxy's connection, not the client's.
         info.tls_version = None;
@@ -414,7 +414,7 @@ async fn serve_request(
         client.address = Empty,
         http.response.status_code = Empty,
     );
-    if telemetry::are_traces_on() {
+    if telemetry::traces_enabled() {
         span.record("api", config.api).record("otel.kind", "server").record("client.address", &*info.peer);
     }
     let id = info.id.clone();
@@ -452,7 +452,7 @@ async fn serve_request(
     }
     report.finished.status = response.status().as_u16();
     report.finished.latency = shared.env.now().saturating_sub(began);
-    if telemetry::are_traces_on() {
+    if telemetry::traces_enabled() {
         span.record("otel.name", report.finished.endpoint);
         span.record("http.response.status_code", report.finished.status);
         if report.finished.status >= 500 {

@@ -93,7 +93,7 @@ impl Tls {
         *self.renewal.lock() = renewal;
     }
 
-    pub(crate) fn set_ends_secs(&self, ends: u64) {
+    pub(crate) fn set_expires_secs(&self, ends: u64) {
         self.ends.store(ends, Ordering::Relaxed);
     }
 
@@ -103,7 +103,7 @@ impl Tls {
     }
 
     /// When the certificate expires, in seconds since the epoch. `None` if unknown, or if there is none yet.
-    pub fn ends_secs(&self) -> Option<u64> {
+    pub fn expires_secs(&self) -> Option<u64> {
         Some(self.ends.load(Ordering::Relaxed)).filter(|ends| *ends > 0)
     }
 
@@ -114,7 +114,7 @@ impl Tls {
             return Ok(false);
         }
         self.current.store(Arc::new(config));
-        self.set_ends_secs(ends);
+        self.set_expires_secs(ends);
         Ok(true)
     }
 
@@ -169,7 +169,7 @@ async fn read(env: &Env, files: &TlsFiles) -> Result<Pair, TlsError> {
         }
         let fingerprint = Hash::of(&[Hash::of(&certificate).0, Hash::of(&key).0].concat());
         let first = CertificateDer::from_pem_slice(&certificate).ok();
-        let ends = first.and_then(|certificate| end_of(&certificate)).unwrap_or(0);
+        let ends = first.and_then(|certificate| expiry_of(&certificate)).unwrap_or(0);
         Ok(Pair { config: configure(&files, &certificate, &key)?, fingerprint, ends })
     })
     .await
@@ -181,7 +181,7 @@ fn is_world_readable(path: &Path) -> bool {
 }
 
 /// When a certificate in DER expires, in seconds since the Unix epoch.
-pub(crate) fn end_of(certificate: &[u8]) -> Option<u64> {
+pub(crate) fn expiry_of(certificate: &[u8]) -> Option<u64> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
     u64::try_from(certificate.validity().not_after.timestamp()).ok()
 }
@@ -236,7 +236,7 @@ mod tests {
         let tls = Tls::load(&env, files.clone()).await.unwrap();
         assert!(!tls.reload(&env, &files).await.unwrap());
         // The year 4096.
-        assert_eq!(tls.ends_secs(), Some(67_090_118_400));
+        assert_eq!(tls.expires_secs(), Some(67_090_118_400));
         let before = tls.current();
 
         write(&dir, &certificate_b, &key_a);

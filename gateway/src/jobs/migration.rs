@@ -212,7 +212,7 @@ impl Round<'_> {
                     self.fail("listing", &error);
                 }
             }
-            () = self.beat_while_current() => return Ok(Outcome::Done),
+            () = self.heartbeat_loop() => return Ok(Outcome::Done),
         }
         let stored = {
             let state = &mut *self.state.lock();
@@ -234,7 +234,7 @@ impl Round<'_> {
     }
 
     /// Sends heartbeats however long a page takes. Ends when the round is no longer for the current settings.
-    async fn beat_while_current(&self) {
+    async fn heartbeat_loop(&self) {
         loop {
             tokio::time::sleep(Progress::RENEW_INTERVAL).await;
             match self.heartbeat().await {

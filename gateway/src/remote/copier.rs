@@ -172,7 +172,7 @@ impl Copier {
     pub(crate) async fn is_deleted(&self, key: &str, theirs: &ObjectVersion) -> Result<bool, DomainError> {
         if self.origin().await?.is_some()
             && let Some(date) = self.overlay.deletion_date(&self.bucket, key).await?
-            && self.overlay.is_later_there(theirs.modified_ms, date)
+            && self.overlay.is_newer_in_origin(theirs.modified_ms, date)
         {
             return Err(conflict("deleted"));
         }

@@ -10,7 +10,7 @@ use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_gateway::data::store::feed::FeedStore;
 use hayloft_gateway::data::store::items::K2vStore;
 use hayloft_gateway::data::store::{
-    Conditional, EarlyRow, Put, Refer, Replies, Store, StoreError, StoredRow, Tried, Wrote,
+    Conditional, EarlyRow, Put, RefPurpose, RefusedWrite, Replies, Store, StoreError, StoredRow, WriteOutcome,
 };
 use hayloft_proto::message::table::{
     IndexCounters, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, RowBytes, WriteMode,
@@ -132,7 +132,7 @@ impl Store for Stopping {
         place: Hash,
         mode: WriteMode,
         rows: Vec<RowBytes>,
-    ) -> Result<Wrote, StoreError> {
+    ) -> Result<WriteOutcome, StoreError> {
         self.inner.write_rows(place, mode, rows).await
     }
 
@@ -152,7 +152,7 @@ impl Store for Stopping {
         read: ReadRow,
         wanted: Wanted,
         floor: Stamp,
-        tried: Option<Tried>,
+        tried: Option<RefusedWrite>,
     ) -> Box<dyn Conditional> {
         *self.latest_write.lock().unwrap() = Some((clock.clone(), read.clone()));
         self.inner.conditional(clock, read, wanted, floor, tried)
@@ -197,7 +197,7 @@ impl Store for Stopping {
         &self,
         place: Hash,
         references: Vec<RowBytes>,
-        refer: Refer,
+        refer: RefPurpose,
     ) -> Result<Vec<Hash>, StoreError> {
         if self.no_references.load(Ordering::SeqCst) {
             return Err(StoreError::Unavailable("no references for now".into()));

@@ -4,12 +4,12 @@
 use super::State;
 use async_trait::async_trait;
 use hayloft_common::cas::{
-    self, Answer, CasRow, Condition, End, IdempotencyToken, Next, Proposer, Sets, Stamped as _, Wanted,
+    self, Answer, CasRow, Condition, End, IdempotencyToken, Next, Proposer, ReplicaSets, Stamped as _, Wanted,
 };
 use hayloft_common::schema::ObjectRow;
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_gateway::data::store::feed::Receipt;
-use hayloft_gateway::data::store::{Conditional, ConditionalError, StoreError, Tried};
+use hayloft_gateway::data::store::{Conditional, ConditionalError, RefusedWrite, StoreError};
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, ReleasePromises};
 use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode};
 use hayloft_proto::quorum::cas::{CompanionRows, StepOutcome};
@@ -37,7 +37,7 @@ impl Operation {
         clock: HybridClock,
         (read, wanted): (ReadRow, Wanted),
         floor: Stamp,
-        tried: Option<Tried>,
+        tried: Option<RefusedWrite>,
     ) -> Self {
         let along = CompanionRows::new(tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone())));
         let mut proposer = Proposer::new(tried.and_then(|tried| tried.what.into_iter().next()));
@@ -53,10 +53,10 @@ impl Operation {
         loop {
             tokio::task::yield_now().await;
             next = match next {
-                Next::Judge => return Ok(StepOutcome::Row),
-                Next::Over(end) => {
+                Next::Evaluate => return Ok(StepOutcome::Row),
+                Next::Finished(end) => {
                     self.release(end);
-                    return Ok(StepOutcome::Over(end));
+                    return Ok(StepOutcome::Finished(end));
                 }
                 Next::Again => self.ask()?,
                 Next::Restart => {
@@ -65,7 +65,7 @@ impl Operation {
                 }
                 Next::Accept(what) => {
                     let (row, ballot) = (self.proposer.row().unwrap(), self.proposer.ballot());
-                    let rows = self.along.stay(row, what, ballot, self.proposer.was_tried());
+                    let rows = self.along.for_rewrite(row, what, ballot, self.proposer.was_tried());
                     self.accept(rows, Vec::new())?
                 }
                 Next::Wait | Next::NoQuorum => {
@@ -94,7 +94,7 @@ impl Operation {
         let mut state = state.lock();
         let ballot = cas::ballot(self.clock.above(self.proposer.above()));
         let ballot = self.mark.map_or(ballot, |mark| mark.on(ballot));
-        let sets = Sets { sets: vec![state.nodes()], version: 1 };
+        let sets = ReplicaSets { sets: vec![state.nodes()], version: 1 };
         self.proposer.start(ballot, sets);
         let wanted = if self.proposer.may_decline() { self.wanted.clone() } else { Wanted::Anything };
         let message = PrepareRow { row: self.read.clone(), ballot, wanted };
@@ -106,7 +106,7 @@ impl Operation {
             let answer = Answer { reply: reply.reply, row, floor: reply.floor, lineage: reply.lineage };
             next = self.proposer.on_prepare(State::id(node), ballot, answer);
             if next != Next::Wait {
-                self.build_on(&mut state, along, next == Next::Judge)?;
+                self.build_on(&mut state, along, next == Next::Evaluate)?;
                 return Ok(next);
             }
         }
@@ -147,7 +147,7 @@ impl Operation {
                 receipt.add(marks);
             }
             next = self.proposer.on_accept(State::id(node), ballot, reply);
-            self.receipt = matches!(next, Next::Over(_)).then_some(receipt);
+            self.receipt = matches!(next, Next::Finished(_)).then_some(receipt);
             if next != Next::Wait {
                 return Ok(next);
             }
@@ -197,8 +197,8 @@ impl Conditional for Operation {
         self.along.withdraw(rows);
     }
 
-    fn may_repeat(&mut self) {
-        self.proposer.may_repeat();
+    fn allow_reapply(&mut self) {
+        self.proposer.allow_reapply();
     }
 
     fn set_token(&mut self, token: IdempotencyToken) {
@@ -221,7 +221,7 @@ impl Conditional for Operation {
     ) -> Result<StepOutcome, ConditionalError> {
         tokio::task::yield_now().await;
         assert_eq!(CasRow::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap().stamp(), self.stamp());
-        let next = match self.proposer.judged(Condition::Holds) {
+        let next = match self.proposer.on_condition(Condition::Holds) {
             Next::Accept(_) => {
                 let rows = self.along.write(self.stamp(), rows);
                 self.accept(rows, events)?
@@ -232,7 +232,7 @@ impl Conditional for Operation {
     }
 
     async fn fail(&mut self) -> Result<StepOutcome, ConditionalError> {
-        let next = self.proposer.judged(Condition::Fails);
+        let next = self.proposer.on_condition(Condition::Fails);
         self.drive(next).await
     }
 }

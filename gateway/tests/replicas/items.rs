@@ -13,7 +13,7 @@ use hayloft_gateway::data::store::items::K2vStore;
 use hayloft_proto::message::k2v::{K2vEntryRow, ReadK2vIndex, ReadK2vItems, ReadK2vRange, Want};
 use hayloft_proto::quorum::QuorumError;
 use hayloft_proto::quorum::k2v::{
-    IndexPage, IndexQuery, Insert, K2vCounts, K2vError, MAX_PAGE_BYTES, RangeNews, RangePage, RangeQuery,
+    IndexPage, IndexQuery, Insert, K2vCounts, K2vError, MAX_PAGE_BYTES, RangeChanges, RangePage, RangeQuery,
 };
 use hayloft_storage::commit::{self, CommitQueue, Job};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
@@ -100,7 +100,7 @@ impl Items {
                 page.items.push((key, item));
             }
             let Some(next) = reply.next else { break };
-            range = range.on_from(&next);
+            range = range.resume_from(&next);
         }
         Ok((page, marker))
     }
@@ -215,14 +215,14 @@ impl K2vStore for Items {
         marker: Option<Marker>,
         timeout: Duration,
         _monotonic: bool,
-    ) -> Result<Option<RangeNews>, K2vError> {
+    ) -> Result<Option<RangeChanges>, K2vError> {
         let (partition_key, is_first) = (partition_key.to_owned(), marker.is_none());
         let want = if is_first { Want::All } else { Want::Unseen };
         let ask = ReadK2vRange { bucket, partition_key, range, limit: 1000, want, marker };
         let look = || {
             self.called("poll_range")?;
             let (RangePage { items, .. }, marker) = self.scan(ask.clone(), usize::MAX)?;
-            Ok((is_first || !items.is_empty()).then_some(RangeNews { marker, items }))
+            Ok((is_first || !items.is_empty()).then_some(RangeChanges { marker, items }))
         };
         self.wait(timeout, look).await
     }

@@ -20,7 +20,7 @@ mod workers;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hayloft_common::cas::{Sets, Try, Wanted};
+use hayloft_common::cas::{ReplicaSets, UnackedWrite, Wanted};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{NodeId, VersionId};
 use hayloft_common::schema::{ObjectRow, Row as _, StorageClass, place_of_block};
@@ -29,7 +29,7 @@ use hayloft_common::{block, codec};
 use hayloft_gateway::data::store::feed::FeedStore;
 use hayloft_gateway::data::store::items::K2vStore;
 use hayloft_gateway::data::store::{
-    Conditional, EarlyRow, Put, Refer, Replies, Store, StoreError, StoredRow, Tried, Wrote,
+    Conditional, EarlyRow, Put, RefPurpose, RefusedWrite, Replies, Store, StoreError, StoredRow, WriteOutcome,
 };
 use hayloft_proto::message::table::{
     IndexCounters, ListEntry, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow,
@@ -383,14 +383,19 @@ impl Store for Replicas {
         self.state.lock().encrypted
     }
 
-    async fn write_rows(&self, _: Hash, mode: WriteMode, rows: Vec<RowBytes>) -> Result<Wrote, StoreError> {
+    async fn write_rows(
+        &self,
+        _: Hash,
+        mode: WriteMode,
+        rows: Vec<RowBytes>,
+    ) -> Result<WriteOutcome, StoreError> {
         let mut state = self.state.lock();
         let answers = state.write(mode, rows)?;
         let done = answers.iter().filter(|(_, applied)| applied.kept).count();
         if done >= state.write_quorum() {
-            return Ok(Wrote::Done);
+            return Ok(WriteOutcome::Done);
         }
-        Ok(Wrote::Outdated(answers.iter().filter_map(|(_, applied)| newest(applied)).max().unwrap()))
+        Ok(WriteOutcome::Outdated(answers.iter().filter_map(|(_, applied)| newest(applied)).max().unwrap()))
     }
 
     async fn put_rows(
@@ -401,7 +406,7 @@ impl Store for Replicas {
         events: Vec<RowBytes>,
     ) -> Result<Put, StoreError> {
         let mut state = self.state.lock();
-        let sets = Sets { sets: vec![state.nodes()], version: 1 };
+        let sets = ReplicaSets { sets: vec![state.nodes()], version: 1 };
         let shard =
             codec::decode::<ObjectRow>(&rows[0].bytes).map(|row| row.partition_key()).unwrap_or_default();
         let sent = rows.clone();
@@ -417,7 +422,7 @@ impl Store for Replicas {
         if kept().count() >= state.write_quorum() {
             return Ok(Put::Done(kept().map(|(_, marks)| *marks).collect()));
         }
-        let mut account = vec![Try::new(stamp, sets); rows.len()];
+        let mut account = vec![UnackedWrite::new(stamp, sets); rows.len()];
         for (row, tried) in account.iter_mut().enumerate() {
             for (i, _) in answers.iter().filter(|(_, a)| a.outcomes[row] != RowOutcome::Written) {
                 tried.refused(State::id(*i));
@@ -427,7 +432,7 @@ impl Store for Replicas {
             }
         }
         let newest = answers.iter().filter_map(|(_, applied)| newest(applied)).max().unwrap();
-        Ok(Put::Outdated { newest, tried: Tried::new(stamp, account, &rows) })
+        Ok(Put::Outdated { newest, tried: RefusedWrite::new(stamp, account, &rows) })
     }
 
     fn conditional(
@@ -436,7 +441,7 @@ impl Store for Replicas {
         read: ReadRow,
         wanted: Wanted,
         floor: Stamp,
-        tried: Option<Tried>,
+        tried: Option<RefusedWrite>,
     ) -> Box<dyn Conditional> {
         let (state, clock) = (self.state.clone(), clock.clone());
         Box::new(conditional::Operation::new(state, clock, (read, wanted), floor, tried))
@@ -507,12 +512,14 @@ impl Store for Replicas {
         &self,
         place: Hash,
         references: Vec<RowBytes>,
-        refer: Refer,
+        refer: RefPurpose,
     ) -> Result<Vec<Hash>, StoreError> {
         let mut state = self.state.lock();
         let needs_whole = match refer {
-            Refer::New(class) => class.is_standard() || state.replicas.iter().any(|replica| replica.dead),
-            Refer::Renewal => false,
+            RefPurpose::New(class) => {
+                class.is_standard() || state.replicas.iter().any(|replica| replica.dead)
+            }
+            RefPurpose::Renewal => false,
         };
         let mut missing: Option<BTreeSet<Hash>> = None;
         for (i, referred) in state.refer("refer_blocks", references)? {

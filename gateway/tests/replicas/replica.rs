@@ -185,7 +185,7 @@ impl Replica {
     /// Removes blocks without a live reference.
     pub(super) fn collect(&mut self) {
         let overlay = Overlay::new(&self.engine);
-        self.blocks.retain(|block, _| self.tables.is_referred(&overlay, block).unwrap());
+        self.blocks.retain(|block, _| self.tables.is_referenced(&overlay, block).unwrap());
     }
 
     pub(super) fn collect_tombstone<R: Row>(&self, row: &R) {

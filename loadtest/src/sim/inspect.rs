@@ -272,7 +272,7 @@ async fn blocks(node: &Arc<Node>, index: &BTreeMap<Hash, Location>, strays: bool
     for item in node.blocks.store.scan(ScanDepth::Headers) {
         if let ScanItem::Block { hash, location } = item
             && location.place == DiskAddress::Plain
-            && index.get(&hash).is_none_or(|known| !known.same_place(&location))
+            && index.get(&hash).is_none_or(|known| !known.same_address(&location))
         {
             out.strays.push(hash);
         }

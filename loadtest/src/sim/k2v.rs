@@ -235,7 +235,7 @@ impl Items {
                     let page = front.k2v.range(bucket, &query, monotonic).await?;
                     items.extend(page.items);
                     let Some(next) = page.next else { return Ok(items) };
-                    range = range.on_from(next.as_bytes());
+                    range = range.resume_from(next.as_bytes());
                 }
             })
         };
@@ -379,7 +379,7 @@ async fn index(items: &Items, gateway: usize) -> Result<Vec<String>, Failure> {
             let page = front.k2v.index(bucket, &IndexQuery { range: KeyRange::all(), limit: 2 }).await?;
             let mut keys = page.entries;
             if let Some(next) = page.next {
-                let range = KeyRange::all().on_from(next.as_bytes());
+                let range = KeyRange::all().resume_from(next.as_bytes());
                 keys.extend(front.k2v.index(bucket, &IndexQuery { range, limit: 1000 }).await?.entries);
             }
             front.k2v.totals(bucket).await?;

@@ -6,7 +6,7 @@
 use async_trait::async_trait;
 use hayloft_common::env::{BoxStream, Env};
 use hayloft_common::id::NodeId;
-use hayloft_proto::transport::secure::{Secure, SecureError, Secured, Way};
+use hayloft_proto::transport::secure::{Secure, SecureError, Secured, SocketKind};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// The identity of one simulated node.
@@ -36,7 +36,7 @@ impl Secure for PlainSecure {
     async fn client(
         &self,
         stream: BoxStream,
-        _way: Way,
+        _way: SocketKind,
         expect: Option<NodeId>,
     ) -> Result<Secured, SecureError> {
         let secured = self.greet(stream, true).await?;
@@ -48,7 +48,7 @@ impl Secure for PlainSecure {
         }
     }
 
-    async fn server(&self, stream: BoxStream, _way: Way) -> Result<Secured, SecureError> {
+    async fn server(&self, stream: BoxStream, _way: SocketKind) -> Result<Secured, SecureError> {
         self.greet(stream, false).await
     }
 

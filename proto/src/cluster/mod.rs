@@ -162,13 +162,12 @@ impl Cluster {
 
     /// The storage node on this gateway's machine, which also accounts for the gateway's traffic.
     pub(crate) fn colocated_node(&self) -> Option<NodeId> {
-        let is_beside =
-            |node: &NodeId| matches!(self.pool.peer_stats(*node), stats if stats.beside && stats.connected);
+        let is_beside = |node: &NodeId| matches!(self.pool.peer_stats(*node), stats if stats.is_colocated && stats.connected);
         self.pool.peers().into_iter().find(is_beside)
     }
 
     /// Whether a storage node on this machine counts this gateway's traffic.
-    pub fn is_beside_node(&self) -> bool {
+    pub fn has_colocated_node(&self) -> bool {
         self.colocated_node().is_some()
     }
 
@@ -226,7 +225,7 @@ impl Cluster {
     }
 
     /// Whether messages to storage nodes may name this table.
-    pub fn all_know(&self, table: TableId) -> bool {
+    pub fn all_support(&self, table: TableId) -> bool {
         let refusal = table.capability().and_then(|capability| self.require(capability).err());
         let is_gateway = |member: &OldMember| matches!(member, OldMember::Gateway { .. });
         refusal.is_none_or(|refusal| refusal.members.iter().all(is_gateway))
@@ -382,7 +381,7 @@ impl Cluster {
                 Err(error)
             }
             Err(error @ RpcError::Remote { code: RemoteCode::NoSpace, .. }) => {
-                self.pool.meter(node).full.note();
+                self.pool.meter(node).full.touch();
                 Err(error)
             }
             Err(error) => Err(error),
@@ -549,7 +548,7 @@ impl Cluster {
         let Some(since) = suspects.get(&node).copied() else { return false };
         let after = |event: Option<Duration>| event.is_some_and(|event| event > since);
         let has_expired = self.env.now().saturating_sub(since) > SUSPECT_FOR;
-        if after(stats.last_answer) || after(stats.last_heard) && has_expired {
+        if after(stats.last_answer) || after(stats.last_received) && has_expired {
             suspects.remove(&node);
             return false;
         }

@@ -31,7 +31,7 @@ pub enum CanonicalForm {
     /// As sent, for clients that leave characters such as `!` or `(` unencoded.
     Raw,
     /// As sent, then encoded again, as specified for services other than S3. `k2v-client` does this.
-    Twice,
+    DoubleEncoded,
     /// As `Encoded`, but the values of a repeated parameter stay in the order sent, as in MinIO's Go client.
     ValuesAsSent,
 }
@@ -52,7 +52,9 @@ pub fn canonical_request(
             out.extend_from_slice(percent::encode(request.path, false).as_bytes());
         }
         CanonicalForm::Raw => out.extend_from_slice(request.raw_path.as_bytes()),
-        CanonicalForm::Twice => out.extend_from_slice(percent::encode(request.raw_path, false).as_bytes()),
+        CanonicalForm::DoubleEncoded => {
+            out.extend_from_slice(percent::encode(request.raw_path, false).as_bytes());
+        }
     }
     out.push(b'\n');
     out.extend_from_slice(canonical_query(request.query, form).as_bytes());
@@ -165,7 +167,7 @@ mod tests {
         assert!(encoded.starts_with("GET\n/b//../a%20b%21\n"), "{encoded}");
         let raw = canonical("/b//../a%20b!", "", &HeaderMap::new(), CanonicalForm::Raw, &[]);
         assert!(raw.starts_with("GET\n/b//../a%20b!\n"), "{raw}");
-        let twice = canonical("/b/a%2Fb%20c", "", &HeaderMap::new(), CanonicalForm::Twice, &[]);
+        let twice = canonical("/b/a%2Fb%20c", "", &HeaderMap::new(), CanonicalForm::DoubleEncoded, &[]);
         assert!(twice.starts_with("GET\n/b/a%252Fb%2520c\n"), "{twice}");
     }
 

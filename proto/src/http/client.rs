@@ -100,7 +100,7 @@ pub enum ClientError {
     #[error("cannot connect to {host}: {reason}")]
     Unreachable { host: String, reason: String },
     #[error("{host} did not respond within {} s", STALL_TIMEOUT.as_secs())]
-    Silent { host: String },
+    Stalled { host: String },
     #[error("the connection to {host} failed: {reason}")]
     Broken { host: String, reason: String },
 }
@@ -238,7 +238,7 @@ impl Client {
             match timeout(STALL_TIMEOUT, sender.send_request(request)).await {
                 Ok(Ok(response)) => return Ok(self.release_after_body(remote, sender, response)),
                 Ok(Err(_)) => request = retry,
-                Err(_) => return Err(ClientError::Silent { host: remote.host.clone() }),
+                Err(_) => return Err(ClientError::Stalled { host: remote.host.clone() }),
             }
         }
         let mut sender = self.connect_pooled(remote).await?;
@@ -251,7 +251,7 @@ impl Client {
                 Ok(Ok(response)) => return Ok(self.release_after_body(remote, sender, response)),
                 Ok(Err(error)) => return Err(ClientError::Broken { host, reason: error.to_string() }),
                 Err(_) if has_progressed.swap(false, Ordering::Relaxed) => {}
-                Err(_) => return Err(ClientError::Silent { host }),
+                Err(_) => return Err(ClientError::Stalled { host }),
             }
         }
     }

@@ -40,7 +40,7 @@ impl Membership {
             tokio::time::sleep(self.jittered(SUCCESSOR_INTERVAL)).await;
             if !pool.peer_stats(node).connected
                 && let Ok(found) = pool.dial_unknown(&bootstrap.addr).await
-                && self.meet(found, &bootstrap.addr).await
+                && self.gossip_at(found, &bootstrap.addr).await
             {
                 node = found;
             }
@@ -53,7 +53,7 @@ impl Membership {
         loop {
             match self.cluster.pool().dial_unknown(&bootstrap.addr).await {
                 Ok(id) if bootstrap.id.is_none_or(|wanted| wanted == id) => {
-                    if self.meet(id, &bootstrap.addr).await {
+                    if self.gossip_at(id, &bootstrap.addr).await {
                         return id;
                     }
                 }
@@ -69,7 +69,7 @@ impl Membership {
     }
 
     /// Gossips with the node that was found at a configured address. True if it answered, or is this node.
-    pub async fn meet(&self, id: NodeId, address: &str) -> bool {
+    pub async fn gossip_at(&self, id: NodeId, address: &str) -> bool {
         if self.cluster.pool().local_id() == id {
             return true;
         }

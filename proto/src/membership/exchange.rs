@@ -92,7 +92,7 @@ impl Membership {
     /// Whether a peer's last reply showed that it has all local entries. Earlier releases do not report this, and count as up to date.
     fn is_known_by(&self, id: NodeId) -> bool {
         if self.is_sparse() {
-            return !self.needs_everything(id);
+            return !self.needs_full_sync(id);
         }
         let known = self.known_by.lock().get(&id).cloned().unwrap_or_default();
         known.is_empty() || known == self.entries_unless_equal(&known).1

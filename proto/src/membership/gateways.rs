@@ -34,7 +34,7 @@ pub struct Directory(Mutex<BTreeMap<GatewayKey, Entry>>);
 
 struct Entry {
     info: GatewayInfo,
-    heard: Duration,
+    last_seen: Duration,
     traffic: TrafficSamples,
     bandwidth: Option<BandwidthReport>,
 }
@@ -51,20 +51,20 @@ impl Directory {
         merge_samples(&mut traffic, samples);
         if entries.len() >= MAX_GATEWAYS
             && let Some(oldest) =
-                entries.iter().min_by_key(|(_, entry)| entry.heard).map(|(key, _)| key.clone())
+                entries.iter().min_by_key(|(_, entry)| entry.last_seen).map(|(key, _)| key.clone())
         {
             entries.remove(&oldest);
         }
-        entries.insert(info.key(), Entry { info, heard: now, traffic, bandwidth });
+        entries.insert(info.key(), Entry { info, last_seen: now, traffic, bandwidth });
     }
 
     /// The gateways that were heard from within [`RETENTION`].
     pub fn list(&self, with_traffic: bool, now: Duration) -> Vec<GatewayRecord> {
         let mut entries = self.0.lock();
-        entries.retain(|_, entry| now.saturating_sub(entry.heard) < RETENTION);
+        entries.retain(|_, entry| now.saturating_sub(entry.last_seen) < RETENTION);
         let record = |entry: &Entry| GatewayRecord {
             info: entry.info.clone(),
-            silent_secs: now.saturating_sub(entry.heard).as_secs(),
+            silent_secs: now.saturating_sub(entry.last_seen).as_secs(),
             traffic: if with_traffic { entry.traffic.clone() } else { TrafficSamples::new() },
             bandwidth: entry.bandwidth,
         };

@@ -115,7 +115,7 @@ impl Agreement {
                 }
                 Step::Unreachable { missing } => return Err(AgreeError::Unreachable { missing }),
                 Step::Invalid { node, why } => return Err(AgreeError::Refused { node, why }),
-                Step::Restart | Step::Wait | Step::Accept | Step::Teach(_) => {}
+                Step::Restart | Step::Wait | Step::Accept | Step::SendLearn(_) => {}
             }
         }
         Err(AgreeError::Contended)
@@ -138,7 +138,7 @@ impl Agreement {
             };
             match step {
                 // The node was sent the layout and is still behind, so it counts as failed.
-                Step::Teach(_) => match proposer.fail(node) {
+                Step::SendLearn(_) => match proposer.fail(node) {
                     Step::Wait => {}
                     step => break step,
                 },
@@ -157,7 +157,7 @@ impl Agreement {
                 Ok(reply) => proposer.on_accept(node, ballot, reply),
                 Err(_) => proposer.fail(node),
             };
-            if matches!(step, Step::Teach(_)) {
+            if matches!(step, Step::SendLearn(_)) {
                 step = proposer.fail(node);
             }
             if step != Step::Wait {

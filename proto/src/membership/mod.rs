@@ -57,7 +57,7 @@ const GOSSIP_GAP: Duration = Duration::from_millis(20);
 pub struct Membership {
     cluster: Arc<Cluster>,
     /// This member's own entries, if it is a storage node.
-    me: Option<Mutex<Own>>,
+    me: Option<Mutex<LocalState>>,
     bootstrap: Vec<Peer>,
     /// The configured address of each node. It is tried after those that the node advertises.
     configured: Mutex<BTreeMap<NodeId, String>>,
@@ -69,7 +69,7 @@ pub struct Membership {
     /// The progress of the other storage nodes.
     acks: Mutex<Acks>,
     /// Incremented whenever the progress of any node changes.
-    news: watch::Sender<u64>,
+    progress_changes: watch::Sender<u64>,
     /// The highest incarnation with which peers have shown a later state of this node than its own, or 0.
     newer_incarnation: watch::Sender<u64>,
     staged: Mutex<StagedChanges>,
@@ -93,12 +93,12 @@ pub struct Membership {
 }
 
 /// What a storage node advertises about itself.
-struct Own {
+struct LocalState {
     info: PeerInfo,
     progress: Progress,
 }
 
-impl Own {
+impl LocalState {
     fn adopt(&mut self, epoch: u64) {
         if self.progress.epoch != epoch {
             self.progress.epoch = epoch;
@@ -116,7 +116,7 @@ impl Membership {
     ) -> Arc<Self> {
         let own = |info: PeerInfo| {
             let progress = Progress { incarnation: info.incarnation, ..Progress::default() };
-            Mutex::new(Own { info, progress })
+            Mutex::new(LocalState { info, progress })
         };
         let configured = bootstrap.iter().filter_map(|peer| Some((peer.id?, peer.addr.clone()))).collect();
         Arc::new(Self {
@@ -130,7 +130,7 @@ impl Membership {
             one_way: Mutex::default(),
             clones: Mutex::default(),
             acks: Mutex::default(),
-            news: watch::Sender::default(),
+            progress_changes: watch::Sender::default(),
             newer_incarnation: watch::Sender::default(),
             staged_digest: Mutex::new(staged_digest(&staged)),
             staged: Mutex::new(staged),
@@ -203,7 +203,7 @@ impl Membership {
     }
 
     /// Records that `peer` started an exchange with this node. Gateways are ignored.
-    pub fn called_by(&self, peer: NodeId) {
+    pub fn record_inbound(&self, peer: NodeId) {
         if !self.peers.lock().contains_key(&peer) {
             return;
         }
@@ -262,15 +262,15 @@ impl Membership {
         let urgent = now.synced != me.progress.synced;
         me.progress = now;
         drop(me);
-        self.news.send_modify(|count| *count += 1);
+        self.progress_changes.send_modify(|count| *count += 1);
         if urgent {
             self.gossip_now();
         }
     }
 
     /// Notifies whenever [`Membership::progress`] may have changed.
-    pub fn news(&self) -> watch::Receiver<u64> {
-        self.news.subscribe()
+    pub fn progress_changes(&self) -> watch::Receiver<u64> {
+        self.progress_changes.subscribe()
     }
 
     /// The time since a storage node was last heard from, or since startup if it never was. With on-demand connections, only the time since it
@@ -280,7 +280,7 @@ impl Membership {
         if node == pool.local_id() || pool.is_undialled(node) {
             return Duration::ZERO;
         }
-        let heard = pool.peer_stats(node).last_heard.max(pool.dialled_at(node)).unwrap_or(self.started);
+        let heard = pool.peer_stats(node).last_received.max(pool.dialled_at(node)).unwrap_or(self.started);
         self.cluster.env().now().saturating_sub(heard)
     }
 
@@ -348,7 +348,7 @@ impl Membership {
             let mut peers = self.peers.lock();
             if peers.get(&info.id).is_none_or(|known| known.incarnation < info.incarnation) {
                 self.cluster.pool().set_addresses(info.id, self.addresses(info.id, &info.addresses));
-                self.cluster.pool().trust().remember_addresses(info.id, &info.addresses);
+                self.cluster.pool().trust().record_addresses(info.id, &info.addresses);
                 self.cluster.releases().record_node(info);
                 peers.insert(info.id, info.clone());
                 self.journal.lock().record(Entry::Peer(info.clone()));
@@ -385,12 +385,12 @@ impl Membership {
             }
         }
         if newer {
-            self.news.send_modify(|count| *count += 1);
+            self.progress_changes.send_modify(|count| *count += 1);
         }
     }
 
     /// Stops this storage node from serving, because a peer has shown that its metadata was rolled back.
-    pub fn note_rollback(&self) {
+    pub fn record_rollback(&self) {
         if let Some(incarnation) = self.me.as_ref().map(|me| me.lock().info.incarnation) {
             self.record_newer_incarnation(incarnation);
         }

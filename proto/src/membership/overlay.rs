@@ -16,7 +16,7 @@ pub(super) struct Overlay {
     /// The nodes with which the latest exchange failed.
     pub(super) silent: BTreeSet<NodeId>,
     /// How often a silent node has answered again.
-    pub(super) returns: u64,
+    pub(super) recoveries: u64,
     pub(super) links: BTreeMap<NodeId, Link>,
     /// This node's progress as the journal has it, and since when.
     pub(super) published: Option<(Progress, Duration)>,

@@ -25,7 +25,7 @@ impl Membership {
         let pool = self.cluster.pool();
         let peers = self.others().into_iter().map(|peer| (peer.id, pool.peer_stats(peer.id)));
         let mut nodes: Vec<_> = peers.filter(|(_, stats)| stats.connected).collect();
-        nodes.sort_by_key(|(_, stats)| (!stats.beside, stats.srtt.unwrap_or(Duration::MAX)));
+        nodes.sort_by_key(|(_, stats)| (!stats.is_colocated, stats.srtt.unwrap_or(Duration::MAX)));
         nodes.into_iter().map(|(id, _)| id).collect()
     }
 
@@ -42,7 +42,7 @@ impl Membership {
             // A peer that was not called must not count as one that does not answer.
             self.answered.store(true, Ordering::Relaxed);
         }
-        in_sync.retain(|peer, then| connected.contains(peer) && then.still_holds(&now));
+        in_sync.retain(|peer, then| connected.contains(peer) && then.is_current(&now));
         planned.retain(|peer| {
             !in_sync.contains_key(peer) || polled == Some(peer) || one_way.is_unidirectional(*peer)
         });

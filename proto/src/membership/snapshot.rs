@@ -19,7 +19,7 @@ pub(super) struct Snapshot {
 
 impl Snapshot {
     /// Whether a peer that was in sync with this state needs no exchange in the state `now`.
-    pub(super) fn still_holds(&self, now: &Self) -> bool {
+    pub(super) fn is_current(&self, now: &Self) -> bool {
         let age = now.at.saturating_sub(self.at);
         let expected_ms = self.wall_ms.saturating_add(age.as_millis() as u64);
         self.digest == now.digest

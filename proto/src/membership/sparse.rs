@@ -35,10 +35,10 @@ impl Membership {
     /// Changes when one of `nodes` restarts or a neighbour is reachable again. A node that has no connection to `nodes` has no other
     /// sign that it may have missed writes.
     pub fn interruptions(&self, nodes: &[NodeId]) -> u64 {
-        let returns = self.overlay.lock().returns;
+        let recoveries = self.overlay.lock().recoveries;
         let peers = self.peers.lock();
         let incarnations = nodes.iter().filter_map(|node| peers.get(node)).map(|info| info.incarnation);
-        incarnations.fold(returns, u64::wrapping_add)
+        incarnations.fold(recoveries, u64::wrapping_add)
     }
 
     /// Whether `peer` is expected to call this node as regularly as this node calls it.
@@ -183,7 +183,7 @@ impl Membership {
     }
 
     /// Whether the latest reply showed that `peer` needs the whole journal.
-    pub(super) fn needs_everything(&self, peer: NodeId) -> bool {
+    pub(super) fn needs_full_sync(&self, peer: NodeId) -> bool {
         self.overlay.lock().links.get(&peer).is_some_and(|link| link.pushed == 0)
     }
 
@@ -192,7 +192,7 @@ impl Membership {
         if !answered {
             overlay.silent.insert(peer);
         } else if overlay.silent.remove(&peer) {
-            overlay.returns += 1;
+            overlay.recoveries += 1;
         }
     }
 }

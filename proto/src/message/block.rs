@@ -132,12 +132,12 @@ pub struct ReportBlock {
 /// Asks whether the sender may rely on this node when it trims its own copies (`common/docs/shares.md`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShowShares {
-    /// Each block with the digest of its live references on the sender; at most [`MAX_SHOWN`].
+    /// Each block with the digest of its live references on the sender; at most [`MAX_SHOW_SHARES`].
     pub blocks: Vec<(Hash, Hash)>,
 }
 
 /// The maximum number of blocks in one [`ShowShares`].
-pub const MAX_SHOWN: usize = 128;
+pub const MAX_SHOW_SHARES: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShowSharesReply {

@@ -18,7 +18,7 @@ const ASSUMED_RATE: f64 = 600_000.0;
 /// While clients queue for this site's link, its router adds delay and drops packets, whichever peer they are for.
 const SATURATION_MARGIN: Duration = Duration::from_secs(2);
 /// A node that is still making progress counts as outrun if another site is this many times as fast.
-const SLOWNESS: u32 = 4;
+const OUTRUN_FACTOR: u32 = 4;
 /// No node is outrun sooner than this. Callers check at this interval.
 pub(crate) const OUTRUN_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -34,23 +34,23 @@ fn round_trip_to(cluster: &Cluster, place: &Hash, direction: Direction) -> Optio
         Direction::Download => {
             // The nearest node may have only a fragment, or nothing.
             let needed = if layout.has_shares(partition) { 2 } else { 1 };
-            reach(cluster, &layout.read_set(partition).ok()?, needed)
+            quorum_rtt(cluster, &layout.read_set(partition).ok()?, needed)
         }
         Direction::Upload => {
             let sets = layout.write_sets(partition).ok()?;
-            sets.iter().filter_map(|set| reach(cluster, set, cluster.write_quorum(set.len()))).max()
+            sets.iter().filter_map(|set| quorum_rtt(cluster, set, cluster.write_quorum(set.len()))).max()
         }
     }
 }
 
 /// The round-trip time to the farthest of the `needed` nearest connected `nodes`, excluding this one. `None` if they are all nearby.
-fn reach(cluster: &Cluster, nodes: &[NodeId], needed: usize) -> Option<Duration> {
+fn quorum_rtt(cluster: &Cluster, nodes: &[NodeId], needed: usize) -> Option<Duration> {
     let pool = cluster.pool();
     let distance = |node: &NodeId| {
         let stats =
             Some(pool.peer_stats(*node)).filter(|stats| stats.connected && *node != pool.local_id())?;
         let round_trip = stats.min_rtt.unwrap_or_default();
-        let is_far = !stats.beside && (round_trip >= NEAR || pool.flow().is_remote(*node));
+        let is_far = !stats.is_colocated && (round_trip >= NEAR || pool.flow().is_remote(*node));
         Some(is_far.then_some(round_trip))
     };
     let mut round_trips: Vec<Option<Duration>> = nodes.iter().filter_map(distance).collect();
@@ -118,7 +118,7 @@ pub(crate) fn is_outrun(
     let bytes = pool.meter(node).backlog(direction).ahead_of(began, bytes);
     let sites = others.iter().filter(|other| **other != node && pool.flow().is_remote(**other));
     let times = sites.filter_map(|other| pool.meter(*other).backlog(direction).time_since(began, bytes));
-    times.min().is_some_and(|time| began.elapsed() > time * SLOWNESS + saturation_margin(cluster))
+    times.min().is_some_and(|time| began.elapsed() > time * OUTRUN_FACTOR + saturation_margin(cluster))
 }
 
 fn saturation_margin(cluster: &Cluster) -> Duration {

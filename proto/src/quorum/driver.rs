@@ -91,7 +91,7 @@ impl Driver {
         let is_late = self.cluster.env().now().saturating_sub(self.began) > self.retry_window;
         let is_last = self.failed_attempts >= MAX_EPOCH_RETRIES;
         if attempt.is_obsolete && !is_late {
-            return if is_last { Err(QuorumError::LayoutMoving) } else { Ok(()) };
+            return if is_last { Err(QuorumError::LayoutChanging) } else { Ok(()) };
         }
         if is_late || is_last || !(attempt.has_unready_node || self.reconnects(&attempt.errors).await) {
             return Err(attempt.no_quorum(wanted));
@@ -184,7 +184,7 @@ impl<R> Attempt<R> {
     }
 
     /// Whether [`Attempt::next`] has nothing more to return.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_finished(&self) -> bool {
         self.is_obsolete || self.calls.is_empty()
     }
 
@@ -193,7 +193,7 @@ impl<R> Attempt<R> {
         self.called.iter().map(|(node, _)| self.cluster.hedge_delay(*node, class)).max().unwrap_or_default()
     }
 
-    /// The result of the next call that ends. `None` if none does within `wait`, or if the attempt [is over](Attempt::is_over).
+    /// The result of the next call that ends. `None` if none does within `wait`, or if the attempt [is over](Attempt::is_finished).
     pub(super) async fn next(&mut self, wait: Wait) -> Option<(NodeId, Result<R, &RpcError>)> {
         let limit = match wait {
             Wait::Fully => None,

@@ -16,7 +16,7 @@ pub enum QuorumError<R = ()> {
     NoQuorum { wanted: usize, answered: usize, errors: Vec<(NodeId, RpcError)> },
     /// The layout changed during every attempt.
     #[error("the layout kept changing during the operation; try again")]
-    LayoutMoving,
+    LayoutChanging,
 }
 
 impl<R> QuorumError<R> {
@@ -25,7 +25,7 @@ impl<R> QuorumError<R> {
             Self::NoLayout => QuorumError::NoLayout,
             Self::Rejected { .. } => QuorumError::Rejected { replies: Vec::new() },
             Self::NoQuorum { wanted, answered, errors } => QuorumError::NoQuorum { wanted, answered, errors },
-            Self::LayoutMoving => QuorumError::LayoutMoving,
+            Self::LayoutChanging => QuorumError::LayoutChanging,
         }
     }
 }

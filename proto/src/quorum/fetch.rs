@@ -15,7 +15,7 @@ use crate::quorum::driver::{Driver, has_reconnected};
 use crate::quorum::error::QuorumError;
 use crate::transport::body::Body;
 use crate::transport::flow_control::Direction::Download;
-use crate::transport::flow_control::progress::{Progress, while_moving};
+use crate::transport::flow_control::progress::{Progress, with_stall_timeout};
 use bytes::Bytes;
 use hayloft_common::fragment;
 use hayloft_common::hash::Hash;
@@ -74,11 +74,11 @@ pub async fn block<T, E: Display>(
     own: Option<Bytes>,
     open: impl Fn(Bytes) -> Result<T, E>,
 ) -> Result<GoodReply<T>, QuorumError> {
-    block_also_from(cluster, (block, &[]), length, own, open).await
+    block_with_fallback(cluster, (block, &[]), length, own, open).await
 }
 
 /// As [`block()`], and finally asks the nodes in `also`, which are not replicas.
-pub async fn block_also_from<T, E: Display>(
+pub async fn block_with_fallback<T, E: Display>(
     cluster: &Arc<Cluster>,
     (block, also): (Hash, &[NodeId]),
     length: impl Into<Length>,
@@ -278,8 +278,9 @@ fn with_body<R: Send + 'static>(
         let result = call.await;
         let receive = async {
             let (reply, body) = result?;
-            answered.note();
-            let body = while_moving(CALL_DEADLINE, || meter.progress.last(), body.collect(length.max)).await;
+            answered.touch();
+            let body =
+                with_stall_timeout(CALL_DEADLINE, || meter.progress.last(), body.collect(length.max)).await;
             let body = body.ok_or(RpcError::Timeout)??;
             queued.arrived(body.len());
             Ok((reply, body))
@@ -289,12 +290,12 @@ fn with_body<R: Send + 'static>(
 }
 
 /// The node that is asked first for the block at `place`.
-pub fn first_asked(cluster: &Cluster, place: Hash) -> Option<NodeId> {
+pub fn preferred_node(cluster: &Cluster, place: Hash) -> Option<NodeId> {
     candidates(cluster, &cluster.layout(), place)?.pop()
 }
 
-/// As [`first_asked`], on a storage node that repairs its own copy.
-pub fn first_other(cluster: &Cluster, place: Hash) -> Option<NodeId> {
+/// As [`preferred_node`], on a storage node that repairs its own copy.
+pub fn preferred_peer(cluster: &Cluster, place: Hash) -> Option<NodeId> {
     candidates(cluster, &cluster.layout(), place)?
         .into_iter()
         .rfind(|node| *node != cluster.pool().local_id())

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// A node counts as unreachable when nothing has arrived from it for this long after a ping, plus [`SILENT_ROUND_TRIPS`]. Its
 /// connection is given up much later.
-const SILENCE: Duration = Duration::from_secs(3);
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// The allowance for a link with long queues.
 const SILENT_ROUND_TRIPS: u32 = 4;
 /// How long a read that has one reply waits for each further one.
@@ -75,7 +75,7 @@ fn unreachable(cluster: &Cluster, nodes: &[NodeId]) -> BTreeSet<NodeId> {
     let known = pool.peers();
     let is_unreachable = |node: &NodeId| {
         let stats = pool.peer_stats(*node);
-        let allowed = SILENCE + stats.srtt.unwrap_or_default() * SILENT_ROUND_TRIPS;
+        let allowed = PING_TIMEOUT + stats.srtt.unwrap_or_default() * SILENT_ROUND_TRIPS;
         let is_silent = stats.silent_since.is_some_and(|since| now.saturating_sub(since) > allowed);
         is_silent || known.binary_search(node).is_err() || pool.dial_error(*node).is_some()
     };
@@ -118,7 +118,7 @@ pub async fn read<M: Message, S: Message<Reply = M::Reply>>(
             return Err(QuorumError::NoQuorum { wanted: 1, answered: 0, errors });
         }
     }
-    Err(QuorumError::LayoutMoving)
+    Err(QuorumError::LayoutChanging)
 }
 
 async fn call<M: Message, S: Message<Reply = M::Reply>>(

@@ -66,7 +66,7 @@ impl<M: Message> EarlyRead<M> {
     pub async fn first(&mut self) -> Result<(NodeId, &M::Reply), QuorumError> {
         self.collect(1).await?;
         let first = self.round.as_ref().and_then(|round| round.replies.first());
-        first.map(|(node, reply)| (*node, reply)).ok_or(QuorumError::LayoutMoving)
+        first.map(|(node, reply)| (*node, reply)).ok_or(QuorumError::LayoutChanging)
     }
 
     /// The replies of a read quorum.
@@ -84,7 +84,7 @@ impl<M: Message> EarlyRead<M> {
             };
             while round.replies.len() < enough
                 && round.tracker.state() == QuorumState::Pending
-                && !round.attempt.is_over()
+                && !round.attempt.is_finished()
             {
                 self.request.advance(round).await;
             }

@@ -25,7 +25,7 @@ const LAST_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why references are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refer {
+pub enum RefPurpose {
     /// They are new, and have this class.
     New(StorageClass),
     /// They have been acknowledged before.
@@ -40,16 +40,16 @@ pub async fn write(
     cluster: &Arc<Cluster>,
     place: Hash,
     references: Vec<RowBytes>,
-    refer: Refer,
+    refer: RefPurpose,
 ) -> Result<Vec<Hash>, QuorumError> {
     let message = ReferBlocks { references };
     let has_shares = || {
         let layout = cluster.layout();
         layout.has_shares(layout.partition_of(&place))
     };
-    let Refer::New(class) = refer else { return on_quorum(cluster, place, message, refer).await };
+    let RefPurpose::New(class) = refer else { return on_quorum(cluster, place, message, refer).await };
     if cluster.has_bug(PlantedBug::ReferOnQuorum) {
-        return on_quorum(cluster, place, message, Refer::Renewal).await;
+        return on_quorum(cluster, place, message, RefPurpose::Renewal).await;
     }
     if !has_shares() {
         let missing = on_quorum(cluster, place, message.clone(), refer).await?;
@@ -66,11 +66,11 @@ async fn on_quorum(
     cluster: &Arc<Cluster>,
     place: Hash,
     message: ReferBlocks,
-    refer: Refer,
+    refer: RefPurpose,
 ) -> Result<Vec<Hash>, QuorumError> {
     let replies = writes::write(cluster, place, message, Bytes::new(), |_| Verdict::Accept).await;
     let lacking = |reply: ReferBlocksReply| -> Vec<Hash> {
-        let fragments = reply.fragments.into_iter().filter(|_| refer != Refer::Renewal);
+        let fragments = reply.fragments.into_iter().filter(|_| refer != RefPurpose::Renewal);
         reply.missing.into_iter().chain(fragments.map(|(block, _)| block)).collect()
     };
     let mut replies = replies.map_err(QuorumError::without_replies)?.into_iter().map(lacking);

@@ -136,7 +136,7 @@ impl Relay {
         self.in_progress.fetch_add(bytes, Ordering::Relaxed);
         let _counted = InProgress(&self.in_progress, bytes);
         let place = place_of_block(&put.block);
-        let put = PutBlock { reader: fetch::first_asked(&self.cluster, place), ..put };
+        let put = PutBlock { reader: fetch::preferred_node(&self.cluster, place), ..put };
         loop {
             if let Some(plan) = self.plan(&put, bytes)
                 && self.execute(plan, &put, &envelope).await

@@ -3,7 +3,7 @@
 mod keys;
 
 use super::*;
-use crate::limits::MAX_GREETING;
+use crate::limits::MAX_HELLO;
 use hayloft_common::crypt::KeyState;
 use proptest::prelude::*;
 
@@ -71,7 +71,7 @@ fn grown() -> Roster {
 #[test]
 fn the_longest_credential_proves_its_member_and_fits_into_a_handshake() {
     let credential = grown().credential(id(21));
-    assert!(credential.len() < MAX_GREETING / 2, "{}", credential.len());
+    assert!(credential.len() < MAX_HELLO / 2, "{}", credential.len());
     assert_eq!(role(&founded().merged(&credential).unwrap(), 21), Some(MemberRole::Storage));
     assert_eq!(Roster::decode(&grown().encode()).unwrap().digest(), grown().digest());
 }

@@ -322,7 +322,7 @@ impl Trust {
         self.state.read(|state| state.addresses.clone())
     }
 
-    pub(crate) fn remember_addresses(&self, node: NodeId, addresses: &[String]) {
+    pub(crate) fn record_addresses(&self, node: NodeId, addresses: &[String]) {
         self.state.modify(|state| {
             let is_new = state.addresses.get(&node).is_none_or(|known| known != addresses);
             if is_new {

@@ -306,12 +306,12 @@ pub(crate) struct ReadFeedback {
     stream: u32,
     read: u32,
     batch: u32,
-    over: bool,
+    is_finished: bool,
 }
 
 impl ReadFeedback {
     pub(crate) fn new(commands: mpsc::UnboundedSender<Command>, stream: u32, window: u32) -> Self {
-        Self { commands, stream, read: 0, batch: window / 8, over: false }
+        Self { commands, stream, read: 0, batch: window / 8, is_finished: false }
     }
 
     /// Records that `count` bytes were read. Reports are batched.
@@ -326,13 +326,13 @@ impl ReadFeedback {
 
     /// Records that the body has ended or failed, so that dropping it cancels nothing.
     pub(crate) fn finished(&mut self) {
-        self.over = true;
+        self.is_finished = true;
     }
 }
 
 impl Drop for ReadFeedback {
     fn drop(&mut self) {
-        if !self.over {
+        if !self.is_finished {
             let _ = self.commands.send(Command::BodyDropped { stream: self.stream });
         }
     }

@@ -13,7 +13,7 @@ use crate::transport::concurrency_limit::ConcurrencyLimit;
 use crate::transport::flow_control::paced::Traffic;
 use crate::transport::flow_control::{Direction, Flow};
 use crate::transport::handshake::hello::{Kind, Role};
-use crate::transport::secure::Way;
+use crate::transport::secure::SocketKind;
 use hayloft_common::env::{Accepted, BoxStream, Env};
 use hayloft_common::id::NodeId;
 use parking_lot::Mutex;
@@ -41,7 +41,7 @@ pub struct Bridge {
     flow: Arc<Flow>,
     connections: Arc<ConcurrencyLimit>,
     nodes: Mutex<BTreeMap<NodeId, Polling>>,
-    tickets: Mutex<BTreeMap<Ticket, oneshot::Sender<(Accepted, Way)>>>,
+    tickets: Mutex<BTreeMap<Ticket, oneshot::Sender<(Accepted, SocketKind)>>>,
 }
 
 /// A node that can be called back.
@@ -59,11 +59,11 @@ pub(crate) struct Expected {
     bridge: Arc<Bridge>,
     ticket: Ticket,
     bulk: bool,
-    arrival: oneshot::Receiver<(Accepted, Way)>,
+    arrival: oneshot::Receiver<(Accepted, SocketKind)>,
 }
 
 impl Expected {
-    pub(crate) async fn arrive(mut self) -> io::Result<(Accepted, Way)> {
+    pub(crate) async fn arrive(mut self) -> io::Result<(Accepted, SocketKind)> {
         let Ok(Ok((accepted, way))) = timeout(self.bridge.limits.connect_timeout, &mut self.arrival).await
         else {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the node did not call back"));
@@ -179,15 +179,15 @@ impl Bridge {
     }
 
     /// Accepts a connection that presented a ticket. False if the ticket is unknown, used or expired.
-    pub(crate) fn accept(&self, ticket: Ticket, accepted: Accepted, way: Way) -> bool {
+    pub(crate) fn accept(&self, ticket: Ticket, accepted: Accepted, way: SocketKind) -> bool {
         let expected = self.tickets.lock().remove(&ticket);
         expected.is_some_and(|expected| expected.send((accepted, way)).is_ok())
     }
 
-    fn pace(&self, (accepted, way): (Accepted, Way), traffic: Traffic) -> BoxStream {
+    fn pace(&self, (accepted, way): (Accepted, SocketKind), traffic: Traffic) -> BoxStream {
         match way {
-            Way::Network => self.flow.pace(accepted.stream, accepted.socket, traffic),
-            Way::LocalSocket => accepted.stream,
+            SocketKind::Network => self.flow.pace(accepted.stream, accepted.socket, traffic),
+            SocketKind::LocalSocket => accepted.stream,
         }
     }
 

@@ -6,7 +6,7 @@ use crate::limits::Limits;
 use crate::transport::body::{Body, BodyError, Call, Command, Piece, ReadFeedback};
 use crate::transport::frame::{Frame, Request};
 use crate::transport::handshake::Established;
-use crate::transport::handshake::hello::Agreed;
+use crate::transport::handshake::hello::Negotiated;
 use crate::transport::multiplex::{End, Event};
 use crate::transport::peer_stats::PeerMeter;
 use crate::transport::socket::{CloseReason, FramedSocket, GOAWAY_VIOLATION, MAX_POLL_ROUNDS, body_header};
@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, oneshot};
 pub(crate) struct ConnectionHandle {
     commands: mpsc::UnboundedSender<Command>,
     state: Arc<HandleState>,
-    agreed: Agreed,
+    negotiated: Negotiated,
 }
 
 struct HandleState {
@@ -57,7 +57,7 @@ impl ConnectionHandle {
     }
 
     pub(crate) fn protocol(&self) -> u16 {
-        self.agreed.protocol
+        self.negotiated.protocol
     }
 
     /// Closes the connection now, and fails the calls in flight.
@@ -79,7 +79,7 @@ impl ConnectionHandle {
         body: Body,
         measured: bool,
     ) -> Result<(Bytes, Body), RpcError> {
-        let cap = self.agreed.params.max_head as usize;
+        let cap = self.negotiated.params.max_head as usize;
         if request.head.len() > cap {
             return Err(RpcError::bad_request(format!(
                 "the request header of {} bytes exceeds the peer's limit of {cap}",
@@ -138,7 +138,7 @@ pub(crate) fn start(
     let (commands, inbox) = mpsc::unbounded_channel();
     let (ended, end) = oneshot::channel();
     let state = Arc::new(HandleState { next_call: AtomicU64::new(0), closed: AtomicBool::new(false) });
-    let Established { peer, agreed, .. } = established;
+    let Established { peer, negotiated, .. } = established;
     let socket = FramedSocket::new(env.clone(), established, End::Client, limits.clone(), meter);
     let client = ClientConnection {
         socket,
@@ -153,7 +153,7 @@ pub(crate) fn start(
         ended: Some(ended),
     };
     env.spawn("rpc caller", client.run());
-    (ConnectionHandle { commands, state, agreed }, end)
+    (ConnectionHandle { commands, state, negotiated }, end)
 }
 
 /// Marks the connection closed even if its task is aborted, as in a simulated crash.

@@ -23,11 +23,11 @@ pub struct PeerStats {
     /// The approximate 95th percentile of the latency of recent small calls, including the peer's processing time.
     pub p95: Option<Duration>,
     /// When data was last received, on the clock of [`hayloft_common::env::Env::now`].
-    pub last_heard: Option<Duration>,
+    pub last_received: Option<Duration>,
     /// When it last answered a small call: a node whose disk hangs still answers pings.
     pub last_answer: Option<Duration>,
     /// Whether it was last reached over a local socket, which implies the same machine and user.
-    pub beside: bool,
+    pub is_colocated: bool,
     /// When the pending ping was sent, if nothing was received since. An age far above `srtt` means that the peer is unresponsive.
     pub silent_since: Option<Duration>,
 }
@@ -57,7 +57,7 @@ impl PeerMeter {
         let mut state = self.state.lock();
         state.connections += 1;
         state.stats.connected = true;
-        state.stats.last_heard = Some(now);
+        state.stats.last_received = Some(now);
         state.stats.silent_since = None;
     }
 
@@ -70,7 +70,7 @@ impl PeerMeter {
 
     pub(crate) fn heard(&self, now: Duration) {
         let mut state = self.state.lock();
-        state.stats.last_heard = Some(now);
+        state.stats.last_received = Some(now);
         state.stats.silent_since = None;
     }
 
@@ -78,8 +78,8 @@ impl PeerMeter {
         self.state.lock().stats.silent_since.get_or_insert(now);
     }
 
-    pub(crate) fn set_local(&self, beside: bool) {
-        self.state.lock().stats.beside = beside;
+    pub(crate) fn set_local(&self, is_colocated: bool) {
+        self.state.lock().stats.is_colocated = is_colocated;
     }
 
     pub(crate) fn round_trip(&self, sample: Duration) {
@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(meter.stats().silent_since, Some(at(2)));
         meter.heard(at(6));
         assert_eq!(meter.stats().silent_since, None);
-        assert_eq!(meter.stats().last_heard, Some(at(6)));
+        assert_eq!(meter.stats().last_received, Some(at(6)));
     }
 
     #[test]

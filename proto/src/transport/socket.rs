@@ -12,7 +12,7 @@ use crate::transport::handshake::Established;
 use crate::transport::handshake::hello::Kind;
 use crate::transport::multiplex::{End, Multiplexer, Settings, Violation};
 use crate::transport::peer_stats::PeerMeter;
-use crate::transport::secure::Way;
+use crate::transport::secure::SocketKind;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::{AbortHandle, Abortable};
@@ -53,7 +53,7 @@ pub(crate) enum CloseReason {
     #[error("connection lost: {0}")]
     Io(#[from] io::Error),
     #[error("no data received from the peer for {0:?}")]
-    Silent(Duration),
+    Unresponsive(Duration),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
@@ -121,9 +121,9 @@ pub(crate) struct FramedSocket {
     pulls: FuturesUnordered<Abortable<Pull>>,
     /// Outgoing bodies whose source failed, for the connection's task to handle.
     failed: Vec<(u32, BodyError)>,
-    last_heard: Duration,
+    last_received: Duration,
     last_ping: Duration,
-    /// When the first ping since `last_heard` was sent.
+    /// When the first ping since `last_received` was sent.
     unanswered_since: Option<Duration>,
     /// When the frame or body that is arriving began, or was last acknowledged.
     arriving_since: Option<Duration>,
@@ -136,22 +136,22 @@ pub(crate) struct FramedSocket {
 impl FramedSocket {
     pub(crate) fn new(
         env: Env,
-        Established { stream, way, agreed, .. }: Established,
+        Established { stream, way, negotiated, .. }: Established,
         end: End,
         limits: Arc<Limits>,
         meter: Option<Arc<PeerMeter>>,
     ) -> Self {
         let (data_frame, max_data) = match way {
-            Way::Network => (limits.data_frame.min(agreed.params.max_data_frame), MAX_DATA_FRAME),
-            Way::LocalSocket => (LOCAL_DATA_FRAME, LOCAL_DATA_FRAME),
+            SocketKind::Network => (limits.data_frame.min(negotiated.params.max_data_frame), MAX_DATA_FRAME),
+            SocketKind::LocalSocket => (LOCAL_DATA_FRAME, LOCAL_DATA_FRAME),
         };
         let settings = Settings {
             window_in: limits.stream_window,
-            window_out: agreed.params.stream_window,
+            window_out: negotiated.params.stream_window,
             budget: limits.body_budget,
             data_frame,
             max_streams: match end {
-                End::Client => agreed.params.max_streams,
+                End::Client => negotiated.params.max_streams,
                 End::Server => limits.max_streams,
             },
         };
@@ -162,7 +162,7 @@ impl FramedSocket {
             progress: meter.as_ref().map(|meter| meter.progress.clone()).unwrap_or_default(),
             meter,
             end,
-            kind: agreed.kind,
+            kind: negotiated.kind,
             stream,
             decoder: Decoder::new(limits.max_head.min(MAX_HEAD), max_data),
             outbox: Outbox::default(),
@@ -171,7 +171,7 @@ impl FramedSocket {
             sources: HashMap::default(),
             pulls: FuturesUnordered::new(),
             failed: Vec::new(),
-            last_heard: now,
+            last_received: now,
             last_ping: now,
             unanswered_since: None,
             arriving_since: None,
@@ -226,27 +226,27 @@ impl FramedSocket {
                 Poll::Pending => return Poll::Pending,
             }
         }
-        self.last_heard = self.env.now();
+        self.last_received = self.env.now();
         if let Some(meter) = &self.meter {
-            meter.heard(self.last_heard);
+            meter.heard(self.last_received);
         }
         self.unanswered_since = None;
-        self.note_progress(frames);
+        self.record_progress(frames);
         Poll::Ready(Ok(()))
     }
 
-    fn note_progress(&mut self, frames: &[Frame]) {
+    fn record_progress(&mut self, frames: &[Frame]) {
         let is_ping = |frame: &Frame| matches!(frame, Frame::Ping(_) | Frame::Pong(_));
         let is_mid_frame = self.decoder.is_mid_frame();
         if self.kind == Kind::Bulk && (is_mid_frame || !frames.iter().all(is_ping)) {
-            self.progress.note();
+            self.progress.touch();
         }
         if !is_mid_frame && !matches!(frames.last(), Some(Frame::Data { .. })) {
             self.arriving_since = None;
-        } else if self.last_heard
-            >= *self.arriving_since.get_or_insert(self.last_heard) + ACKNOWLEDGE_INTERVAL
+        } else if self.last_received
+            >= *self.arriving_since.get_or_insert(self.last_received) + ACKNOWLEDGE_INTERVAL
         {
-            self.arriving_since = Some(self.last_heard);
+            self.arriving_since = Some(self.last_received);
             self.mux.acknowledge();
         }
     }
@@ -268,7 +268,7 @@ impl FramedSocket {
     /// the round trip.
     pub(crate) fn probe(&mut self) {
         let now = self.env.now();
-        let is_due = now.saturating_sub(self.last_heard) > self.limits.probe_after
+        let is_due = now.saturating_sub(self.last_received) > self.limits.probe_after
             || now.saturating_sub(self.last_ping) >= self.limits.ping_interval;
         if self.ping.is_none() && is_due {
             self.send_ping(now);
@@ -292,7 +292,7 @@ impl FramedSocket {
     pub(crate) fn poll_timer(&mut self, cx: &mut Context<'_>) -> Result<(), CloseReason> {
         while self.timer.as_mut().poll(cx).is_ready() {
             let now = self.env.now();
-            let silence = now.saturating_sub(self.last_heard);
+            let silence = now.saturating_sub(self.last_received);
             let activity = match self.kind {
                 Kind::Small => Activity::Small,
                 Kind::Bulk if self.mux.streams() > 0 => Activity::Bulk,
@@ -300,7 +300,7 @@ impl FramedSocket {
             };
             let unanswered = self.unanswered_since.map(|since| now.saturating_sub(since));
             match failure_detector::check(&self.limits, self.end, activity, silence, unanswered) {
-                Verdict::Dead => return Err(CloseReason::Silent(silence)),
+                Verdict::Dead => return Err(CloseReason::Unresponsive(silence)),
                 Verdict::Ping => self.send_ping(now),
                 // A new connection measures its round trip without waiting for a call.
                 Verdict::Alive if self.pings == 0 && self.meter.is_some() => self.send_ping(now),

@@ -14,7 +14,7 @@ use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::handshake::hello::{Member, Role, RpcSecret};
 use hayloft_proto::transport::pool::{CallOptions, Pool};
 use hayloft_proto::transport::secure::tls::TlsSecure;
-use hayloft_proto::transport::secure::{Secure, SecureError, Secured, Way};
+use hayloft_proto::transport::secure::{Secure, SecureError, Secured, SocketKind};
 use hayloft_proto::transport::server::{Handler, Incoming, Server, serve};
 use std::collections::BTreeMap;
 use std::io;
@@ -233,11 +233,16 @@ impl Plaintext {
 
 #[async_trait]
 impl Secure for Plaintext {
-    async fn client(&self, stream: BoxStream, _: Way, _: Option<NodeId>) -> Result<Secured, SecureError> {
+    async fn client(
+        &self,
+        stream: BoxStream,
+        _: SocketKind,
+        _: Option<NodeId>,
+    ) -> Result<Secured, SecureError> {
         self.exchange(stream).await
     }
 
-    async fn server(&self, stream: BoxStream, _: Way) -> Result<Secured, SecureError> {
+    async fn server(&self, stream: BoxStream, _: SocketKind) -> Result<Secured, SecureError> {
         self.exchange(stream).await
     }
 

@@ -46,17 +46,17 @@ pub enum Health {
 
 impl Health {
     /// Whether new blocks may be written.
-    pub fn takes_writes(&self) -> bool {
+    pub fn accepts_writes(&self) -> bool {
         matches!(self, Self::Healthy)
     }
 
     /// Whether blocks may be deleted.
-    pub fn takes_deletions(&self) -> bool {
+    pub fn accepts_deletions(&self) -> bool {
         matches!(self, Self::Healthy | Self::Full)
     }
 
     /// Whether blocks may be read.
-    pub fn takes_reads(&self) -> bool {
+    pub fn accepts_reads(&self) -> bool {
         !matches!(self, Self::Failed { .. } | Self::Hanging)
     }
 
@@ -104,8 +104,8 @@ pub enum Event<'a> {
         available: u64,
         reserve: u64,
     },
-    ReadWorked,
-    WriteWorked,
+    ReadSucceeded,
+    WriteSucceeded,
     ReadFailed(&'a io::Error),
     WriteFailed(&'a io::Error),
     SyncFailed(&'a io::Error),
@@ -114,8 +114,8 @@ pub enum Event<'a> {
     /// The disk cannot be used at all.
     Unusable(String),
     /// The disk has stopped responding.
-    Hangs,
-    Answers,
+    Hung,
+    Responsive,
 }
 
 /// The state of one disk and what it is derived from.
@@ -124,7 +124,7 @@ pub struct Monitor {
     health: Health,
     read_errors: u32,
     /// Consecutive write failures that cannot be attributed to the disk.
-    odd_writes: u32,
+    unexplained_errors: u32,
     hangs: bool,
     gone: bool,
 }
@@ -133,7 +133,7 @@ impl Monitor {
     pub fn new(read_only: bool) -> Self {
         let health =
             if read_only { Health::ReadOnly { reason: ReadOnlyReason::Configured } } else { Health::Healthy };
-        Self { health, read_errors: 0, odd_writes: 0, hangs: false, gone: false }
+        Self { health, read_errors: 0, unexplained_errors: 0, hangs: false, gone: false }
     }
 
     pub fn health(&self) -> Health {
@@ -153,8 +153,8 @@ impl Monitor {
     pub fn apply(&mut self, event: Event<'_>) -> Option<Health> {
         let before = self.health().word();
         match event {
-            Event::Hangs => self.hangs = true,
-            Event::Answers => self.hangs = false,
+            Event::Hung => self.hangs = true,
+            Event::Responsive => self.hangs = false,
             Event::Gone(_) => self.gone |= !matches!(self.health, Health::Failed { .. }),
             _ => {}
         }
@@ -178,12 +178,12 @@ impl Monitor {
         match event {
             Event::Space { available, reserve } if available <= reserve => Some(Health::Full),
             Event::Space { .. } => Some(Health::Healthy),
-            Event::ReadWorked => {
+            Event::ReadSucceeded => {
                 self.read_errors = 0;
                 None
             }
-            Event::WriteWorked => {
-                self.odd_writes = 0;
+            Event::WriteSucceeded => {
+                self.unexplained_errors = 0;
                 None
             }
             Event::ReadFailed(error) => {
@@ -198,8 +198,8 @@ impl Monitor {
                     Health::ReadOnly { reason: ReadOnlyReason::ReadOnlyFileSystem }
                 }
                 _ => {
-                    self.odd_writes += 1;
-                    if !is_disk_error(error) && self.odd_writes < MAX_UNEXPLAINED_WRITE_ERRORS {
+                    self.unexplained_errors += 1;
+                    if !is_disk_error(error) && self.unexplained_errors < MAX_UNEXPLAINED_WRITE_ERRORS {
                         return None;
                     }
                     Health::ReadOnly { reason: ReadOnlyReason::WriteFailed(error.to_string()) }
@@ -209,7 +209,7 @@ impl Monitor {
                 Some(Health::ReadOnly { reason: ReadOnlyReason::SyncFailed(error.to_string()) })
             }
             Event::Gone(reason) | Event::Unusable(reason) => Some(Health::Failed { reason }),
-            Event::Hangs | Event::Answers => None,
+            Event::Hung | Event::Responsive => None,
         }
     }
 }
@@ -239,12 +239,12 @@ mod tests {
             monitor.apply(Event::WriteFailed(&io(io::ErrorKind::StorageFull))).unwrap().word(),
             "full"
         );
-        assert!(monitor.health().takes_deletions() && !monitor.health().takes_writes());
+        assert!(monitor.health().accepts_deletions() && !monitor.health().accepts_writes());
         assert_eq!(monitor.apply(Event::Space { available: 10, reserve: 5 }), Some(Health::Healthy));
         let changed = monitor.apply(Event::SyncFailed(&io(io::ErrorKind::Other))).unwrap();
         assert_eq!(changed.word(), "read-only");
         assert_eq!(monitor.apply(Event::Space { available: 10, reserve: 5 }), None);
-        assert!(!monitor.health().takes_writes() && monitor.health().takes_reads());
+        assert!(!monitor.health().accepts_writes() && monitor.health().accepts_reads());
     }
 
     #[test]
@@ -255,7 +255,7 @@ mod tests {
         for _ in 1..MAX_UNEXPLAINED_WRITE_ERRORS {
             assert_eq!(monitor.apply(Event::WriteFailed(&too_many_files)), None);
         }
-        monitor.apply(Event::WriteWorked);
+        monitor.apply(Event::WriteSucceeded);
         assert_eq!(monitor.apply(Event::WriteFailed(&too_many_files)), None);
         assert_eq!(monitor.apply(Event::WriteFailed(&broken)).unwrap().word(), "read-only");
         let mut monitor = Monitor::new(false);
@@ -268,13 +268,13 @@ mod tests {
     #[test]
     fn a_hanging_disk_is_what_it_was_once_it_answers() {
         let mut monitor = Monitor::new(true);
-        assert_eq!(monitor.apply(Event::Hangs), Some(Health::Hanging));
-        assert_eq!(monitor.apply(Event::Hangs), None);
-        assert!(!monitor.health().takes_reads());
-        assert_eq!(monitor.apply(Event::Answers).unwrap().word(), "read-only");
+        assert_eq!(monitor.apply(Event::Hung), Some(Health::Hanging));
+        assert_eq!(monitor.apply(Event::Hung), None);
+        assert!(!monitor.health().accepts_reads());
+        assert_eq!(monitor.apply(Event::Responsive).unwrap().word(), "read-only");
         assert_eq!(monitor.apply(Event::Gone("x".into())).unwrap().word(), "failed");
         assert!(monitor.is_gone());
-        assert_eq!(monitor.apply(Event::Hangs), None);
+        assert_eq!(monitor.apply(Event::Hung), None);
         let mut failing = Monitor::new(false);
         failing.apply(Event::Unusable("y".into()));
         failing.apply(Event::Gone("x".into()));
@@ -287,13 +287,13 @@ mod tests {
         for _ in 1..MAX_READ_ERRORS {
             assert_eq!(monitor.apply(Event::ReadFailed(&io(io::ErrorKind::Other))), None);
         }
-        monitor.apply(Event::ReadWorked);
+        monitor.apply(Event::ReadSucceeded);
         for _ in 1..MAX_READ_ERRORS {
             assert_eq!(monitor.apply(Event::ReadFailed(&io(io::ErrorKind::Other))), None);
         }
         let changed = monitor.apply(Event::ReadFailed(&io(io::ErrorKind::Other))).unwrap();
         assert_eq!(changed.word(), "failed");
         assert_eq!(monitor.apply(Event::SyncFailed(&io(io::ErrorKind::Other))), None);
-        assert!(!monitor.health().takes_reads());
+        assert!(!monitor.health().accepts_reads());
     }
 }

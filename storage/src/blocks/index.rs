@@ -55,7 +55,7 @@ pub enum LocationError {
     #[error(
         "block location format {0} is not supported by this release, which reads formats 1 to 3; upgrade Hayloft"
     )]
-    UnknownForm(u8),
+    UnknownEncoding(u8),
     #[error("corrupt block location: invalid length of {0} bytes")]
     Length(usize),
 }
@@ -122,13 +122,13 @@ impl Location {
                 Ok(Self { disk: DiskId(disk), place: DiskAddress::Plain, len, fragment: None })
             }
             (PACKED | PLAIN | FRAGMENT, ..) => Err(LocationError::Length(bytes.len())),
-            (form, ..) => Err(LocationError::UnknownForm(form)),
+            (form, ..) => Err(LocationError::UnknownEncoding(form)),
         }
     }
 
     /// Whether both name the same bytes on disk. When a block was put again and its entry moves from
     /// `old` to `new`, `old` is to be deleted only if this is false.
-    pub fn same_place(&self, other: &Self) -> bool {
+    pub fn same_address(&self, other: &Self) -> bool {
         self.disk == other.disk && self.place == other.place
     }
 }
@@ -208,6 +208,6 @@ mod tests {
         assert_eq!(hex::encode(plain.encode()), "02010000002c010000");
         let parity = Location { fragment: Some(2), ..packed };
         assert_eq!(hex::encode(parity.encode()), "030100000002000000400000002c01000002000000");
-        assert_eq!(Location::decode(&[9, 0, 0, 0, 0]), Err(LocationError::UnknownForm(9)));
+        assert_eq!(Location::decode(&[9, 0, 0, 0, 0]), Err(LocationError::UnknownEncoding(9)));
     }
 }

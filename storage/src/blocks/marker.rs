@@ -121,7 +121,7 @@ pub fn inspect(disk: &dyn Disk, identity: &Identity) -> Result<(), OpenError> {
     let inspect = || match load(disk)? {
         Some(marker) if is_movable(disk, &marker, identity)? => Ok(()),
         Some(marker) => marker.check(&disk.name(), identity).map(drop),
-        None if disk.exists("")? => need_empty(disk),
+        None if disk.exists("")? => require_empty(disk),
         None => Ok(()),
     };
     inspect().map_err(|error| error.for_operator(disk))
@@ -198,7 +198,7 @@ fn load(disk: &dyn Disk) -> Result<Option<Marker>, MarkerFault> {
 /// Initializes an empty directory as disk `id`.
 pub(super) fn create(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result<(), MarkerFault> {
     disk.create_dir("")?;
-    need_empty(disk)?;
+    require_empty(disk)?;
     make_dirs(disk)?;
     write(disk, identity, id)
 }
@@ -238,7 +238,7 @@ pub(super) fn make_dirs(disk: &dyn Disk) -> io::Result<()> {
 }
 
 /// Only what an interrupted `create` leaves behind, and what file systems put there, may be present.
-fn need_empty(disk: &dyn Disk) -> Result<(), MarkerFault> {
+fn require_empty(disk: &dyn Disk) -> Result<(), MarkerFault> {
     for entry in disk.list("")? {
         match entry.name.as_str() {
             "lost+found" | MARKER_TMP | TMP => {}

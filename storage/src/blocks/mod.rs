@@ -43,7 +43,7 @@ pub use scan::{RedoRecords, Scan, ScanDepth, ScanItem, StoredRedo};
 pub use stats::DiskStats;
 pub use upkeep::DiskUse;
 pub use usage::SegmentUsage;
-pub use watch::Returned;
+pub use watch::ReturnedDisk;
 
 use crate::disk::Disk;
 use crate::limits;
@@ -157,7 +157,7 @@ impl BlockStore {
     /// Recomputes disk usage from the index, after a rebuild. Must not run concurrently with puts or deletes. Blocks its thread.
     pub fn recount(&self, index: &dyn BlockIndex) {
         for volume in self.0.disks.read().volumes.values() {
-            volume.usage.lock().forget_live();
+            volume.usage.lock().reset_live();
         }
         self.count(index);
     }
@@ -244,7 +244,7 @@ impl BlockStore {
     async fn read(&self, hash: &Hash, location: &Location) -> Result<Bytes, BlockError> {
         let volume = self.volume(location)?;
         let health = volume.health();
-        if !health.takes_reads() {
+        if !health.accepts_reads() {
             let (disk, reason) = (volume.name.clone(), health.to_string());
             return Err(BlockError::DiskFailed { disk, reason });
         }
@@ -281,7 +281,7 @@ impl BlockStore {
         location: &Location,
     ) -> Result<Option<(String, u64, u32, u32)>, BlockError> {
         let volume = self.volume(location)?;
-        if !volume.health().takes_reads() {
+        if !volume.health().accepts_reads() {
             return Ok(None);
         }
         let permit = volume.reads.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
@@ -302,11 +302,11 @@ impl BlockStore {
     /// Whether a location's disk is online and readable. Does no I/O. A put may be deduplicated against an existing index entry only if
     /// this is true.
     pub fn is_readable(&self, location: &Location) -> bool {
-        self.volume(location).is_ok_and(|volume| volume.health().takes_reads())
+        self.volume(location).is_ok_and(|volume| volume.health().accepts_reads())
     }
 
     /// Frees a block's space. Its index entry must have been removed durably, and no other entry may name the same place (see
-    /// [`Location::same_place`]). The deletion is not synced, so a crash may leave the data as an orphan. A missing block is not an error.
+    /// [`Location::same_address`]). The deletion is not synced, so a crash may leave the data as an orphan. A missing block is not an error.
     pub async fn delete(&self, hash: &Hash, location: &Location) -> Result<(), BlockError> {
         let volume = self.volume(location)?;
         if let Some(metrics) = self.0.metrics.get() {
@@ -316,7 +316,7 @@ impl BlockStore {
         if location.place == DiskAddress::Plain {
             return self.blocking(move || volume.remove_plain(&hash).map(drop)).await;
         }
-        volume.need_deletable()?;
+        volume.ensure_deletable()?;
         if (location.len as usize) < self.0.config.punch_from {
             return Ok(());
         }
@@ -415,7 +415,7 @@ impl BlockStore {
         let candidates: Vec<Candidate> = disks
             .volumes
             .values()
-            .filter(|volume| volume.health().takes_writes())
+            .filter(|volume| volume.health().accepts_writes())
             .map(|volume| Candidate { disk: volume.id, weight: volume.weight })
             .collect();
         place::order(hash, &candidates).iter().filter_map(|disk| disks.volumes.get(disk).cloned()).collect()

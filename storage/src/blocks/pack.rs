@@ -29,7 +29,7 @@ use std::sync::Arc;
 /// The blocks waiting to be packed. The leader takes them in batches.
 pub(super) struct PackQueue<T> {
     waiting: VecDeque<Pending<T>>,
-    led: bool,
+    has_leader: bool,
 }
 
 /// A block waiting to be packed, with the ticket that acknowledges its put.
@@ -65,7 +65,7 @@ const AFTER_LARGE: u8 = 2;
 
 impl<T> Default for PackQueue<T> {
     fn default() -> Self {
-        Self { waiting: VecDeque::new(), led: false }
+        Self { waiting: VecDeque::new(), has_leader: false }
     }
 }
 
@@ -73,7 +73,7 @@ impl<T> PackQueue<T> {
     /// Queues a block. Returns true if the caller must start a leader.
     pub(super) fn push(&mut self, pending: Pending<T>) -> bool {
         self.waiting.push_back(pending);
-        !std::mem::replace(&mut self.led, true)
+        !std::mem::replace(&mut self.has_leader, true)
     }
 
     /// Takes the leader's next batch. An empty batch ends its leadership.
@@ -87,18 +87,18 @@ impl<T> PackQueue<T> {
             }
             batch.extend(self.waiting.pop_front());
         }
-        self.led = !batch.is_empty();
+        self.has_leader = !batch.is_empty();
         batch
     }
 
     /// Whether any blocks are queued or being written.
     pub(super) fn is_busy(&self) -> bool {
-        self.led
+        self.has_leader
     }
 
     /// Removes and returns all queued blocks after the leader has stopped without finishing.
     pub(super) fn abandon(&mut self) -> VecDeque<Pending<T>> {
-        self.led = false;
+        self.has_leader = false;
         std::mem::take(&mut self.waiting)
     }
 }
@@ -124,7 +124,7 @@ struct Current {
     /// The offset up to which the file has been written, with batches or preallocated zeros.
     filled: u64,
     /// Whether the file's directory entry is known to be durable.
-    named: bool,
+    is_dir_synced: bool,
 }
 
 /// Where a batch was written, and the new length of its segment.
@@ -158,7 +158,7 @@ impl PackWriter {
         }
         let tail = aligned(file.len()?);
         if tail < self.segment_size && read_header(&*file, self.node, self.disk, segment)? {
-            self.current = Some(Current { segment, file, tail, filled: tail, named: fsync });
+            self.current = Some(Current { segment, file, tail, filled: tail, is_dir_synced: fsync });
         }
         Ok(())
     }
@@ -178,13 +178,13 @@ impl PackWriter {
         DiskAddress::Packed { segment, offset: offset as u32 }
     }
 
-    /// Preallocates one step towards `most` bytes after the tail. Returns whether more may remain to do. Blocks the calling thread.
-    pub(super) fn preallocate(&mut self, disk: &dyn Disk, most: u64) -> Result<bool, WriteError> {
+    /// Preallocates one step towards `max_bytes` bytes after the tail. Returns whether more may remain to do. Blocks the calling thread.
+    pub(super) fn preallocate(&mut self, disk: &dyn Disk, max_bytes: u64) -> Result<bool, WriteError> {
         let mut current = match self.current.take().filter(|current| current.tail < self.segment_size) {
             Some(current) => current,
             None => self.roll(disk).map_err(WriteError::Write)?,
         };
-        let end = current.tail + most.min(self.segment_size);
+        let end = current.tail + max_bytes.min(self.segment_size);
         let len = end.min(self.segment_size).saturating_sub(current.filled).min(PREALLOCATION_STEP);
         let made = if len > 0 {
             let (zeros, at) = (vec![0; len as usize], current.filled);
@@ -292,7 +292,7 @@ impl PackWriter {
             return Err(error);
         }
         let tail = HEADER as u64;
-        Ok(Current { segment, file, tail, filled: filled.max(tail), named: false })
+        Ok(Current { segment, file, tail, filled: filled.max(tail), is_dir_synced: false })
     }
 }
 
@@ -321,9 +321,9 @@ impl Current {
 
     fn sync(&mut self, disk: &dyn Disk) -> Result<(), WriteError> {
         self.file.sync().map_err(WriteError::Sync)?;
-        if !self.named {
+        if !self.is_dir_synced {
             disk.sync_dir(SEGMENTS).map_err(WriteError::Sync)?;
-            self.named = true;
+            self.is_dir_synced = true;
         }
         Ok(())
     }

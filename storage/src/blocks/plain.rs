@@ -22,7 +22,7 @@ pub(super) enum WriteError {
 
 /// How a block is written.
 #[derive(Clone, Copy)]
-pub(super) struct Writing {
+pub(super) struct WriteOptions {
     /// Off: a crash may lose it.
     pub(super) fsync: bool,
     /// Its bytes stay in the page cache.
@@ -44,7 +44,7 @@ impl PlainWriter {
         id: DiskId,
         hash: Hash,
         payload: &[u8],
-        how: Writing,
+        how: WriteOptions,
     ) -> Result<Location, WriteError> {
         let tmp = format!("{TMP}/{}", self.next_tmp.fetch_add(1, Ordering::Relaxed));
         let (dir, path) = plain_path(&hash);
@@ -66,7 +66,7 @@ impl PlainWriter {
         id: DiskId,
         hash: Hash,
         payload: &[u8],
-        how: Writing,
+        how: WriteOptions,
         tmp: &str,
     ) -> Result<(), WriteError> {
         let header = RecordHeader::new(hash, id, DiskAddress::Plain, payload).encode();

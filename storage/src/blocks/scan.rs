@@ -284,7 +284,7 @@ impl Scan {
 
     fn directory(&mut self, volume: &Arc<Volume>, dir: &str) -> io::Result<()> {
         let entries = volume.disk.list(dir)?;
-        if !entries.is_empty() && volume.health().takes_deletions() && self.depth != ScanDepth::Names {
+        if !entries.is_empty() && volume.health().accepts_deletions() && self.depth != ScanDepth::Names {
             // A killed process may have renamed a file without syncing the directory. Sync it, so that a file that gets an index entry
             // cannot vanish in a power cut. A scan of names only is never used to create index entries.
             volume.disk.sync_dir(dir)?;

@@ -27,7 +27,7 @@ pub struct DiskUse {
     pub writable: bool,
     pub readable: bool,
     /// Whether it is full, or nine tenths of its configured capacity are taken.
-    pub tight: bool,
+    pub is_low_on_space: bool,
 }
 
 impl BlockStore {
@@ -39,15 +39,15 @@ impl BlockStore {
             .values()
             .map(|volume| {
                 let health = volume.health();
-                let writable = health.takes_deletions();
+                let writable = health.accepts_deletions();
                 let is_nearly_used = |capacity| volume.usage.lock().file_bytes() >= capacity / 10 * 9;
-                let tight = health == Health::Full || volume.capacity.is_some_and(is_nearly_used);
+                let is_low_on_space = health == Health::Full || volume.capacity.is_some_and(is_nearly_used);
                 DiskUse {
                     disk: volume.id,
                     weight: volume.weight,
                     writable,
-                    readable: health.takes_reads(),
-                    tight,
+                    readable: health.accepts_reads(),
+                    is_low_on_space,
                 }
             })
             .collect()

@@ -72,7 +72,7 @@ impl Usage {
     }
 
     /// Resets the live counts before a recount.
-    pub(super) fn forget_live(&mut self) {
+    pub(super) fn reset_live(&mut self) {
         (self.plain, self.fragments) = (Live::default(), Live::default());
         for segment in self.segments.values_mut() {
             segment.live = Live::default();

@@ -10,7 +10,7 @@ use super::format::{
 use super::index::{DiskAddress, DiskId, Location};
 use super::marker::{self, Identity, MARKER, MarkerFault};
 use super::pack::{PackQueue, PackWriter, Pending, list_segments};
-use super::plain::{PlainWriter, WriteError, Writing, clear_tmp};
+use super::plain::{PlainWriter, WriteError, WriteOptions, clear_tmp};
 use super::usage::Usage;
 use super::{BlockConfig, Purpose};
 use crate::disk::{Access, Disk, DiskFile, Space};
@@ -28,7 +28,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 /// Preallocation requires free space for this many segments.
 const PREALLOCATION_MIN_FREE_SEGMENTS: u64 = 16;
 /// A disk that has taken fewer batches of blocks since the start gets only this many bytes preallocated.
-const LITTLE_USED: (u64, u64) = (64, 96 << 20);
+const WARM_UP_LIMITS: (u64, u64) = (64, 96 << 20);
 
 /// The reply channel of a packed put, and its share of the write queue.
 pub(super) struct Ticket {
@@ -49,10 +49,10 @@ pub(super) struct Volume {
     /// The file system that the directory was on when it was opened.
     pub(super) file_system: Option<u64>,
     /// Whether a disk check is running, and how many more have fallen due meanwhile.
-    pub(super) looking: AtomicBool,
+    pub(super) is_checking: AtomicBool,
     pub(super) missed_checks: AtomicU32,
     /// Attempts to bring the disk back online since it went missing.
-    pub(super) revivals: AtomicU32,
+    pub(super) reopen_attempts: AtomicU32,
     pub(super) config: Arc<BlockConfig>,
     monitor: Mutex<Monitor>,
     pub(super) usage: Mutex<Usage>,
@@ -89,7 +89,7 @@ impl Volume {
         let mut monitor = Monitor::new(read_only);
         let segments = Self::list(&*disk, &name, &mut monitor);
         let mut packer = PackWriter::new(identity.node, id, config.segment_size, &segments);
-        if monitor.health().takes_deletions() {
+        if monitor.health().accepts_deletions() {
             let fsync = config.data_fsync;
             let ready = marker::make_dirs(&*disk)
                 .and_then(|()| clear_tmp(&*disk))
@@ -116,9 +116,9 @@ impl Volume {
             read_only,
             identity,
             file_system,
-            looking: AtomicBool::new(false),
+            is_checking: AtomicBool::new(false),
             missed_checks: AtomicU32::new(0),
-            revivals: AtomicU32::new(0),
+            reopen_attempts: AtomicU32::new(0),
             monitor: Mutex::new(monitor),
             usage: Mutex::new(usage),
             segments: Mutex::new(LruCache::new(
@@ -169,7 +169,7 @@ impl Volume {
     }
 
     /// Checks that the directory is still present and complete, and refreshes its free space.
-    pub(super) fn look(&self) {
+    pub(super) fn check_health(&self) {
         if matches!(self.health(), Health::Failed { .. }) {
             return;
         }
@@ -240,7 +240,7 @@ impl Volume {
     }
 
     /// Fails if the disk does not accept writes for this purpose.
-    fn need_writable(&self, purpose: Purpose) -> Result<(), BlockError> {
+    fn ensure_writable(&self, purpose: Purpose) -> Result<(), BlockError> {
         match self.health() {
             Health::Healthy => Ok(()),
             Health::Full if purpose == Purpose::Upkeep => Ok(()),
@@ -274,13 +274,13 @@ impl Volume {
         payload: &Bytes,
     ) -> Result<Location, BlockError> {
         self.refresh();
-        self.need_writable(purpose)?;
-        let how = Writing { fsync: self.config.data_fsync, cached: purpose == Purpose::Read };
+        self.ensure_writable(purpose)?;
+        let how = WriteOptions { fsync: self.config.data_fsync, cached: purpose == Purpose::Read };
         let location = self
             .plain
             .write(&*self.disk, self.id, hash, payload, how)
             .map_err(|error| self.write_failed(&error))?;
-        self.event(Event::WriteWorked);
+        self.event(Event::WriteSucceeded);
         // If another writer's sync failed meanwhile, this write may not be durable either.
         self.ensure_write_valid()?;
         Ok(location)
@@ -302,7 +302,7 @@ impl Volume {
         self.refresh();
         let mut allowed = Vec::with_capacity(batch.len());
         for pending in batch {
-            match self.need_writable(pending.ticket.purpose) {
+            match self.ensure_writable(pending.ticket.purpose) {
                 Ok(()) => allowed.push(pending),
                 Err(error) => {
                     drop(pending.ticket.queue_space);
@@ -324,7 +324,7 @@ impl Volume {
         let written = written.and_then(|packed| self.ensure_write_valid().map(|()| packed));
         match written {
             Ok(packed) => {
-                self.event(Event::WriteWorked);
+                self.event(Event::WriteSucceeded);
                 self.usage.lock().set_file_bytes(packed.segment, packed.file_bytes);
                 for (Pending { ticket, .. }, location) in batch.into_iter().zip(packed.locations) {
                     drop(ticket.queue_space);
@@ -356,7 +356,7 @@ impl Volume {
         };
         match read {
             Ok(bytes) => {
-                self.event(Event::ReadWorked);
+                self.event(Event::ReadSucceeded);
                 self.check(hash, location.place, bytes)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -438,9 +438,9 @@ impl Volume {
     }
 
     /// Fails if the disk does not accept deletions.
-    pub(super) fn need_deletable(&self) -> Result<(), BlockError> {
+    pub(super) fn ensure_deletable(&self) -> Result<(), BlockError> {
         let health = self.health();
-        if health.takes_deletions() {
+        if health.accepts_deletions() {
             return Ok(());
         }
         Err(BlockError::ReadOnly { states: format!("{}: {health}", self.name) })
@@ -448,7 +448,7 @@ impl Volume {
 
     /// Removes the file of a large block; says whether there was one.
     pub(super) fn remove_plain(&self, hash: &Hash) -> Result<bool, BlockError> {
-        self.need_deletable()?;
+        self.ensure_deletable()?;
         match self.disk.remove(&plain_path(hash).1) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -472,9 +472,9 @@ impl Volume {
         if !is_idle || !self.config.data_fsync || !self.disk.wants_preallocation() {
             return;
         }
-        let most = if batches < LITTLE_USED.0 { LITTLE_USED.1 } else { u64::MAX };
+        let max_bytes = if batches < WARM_UP_LIMITS.0 { WARM_UP_LIMITS.1 } else { u64::MAX };
         while self.health() == Health::Healthy && !self.queue.lock().is_busy() && has_space() {
-            match self.packer.lock().preallocate(&*self.disk, most) {
+            match self.packer.lock().preallocate(&*self.disk, max_bytes) {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => return drop(self.write_failed(&error)),
@@ -489,7 +489,7 @@ impl Volume {
 
     /// Truncates unused preallocated space at shutdown.
     pub(super) fn close(&self) {
-        if self.health().takes_deletions()
+        if self.health().accepts_deletions()
             && let Err(error) = self.packer.lock().cut(&*self.disk)
         {
             tracing::debug!(disk = self.name, %error, "cannot truncate the preallocated space of the last segment");
@@ -503,7 +503,7 @@ impl Volume {
 
     /// Removes a closed segment of which nothing is needed any more.
     pub(super) fn remove_segment(&self, segment: u32) -> Result<(), BlockError> {
-        self.need_deletable()?;
+        self.ensure_deletable()?;
         self.segments.lock().pop(&segment);
         match self.disk.remove(&segment_path(segment)) {
             Ok(()) => {}

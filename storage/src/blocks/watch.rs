@@ -24,9 +24,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A disk that was missing at startup and has reappeared, but is not yet in use.
 #[derive(Clone)]
-pub struct Returned(Arc<Volume>);
+pub struct ReturnedDisk(Arc<Volume>);
 
-impl Returned {
+impl ReturnedDisk {
     pub fn id(&self) -> DiskId {
         self.0.id
     }
@@ -42,26 +42,26 @@ impl BlockStore {
     /// most `CHECK_TIMEOUT`.
     pub async fn refresh(&self) -> Result<(), BlockError> {
         let volumes: Vec<Arc<Volume>> = self.0.disks.read().volumes.values().cloned().collect();
-        let looks = join_all(volumes.into_iter().map(|volume| self.look(volume)));
+        let looks = join_all(volumes.into_iter().map(|volume| self.check_health(volume)));
         match tokio::time::timeout(CHECK_TIMEOUT, looks).await {
             Ok(looks) => looks.into_iter().collect(),
             Err(_) => Ok(()),
         }
     }
 
-    async fn look(&self, volume: Arc<Volume>) -> Result<(), BlockError> {
-        if volume.looking.swap(true, Ordering::Relaxed) {
+    async fn check_health(&self, volume: Arc<Volume>) -> Result<(), BlockError> {
+        if volume.is_checking.swap(true, Ordering::Relaxed) {
             // Count missed checks rather than elapsed time, so that a suspended process does not conclude that its disks hang.
             if volume.missed_checks.fetch_add(1, Ordering::Relaxed) + 1 >= MAX_MISSED_CHECKS {
-                volume.event(Event::Hangs);
+                volume.event(Event::Hung);
             }
             return Ok(());
         }
         self.blocking(move || {
-            volume.look();
+            volume.check_health();
             volume.missed_checks.store(0, Ordering::Relaxed);
-            volume.looking.store(false, Ordering::Relaxed);
-            volume.event(Event::Answers);
+            volume.is_checking.store(false, Ordering::Relaxed);
+            volume.event(Event::Responsive);
             Ok(())
         })
         .await
@@ -70,7 +70,7 @@ impl BlockStore {
     /// The disks that can be read now.
     pub fn readable_disks(&self) -> BTreeSet<DiskId> {
         let disks = self.0.disks.read();
-        let readable = disks.volumes.values().filter(|volume| volume.health().takes_reads());
+        let readable = disks.volumes.values().filter(|volume| volume.health().accepts_reads());
         readable.map(|volume| volume.id).collect()
     }
 
@@ -80,7 +80,7 @@ impl BlockStore {
     }
 
     /// Whether any disk is missing, so that [`BlockStore::revive`] should be called.
-    pub fn has_gone(&self) -> bool {
+    pub fn has_missing_disk(&self) -> bool {
         let disks = self.0.disks.read();
         !disks.absent.is_empty() || disks.volumes.values().any(|volume| volume.is_gone())
     }
@@ -91,16 +91,16 @@ impl BlockStore {
     }
 
     /// The disks that were not there at the start and are now, for [`BlockStore::revive`]. Blocks its thread.
-    pub fn returned(&self) -> Vec<Returned> {
+    pub fn returned(&self) -> Vec<ReturnedDisk> {
         let absent = self.0.disks.read().absent.clone();
-        absent.iter().filter_map(|absent| self.0.mounted(absent)).map(Returned).collect()
+        absent.iter().filter_map(|absent| self.0.mounted(absent)).map(ReturnedDisk).collect()
     }
 
     /// Brings missing disks back online: those that are mounted again, and, as new empty disks, directories that were deleted from a file
     /// system that is still mounted. Those in `unindexed` stay offline. Returns whether anything changed. Blocks its thread.
     pub fn revive(
         &self,
-        returned: Vec<Returned>,
+        returned: Vec<ReturnedDisk>,
         index: &dyn BlockIndex,
         unindexed: &BTreeSet<DiskId>,
     ) -> bool {
@@ -109,7 +109,7 @@ impl BlockStore {
         let mut changed = false;
         for old in gone {
             // Skip the first two calls, so that a deletion of the directory that is in progress can finish.
-            if old.revivals.fetch_add(1, Ordering::Relaxed) < 2 {
+            if old.reopen_attempts.fetch_add(1, Ordering::Relaxed) < 2 {
                 continue;
             }
             if let Some(new) = self.0.reopen(&old) {
@@ -123,7 +123,7 @@ impl BlockStore {
                 changed = true;
             }
         }
-        for Returned(new) in returned {
+        for ReturnedDisk(new) in returned {
             count(&new, index, unindexed, self.is_absent(new.id));
             let mut disks = self.0.disks.write();
             disks.absent.retain(|other| other.path != new.name);
@@ -197,7 +197,7 @@ impl Inner {
             return None;
         }
         let volume = self.open_volume(absent.disk.clone(), id, absent.capacity, absent.read_only);
-        if !volume.health().takes_reads() {
+        if !volume.health().accepts_reads() {
             return None;
         }
         tracing::info!(disk = absent.path, %id, "a data disk is back online");

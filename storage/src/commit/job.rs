@@ -30,7 +30,7 @@ pub struct Job {
     /// The job's writes are already durable in a redo record.
     pub(super) has_redo: bool,
     /// The cluster time of the client's request, against which object locks are checked.
-    pub(super) asked_ms: Option<u64>,
+    pub(super) request_ms: Option<u64>,
 }
 
 /// The change feed that a client's write concerns.
@@ -113,7 +113,7 @@ impl Job {
             refuse_deleted: false,
             epoch: None,
             has_redo: false,
-            asked_ms: None,
+            request_ms: None,
         }
     }
 
@@ -141,8 +141,8 @@ impl Job {
 
     /// Marks the job as a client's request at cluster time `ms`. It may then not remove versions that are locked at that time.
     #[must_use]
-    pub fn asked_at(self, ms: Option<u64>) -> Self {
-        Self { asked_ms: ms, ..self }
+    pub fn requested_at(self, ms: Option<u64>) -> Self {
+        Self { request_ms: ms, ..self }
     }
 
     /// Makes the job report the marks of a change feed in [`Outcome::feed`]. It fails if that feed is open and the sender is too old.

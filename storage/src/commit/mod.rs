@@ -28,6 +28,6 @@ mod writer;
 
 pub use job::{CommitError, FeedOfWrite, Job, Outcome};
 pub use queue::{CommitQueue, Config};
-pub use stats::StatsNow;
+pub use stats::StatsSnapshot;
 pub use watchers::{Watcher, Watchers};
 pub use writer::{EpochSource, IndexObserver};

@@ -1,7 +1,7 @@
 //! The commit queue, and the writer task that groups waiting jobs into batches.
 
 use super::job::{CommitError, Job, Outcome};
-use super::stats::{Stats, StatsNow};
+use super::stats::{Stats, StatsSnapshot};
 use super::watchers::Watchers;
 use super::writer::{EpochSource, IndexObserver, Waiting, Writer};
 use crate::k2v::K2v;
@@ -121,7 +121,7 @@ impl CommitQueue {
     }
 
     /// The current statistics.
-    pub fn stats(&self) -> StatsNow {
+    pub fn stats(&self) -> StatsSnapshot {
         self.stats.now()
     }
 }

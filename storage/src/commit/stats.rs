@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counters; [`StatsNow`] explains them.
+/// Counters; [`StatsSnapshot`] explains them.
 #[derive(Debug, Default)]
 pub(super) struct Stats {
     pub(super) jobs: AtomicU64,
@@ -14,7 +14,7 @@ pub(super) struct Stats {
 
 /// A reading of `Stats`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StatsNow {
+pub struct StatsSnapshot {
     /// Jobs completed, including failed ones.
     pub jobs: u64,
     /// Batches written; `jobs / batches` is the gain of group commit.
@@ -28,9 +28,9 @@ pub struct StatsNow {
 }
 
 impl Stats {
-    pub(super) fn now(&self) -> StatsNow {
+    pub(super) fn now(&self) -> StatsSnapshot {
         let read = |n: &AtomicU64| n.load(Ordering::Relaxed);
-        StatsNow {
+        StatsSnapshot {
             jobs: read(&self.jobs),
             batches: read(&self.batches),
             syncs: read(&self.syncs),

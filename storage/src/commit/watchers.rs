@@ -30,7 +30,7 @@ impl Watchers {
     }
 
     /// The watchers to wake once `batch` is committed.
-    pub(super) fn concerned(&self, batch: &Batch) -> Vec<watch::Sender<()>> {
+    pub(super) fn affected(&self, batch: &Batch) -> Vec<watch::Sender<()>> {
         let watched = self.0.lock();
         if watched.is_empty() {
             return Vec::new();
@@ -82,7 +82,7 @@ mod tests {
         {
             let mut batch = Batch::new();
             batch.put(space, key(sort_key), "value");
-            assert_eq!(watchers.concerned(&batch).len(), woken, "{space:?}");
+            assert_eq!(watchers.affected(&batch).len(), woken, "{space:?}");
         }
         drop(held);
         assert!(watchers.0.lock().is_empty());

@@ -63,13 +63,13 @@ impl Writer {
         }
         let written = self.k2v.number(&*self.engine, &mut overlay).and_then(|numbered| {
             let batch = overlay.into_batch();
-            let concerned = self.watchers.concerned(&batch);
+            let affected = self.watchers.affected(&batch);
             let changes = index_changes(&*snapshot, &batch)?;
             self.commit(batch)?;
             for (old, new) in changes {
                 (self.index_observer)(old, new);
             }
-            for watchers in concerned {
+            for watchers in affected {
                 watchers.send_replace(());
             }
             self.k2v.committed(&numbered);
@@ -101,7 +101,7 @@ impl Writer {
             return Err(CommitError::StaleEpoch);
         }
         let feed = self.feed_marks(overlay, &job)?;
-        overlay.asked_at(job.asked_ms);
+        overlay.requested_at(job.request_ms);
         let applied = self.tables.apply(overlay, job.mode, &job.rows, self.now_ms)?;
         let mut outcome = Outcome { rows: applied.outcomes, feed, ..Outcome::default() };
         if job.refuse_deleted && !applied.refused.is_empty() {
@@ -162,7 +162,7 @@ impl Writer {
     fn step(&self, overlay: &mut Overlay<'_>, step: Step, outcome: &mut Outcome) -> Result<(), TablesError> {
         match step {
             Step::Release { block, regardless } => {
-                if regardless || !self.tables.is_referred(overlay, &block)? {
+                if regardless || !self.tables.is_referenced(overlay, &block)? {
                     outcome.released = overlay.get(Space::BlockIndex, block.as_bytes())?;
                     overlay.delete(Space::BlockIndex, block.as_bytes().to_vec());
                 }

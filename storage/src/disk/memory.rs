@@ -22,7 +22,7 @@
 mod model;
 
 use super::{Access, Disk, DiskFile, Entry, Space, create_with};
-use model::{Change, Dice, Inode, Node, State, children, fault, not_found, parent};
+use model::{Change, Inode, Node, SplitMix, State, children, fault, not_found, parent};
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -64,7 +64,7 @@ impl MemoryDisk {
     /// Crashes the machine now and starts it again: unsynced changes survive as `seed` decides, handles
     /// opened before are dead. Other faults stay as they are.
     pub fn crash(&self, seed: u64) {
-        let mut dice = Dice(seed);
+        let mut dice = SplitMix(seed);
         // Half of the crashes are mixed; a quarter lose all that was not synced, a quarter nothing.
         let mode = dice.below(4);
         self.state.lock().crash(mode, &mut dice);
@@ -72,7 +72,7 @@ impl MemoryDisk {
 
     /// A crash that loses all that was not synced.
     pub fn lose_power(&self) {
-        self.state.lock().crash(0, &mut Dice(0));
+        self.state.lock().crash(0, &mut SplitMix(0));
     }
 
     /// Simulates killing the process: handles become invalid, unsynced changes stay visible and unsynced, and a scheduled crash is cleared.
@@ -123,7 +123,7 @@ impl MemoryDisk {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.unplugged) {
             let planned = state.faults.crash_after;
-            state.crash(0, &mut Dice(0));
+            state.crash(0, &mut SplitMix(0));
             state.faults.crash_after = planned;
         }
     }
@@ -215,12 +215,12 @@ impl MemoryDisk {
 
     /// Flips a bit of a file that `seed` chooses; says which file, `None` if all are empty.
     pub fn rot(&self, seed: u64) -> Option<String> {
-        self.rot_among(seed, &|_| true)
+        self.corrupt_among(seed, &|_| true)
     }
 
     /// As [`MemoryDisk::rot`], among the files whose path `may` allows.
-    pub fn rot_among(&self, seed: u64, may: &dyn Fn(&str) -> bool) -> Option<String> {
-        let mut dice = Dice(seed);
+    pub fn corrupt_among(&self, seed: u64, may: &dyn Fn(&str) -> bool) -> Option<String> {
+        let mut dice = SplitMix(seed);
         let files: Vec<(String, usize)> = {
             let mut state = self.state.lock();
             let paths: Vec<String> = state.current.keys().filter(|path| may(path)).cloned().collect();
@@ -258,7 +258,7 @@ impl Disk for MemoryDisk {
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.state.lock();
         state.change()?;
-        state.need_dir(parent(path))?;
+        state.require_dir(parent(path))?;
         if state.current.contains_key(path) {
             return Err(io::Error::new(ErrorKind::AlreadyExists, path.to_owned()));
         }
@@ -281,7 +281,7 @@ impl Disk for MemoryDisk {
         if path.is_empty() {
             return Ok(false);
         }
-        state.need_dir(parent(path))?;
+        state.require_dir(parent(path))?;
         match state.current.get(path) {
             Some(Node::Dir) => Ok(false),
             Some(Node::File(_)) => Err(io::Error::new(ErrorKind::AlreadyExists, path.to_owned())),
@@ -295,7 +295,7 @@ impl Disk for MemoryDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state.lock();
         state.change()?;
-        state.need_dir(parent(to))?;
+        state.require_dir(parent(to))?;
         match state.current.get(from) {
             Some(&node @ Node::File(_)) if state.current.get(to) != Some(&Node::Dir) => {
                 state.current.remove(from);
@@ -332,7 +332,7 @@ impl Disk for MemoryDisk {
         if state.faults.failing_reads {
             return Err(fault(ErrorKind::Other, "read error"));
         }
-        state.need_dir(dir)?;
+        state.require_dir(dir)?;
         let mut entries: Vec<Entry> = children(&state.current, dir)
             .map(|(path, node)| Entry {
                 name: path.rsplit('/').next().unwrap_or(path).to_owned(),
@@ -346,7 +346,7 @@ impl Disk for MemoryDisk {
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
         let mut state = self.state.lock();
         state.step()?;
-        state.need_dir(dir)?;
+        state.require_dir(dir)?;
         state.syncs += 1;
         if state.faults.failing_syncs > 0 {
             state.faults.failing_syncs -= 1;
@@ -400,7 +400,7 @@ impl MemoryFile {
         state.inodes.get_mut(&self.inode).ok_or_else(|| not_found("a removed file"))
     }
 
-    fn need_writable(&self) -> io::Result<()> {
+    fn ensure_writable(&self) -> io::Result<()> {
         if self.writable {
             Ok(())
         } else {
@@ -415,7 +415,7 @@ impl DiskFile for MemoryFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.need_writable()?;
+        self.ensure_writable()?;
         let mut state = self.state.lock();
         state.change()?;
         // Computing usage is slow, so a disk with the default capacity is treated as never full.
@@ -476,7 +476,7 @@ impl DiskFile for MemoryFile {
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
-        self.need_writable()?;
+        self.ensure_writable()?;
         let mut state = self.state.lock();
         state.change()?;
         let inode = self.inode(&mut state)?;

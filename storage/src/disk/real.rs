@@ -22,9 +22,9 @@ use std::time::Instant;
 /// The alignment that `O_DIRECT` requires of addresses, offsets and lengths: the largest logical block size in use.
 const ALIGNMENT: usize = 4096;
 /// Aligned buffers kept for the next file.
-const KEPT_BUFFERS: usize = 8;
+const MAX_POOLED_BUFFERS: usize = 8;
 /// Larger buffers are not kept.
-const KEPT_SIZE: usize = 2 << 20;
+const MAX_POOLED_SIZE: usize = 2 << 20;
 /// An average sync latency above this indicates a hard disk.
 const SLOW_SYNC_US: u32 = 4000;
 /// Syncs of more bytes are not timed, because they measure throughput rather than latency.
@@ -112,7 +112,7 @@ impl RealDisk {
             OpenOptions::new().read(true).write(true).create_new(true).custom_flags(flags).open(&path);
         let file = match opened {
             Ok(file) => file,
-            Err(error) if is_refused(&error) => {
+            Err(error) if is_unsupported(&error) => {
                 // Some kernels create the file before they refuse the flag.
                 let _ = fs::remove_file(&path);
                 return Ok(None);
@@ -132,12 +132,12 @@ impl RealDisk {
         }
         window[at..].fill(0);
         let written = file.write_all_at(window, 0).and_then(|()| file.set_len(len as u64));
-        if buffer.len() <= KEPT_SIZE && self.buffers.lock().len() < KEPT_BUFFERS {
+        if buffer.len() <= MAX_POOLED_SIZE && self.buffers.lock().len() < MAX_POOLED_BUFFERS {
             self.buffers.lock().push(buffer);
         }
         match written {
             Ok(()) => Ok(Some(self.file(file))),
-            Err(error) if is_refused(&error) => {
+            Err(error) if is_unsupported(&error) => {
                 fs::remove_file(&path)?;
                 Ok(None)
             }
@@ -152,7 +152,7 @@ impl RealDisk {
 
 /// Whether the error means that the file system does not support the operation.
 #[cfg(target_os = "linux")]
-fn is_refused(error: &io::Error) -> bool {
+fn is_unsupported(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let refusals = [Errno::INVAL, Errno::OPNOTSUPP];
     refusals.iter().any(|refusal| error.raw_os_error() == Some(refusal.raw_os_error()))
@@ -346,7 +346,7 @@ impl DiskFile for RealFile {
         };
         if status != 0 {
             let error = io::Error::last_os_error();
-            if !is_refused(&error) && !matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) {
+            if !is_unsupported(&error) && !matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) {
                 *self.failed.lock() = Some(error);
             }
         }

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 pub const MAX_SESSIONS: usize = 4096;
 pub const MAX_BYTES: usize = 64 << 20;
 /// A session expires if it is not polled for this long.
-const IDLE: Duration = Duration::from_mins(1);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// The memory used by a watch in addition to its keys, in bytes.
 const OVERHEAD: usize = 256;
 
@@ -34,14 +34,14 @@ pub enum HubError {
     Full,
 }
 
-enum What {
+enum WatchTarget {
     Item { sort_key: Vec<u8>, seen: Context },
     Range { range: KeyRange, seen: BTreeMap<Vec<u8>, Context> },
 }
 
 struct Watch {
     base: Vec<u8>,
-    what: What,
+    what: WatchTarget,
     bytes: usize,
 }
 
@@ -121,7 +121,7 @@ impl Hub {
     /// Starts a session at a layout epoch, and expires idle sessions.
     pub(crate) fn begin(&self, session: u64, epoch: u64, now: Duration) -> Result<(), HubError> {
         let mut state = self.0.lock();
-        let idle = |s: &Session| s.polls == 0 && now.saturating_sub(s.last_poll) > IDLE;
+        let idle = |s: &Session| s.polls == 0 && now.saturating_sub(s.last_poll) > IDLE_TIMEOUT;
         let over: Vec<u64> = state.sessions.iter().filter(|(_, s)| idle(s)).map(|(id, _)| *id).collect();
         for id in over {
             state.end(id);
@@ -154,13 +154,13 @@ impl Hub {
         let (what, bytes) = match what {
             K2vWatched::Item { sort_key, seen } => {
                 let bytes = sort_key.len() + 16 * seen.len();
-                (What::Item { sort_key: sort_key.into_bytes(), seen }, bytes)
+                (WatchTarget::Item { sort_key: sort_key.into_bytes(), seen }, bytes)
             }
             K2vWatched::Range { range, marker } => {
                 let of = |(key, seen): (&Vec<u8>, &Context)| key.len() + 64 + 16 * seen.len();
                 let seen: BTreeMap<_, _> = marker.seen.into_iter().map(|s| (s.sort_key, s.context)).collect();
                 let bytes = range.from.len() + seen.iter().map(of).sum::<usize>();
-                (What::Range { range, seen }, bytes)
+                (WatchTarget::Range { range, seen }, bytes)
             }
         };
         let bytes = bytes + 2 * base.len() + OVERHEAD;
@@ -226,8 +226,8 @@ impl Hub {
             let fires = |(session, id): &&(u64, u64)| {
                 let watch = state.sessions.get(session).and_then(|s| s.watches.get(id));
                 watch.is_some_and(|watch| match &watch.what {
-                    What::Item { sort_key, seen } => *sort_key == change.sort_key && is_new(seen),
-                    What::Range { range, seen } => {
+                    WatchTarget::Item { sort_key, seen } => *sort_key == change.sort_key && is_new(seen),
+                    WatchTarget::Range { range, seen } => {
                         range.contains(&change.sort_key) && seen.get(&change.sort_key).is_none_or(is_new)
                     }
                 })
@@ -327,7 +327,7 @@ mod tests {
         hub.add(7, 5, b"p".to_vec(), item(2, "b", 3)).unwrap();
         let range = KeyRange::new(Some("a"), None, None, false).unwrap();
         let mut marker = Marker::new(hayloft_common::hash::Hash::of(b"p"), range.clone());
-        marker.note(b"a", [(WriterId(1), 4)].into_iter().collect());
+        marker.mark_seen(b"a", [(WriterId(1), 4)].into_iter().collect());
         hub.add(7, 5, b"p".to_vec(), watch(3, K2vWatched::Range { range, marker })).unwrap();
         hub.notify(&[change(b"p", "a", 3), change(b"q", "a", 9), change(b"p", "c", 9)]);
         assert!(fired(&hub, 7).is_empty());
@@ -350,7 +350,7 @@ mod tests {
         assert!(matches!(hub.take(7, 6), Err(HubError::Unknown)));
         assert!(matches!(hub.take(7, 5), Err(HubError::Unknown)));
         hub.begin(8, 5, NOW).unwrap();
-        hub.begin(9, 5, IDLE * 2).unwrap();
+        hub.begin(9, 5, IDLE_TIMEOUT * 2).unwrap();
         assert!(matches!(hub.take(8, 5), Err(HubError::Unknown)));
         assert_eq!(hub.size(), (1, 0, 0));
         hub.end_before(5);

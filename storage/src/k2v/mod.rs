@@ -10,7 +10,7 @@ pub mod hub;
 
 use crate::meta::{Batch, Engine, MetaError, Space};
 use crate::tables::Overlay;
-use crate::tables::k2v::{self, At, Changed};
+use crate::tables::k2v::{self, Changed, LogPosition};
 use hayloft_common::codec::{self, Format};
 use hayloft_common::env::Env;
 use hayloft_common::k2v::{LogId, MAX_TIME, WriterId};
@@ -92,9 +92,9 @@ impl K2v {
     }
 
     /// The log's id and committed position. Any later read sees all changes up to that position. Blocks its thread.
-    pub fn at(&self, engine: &dyn Engine) -> Result<At, MetaError> {
+    pub fn at(&self, engine: &dyn Engine) -> Result<LogPosition, MetaError> {
         let log = self.opened(engine, |log| log.id)?;
-        Ok(At { log, position: self.committed.load(Ordering::Acquire) })
+        Ok(LogPosition { log, position: self.committed.load(Ordering::Acquire) })
     }
 
     /// Starts a new log, because this node may have been rolled back. Blocks its thread.

@@ -94,7 +94,7 @@ async fn a_node_that_went_back_in_time_is_lost_and_takes_a_higher_incarnation() 
     let engine = engine();
     assert_eq!(next_incarnation(&*engine, 7).unwrap(), 0x1_0007);
     let (store, _) = started(&engine).await;
-    store.outlive(0x8_0009).await.unwrap();
+    store.handle_rollback(0x8_0009).await.unwrap();
     let store = open(&engine);
     assert_eq!((store.state(P), store.synced()), (PartitionState::Lost, 0));
     assert_eq!(next_incarnation(&*engine, 0).unwrap(), 0x9_0000);
@@ -121,6 +121,6 @@ async fn a_node_notices_a_round_that_it_has_forgotten_and_then_skips_past_it() {
     assert!(store.merge_rounds(&known, false).await.unwrap());
     assert!(!store.merge_rounds(&[(ME, 2)].into(), false).await.unwrap());
     assert!(!store.merge_rounds(&BTreeMap::new(), true).await.unwrap(), "advancing does not hide it");
-    store.outlive(2).await.unwrap();
+    store.handle_rollback(2).await.unwrap();
     assert!(open(&engine).merge_rounds(&[(ME, 90)].into(), false).await.unwrap());
 }

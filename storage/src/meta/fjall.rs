@@ -52,7 +52,7 @@ const BLOB_MIN: u32 = 2048;
 /// How many entries a scan steps over to reach a near key before it starts a new search.
 const STEPS_BEFORE_SEEK: usize = 4;
 /// The attempts, and the delay between them, to open a locked directory. The previous engine may still be closing.
-const OPEN_TRIES: (u32, std::time::Duration) = (10, std::time::Duration::from_millis(50));
+const OPEN_ATTEMPTS: (u32, std::time::Duration) = (10, std::time::Duration::from_millis(50));
 /// fjall's smallest journal limit.
 const MIN_JOURNAL: u64 = 64 << 20;
 
@@ -159,7 +159,7 @@ impl FjallEngine {
 
     /// Opens or creates the directory without checking its owner.
     pub(crate) fn open_unclaimed(config: &Config) -> Result<Self, MetaError> {
-        let held = hold(&config.path)?;
+        let held = lock_directory(&config.path)?;
         let damage = journals::repair(&config.path).map_err(|error| error.in_directory(&config.path))?;
         let failed = |e| open_error(&config.path, e);
         spin::prevent();
@@ -411,13 +411,13 @@ fn io_error(doing: &'static str) -> impl Fn(std::io::Error) -> MetaError {
 
 /// Locks the directory against other processes, including earlier releases, which lock a file in it as fjall does.
 #[expect(clippy::disallowed_methods, reason = "locks, not data")]
-fn hold(path: &Path) -> Result<Option<File>, MetaError> {
+fn lock_directory(path: &Path) -> Result<Option<File>, MetaError> {
     let failed = io_error("locking the directory");
     std::fs::create_dir_all(path).map_err(&failed)?;
     let lock = |file: &File| {
-        for _ in 0..OPEN_TRIES.0 {
+        for _ in 0..OPEN_ATTEMPTS.0 {
             match file.try_lock() {
-                Err(TryLockError::WouldBlock) => std::thread::sleep(OPEN_TRIES.1),
+                Err(TryLockError::WouldBlock) => std::thread::sleep(OPEN_ATTEMPTS.1),
                 Ok(()) => return Ok(true),
                 // Some file systems can't lock directories.
                 Err(TryLockError::Error(_)) => return Ok(false),
@@ -489,7 +489,7 @@ mod tests {
         let ours = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
         let config = small(&dir.path().join("db"));
         let open = || FjallEngine::open(&config, &ours).unwrap();
-        let doubt = |engine: &FjallEngine| engine.get(Space::Node, format::DOUBT_KEY).unwrap();
+        let doubt = |engine: &FjallEngine| engine.get(Space::Node, format::UNTRUSTED_KEY).unwrap();
         let engine = open();
         let tables = engine.space(Space::Detail).path().to_owned();
         assert_eq!(doubt(&engine), None);
@@ -497,7 +497,7 @@ mod tests {
         drop(engine);
         let engine = open();
         assert!(doubt(&engine).is_some());
-        engine.commit(Batch::of_delete(Space::Node, format::DOUBT_KEY), true).unwrap();
+        engine.commit(Batch::of_delete(Space::Node, format::UNTRUSTED_KEY), true).unwrap();
         drop(engine);
         assert_eq!(doubt(&open()), None);
         std::fs::remove_file(tables.join("current")).unwrap();

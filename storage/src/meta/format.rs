@@ -91,7 +91,7 @@ pub const STAGED_KEY: &[u8] = b"staged";
 
 /// Marks the metadata as untrusted: it may lack acknowledged writes. The value is the reason. The key is named after its original use, a restored
 /// snapshot, for which the value is the snapshot's time in milliseconds.
-pub const DOUBT_KEY: &[u8] = b"restored";
+pub const UNTRUSTED_KEY: &[u8] = b"restored";
 
 /// Present once the block index is known to cover the disks' contents. Absent after metadata loss.
 pub const INDEX_KEY: &[u8] = b"block index";
@@ -114,10 +114,10 @@ pub fn vanished(engine: &dyn Engine, made: &[Space]) -> Result<Vec<Space>, MetaE
 
 /// Marks the metadata as untrusted for `reason`, unless it is marked already.
 pub fn doubt(engine: &dyn Engine, reason: &str) -> Result<(), MetaError> {
-    if engine.get(Space::Node, DOUBT_KEY)?.is_some() {
+    if engine.get(Space::Node, UNTRUSTED_KEY)?.is_some() {
         return Ok(());
     }
-    engine.commit(Batch::of_put(Space::Node, DOUBT_KEY, reason.to_owned()), true)
+    engine.commit(Batch::of_put(Space::Node, UNTRUSTED_KEY, reason.to_owned()), true)
 }
 
 fn first_used(

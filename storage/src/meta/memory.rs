@@ -163,7 +163,7 @@ impl MemoryDisk {
 }
 
 impl State {
-    fn strikes(&mut self, kind: Fault) -> bool {
+    fn fault_fires(&mut self, kind: Fault) -> bool {
         match &mut self.fault {
             Some((fault, left)) if *fault == kind => {
                 if *left > 0 {
@@ -178,7 +178,7 @@ impl State {
     }
 
     fn sync(&mut self) -> Result<(), MetaError> {
-        if self.strikes(Fault::Sync) {
+        if self.fault_fires(Fault::Sync) {
             self.poisoned = true;
             return Err(MetaError::Io { doing: "a sync", reason: "injected".to_owned() });
         }
@@ -226,7 +226,7 @@ impl MemoryEngine {
 
     fn read(&self, space: Space) -> Result<Arc<Map>, MetaError> {
         self.with(|state| {
-            if state.strikes(Fault::Read) {
+            if state.fault_fires(Fault::Read) {
                 return Err(MetaError::Io { doing: "a read", reason: "injected".to_owned() });
             }
             Ok(state.live[space.index()].clone())
@@ -258,7 +258,7 @@ impl Engine for MemoryEngine {
             if state.poisoned {
                 return Err(MetaError::Poisoned);
             }
-            if state.full || state.strikes(Fault::Write) {
+            if state.full || state.fault_fires(Fault::Write) {
                 state.poisoned = true;
                 let reason = if state.full { "no space left" } else { "injected" };
                 return Err(MetaError::Io { doing: "a write", reason: reason.to_owned() });

@@ -51,7 +51,7 @@ impl Control {
     }
 
     /// Refuses partitions that are assigned to other nodes or are not currently served: leftovers, and those that may lack acknowledged writes.
-    pub(crate) fn check_place(&self, place: &Hash) -> Result<(), RpcError> {
+    pub(crate) fn check_placement(&self, place: &Hash) -> Result<(), RpcError> {
         let layout = self.cluster.layout();
         let partition = layout.partition_of(place);
         let text = if !layout.holds(self.id, partition) {
@@ -73,7 +73,7 @@ impl Control {
         self.serves(partition) && !self.staged.has_partition(partition)
     }
 
-    /// Whether `check_place` admits requests for the partition.
+    /// Whether `check_placement` admits requests for the partition.
     pub(crate) fn serves(&self, partition: Partition) -> bool {
         self.cluster.layout().holds(self.id, partition)
             && self.layout_store.state(partition) == PartitionState::Member

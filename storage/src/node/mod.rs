@@ -33,7 +33,7 @@ pub struct Node {
     pub started: Duration,
     /// The time of the last data request from any source, and from a client.
     pub asked: LastUse,
-    pub asked_by_client: LastUse,
+    pub last_client_use: LastUse,
     /// Requests that were refused because their sender's role does not allow them. Honest members never cause one.
     pub forbidden: AtomicU64,
     pub control: Arc<Control>,

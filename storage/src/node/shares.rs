@@ -75,7 +75,7 @@ impl Node {
     /// What this node should hold of a block: nothing if it has no live reference. Blocks its thread.
     pub fn target_share(&self, view: &dyn View, block: &Hash) -> Result<Share, TablesError> {
         let layout = self.control.cluster.layout();
-        if !Tables::new(layout.current.bits).is_referred(&Overlay::new(view), block)? {
+        if !Tables::new(layout.current.bits).is_referenced(&Overlay::new(view), block)? {
             return Ok(Share::Nothing);
         }
         Ok(self.holding(&layout, view, block)?.target)

@@ -45,11 +45,11 @@ use tokio::sync::{RwLockReadGuard, RwLockWriteGuard};
 /// The maximum number of references in one request.
 const MAX_REFERENCES: usize = 1024;
 /// Backoff between attempts to relay a block to a node.
-const PASS_AGAIN: BackOff = BackOff { first: Duration::from_millis(50), longest: CALL_DEADLINE };
+const RELAY_BACKOFF: BackOff = BackOff { first: Duration::from_millis(50), longest: CALL_DEADLINE };
 /// A block is not relayed if it would wait longer than this for this node's link. The gateway then tries another site.
 const MAX_RELAY_BACKLOG: Duration = Duration::from_secs(10);
 /// The maximum number of blocks in one `HaveBlocks` request.
-const MAX_ASKED: usize = 4096;
+const MAX_QUERY_BLOCKS: usize = 4096;
 
 type PutLock<'a> = Either<RwLockReadGuard<'a, ()>, RwLockWriteGuard<'a, ()>>;
 
@@ -57,7 +57,7 @@ impl Service {
     pub(super) async fn put_block(&self, request: Request<PutBlock>) -> Answer {
         let Request { epoch, message: mut put, body, peer, .. } = request;
         let (envelope, arrival) = self.receive_block(peer, &mut put, body).await?;
-        self.keep_block(epoch, put, None, envelope, arrival).await?;
+        self.store_block(epoch, put, None, envelope, arrival).await?;
         reply(&())
     }
 
@@ -75,7 +75,7 @@ impl Service {
         let feed = self.check_write(peer, &write.rows, &write.events)?;
         self.check_overwrite(write.mode, &write.rows).await?;
         let put = PutBlock { write: None, ..put };
-        reply(&self.keep_block(epoch, put, Some((write, feed)), envelope, None).await?)
+        reply(&self.store_block(epoch, put, Some((write, feed)), envelope, None).await?)
     }
 
     /// As [`Service::put_block`], and also relays the block to the nodes in `others` if its memory and link allow. The reply does not wait
@@ -87,7 +87,7 @@ impl Service {
         let pool = self.node.control.cluster.pool();
         let keeps_up = others.iter().all(|node| pool.upload_backlog(*node, 0) < MAX_RELAY_BACKLOG);
         let room =
-            self.passed_on.clone().try_acquire_many_owned(envelope.len() as u32).ok().filter(|_| keeps_up);
+            self.relay_budget.clone().try_acquire_many_owned(envelope.len() as u32).ok().filter(|_| keeps_up);
         let passes = room.is_some();
         if let Some(room) = room {
             // Only gateways may send a client's rows.
@@ -95,11 +95,11 @@ impl Service {
             let (cluster, envelope) = (self.node.control.cluster.clone(), envelope.clone());
             self.node.env.spawn("block passed on", async move {
                 let _room = room;
-                let send = |node| pass_on(&cluster, epoch, node, &put, &envelope, until);
+                let send = |node| relay_to(&cluster, epoch, node, &put, &envelope, until);
                 futures::future::join_all(others.into_iter().map(send)).await;
             });
         }
-        self.keep_block(epoch, put, None, envelope, arrival).await?;
+        self.store_block(epoch, put, None, envelope, arrival).await?;
         reply(&PassBlockReply { passes })
     }
 
@@ -125,14 +125,14 @@ impl Service {
     }
 
     fn check_put(&self, put: &PutBlock) -> Result<(), RpcError> {
-        self.node.control.check_place(&place_of_block(&put.block))?;
+        self.node.control.check_placement(&place_of_block(&put.block))?;
         check_reference(&put.reference, Some(put.block))?;
         self.node.rows.metadata_space.check()
     }
 
     /// Makes a block and its reference durable, together with the rows of `object` if the block is a whole object. Returns the outcomes of
     /// those rows.
-    async fn keep_block(
+    async fn store_block(
         &self,
         epoch: u64,
         PutBlock { block, reference, reader, write: staged }: PutBlock,
@@ -174,7 +174,7 @@ impl Service {
                 let encoded = if writes_redo { codec::encode(&redo).into() } else { Bytes::new() };
                 let written = self.node.blocks.store.put_with_redo(purpose, block, envelope, encoded).await;
                 let location = written?;
-                stray.lies_at(location);
+                stray.set_location(location);
                 replaced = before.filter(|_| replaces_fragment);
                 let is_staged = writes_redo && redo.staged.is_some() && guard.covers(&location);
                 record = is_staged.then(|| Record { round: guard.round(), block, location });
@@ -236,7 +236,7 @@ impl Service {
         let mut references = Vec::with_capacity(request.references.len());
         for reference in &request.references {
             let reference = check_reference(reference, None)?;
-            self.node.control.check_place(&place_of_block(&reference.block))?;
+            self.node.control.check_placement(&place_of_block(&reference.block))?;
             references.push(reference);
         }
         let done = self.node.rows.submit_at(epoch, Job::references(request.references)).await?;
@@ -330,8 +330,8 @@ impl Service {
 
     /// What this node has of some blocks on a disk that can be read.
     pub(super) async fn have_blocks(&self, Request { message: request, .. }: Request<HaveBlocks>) -> Answer {
-        if request.blocks.len() > MAX_ASKED {
-            return Err(RpcError::bad_request(format!("more than {MAX_ASKED} blocks")));
+        if request.blocks.len() > MAX_QUERY_BLOCKS {
+            return Err(RpcError::bad_request(format!("more than {MAX_QUERY_BLOCKS} blocks")));
         }
         let shares = self.node.blocking(move |node| {
             let view = node.rows.engine.snapshot();
@@ -366,14 +366,14 @@ impl Service {
         &self,
         Request { message: request, .. }: Request<ReportBlock>,
     ) -> Answer {
-        self.node.control.check_place(&place_of_block(&request.block))?;
+        self.node.control.check_placement(&place_of_block(&request.block))?;
         self.background.check_blocks(&[request.block]).await?;
         reply(&())
     }
 }
 
 /// Relays a block to a node, and retries transient errors. No attempt starts after `until`.
-async fn pass_on(
+async fn relay_to(
     cluster: &Arc<Cluster>,
     epoch: u64,
     node: NodeId,
@@ -385,7 +385,7 @@ async fn pass_on(
         let body = Body::from(envelope.clone());
         let Err(error) = cluster.call_at(epoch, node, put, body, CALL_DEADLINE).await else { return };
         let left = until.saturating_sub(cluster.env().now());
-        let pause = PASS_AGAIN.wait(tries);
+        let pause = RELAY_BACKOFF.wait(tries);
         if !error.is_transient() || left <= pause {
             tracing::debug!(block = %put.block, node = %node.short(), %error, "cannot relay a block");
             return;

@@ -40,7 +40,7 @@ impl Service {
             self.node.rows.submit_at(epoch, Job::rows(rows)).await?;
             return reply(&AcceptRowReply::Accepted);
         }
-        let job = Job::accept(message).with_feed(feed).asked_at(self.asked_ms());
+        let job = Job::accept(message).with_feed(feed).requested_at(self.request_ms());
         let done = self.node.rows.submit_at(epoch, job).await?;
         let accepted =
             done.accepted.ok_or_else(|| RpcError::internal("the accept request produced no result"))?;

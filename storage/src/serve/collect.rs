@@ -23,7 +23,7 @@ use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode, WriteRows};
 use serde_bytes::ByteBuf;
 use std::time::Duration;
 
-fn at_most(count: usize, most: usize, what: &str) -> Result<(), RpcError> {
+fn check_count(count: usize, most: usize, what: &str) -> Result<(), RpcError> {
     if count <= most {
         return Ok(());
     }
@@ -31,7 +31,7 @@ fn at_most(count: usize, most: usize, what: &str) -> Result<(), RpcError> {
 }
 
 /// The placement hash of a tombstone sent by a peer. Fails if the row is invalid or live.
-fn place_of_tombstone(table: TableId, bytes: &[u8]) -> Result<Hash, RpcError> {
+fn tombstone_placement(table: TableId, bytes: &[u8]) -> Result<Hash, RpcError> {
     fn check<R: Row>(bytes: &[u8]) -> Result<Option<Hash>, RowError> {
         let row: R = codec::decode(bytes)?;
         row.validate()?;
@@ -46,14 +46,14 @@ impl Service {
     /// confirm this twice before a tombstone is removed.
     pub(super) async fn hold_tombstones(&self, request: Request<HoldTombstones>) -> Answer {
         let Request { epoch, message: HoldTombstones { table, partition, rows }, .. } = request;
-        at_most(rows.len(), MAX_TOMBSTONES, "tombstones")?;
+        check_count(rows.len(), MAX_TOMBSTONES, "tombstones")?;
         let layout = self.node.control.cluster.layout();
         for bytes in &rows {
-            let place = place_of_tombstone(table, bytes)?;
+            let place = tombstone_placement(table, bytes)?;
             if layout.partition_of(&place) != partition {
                 return Err(RpcError::bad_request("a tombstone belongs to another partition"));
             }
-            self.node.control.check_place(&place)?;
+            self.node.control.check_placement(&place)?;
         }
         if self.node.control.staged.has_partition(partition) {
             return Err(undecided::refusal());
@@ -76,7 +76,7 @@ impl Service {
     /// Removes tombstones, if they are unchanged.
     pub(super) async fn collect_tombstones(&self, request: Request<CollectTombstones>) -> Answer {
         let Request { epoch, message: CollectTombstones { table, partition, rows }, .. } = request;
-        at_most(rows.len(), MAX_TOMBSTONES, "tombstones")?;
+        check_count(rows.len(), MAX_TOMBSTONES, "tombstones")?;
         if !self.node.control.is_member(partition) {
             let text = format!("this node is not a replica of partition {}", partition.0);
             return Err(RpcError::remote(RemoteCode::NotReady, text));
@@ -102,7 +102,7 @@ impl Service {
 
     /// Removes work that another replica has done from the queue, unless it was queued again recently.
     pub(super) async fn work_done(&self, Request { message: request, .. }: Request<WorkDone>) -> Answer {
-        at_most(request.keys.len(), MAX_WORK_DONE, "keys")?;
+        check_count(request.keys.len(), MAX_WORK_DONE, "keys")?;
         let (now_ms, uncommitted_age) =
             (self.node.env.wall_millis(), self.background.settings.uncommitted_age);
         let finished = self.node.rows.blocking(move |rows| {
@@ -137,7 +137,7 @@ impl Service {
     }
 
     pub(super) async fn read_heads(&self, Request { message: request, .. }: Request<ReadHeads>) -> Answer {
-        at_most(request.sort_keys.len(), MAX_READ_HEADS, "rows")?;
+        check_count(request.sort_keys.len(), MAX_READ_HEADS, "rows")?;
         let wanted = |row: &ObjectRow| request.sort_keys.contains(&ByteBuf::from(row.sort_key()));
         self.undecided(request.table, &request.partition_key, wanted).await?.check()?;
         let tables = self.node.rows.plane()?.tables;
@@ -161,9 +161,9 @@ impl Service {
         &self,
         Request { message: request, .. }: Request<ReadRenewals>,
     ) -> Answer {
-        at_most(request.references.len(), MAX_REFERENCES, "references")?;
+        check_count(request.references.len(), MAX_REFERENCES, "references")?;
         for (block, _) in &request.references {
-            self.node.control.check_place(&place_of_block(block))?;
+            self.node.control.check_placement(&place_of_block(block))?;
         }
         let tables = self.node.rows.plane()?.tables;
         let dates = self.node.rows.blocking(move |rows| {
@@ -183,7 +183,7 @@ impl Service {
     }
 
     pub(super) async fn are_queued(&self, Request { message: request, .. }: Request<AreQueued>) -> Answer {
-        at_most(request.keys.len(), MAX_ARE_QUEUED, "keys")?;
+        check_count(request.keys.len(), MAX_ARE_QUEUED, "keys")?;
         reply(&AreQueuedReply { queued: self.node.rows.are_queued(request.keys).await? })
     }
 }

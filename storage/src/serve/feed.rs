@@ -15,7 +15,7 @@ use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 
 impl Service {
     fn check_shard(&self, shard: Shard) -> Result<(), RpcError> {
-        self.node.control.check_place(&place_of(&shard.partition_key()))
+        self.node.control.check_placement(&place_of(&shard.partition_key()))
     }
 
     /// The job passes through the commit queue even if it raises nothing, so every event that was stored below the fence is durable and in

@@ -50,11 +50,11 @@ impl Service {
     /// Writes items for gateways of release 0.1, which leave the making of dots to a node. Their rows are durable here before
     /// they are sent on, and on write quorums before the answer.
     pub(super) async fn insert_k2v(&self, request: Request<InsertK2v>) -> Answer {
-        let inserted = tokio::time::timeout(CALL_DEADLINE, self.insert_and_spread(request)).await;
+        let inserted = tokio::time::timeout(CALL_DEADLINE, self.insert_and_replicate(request)).await;
         inserted.unwrap_or(Err(RpcError::Timeout))
     }
 
-    async fn insert_and_spread(&self, request: Request<InsertK2v>) -> Answer {
+    async fn insert_and_replicate(&self, request: Request<InsertK2v>) -> Answer {
         let Request { epoch, message: InsertK2v { bucket, items }, .. } = request;
         if items.len() > MAX_K2V_INSERTS {
             return Err(RpcError::bad_request(format!(
@@ -74,7 +74,7 @@ impl Service {
             places.push(place(&bucket, &item.partition_key));
         }
         for place in places.iter().collect::<BTreeSet<_>>() {
-            self.node.control.check_place(place)?;
+            self.node.control.check_placement(place)?;
         }
         self.node.rows.metadata_space.check()?;
         let done = self.node.rows.submit_at(epoch, Job::insert_k2v(bucket, items)).await?;
@@ -86,13 +86,13 @@ impl Service {
             }
         }
         let held = Some((self.node.id, epoch));
-        spread(&self.node.control.cluster, rows, WriteMode::Merge, held, &self.k2v_late).await.map_err(
-            |e| {
+        spread(&self.node.control.cluster, rows, WriteMode::Merge, held, &self.k2v_stragglers)
+            .await
+            .map_err(|e| {
                 // The write is stored here and may still spread. The caller may retry once on another node, and must not report that
                 // nothing was written.
                 RpcError::internal(format!("written on this node, but not yet on a quorum: {e}"))
-            },
-        )?;
+            })?;
         reply(&InsertK2vReply { refused })
     }
 
@@ -103,7 +103,7 @@ impl Service {
         if request.sort_keys.len() > MAX_K2V_INSERTS {
             return Err(RpcError::bad_request(format!("more than {MAX_K2V_INSERTS} items")));
         }
-        self.node.control.check_place(&place(&request.bucket, &request.partition_key))?;
+        self.node.control.check_placement(&place(&request.bucket, &request.partition_key))?;
         let tables = self.node.rows.plane()?.tables;
         let is_brief = request.sort_keys.len() <= MAX_INLINE_ITEMS;
         let read = move |rows: &Rows| {
@@ -120,7 +120,7 @@ impl Service {
         &self,
         Request { message: request, .. }: Request<ReadK2vRange>,
     ) -> Answer {
-        self.node.control.check_place(&place(&request.bucket, &request.partition_key))?;
+        self.node.control.check_placement(&place(&request.bucket, &request.partition_key))?;
         let plane = self.node.rows.plane()?;
         let (tables, k2v) = (plane.tables, plane.commit.k2v().clone());
         let read = move |rows: &Rows| {
@@ -188,7 +188,7 @@ impl Service {
         let (mut watches, mut refused) = (Vec::with_capacity(add.len()), Vec::new());
         for watch in add {
             let partition_key = K2vItemRow::partition_key_of(&watch.bucket, &watch.partition_key);
-            if self.node.control.check_place(&Hash::of(&partition_key)).is_err() {
+            if self.node.control.check_placement(&Hash::of(&partition_key)).is_err() {
                 refused.push(watch.id);
                 continue;
             }
@@ -201,7 +201,8 @@ impl Service {
             let at = k2v.at(&*rows.engine)?;
             let view = rows.engine.snapshot();
             let view: &dyn View = &*view;
-            let has_news = |watch: &K2vWatch| tables.is_news(view, watch, at.log).map_err(RpcError::from);
+            let has_news =
+                |watch: &K2vWatch| tables.has_unseen_change(view, watch, at.log).map_err(RpcError::from);
             let mut news = Vec::new();
             for watch in watches {
                 if has_news(&watch)? {

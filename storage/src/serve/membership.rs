@@ -21,7 +21,7 @@ impl Service {
     pub(super) async fn exchange(&self, Request { message: request, peer, .. }: Request<Exchange>) -> Answer {
         let membership = &self.node.control.membership;
         let answer = membership.answer(&request);
-        membership.called_by(peer);
+        membership.record_inbound(peer);
         membership.check_for_clone(peer, &request);
         reply(&answer)
     }
@@ -89,7 +89,7 @@ impl Service {
 
     pub(super) async fn report(&self, _: Request<ReadReport>) -> Answer {
         let disks = self.disk_stats().await?;
-        let working = disks.iter().filter(|disk| disk.health.takes_reads());
+        let working = disks.iter().filter(|disk| disk.health.accepts_reads());
         let used_bytes = Some(working.map(|disk| disk.live_bytes + disk.dead_bytes).sum());
         let status = self.node_status(disks).await?;
         let (control, rows) = (&self.node.control, &self.node.rows);
@@ -159,7 +159,7 @@ impl Service {
             disks: disks
                 .into_iter()
                 .map(|disk| DiskStatus {
-                    healthy: disk.health.takes_writes(),
+                    healthy: disk.health.accepts_writes(),
                     health: disk.health.to_string(),
                     available: disk_free(&disk),
                     total: disk_size(&disk),

@@ -24,7 +24,7 @@ mod table;
 mod undecided;
 
 use crate::leases::Leases;
-use crate::limits::{K2V_LATE_BYTES, MAX_RELAY_BYTES, MAX_WATCHERS};
+use crate::limits::{K2V_STRAGGLER_BYTES, MAX_RELAY_BYTES, MAX_WATCHERS};
 use crate::node::Node;
 use crate::workers::Background;
 use async_trait::async_trait;
@@ -52,9 +52,9 @@ pub struct Service {
     node: Arc<Node>,
     background: Arc<Background>,
     /// Bounds the memory of K2V rows that are still being sent to slow replicas.
-    k2v_late: Arc<Stragglers>,
+    k2v_stragglers: Arc<Stragglers>,
     /// The memory budget, in bytes, for blocks that are being relayed to other nodes.
-    passed_on: Arc<Semaphore>,
+    relay_budget: Arc<Semaphore>,
     /// Held while a corrupt row is being replaced.
     repairing_row: Arc<Semaphore>,
     gateways: Directory,
@@ -206,8 +206,8 @@ impl Service {
         Self {
             node: background.node.clone(),
             background,
-            k2v_late: Arc::new(Stragglers::new(K2V_LATE_BYTES)),
-            passed_on: Arc::new(Semaphore::new(MAX_RELAY_BYTES)),
+            k2v_stragglers: Arc::new(Stragglers::new(K2V_STRAGGLER_BYTES)),
+            relay_budget: Arc::new(Semaphore::new(MAX_RELAY_BYTES)),
             repairing_row: Arc::new(Semaphore::new(1)),
             gateways: Directory::default(),
             watch_slots: Semaphore::new(MAX_WATCHERS),
@@ -229,7 +229,7 @@ impl Service {
             let is_for_client = call.peer_role == Role::Gateway || M::METHOD == PutBlock::METHOD;
             let now = self.node.env.now();
             if is_for_client {
-                self.node.asked_by_client.note(now);
+                self.node.last_client_use.note(now);
             }
             if is_for_client || M::METHOD == GetBlock::METHOD {
                 self.node.asked.note(now);

@@ -10,7 +10,7 @@ use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::place_of_block;
 use hayloft_common::{block, fragment};
 use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::block::{MAX_SHOWN, ShowShares, ShowSharesReply};
+use hayloft_proto::message::block::{MAX_SHOW_SHARES, ShowShares, ShowSharesReply};
 
 /// Blocks of one request that are read at once.
 const PARALLEL: usize = 2;
@@ -18,8 +18,8 @@ const PARALLEL: usize = 2;
 impl Service {
     /// References are read before bytes: a block that is seen under a live reference cannot be released in between.
     pub(super) async fn show_shares(&self, Request { message, .. }: Request<ShowShares>) -> Answer {
-        if message.blocks.len() > MAX_SHOWN {
-            return Err(RpcError::bad_request(format!("more than {MAX_SHOWN} blocks")));
+        if message.blocks.len() > MAX_SHOW_SHARES {
+            return Err(RpcError::bad_request(format!("more than {MAX_SHOW_SHARES} blocks")));
         }
         let plane = self.node.rows.plane()?;
         let tables = plane.tables;
@@ -30,7 +30,7 @@ impl Service {
                 let is_equal =
                     tables.references(&overlay, &block).is_ok_and(|ours| ours.digest == Some(digest))
                         || node.control.planted.has(PlantedBug::TrimIgnoresReferences);
-                (block, is_equal && node.control.check_place(&place_of_block(&block)).is_ok())
+                (block, is_equal && node.control.check_placement(&place_of_block(&block)).is_ok())
             };
             Ok(message.blocks.into_iter().map(compare).collect::<Vec<_>>())
         });

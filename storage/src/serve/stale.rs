@@ -6,17 +6,17 @@ use hayloft_proto::message::stale::{ListStaleKeys, ReadStaleRange, ReadStaleRow}
 
 impl Service {
     pub(super) async fn read_stale_row(&self, Request { message, .. }: Request<ReadStaleRow>) -> Answer {
-        self.node.control.check_place(&place_of(&message.0.partition_key))?;
+        self.node.control.check_placement(&place_of(&message.0.partition_key))?;
         reply(&self.stored_row(message.0).await?)
     }
 
     pub(super) async fn read_stale_range(&self, Request { message, .. }: Request<ReadStaleRange>) -> Answer {
-        self.node.control.check_place(&place_of(&message.0.partition_key))?;
+        self.node.control.check_placement(&place_of(&message.0.partition_key))?;
         reply(&self.stored_range(message.0).await?)
     }
 
     pub(super) async fn list_stale_keys(&self, Request { message, .. }: Request<ListStaleKeys>) -> Answer {
-        self.node.control.check_place(&place_of(&message.0.partition_key))?;
+        self.node.control.check_placement(&place_of(&message.0.partition_key))?;
         reply(&self.stored_keys(message.0).await?)
     }
 }

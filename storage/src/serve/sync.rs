@@ -33,7 +33,7 @@ impl Service {
             let mut sums = Vec::new();
             for partition in given {
                 let totals = compare::totals(&*view, partition)?;
-                let known = totals.into_iter().filter(|(table, _)| cluster.all_know(*table));
+                let known = totals.into_iter().filter(|(table, _)| cluster.all_support(*table));
                 sums.extend(known.map(|(table, sum)| (table, partition, sum)));
             }
             Ok(sums)

@@ -32,14 +32,14 @@ impl Service {
         // Merged rows are copies, whose writes have their events already.
         let feed = feed.filter(|_| message.mode == WriteMode::Put || !message.events.is_empty());
         self.node.rows.metadata_space.check()?;
-        let job = Job::rows(message).with_feed(feed).asked_at(self.asked_ms());
+        let job = Job::rows(message).with_feed(feed).requested_at(self.request_ms());
         let job = if staged.is_some() { job.without_sync() } else { job };
         let done = self.node.rows.submit_at(epoch, job).await?;
         reply(&WriteRowsReply { outcomes: done.rows, feed: done.feed })
     }
 
     /// The time against which the expiry of object locks is checked. Both a majority of the nodes and this one must have reached it.
-    pub(super) fn asked_ms(&self) -> Option<u64> {
+    pub(super) fn request_ms(&self) -> Option<u64> {
         let judges = !self.node.control.planted.has(PlantedBug::NodeIgnoresLocks);
         judges.then(|| {
             self.node.control.membership.confirmed_time_ms().unwrap_or(0).min(self.node.env.wall_millis())
@@ -75,7 +75,7 @@ impl Service {
     fn check_row(&self, row: &RowBytes) -> Result<Vec<u8>, RpcError> {
         let decoded = with_row!(row.table, R => codec::decode::<R>(&row.bytes).map(|row| (row.partition_key(), row.generation())));
         let (key, generation) = decoded.map_err(|e| RpcError::bad_request(e.to_string()))?;
-        self.node.control.check_place(&Hash::of(&key))?;
+        self.node.control.check_placement(&Hash::of(&key))?;
         generation.map_or(Ok(()), |generation| self.check_generation(generation))?;
         Ok(key)
     }
@@ -146,7 +146,7 @@ impl Service {
         &self,
         Request { message: request, .. }: Request<ReadCounters>,
     ) -> Answer {
-        self.node.control.check_place(&Hash::of(&request.partition_key))?;
+        self.node.control.check_placement(&Hash::of(&request.partition_key))?;
         let tables = self.node.rows.plane()?.tables;
         let read = move |rows: &Rows| Ok(tables.read_counters(&*rows.engine.snapshot(), &request)?);
         reply(&self.node.rows.blocking(read).await?)

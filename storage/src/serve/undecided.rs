@@ -60,7 +60,7 @@ impl Service {
         partition_key: &[u8],
         wanted: impl Fn(&ObjectRow) -> bool + Send,
     ) -> Result<Undecided, RpcError> {
-        self.node.control.check_place(&place_of(partition_key))?;
+        self.node.control.check_placement(&place_of(partition_key))?;
         let mut found = self.node.control.staged.matching(|staged| {
             table == TableId::Object && wanted(&staged.row) && staged.row.partition_key() == partition_key
         });

@@ -27,7 +27,7 @@ pub struct Applied {
 
 /// The kind of write that delivers a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum How {
+pub(super) enum WriteKind {
     /// A plain write: refused if something newer is stored, collected or promised.
     Put,
     /// A copy.
@@ -36,7 +36,7 @@ pub(super) enum How {
     Accept,
 }
 
-impl From<WriteMode> for How {
+impl From<WriteMode> for WriteKind {
     fn from(mode: WriteMode) -> Self {
         match mode {
             WriteMode::Put => Self::Put,
@@ -46,7 +46,7 @@ impl From<WriteMode> for How {
 }
 
 /// The result of applying one row.
-pub(super) struct Done {
+pub(super) struct RowResult {
     pub(super) outcome: RowOutcome,
     /// For an incoming live row, whether it is still live after the merge.
     live: Option<bool>,
@@ -75,7 +75,7 @@ impl Tables {
             let done =
                 with_row!(row.table, R => self.apply_row::<R>(overlay, mode.into(), &row.bytes, now_ms));
             match done {
-                Ok((Done { outcome, live }, partition_key)) => {
+                Ok((RowResult { outcome, live }, partition_key)) => {
                     outcomes.push(outcome);
                     if row.table == TableId::BlockRef
                         && let (Some(live), Ok(block)) = (live, <[u8; 32]>::try_from(partition_key))
@@ -99,10 +99,10 @@ impl Tables {
     pub(super) fn apply_row<R: React>(
         self,
         overlay: &mut Overlay<'_>,
-        how: How,
+        how: WriteKind,
         bytes: &[u8],
         now_ms: u64,
-    ) -> Result<(Done, Vec<u8>), TablesError> {
+    ) -> Result<(RowResult, Vec<u8>), TablesError> {
         if bytes.len() > R::MAX_SIZE {
             return Err(TablesError::TooLarge { table: R::TABLE, len: bytes.len(), max: R::MAX_SIZE });
         }
@@ -112,40 +112,46 @@ impl Tables {
     fn apply_decoded<R: React>(
         self,
         overlay: &mut Overlay<'_>,
-        how: How,
+        how: WriteKind,
         new: R,
         now_ms: u64,
-    ) -> Result<(Done, Vec<u8>), TablesError> {
+    ) -> Result<(RowResult, Vec<u8>), TablesError> {
         new.validate()?;
         let partition_key = new.partition_key();
         let sort_key = new.sort_key();
         if R::TABLE == TableId::Feed && self.is_dropped(overlay, &partition_key, &sort_key)? {
-            return Ok((Done { outcome: RowOutcome::Written, live: None }, partition_key));
+            return Ok((RowResult { outcome: RowOutcome::Written, live: None }, partition_key));
         }
         let key = self.key(&partition_key, &sort_key);
         let old = stored::load_old::<R>(overlay, key.as_bytes())?;
         let came_live = new.is_live();
         let arrival = new.work_on_arrival();
-        if let (How::Put, Some(stamp)) = (how, new.stamp())
+        if let (WriteKind::Put, Some(stamp)) = (how, new.stamp())
             && let Err(above) = promise::admits(overlay, R::TABLE, key.as_bytes(), stamp)?
         {
-            return Ok((Done { outcome: RowOutcome::Outdated(above), live: None }, partition_key));
+            return Ok((RowResult { outcome: RowOutcome::Outdated(above), live: None }, partition_key));
         }
         let merged = match &old {
             None => {
-                if let (How::Put, Some(stamp)) = (how, new.stamp())
+                if let (WriteKind::Put, Some(stamp)) = (how, new.stamp())
                     && let Some(floor) =
                         self.floor(overlay, R::TABLE, &partition_key)?.filter(|f| *f >= stamp)
                 {
-                    return Ok((Done { outcome: RowOutcome::Outdated(floor), live: None }, partition_key));
+                    return Ok((
+                        RowResult { outcome: RowOutcome::Outdated(floor), live: None },
+                        partition_key,
+                    ));
                 }
                 new
             }
             Some(Old { row: old, is_damaged, .. }) => {
-                if let (How::Put, Some(ours), Some(theirs)) = (how, old.stamp(), new.stamp())
+                if let (WriteKind::Put, Some(ours), Some(theirs)) = (how, old.stamp(), new.stamp())
                     && (ours > theirs || old.companion_source().is_none() && new.displaces(old))
                 {
-                    return Ok((Done { outcome: RowOutcome::Outdated(ours), live: None }, partition_key));
+                    return Ok((
+                        RowResult { outcome: RowOutcome::Outdated(ours), live: None },
+                        partition_key,
+                    ));
                 }
                 let mut merged = old.clone();
                 if *is_damaged && new.stamp() >= old.stamp() {
@@ -156,22 +162,22 @@ impl Tables {
                 if merged == *old {
                     // The row is already known, or it lost the tie-break between two contents with equal stamps, which no correct writer produces.
                     let outcome = match (how, old.stamp()) {
-                        (How::Put, Some(ours)) if new != *old => RowOutcome::Outdated(ours),
+                        (WriteKind::Put, Some(ours)) if new != *old => RowOutcome::Outdated(ours),
                         _ => RowOutcome::Written,
                     };
                     if let Some(work) = arrival.filter(|_| old.is_live()) {
                         queue::add(overlay, key.partition(), work, now_ms);
                     }
                     let live = came_live.then(|| old.is_live());
-                    return Ok((Done { outcome, live }, partition_key));
+                    return Ok((RowResult { outcome, live }, partition_key));
                 }
-                if how == How::Put && merged.is_full() {
-                    return Ok((Done { outcome: RowOutcome::TooLarge, live: None }, partition_key));
+                if how == WriteKind::Put && merged.is_full() {
+                    return Ok((RowResult { outcome: RowOutcome::TooLarge, live: None }, partition_key));
                 }
                 merged
             }
         };
-        if let (Some(old), Some(now_ms), true) = (&old, overlay.asked_ms(), how != How::Merge) {
+        if let (Some(old), Some(now_ms), true) = (&old, overlay.request_ms(), how != WriteKind::Merge) {
             let read = |sort_key: &[u8]| {
                 let key = self.key(&partition_key, sort_key);
                 Ok(stored::load::<R>(&*overlay, key.as_bytes())?.map(|(row, _)| row))
@@ -189,12 +195,12 @@ impl Tables {
         }
         let live = came_live.then(|| merged.is_live());
         let companion = merged.companion();
-        store(overlay, self.leaf_index(), &key, old, merged, how != How::Merge, now_ms)?;
+        store(overlay, self.leaf_index(), &key, old, merged, how != WriteKind::Merge, now_ms)?;
         if let Some(companion) = companion {
-            let how = if how == How::Merge { How::Merge } else { How::Accept };
+            let how = if how == WriteKind::Merge { WriteKind::Merge } else { WriteKind::Accept };
             self.apply_decoded(overlay, how, companion, now_ms)?;
         }
-        Ok((Done { outcome: RowOutcome::Written, live }, partition_key))
+        Ok((RowResult { outcome: RowOutcome::Written, live }, partition_key))
     }
 
     /// The highest stamp of a tombstone that was removed under `partition_key` (see [`FloorRow`]).
@@ -249,11 +255,11 @@ pub(super) fn store<R: React>(
     let (old_row, old_stored) = old.unzip();
     let effects = R::react(old_row.as_ref(), &new);
     let is_live = new.is_live();
-    let Parts { value, hash, detail } = stored::take_apart(new, key, direct);
+    let Parts { value, hash, detail } = stored::split_row(new, key, direct);
     counters::change(overlay, key.base(), effects.counts)?;
     if R::TABLE == TableId::K2vItem {
         k2v::counted(overlay, key.base(), effects.counts)?;
-        overlay.note_item(key);
+        overlay.record_item(key);
     }
     let old_hash = old_stored.as_ref().map(|s| s.hash);
     index.row_stored(overlay, R::TABLE, key.partition(), key.as_bytes(), old_hash, hash)?;

@@ -29,7 +29,7 @@ const PAGE_VISITS: usize = 50_000;
 /// Rows that [`held`] looks at, at most.
 const HELD_VISITS: usize = 200_000;
 /// Rows collected before their details are read.
-const GATHER: usize = 64;
+const DETAIL_BATCH: usize = 64;
 
 /// The fingerprint of a partition in every table that holds rows of it.
 pub fn totals(view: &dyn View, partition: Partition) -> Result<Vec<(TableId, RowSum)>, TablesError> {
@@ -274,25 +274,25 @@ fn rows_by_leaf(leaves: &[(u16, RowSum)]) -> BTreeMap<u16, u64> {
 
 /// A reply, and what the source learned about its index while making it.
 #[derive(Clone, Debug)]
-pub struct Answered {
+pub struct SyncResponse {
     pub reply: SyncRowsReply,
     /// The index failed its check, and needs a rebuild. The reply is complete nevertheless.
     pub is_index_stale: bool,
 }
 
 /// The rows that the requester lacks, as many as fit in one reply: by the index if possible, otherwise by [`page`].
-pub fn answer(index: LeafIndex, view: &dyn View, ask: &SyncRows) -> Result<Answered, TablesError> {
+pub fn answer(index: LeafIndex, view: &dyn View, ask: &SyncRows) -> Result<SyncResponse, TablesError> {
     let (from, to) = (ask.from.as_deref().map(Vec::as_slice), ask.to.as_deref().map(Vec::as_slice));
     let keys = keys_between(ask.partition, from, to);
     let is_index_stale = match index.lookup(view, ask.table, ask.partition.0, &ask.leaves, &keys)? {
         Lookup::Found(entries) => match page_of_entries(view, ask, entries)? {
-            Some(reply) => return Ok(Answered { reply, is_index_stale: false }),
+            Some(reply) => return Ok(SyncResponse { reply, is_index_stale: false }),
             None => true,
         },
         Lookup::Stale => true,
         Lookup::NotIndexed => false,
     };
-    Ok(Answered { reply: page(view, ask)?, is_index_stale })
+    Ok(SyncResponse { reply: page(view, ask)?, is_index_stale })
 }
 
 /// The rows of those entries that the requester lacks. `None` if an entry does not match its row.
@@ -354,10 +354,10 @@ pub fn page(view: &dyn View, ask: &SyncRows) -> Result<SyncRowsReply, TablesErro
     let mut reply = SyncRowsReply { rows: Vec::new(), next: None };
     let (mut bytes, mut visited) = (0, 0);
     while !keys.is_empty() {
-        let mut found: Vec<Bytes> = Vec::with_capacity(GATHER);
+        let mut found: Vec<Bytes> = Vec::with_capacity(DETAIL_BATCH);
         let mut next = None;
         try_scan(view, Space::Table(ask.table), &keys, Direction::Forward, |key, value| {
-            if found.len() >= GATHER || visited >= PAGE_VISITS {
+            if found.len() >= DETAIL_BATCH || visited >= PAGE_VISITS {
                 next = Some(key.to_vec());
                 return Ok(Step::Stop);
             }

@@ -4,7 +4,7 @@
 //! A promise may be deleted only if the stored row or floor refuses every write that the promise refuses. `workers::gc::promises` finds
 //! candidates, and the commit queue checks each again before deleting it.
 
-use super::apply::How;
+use super::apply::WriteKind;
 use super::promise::{load, promise_key, read, row_of, save};
 use super::reaction::React;
 use super::stored::{self, Stored};
@@ -113,8 +113,10 @@ impl Tables {
         acceptor.record_companions(*ballot, companion_rows);
         if held.row_stamp != RowStamp::Row(*ballot) {
             match first.table {
-                TableId::Object => self.apply_row::<ObjectRow>(overlay, How::Accept, &first.bytes, now_ms)?,
-                _ => self.apply_row::<AliasRow>(overlay, How::Accept, &first.bytes, now_ms)?,
+                TableId::Object => {
+                    self.apply_row::<ObjectRow>(overlay, WriteKind::Accept, &first.bytes, now_ms)?
+                }
+                _ => self.apply_row::<AliasRow>(overlay, WriteKind::Accept, &first.bytes, now_ms)?,
             };
         }
         save(overlay, key, &acceptor);
@@ -134,7 +136,7 @@ impl Tables {
         let object = (row.table == TableId::Object).then(|| codec::decode::<ObjectRow>(&row.bytes));
         let object = object.transpose().map_err(RowError::from)?;
         let is_earlier = object.as_ref().is_some_and(|object| object.stamp != ballot);
-        let how = if is_earlier { How::Merge } else { How::Accept };
+        let how = if is_earlier { WriteKind::Merge } else { WriteKind::Accept };
         with_row!(row.table, R => self.apply_row::<R>(overlay, how, &row.bytes, now_ms))?;
         Ok(object.map(|object| object.sort_key()))
     }

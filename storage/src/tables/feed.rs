@@ -1,7 +1,7 @@
 //! The replica's side of a change feed: storing the events of a write, reading and counting them, and deleting old ones
 //! (`common/docs/change-feed.md`).
 
-use super::apply::How;
+use super::apply::WriteKind;
 use super::stored::{self, Source, Stored};
 use super::{Overlay, Tables, TablesError, key, read::PAGE_BYTES};
 use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Step, View};
@@ -43,7 +43,7 @@ impl Tables {
         now_ms: u64,
     ) -> Result<(), TablesError> {
         for event in events {
-            self.apply_row::<FeedRow>(overlay, How::Accept, &event.bytes, now_ms)?;
+            self.apply_row::<FeedRow>(overlay, WriteKind::Accept, &event.bytes, now_ms)?;
         }
         Ok(())
     }

@@ -24,37 +24,37 @@ use serde_bytes::ByteBuf;
 pub const MAX_VISITED: usize = 10_000;
 
 impl Tables {
-    /// The page that `ask` describes, for tables whose sort keys begin with an escaped object key.
-    pub fn list_keys(&self, view: &dyn View, ask: &ListKeys) -> Result<ListKeysReply, TablesError> {
-        self.list_bounded(view, ask, MAX_VISITED)
+    /// The page that `request` describes, for tables whose sort keys begin with an escaped object key.
+    pub fn list_keys(&self, view: &dyn View, request: &ListKeys) -> Result<ListKeysReply, TablesError> {
+        self.list_bounded(view, request, MAX_VISITED)
     }
 
     fn list_bounded(
         self,
         view: &dyn View,
-        ask: &ListKeys,
+        request: &ListKeys,
         max_visited: usize,
     ) -> Result<ListKeysReply, TablesError> {
-        let base = self.key(&ask.partition_key, &[]).base().to_vec();
-        let within = [&base[..], &sort_key::prefix(ask.prefix.as_bytes())].concat();
+        let base = self.key(&request.partition_key, &[]).base().to_vec();
+        let within = [&base[..], &sort_key::prefix(request.prefix.as_bytes())].concat();
         let range = KeyRange {
-            from: [&base[..], &ask.from].concat().max(within.clone()),
+            from: [&base[..], &request.from].concat().max(within.clone()),
             to: range::after_prefix(&within),
         };
         let mut lister = Lister {
-            table: ask.table,
-            prefix: ask.prefix.as_bytes(),
-            delimiter: ask.delimiter.as_deref().filter(|d| !d.is_empty()).map(str::as_bytes),
+            table: request.table,
+            prefix: request.prefix.as_bytes(),
+            delimiter: request.delimiter.as_deref().filter(|d| !d.is_empty()).map(str::as_bytes),
             base: &base,
-            tombstones: ask.tombstones,
-            limit: ask.limit.max(1) as usize,
+            tombstones: request.tombstones,
+            limit: request.limit.max(1) as usize,
             visits_left: max_visited.max(1),
-            omitter: Omitter::new(ask.omit),
+            omitter: Omitter::new(request.omit),
             bytes: 0,
             entries: Vec::new(),
         };
         let mut next = None;
-        try_scan(view, Space::Table(ask.table), &range, Direction::Forward, |key, value| {
+        try_scan(view, Space::Table(request.table), &range, Direction::Forward, |key, value| {
             if lister.is_full() {
                 next = Some(ByteBuf::from(key[base.len()..].to_vec()));
                 return Ok(Step::Stop);

@@ -10,7 +10,7 @@ use super::TablesError;
 use hayloft_common::schema::{Lock, ObjectRow, ObjectVersion, Slot};
 
 /// Reads the rows of a partition key by their sort keys.
-pub(super) type Others<'a, R> = dyn Fn(&[u8]) -> Result<Option<R>, TablesError> + 'a;
+pub(super) type RowReader<'a, R> = dyn Fn(&[u8]) -> Result<Option<R>, TablesError> + 'a;
 
 fn lock_of(version: &ObjectVersion) -> Lock {
     version.detail.as_ref().map(|detail| detail.metadata.lock()).unwrap_or_default()
@@ -21,10 +21,10 @@ pub(super) fn check(
     old: &ObjectRow,
     new: &ObjectRow,
     now_ms: u64,
-    read: &Others<'_, ObjectRow>,
+    read: &RowReader<'_, ObjectRow>,
 ) -> Result<(), TablesError> {
     // If the version has its own row, the object's row is only a copy.
-    let Some(version) = old.live().filter(|_| !old.is_kept_apart()) else { return Ok(()) };
+    let Some(version) = old.live().filter(|_| !old.has_version_row()) else { return Ok(()) };
     let lock = lock_of(version);
     if lock == Lock::default() {
         return Ok(());

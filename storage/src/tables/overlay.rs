@@ -10,32 +10,32 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A view that includes the writes of the batch being built.
 pub struct Overlay<'a> {
     view: &'a dyn View,
-    kept: Batch,
+    accepted: Batch,
     request: Batch,
     /// Keys of K2V items that changed, in the kept requests and in the present one.
     items: BTreeSet<Vec<u8>>,
     request_items: Vec<Vec<u8>>,
-    asked_ms: Option<u64>,
+    request_ms: Option<u64>,
 }
 
 impl<'a> Overlay<'a> {
     pub fn new(view: &'a dyn View) -> Self {
         let (items, request_items) = (BTreeSet::new(), Vec::new());
-        Self { view, kept: Batch::new(), request: Batch::new(), items, request_items, asked_ms: None }
+        Self { view, accepted: Batch::new(), request: Batch::new(), items, request_items, request_ms: None }
     }
 
     /// Sets the cluster time against which the following requests are checked for object locks. `None` if they do not come from a client.
-    pub fn asked_at(&mut self, ms: Option<u64>) {
-        self.asked_ms = ms;
+    pub fn requested_at(&mut self, ms: Option<u64>) {
+        self.request_ms = ms;
     }
 
-    pub(super) fn asked_ms(&self) -> Option<u64> {
-        self.asked_ms
+    pub(super) fn request_ms(&self) -> Option<u64> {
+        self.request_ms
     }
 
     /// The value as it would be after all writes so far.
     pub fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, MetaError> {
-        match self.request.get(space, key).or_else(|| self.kept.get(space, key)) {
+        match self.request.get(space, key).or_else(|| self.accepted.get(space, key)) {
             Some(written) => Ok(written.cloned()),
             None => self.view.get(space, key),
         }
@@ -49,7 +49,8 @@ impl<'a> Overlay<'a> {
         prefix: &[u8],
         test: &mut dyn FnMut(&Bytes, &Bytes) -> bool,
     ) -> Result<bool, MetaError> {
-        let mut written: BTreeMap<&Bytes, Option<&Bytes>> = self.kept.with_prefix(space, prefix).collect();
+        let mut written: BTreeMap<&Bytes, Option<&Bytes>> =
+            self.accepted.with_prefix(space, prefix).collect();
         written.extend(self.request.with_prefix(space, prefix));
         if written.iter().any(|(key, value)| value.is_some_and(|value| test(key, value))) {
             return Ok(true);
@@ -82,7 +83,7 @@ impl<'a> Overlay<'a> {
 
     /// Keeps the present request's writes.
     pub fn keep(&mut self) {
-        self.kept.extend(std::mem::take(&mut self.request));
+        self.accepted.extend(std::mem::take(&mut self.request));
         self.items.extend(self.request_items.drain(..));
     }
 
@@ -93,7 +94,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// Records that the current request changes a K2V item.
-    pub(crate) fn note_item(&mut self, key: &RowKey) {
+    pub(crate) fn record_item(&mut self, key: &RowKey) {
         self.request_items.push(key.as_bytes().to_vec());
     }
 
@@ -109,6 +110,6 @@ impl<'a> Overlay<'a> {
 
     /// The writes of all kept requests.
     pub fn into_batch(self) -> Batch {
-        self.kept
+        self.accepted
     }
 }

@@ -4,7 +4,7 @@
 //! records what it saw superseded), so a worker must first ask a quorum whether the version is still needed.
 
 use super::TablesError;
-use super::locks::{self, Others};
+use super::locks::{self, RowReader};
 use super::queue::Work;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{
@@ -112,7 +112,12 @@ pub trait React: Row {
 
     /// Checks whether a client may make this change at the given cluster time. `read` returns other rows of the same partition key, including pending
     /// writes.
-    fn check_change(&self, _new: &Self, _now_ms: u64, _read: &Others<'_, Self>) -> Result<(), TablesError> {
+    fn check_change(
+        &self,
+        _new: &Self,
+        _now_ms: u64,
+        _read: &RowReader<'_, Self>,
+    ) -> Result<(), TablesError> {
         Ok(())
     }
 
@@ -128,7 +133,7 @@ pub trait React: Row {
 impl React for ObjectRow {
     /// A retained version is counted only in its own row.
     fn counts(&self) -> Counts {
-        let counted = self.live().filter(|version| !version.is_marker() && !self.is_kept_apart());
+        let counted = self.live().filter(|version| !version.is_marker() && !self.has_version_row());
         counted.map_or_else(Counts::default, |v| Counts {
             objects: 1,
             bytes: v.size as i64,
@@ -147,15 +152,15 @@ impl React for ObjectRow {
     fn displaces(&self, head: &Self) -> bool {
         self.live().is_some_and(|version| version.id.is_versioned())
             && head.is_live()
-            && !head.is_kept_apart()
+            && !head.has_version_row()
     }
 
-    fn check_change(&self, new: &Self, now_ms: u64, read: &Others<'_, Self>) -> Result<(), TablesError> {
+    fn check_change(&self, new: &Self, now_ms: u64, read: &RowReader<'_, Self>) -> Result<(), TablesError> {
         locks::check(self, new, now_ms, read)
     }
 
     fn work(old: Option<&Self>, new: &Self) -> Vec<Work> {
-        let old = old.filter(|old| !old.is_kept_apart());
+        let old = old.filter(|old| !old.has_version_row());
         let gone =
             old.and_then(Self::live).filter(|v| new.live().is_none_or(|n| n.blocks_id() != v.blocks_id()));
         let Some(gone) = gone else { return Vec::new() };

@@ -21,7 +21,7 @@ pub struct References {
 
 impl Tables {
     /// Whether `block` has no live reference but those whose loss an operator has acknowledged. A damaged reference may be any.
-    pub fn is_given_up(&self, overlay: &Overlay<'_>, block: &Hash) -> Result<bool, TablesError> {
+    pub fn is_written_off(&self, overlay: &Overlay<'_>, block: &Hash) -> Result<bool, TablesError> {
         let base = self.key(block.as_bytes(), &[]).base().to_vec();
         let is_needed =
             overlay.any_with_prefix(Space::Table(TableId::BlockRef), &base, &mut |key, value| {

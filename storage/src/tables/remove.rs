@@ -50,7 +50,7 @@ impl Tables {
     }
 
     /// Whether a live reference to `block` is stored.
-    pub fn is_referred(&self, overlay: &Overlay<'_>, block: &Hash) -> Result<bool, TablesError> {
+    pub fn is_referenced(&self, overlay: &Overlay<'_>, block: &Hash) -> Result<bool, TablesError> {
         let base = self.key(block.as_bytes(), &[]).base().to_vec();
         let mut damaged = None;
         let found = overlay.any_with_prefix(Space::Table(TableId::BlockRef), &base, &mut |key, value| {

@@ -27,7 +27,7 @@ pub struct Page {
 
 struct Scan<'a> {
     view: &'a dyn View,
-    ask: &'a ScanRows,
+    request: &'a ScanRows,
     partitions: &'a BTreeSet<u16>,
     page: Page,
     bytes: usize,
@@ -36,15 +36,15 @@ struct Scan<'a> {
 }
 
 /// The page that starts at the request's cursor. Rows outside `partitions` are left out.
-pub fn page(view: &dyn View, ask: &ScanRows, partitions: &BTreeSet<u16>) -> Result<Page, TablesError> {
-    let is_selected = |table: &TableId| match ask.selection {
+pub fn page(view: &dyn View, request: &ScanRows, partitions: &BTreeSet<u16>) -> Result<Page, TablesError> {
+    let is_selected = |table: &TableId| match request.selection {
         Selection::OldRows => !matches!(table, TableId::BlockRef | TableId::Floor),
         Selection::PlainBlocks => matches!(table, TableId::Object | TableId::Part),
     };
     let page = Page::default();
-    let mut scan = Scan { view, ask, partitions, page, bytes: 0, visited_rows: 0, visited_bytes: 0 };
+    let mut scan = Scan { view, request, partitions, page, bytes: 0, visited_rows: 0, visited_bytes: 0 };
     for table in TableId::ALL.into_iter().filter(is_selected) {
-        let from = match &ask.from {
+        let from = match &request.from {
             Some(cursor) if cursor.table > table => continue,
             Some(cursor) if cursor.table == table => cursor.key.clone(),
             _ => Vec::new(),
@@ -71,9 +71,9 @@ impl Scan<'_> {
             self.visited_bytes += value.len();
             if key.first_chunk().is_some_and(|first| self.partitions.contains(&u16::from_be_bytes(*first))) {
                 match self.examine::<R>(key, value) {
-                    Ok(true) if !self.ask.count_only => found.push(key.clone()),
+                    Ok(true) if !self.request.count_only => found.push(key.clone()),
                     Ok(_) => {}
-                    Err(error) => self.note_corrupt(R::TABLE, key, &error),
+                    Err(error) => self.record_corrupt(R::TABLE, key, &error),
                 }
             }
             Step::Next
@@ -97,10 +97,10 @@ impl Scan<'_> {
     /// Whether a row is selected. If so, it is counted.
     fn examine<R: Sealable>(&mut self, key: &[u8], value: &Bytes) -> Result<bool, TablesError> {
         let stored = Stored::parse(R::TABLE, key, value)?;
-        let bytes = match self.ask.selection {
+        let bytes = match self.request.selection {
             Selection::OldRows => {
                 let generation = stored.decode_short::<R>(key)?.generation();
-                if generation.is_none_or(|generation| generation >= self.ask.generation) {
+                if generation.is_none_or(|generation| generation >= self.request.generation) {
                     return Ok(false);
                 }
                 stored.short.len() as u64
@@ -111,12 +111,12 @@ impl Scan<'_> {
                 match row.live().filter(|version| version.extension.has_plain_blocks) {
                     None => return Ok(false),
                     // The version is counted in its own row.
-                    Some(_) if row.is_kept_apart() => return Ok(true),
+                    Some(_) if row.has_version_row() => return Ok(true),
                     Some(version) => version.size,
                 }
             }
         };
-        if self.ask.count_only {
+        if self.request.count_only {
             self.page.reply.count += 1;
             self.page.reply.bytes = self.page.reply.bytes.saturating_add(bytes);
         }
@@ -131,13 +131,13 @@ impl Scan<'_> {
                 self.page.reply.rows.push(RowBytes { table: R::TABLE, bytes });
             }
             Ok(None) => {}
-            Err(error @ TablesError::Damaged { .. }) => self.note_corrupt(R::TABLE, key, &error),
+            Err(error @ TablesError::Damaged { .. }) => self.record_corrupt(R::TABLE, key, &error),
             Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    fn note_corrupt(&mut self, table: TableId, key: &[u8], error: &TablesError) {
+    fn record_corrupt(&mut self, table: TableId, key: &[u8], error: &TablesError) {
         self.page.reply.corrupt.push(error.to_string());
         if let (None, Some((partition_key, sort_key))) = (&self.page.corrupt, key::split(key)) {
             let (partition_key, sort_key) = (partition_key.to_vec(), sort_key.to_vec());

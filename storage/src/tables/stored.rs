@@ -54,7 +54,7 @@ fn row_hash(table: TableId, key: &[u8], short: &[u8], detail: Option<&[u8]>) -> 
 }
 
 /// Splits a row into its stored value, hash and detail.
-pub(crate) fn take_apart<R: Row>(mut row: R, key: &RowKey, direct: bool) -> Parts {
+pub(crate) fn split_row<R: Row>(mut row: R, key: &RowKey, direct: bool) -> Parts {
     let detail = row.detach();
     let bytes = codec::encode(&row);
     let hash = row_hash(R::TABLE, key.as_bytes(), &bytes, detail.as_deref());

@@ -3,7 +3,7 @@
 use super::Settings;
 use super::error::WorkerError;
 use super::state::block_state::BlockWork;
-use super::state::clock_monitor::ClockWatch;
+use super::state::clock_monitor::ClockMonitor;
 use super::state::findings::Verification;
 use super::state::sync_state::SyncState;
 use crate::commit::Job;
@@ -32,12 +32,12 @@ pub struct Background {
     pub settings: Settings,
     pub bandwidth: Arc<Bandwidth>,
     pub workers: Workers,
-    pub clock_watch: ClockWatch,
+    pub clock_watch: ClockMonitor,
     pub block_work: BlockWork,
     pub sync: SyncState,
     pub verification: Verification,
     /// Whether an operator has requested a compaction of the metadata.
-    pub compaction_asked: AtomicBool,
+    pub compaction_requested: AtomicBool,
     /// `None` for a node without files.
     pub snapshots: Option<Arc<Snapshots>>,
 }
@@ -67,11 +67,11 @@ impl Background {
             node,
             settings,
             workers: Workers::default(),
-            clock_watch: ClockWatch::default(),
+            clock_watch: ClockMonitor::default(),
             block_work: BlockWork::default(),
             sync: SyncState::default(),
             verification: Verification::default(),
-            compaction_asked: AtomicBool::new(false),
+            compaction_requested: AtomicBool::new(false),
             snapshots,
         }
     }
@@ -119,7 +119,7 @@ impl Background {
     }
 
     /// Requests a round of a worker now, and wakes it.
-    pub async fn ask_for_round(&self, worker: &'static str) -> Result<(), WorkerError> {
+    pub async fn request_round(&self, worker: &'static str) -> Result<(), WorkerError> {
         let now_ms = self.node.env.wall_millis();
         self.block_work.change_round(&self.node, worker, |round| round.ask(now_ms)).await?;
         self.workers.wake(worker);

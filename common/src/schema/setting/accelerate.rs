@@ -23,7 +23,7 @@ impl Setting for Accelerate {
     fn check(&self) -> Result<(), Refusal> {
         match self.status {
             Status::Suspended => Ok(()),
-            Status::Enabled => Err(Refusal::Lacking("the Status `Enabled`")),
+            Status::Enabled => Err(Refusal::NotSupported("the Status `Enabled`")),
         }
     }
 }
@@ -35,6 +35,6 @@ mod tests {
     #[test]
     fn it_can_only_be_suspended() {
         assert_eq!(Accelerate { status: Status::Suspended }.check(), Ok(()));
-        assert!(matches!(Accelerate { status: Status::Enabled }.check(), Err(Refusal::Lacking(_))));
+        assert!(matches!(Accelerate { status: Status::Enabled }.check(), Err(Refusal::NotSupported(_))));
     }
 }

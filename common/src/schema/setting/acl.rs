@@ -39,12 +39,12 @@ pub enum CannedAcl {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     pub to: Grantee,
-    pub gives: Permission,
+    pub allows: Permission,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Grantee {
-    Everybody,
+    AllUsers,
     /// Any caller with an access key.
     Keys,
     /// An access key, by its id.
@@ -57,7 +57,7 @@ pub enum Grantee {
 impl Grantee {
     /// Whether it is a group, which makes a grant public.
     pub fn is_group(&self) -> bool {
-        matches!(self, Self::Everybody | Self::Keys)
+        matches!(self, Self::AllUsers | Self::Keys)
     }
 }
 
@@ -94,14 +94,14 @@ impl Permission {
 }
 
 impl Grant {
-    fn gives(&self, wanted: Permission, key: Option<&str>) -> bool {
+    fn allows(&self, wanted: Permission, key: Option<&str>) -> bool {
         let is_meant = match &self.to {
-            Grantee::Everybody => true,
+            Grantee::AllUsers => true,
             Grantee::Keys => key.is_some(),
             Grantee::Key(id) => key == Some(id),
             Grantee::BucketOwner => false,
         };
-        is_meant && (self.gives == wanted || self.gives == Permission::FullControl)
+        is_meant && (self.allows == wanted || self.allows == Permission::FullControl)
     }
 }
 
@@ -124,13 +124,13 @@ impl CannedAcl {
 
     /// Its grants, apart from the owner's full control.
     fn grants(self) -> Vec<Grant> {
-        let grants = |to: Grantee, gives: &[Permission]| {
-            gives.iter().map(|gives| Grant { to: to.clone(), gives: *gives }).collect()
+        let grants = |to: Grantee, allows: &[Permission]| {
+            allows.iter().map(|allows| Grant { to: to.clone(), allows: *allows }).collect()
         };
         match self {
             Self::Private => Vec::new(),
-            Self::PublicRead => grants(Grantee::Everybody, &[Permission::Read]),
-            Self::PublicReadWrite => grants(Grantee::Everybody, &[Permission::Read, Permission::Write]),
+            Self::PublicRead => grants(Grantee::AllUsers, &[Permission::Read]),
+            Self::PublicReadWrite => grants(Grantee::AllUsers, &[Permission::Read, Permission::Write]),
             Self::AuthenticatedRead => grants(Grantee::Keys, &[Permission::Read]),
         }
     }
@@ -152,7 +152,7 @@ impl AccessList {
     pub fn grants(&self, owner: &str) -> Vec<Grant> {
         match self {
             Self::Canned(acl) => {
-                let full = Grant { to: Grantee::Key(owner.to_owned()), gives: Permission::FullControl };
+                let full = Grant { to: Grantee::Key(owner.to_owned()), allows: Permission::FullControl };
                 [vec![full], acl.grants()].concat()
             }
             Self::Grants(grants) => grants.clone(),
@@ -160,10 +160,10 @@ impl AccessList {
     }
 
     /// Whether it grants the permission to a caller. `key` is `None` for anonymous callers.
-    pub fn gives(&self, wanted: Permission, key: Option<&str>) -> bool {
+    pub fn allows(&self, wanted: Permission, key: Option<&str>) -> bool {
         match self {
-            Self::Canned(acl) => acl.grants().iter().any(|grant| grant.gives(wanted, key)),
-            Self::Grants(grants) => grants.iter().any(|grant| grant.gives(wanted, key)),
+            Self::Canned(acl) => acl.grants().iter().any(|grant| grant.allows(wanted, key)),
+            Self::Grants(grants) => grants.iter().any(|grant| grant.allows(wanted, key)),
         }
     }
 
@@ -200,14 +200,14 @@ impl fmt::Display for AccessList {
             Self::Canned(acl) => f.write_str(acl.name()),
             Self::Grants(grants) => {
                 f.write_str(GRANTS)?;
-                for (n, Grant { to, gives }) in grants.iter().enumerate() {
+                for (n, Grant { to, allows }) in grants.iter().enumerate() {
                     let to = match to {
-                        Grantee::Everybody => "*",
+                        Grantee::AllUsers => "*",
                         Grantee::Keys => "*keys",
                         Grantee::BucketOwner => "*owner",
                         Grantee::Key(id) => id,
                     };
-                    write!(f, "{}{}={to}", if n == 0 { "" } else { "," }, gives.name())?;
+                    write!(f, "{}{}={to}", if n == 0 { "" } else { "," }, allows.name())?;
                 }
                 Ok(())
             }
@@ -225,14 +225,14 @@ impl FromStr for AccessList {
         let unknown = || format!("`{text}` is not a valid ACL: use a canned ACL such as `public-read`");
         let list = text.strip_prefix(GRANTS).ok_or_else(unknown)?;
         let grant = |grant: &str| {
-            let (gives, to) = grant.split_once('=')?;
+            let (allows, to) = grant.split_once('=')?;
             let to = match to {
-                "*" => Grantee::Everybody,
+                "*" => Grantee::AllUsers,
                 "*keys" => Grantee::Keys,
                 "*owner" => Grantee::BucketOwner,
                 id => Grantee::Key(id.to_owned()),
             };
-            Some(Grant { to, gives: Permission::named(gives)? })
+            Some(Grant { to, allows: Permission::named(allows)? })
         };
         let grants = list.split(',').filter(|grant| !grant.is_empty()).map(grant);
         grants.collect::<Option<Vec<_>>>().map(Self::Grants).ok_or_else(unknown)
@@ -274,30 +274,32 @@ mod tests {
             assert_eq!(acl.to_string().parse(), Ok(acl));
         }
         let named = |name: &str| name.parse::<AccessList>().unwrap();
-        assert!(!named("authenticated-read").gives(Permission::Read, None));
-        assert!(named("authenticated-read").gives(Permission::Read, Some("k")));
-        assert!(!named("public-read").gives(Permission::Write, Some("k")));
+        assert!(!named("authenticated-read").allows(Permission::Read, None));
+        assert!(named("authenticated-read").allows(Permission::Read, Some("k")));
+        assert!(!named("public-read").allows(Permission::Write, Some("k")));
         assert!("open".parse::<AccessList>().is_err());
     }
 
     #[test]
     fn grants_to_single_keys_are_stored_as_they_are() {
-        let to = |id: &str, gives| Grant { to: Grantee::Key(id.into()), gives };
+        let to = |id: &str, allows| Grant { to: Grantee::Key(id.into()), allows };
         let list = AccessList::of_grants(
             "me",
             vec![
                 to("you", Permission::ReadAcp),
                 to("them", Permission::FullControl),
-                Grant { to: Grantee::Everybody, gives: Permission::Read },
+                Grant { to: Grantee::AllUsers, allows: Permission::Read },
             ],
         );
         assert_eq!(list.to_string(), "grants:READ_ACP=you,FULL_CONTROL=them,READ=*");
         assert_eq!(list.to_string().parse(), Ok(list.clone()));
-        assert!(list.gives(Permission::ReadAcp, Some("you")) && !list.gives(Permission::Write, Some("you")));
-        assert!(list.gives(Permission::Write, Some("them")) && list.gives(Permission::Read, None));
+        assert!(
+            list.allows(Permission::ReadAcp, Some("you")) && !list.allows(Permission::Write, Some("you"))
+        );
+        assert!(list.allows(Permission::Write, Some("them")) && list.allows(Permission::Read, None));
         let closed = list.without_public();
-        assert!(list.is_public() && !closed.is_public() && !closed.gives(Permission::Read, None));
-        assert!(closed.gives(Permission::WriteAcp, Some("them")));
+        assert!(list.is_public() && !closed.is_public() && !closed.allows(Permission::Read, None));
+        assert!(closed.allows(Permission::WriteAcp, Some("them")));
         let nobody = AccessList::of_grants("me", Vec::new());
         assert_eq!(nobody.to_string().parse(), Ok(nobody));
     }

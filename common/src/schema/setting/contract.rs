@@ -40,7 +40,7 @@ pub enum Refusal {
     #[error("Default retention period must be a positive integer value, at most {most}")]
     Period { most: i64 },
     #[error("{0} is not supported")]
-    Lacking(&'static str),
+    NotSupported(&'static str),
     #[error("the setting is too large: {len} bytes, and the limit is {MAX_SETTING}")]
     TooLarge { len: usize },
 }

@@ -81,7 +81,7 @@ impl CorsRule {
     }
 
     /// Whether the rule allows any origin. The response then does not depend on the origin.
-    pub fn is_for_all(&self) -> bool {
+    pub fn allows_any_origin(&self) -> bool {
         self.origins.iter().any(|origin| origin == "*")
     }
 

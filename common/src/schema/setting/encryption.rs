@@ -79,7 +79,7 @@ impl DefaultEncryption {
     /// Validates an algorithm with its key id, from a setting or from a request's headers.
     pub fn check(&self) -> Result<(), Refusal> {
         if self.algorithm == SseAlgorithm::KmsDualLayer {
-            return Err(Refusal::Lacking("dual-layer encryption (`aws:kms:dsse`)"));
+            return Err(Refusal::NotSupported("dual-layer encryption (`aws:kms:dsse`)"));
         }
         if self.algorithm != SseAlgorithm::Kms && !self.key_id.is_empty() {
             return Err(Refusal::Argument("A KMS key id requires the algorithm aws:kms.".to_owned()));
@@ -166,7 +166,7 @@ mod tests {
     fn invalid_rules_are_refused() {
         assert!(matches!(encode(&json!({})), Err(Refusal::Malformed(_))));
         assert!(matches!(encode(&by_default("rot13", "")), Err(Refusal::Malformed(_))));
-        assert!(matches!(encode(&by_default("aws:kms:dsse", "")), Err(Refusal::Lacking(_))));
+        assert!(matches!(encode(&by_default("aws:kms:dsse", "")), Err(Refusal::NotSupported(_))));
         let both = json!({"BlockedEncryptionTypes": {"EncryptionType": ["NONE", "SSE-C"]}});
         let long = "k".repeat(MAX_KMS_KEY_ID + 1);
         for rule in

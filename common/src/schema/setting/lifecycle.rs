@@ -115,7 +115,7 @@ pub struct AbortUploads {
 
 /// The properties of an object, version or upload that rules evaluate.
 #[derive(Clone, Copy, Debug)]
-pub struct Aged<'a> {
+pub struct LifecycleItem<'a> {
     pub key: &'a str,
     pub size: u64,
     /// `None` if the tags have not been read. Tag filters then match.
@@ -237,7 +237,7 @@ impl LifecycleRule {
         let mut classes =
             current.iter().map(|to| &to.storage_class).chain(old.iter().map(|to| &to.storage_class));
         if classes.any(|class| class != StorageClass::Coded.s3_name()) {
-            return Err(Refusal::Lacking("a transition to a storage class other than STANDARD_IA"));
+            return Err(Refusal::NotSupported("a transition to a storage class other than STANDARD_IA"));
         }
         if current.len() > 1 || old.len() > 1 {
             return invalid("'StorageClass' must be different for the transitions of one kind in a rule");
@@ -281,8 +281,8 @@ impl LifecycleRule {
         !self.transitions.is_empty() || !self.noncurrent_transitions.is_empty()
     }
 
-    fn may_transition(&self, aged: &Aged<'_>) -> bool {
-        self.is_about(aged) && (aged.size >= MIN_TRANSITION_SIZE || self.of(Filter::has_sizes))
+    fn may_transition(&self, item: &LifecycleItem<'_>) -> bool {
+        self.applies_to(item) && (item.size >= MIN_TRANSITION_SIZE || self.of(Filter::has_sizes))
     }
 
     /// Whether the predicate holds for the filter or its `And`.
@@ -291,64 +291,64 @@ impl LifecycleRule {
     }
 
     /// Whether the rule is enabled and its filter matches.
-    pub fn is_about(&self, aged: &Aged<'_>) -> bool {
+    pub fn applies_to(&self, item: &LifecycleItem<'_>) -> bool {
         self.status == Status::Enabled
-            && self.prefix.as_ref().is_none_or(|prefix| aged.key.starts_with(prefix))
-            && self.filter.as_ref().is_none_or(|filter| filter.lets_through(aged))
+            && self.prefix.as_ref().is_none_or(|prefix| item.key.starts_with(prefix))
+            && self.filter.as_ref().is_none_or(|filter| filter.selects(item))
     }
 
     /// When the current version expires, in milliseconds since the epoch.
-    pub fn expires_ms(&self, aged: &Aged<'_>) -> Option<u64> {
-        let expiration = self.expiration.as_ref().filter(|_| self.is_about(aged))?;
+    pub fn expires_ms(&self, item: &LifecycleItem<'_>) -> Option<u64> {
+        let expiration = self.expiration.as_ref().filter(|_| self.applies_to(item))?;
         match (expiration.days, &expiration.date) {
-            (Some(days), _) => Some(after_days(aged.since_ms, days)),
+            (Some(days), _) => Some(after_days(item.since_ms, days)),
             (None, Some(date)) => midnight(date),
             (None, None) => None,
         }
     }
 
     /// Whether a noncurrent version expires, given the number of newer noncurrent versions.
-    fn drops_old(&self, old: &Aged<'_>, newer: u32, now_ms: u64) -> bool {
+    fn expires_noncurrent(&self, old: &LifecycleItem<'_>, newer: u32, now_ms: u64) -> bool {
         self.noncurrent_version_expiration.is_some_and(|expiration| {
-            self.is_about(old)
+            self.applies_to(old)
                 && newer >= expiration.newer_noncurrent_versions.unwrap_or(0)
                 && after_days(old.since_ms, expiration.noncurrent_days) <= now_ms
         })
     }
 
     /// Whether a delete marker with no versions below it expires.
-    fn drops_marker(&self, marker: &Aged<'_>, now_ms: u64) -> bool {
+    fn expires_marker(&self, marker: &LifecycleItem<'_>, now_ms: u64) -> bool {
         let says = self.expiration.as_ref().and_then(|expiration| expiration.expired_object_delete_marker);
         let is_due = self.expires_ms(marker).is_some_and(|due| due <= now_ms);
-        is_due || says == Some(true) && self.is_about(marker)
+        is_due || says == Some(true) && self.applies_to(marker)
     }
 
     /// When an unfinished upload is aborted, in milliseconds since the epoch.
-    fn aborts_ms(&self, upload: &Aged<'_>) -> Option<u64> {
-        let abort = self.abort_incomplete_multipart_upload.filter(|_| self.is_about(upload))?;
+    fn aborts_ms(&self, upload: &LifecycleItem<'_>) -> Option<u64> {
+        let abort = self.abort_incomplete_multipart_upload.filter(|_| self.applies_to(upload))?;
         Some(after_days(upload.since_ms, abort.days_after_initiation))
     }
 }
 
 impl Lifecycle {
     /// The rule that expires an object first, and when.
-    pub fn first_to_expire(&self, aged: &Aged<'_>) -> Option<(u64, &LifecycleRule)> {
-        let dated = self.rules.iter().filter_map(|rule| Some((rule.expires_ms(aged)?, rule)));
+    pub fn first_to_expire(&self, item: &LifecycleItem<'_>) -> Option<(u64, &LifecycleRule)> {
+        let dated = self.rules.iter().filter_map(|rule| Some((rule.expires_ms(item)?, rule)));
         dated.min_by_key(|(when, _)| *when)
     }
 
     /// Whether an object has expired.
-    pub fn expires(&self, object: &Aged<'_>, now_ms: u64) -> bool {
+    pub fn expires(&self, object: &LifecycleItem<'_>, now_ms: u64) -> bool {
         self.first_to_expire(object).is_some_and(|(when, _)| when <= now_ms)
     }
 
     /// Whether a noncurrent version has expired, given the number of newer noncurrent versions.
-    pub fn drops_old(&self, old: &Aged<'_>, newer: u32, now_ms: u64) -> bool {
-        self.rules.iter().any(|rule| rule.drops_old(old, newer, now_ms))
+    pub fn expires_noncurrent(&self, old: &LifecycleItem<'_>, newer: u32, now_ms: u64) -> bool {
+        self.rules.iter().any(|rule| rule.expires_noncurrent(old, newer, now_ms))
     }
 
     /// Whether an object is due to become coded.
-    pub fn transitions(&self, object: &Aged<'_>, now_ms: u64) -> bool {
+    pub fn transitions(&self, object: &LifecycleItem<'_>, now_ms: u64) -> bool {
         let is_due = |to: &Transition| match to.days {
             Some(days) => is_old_enough_to_transition(object, days, now_ms),
             None => to.date.as_deref().and_then(midnight).is_some_and(|when| when <= now_ms),
@@ -357,7 +357,7 @@ impl Lifecycle {
     }
 
     /// Whether a noncurrent version is due to become coded, given the number of newer noncurrent versions.
-    pub fn transitions_old(&self, old: &Aged<'_>, newer: u32, now_ms: u64) -> bool {
+    pub fn transitions_noncurrent(&self, old: &LifecycleItem<'_>, newer: u32, now_ms: u64) -> bool {
         let is_due = |to: &NoncurrentTransition| {
             newer >= to.newer_noncurrent_versions.unwrap_or(0)
                 && is_old_enough_to_transition(old, to.noncurrent_days, now_ms)
@@ -373,23 +373,23 @@ impl Lifecycle {
     }
 
     /// Whether a delete marker with no versions below it has expired.
-    pub fn drops_marker(&self, marker: &Aged<'_>, now_ms: u64) -> bool {
-        self.rules.iter().any(|rule| rule.drops_marker(marker, now_ms))
+    pub fn expires_marker(&self, marker: &LifecycleItem<'_>, now_ms: u64) -> bool {
+        self.rules.iter().any(|rule| rule.expires_marker(marker, now_ms))
     }
 
     /// The rule that aborts an unfinished upload first, and when.
-    pub fn first_to_abort(&self, upload: &Aged<'_>) -> Option<(u64, &LifecycleRule)> {
+    pub fn first_to_abort(&self, upload: &LifecycleItem<'_>) -> Option<(u64, &LifecycleRule)> {
         let dated = self.rules.iter().filter_map(|rule| Some((rule.aborts_ms(upload)?, rule)));
         dated.min_by_key(|(when, _)| *when)
     }
 
     /// Whether an incomplete upload is due to be aborted.
-    pub fn aborts(&self, upload: &Aged<'_>, now_ms: u64) -> bool {
+    pub fn aborts(&self, upload: &LifecycleItem<'_>, now_ms: u64) -> bool {
         self.first_to_abort(upload).is_some_and(|(when, _)| when <= now_ms)
     }
 
     /// Whether any rule aborts uploads.
-    pub fn has_uploads(&self) -> bool {
+    pub fn aborts_uploads(&self) -> bool {
         self.rules.iter().any(|rule| rule.abort_incomplete_multipart_upload.is_some())
     }
 
@@ -399,7 +399,7 @@ impl Lifecycle {
     }
 
     /// Gives a name to each rule that has none.
-    pub fn name_rules(&mut self) {
+    pub fn assign_rule_ids(&mut self) {
         let names: BTreeSet<String> = self.rules.iter().filter_map(|rule| rule.id.clone()).collect();
         let mut free = (1..).map(|n| format!("rule-{n}")).filter(|name| !names.contains(name));
         for rule in self.rules.iter_mut().filter(|rule| rule.id.is_none()) {
@@ -435,12 +435,12 @@ impl Filter {
         }
     }
 
-    fn lets_through(&self, aged: &Aged<'_>) -> bool {
-        self.prefix.as_ref().is_none_or(|prefix| aged.key.starts_with(prefix))
-            && self.tags.iter().all(|tag| aged.tags.is_none_or(|tags| tags.contains(tag)))
-            && self.object_size_greater_than.is_none_or(|size| aged.size > size)
-            && self.object_size_less_than.is_none_or(|size| aged.size < size)
-            && self.and.as_ref().is_none_or(|and| and.lets_through(aged))
+    fn selects(&self, item: &LifecycleItem<'_>) -> bool {
+        self.prefix.as_ref().is_none_or(|prefix| item.key.starts_with(prefix))
+            && self.tags.iter().all(|tag| item.tags.is_none_or(|tags| tags.contains(tag)))
+            && self.object_size_greater_than.is_none_or(|size| item.size > size)
+            && self.object_size_less_than.is_none_or(|size| item.size < size)
+            && self.and.as_ref().is_none_or(|and| and.selects(item))
     }
 }
 
@@ -450,8 +450,8 @@ fn after_days(since_ms: u64, days: u32) -> u64 {
 }
 
 /// Zero days are over at once, not at the next midnight, so that a new rule takes effect in its first round.
-fn is_old_enough_to_transition(aged: &Aged<'_>, days: u32, now_ms: u64) -> bool {
-    days == 0 || after_days(aged.since_ms, days) <= now_ms
+fn is_old_enough_to_transition(item: &LifecycleItem<'_>, days: u32, now_ms: u64) -> bool {
+    days == 0 || after_days(item.since_ms, days) <= now_ms
 }
 
 /// Parses a date that must be at midnight UTC into milliseconds since the epoch.

@@ -37,7 +37,7 @@ pub use cors::CorsRule;
 pub use encryption::{DefaultEncryption, EncryptionRule, SseAlgorithm};
 pub use event_name::{EventFilter, EventName, EventNameError, EventSet};
 pub use feed::{FeedRecord, Retention};
-pub use lifecycle::Aged;
+pub use lifecycle::LifecycleItem;
 pub use notification::{Dialect, NotificationConfiguration, NotificationRule};
 pub use object_lock::Enabled;
 pub use origin::Origin;

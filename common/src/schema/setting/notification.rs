@@ -90,7 +90,7 @@ impl Setting for Notification {
 
     fn check(&self) -> Result<(), Refusal> {
         if self.event_bridge.is_some() {
-            return Err(Refusal::Lacking("EventBridgeConfiguration"));
+            return Err(Refusal::NotSupported("EventBridgeConfiguration"));
         }
         let rules = self.rules()?;
         if rules.len() > MAX_CONFIGURATIONS {

@@ -132,7 +132,7 @@ impl Setting for Replication {
         for rule in &self.rules {
             rule.check()?;
             if rule.destination.name() != self.destination() {
-                return Err(Refusal::Lacking("replication to more than one destination bucket"));
+                return Err(Refusal::NotSupported("replication to more than one destination bucket"));
             }
             if rule.id.as_ref().is_some_and(|id| id.len() > MAX_ID || !ids.insert(id)) {
                 return invalid("each rule's ID must be unique, and at most 255 bytes long");
@@ -262,7 +262,7 @@ impl Rule {
             (selection.sse_kms_encrypted_objects, Status::Disabled, "excluding SseKmsEncryptedObjects"),
         ] {
             if has_status(switch, status) {
-                return Err(Refusal::Lacking(name));
+                return Err(Refusal::NotSupported(name));
             }
         }
         self.destination.check()
@@ -271,10 +271,10 @@ impl Rule {
 
 fn check_filter(filter: &Filter) -> Result<(), Refusal> {
     if !filter.tags.is_empty() {
-        return Err(Refusal::Lacking("a replication filter by Tag"));
+        return Err(Refusal::NotSupported("a replication filter by Tag"));
     }
     if filter.object_size_greater_than.or(filter.object_size_less_than).is_some() {
-        return Err(Refusal::Lacking("a replication filter by object size"));
+        return Err(Refusal::NotSupported("a replication filter by object size"));
     }
     match filter.and.as_deref() {
         Some(and) if filter.prefix.is_some() || and.and.is_some() => {
@@ -318,7 +318,7 @@ impl Destination {
         unsupported
             .into_iter()
             .find(|(is_set, _)| *is_set)
-            .map_or(Ok(()), |(_, name)| Err(Refusal::Lacking(name)))
+            .map_or(Ok(()), |(_, name)| Err(Refusal::NotSupported(name)))
     }
 }
 
@@ -386,7 +386,10 @@ mod tests {
             ("more than one destination", json!({"Destination": {"Bucket": "other"}})),
         ] {
             let refusal = parse(&[json!({}), rule]).unwrap_err();
-            assert!(matches!(refusal, Refusal::Lacking(text) if text.contains(name)), "{name}: {refusal}");
+            assert!(
+                matches!(refusal, Refusal::NotSupported(text) if text.contains(name)),
+                "{name}: {refusal}"
+            );
         }
         assert!(parse(&[json!({"ExistingObjectReplication": on, "DeleteReplication": off})]).is_ok());
     }

@@ -23,7 +23,7 @@ impl Setting for RequestPayment {
     fn check(&self) -> Result<(), Refusal> {
         match self.payer {
             Payer::BucketOwner => Ok(()),
-            Payer::Requester => Err(Refusal::Lacking("the Payer `Requester`")),
+            Payer::Requester => Err(Refusal::NotSupported("the Payer `Requester`")),
         }
     }
 }
@@ -35,6 +35,6 @@ mod tests {
     #[test]
     fn only_the_owner_pays() {
         assert_eq!(RequestPayment { payer: Payer::BucketOwner }.check(), Ok(()));
-        assert!(matches!(RequestPayment { payer: Payer::Requester }.check(), Err(Refusal::Lacking(_))));
+        assert!(matches!(RequestPayment { payer: Payer::Requester }.check(), Err(Refusal::NotSupported(_))));
     }
 }

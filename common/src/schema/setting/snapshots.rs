@@ -11,7 +11,7 @@ const MAX_SNAPSHOTS: usize = 1000;
 const MAX_NAME: usize = 63;
 const HOUR_MS: u64 = 60 * 60 * 1000;
 /// The name prefix of scheduled snapshots.
-const BY_SCHEDULE: &str = "auto-";
+const SCHEDULED_PREFIX: &str = "auto-";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
@@ -96,7 +96,7 @@ impl Snapshots {
     }
 
     /// A snapshot that includes a version which was written, and possibly replaced, at these times.
-    pub fn holding(&self, written_ms: u64, replaced_ms: Option<u64>) -> Option<&Snapshot> {
+    pub fn containing(&self, written_ms: u64, replaced_ms: Option<u64>) -> Option<&Snapshot> {
         self.snapshots.iter().find(|snapshot| {
             let at = snapshot.at_ms();
             written_ms <= at && replaced_ms.is_none_or(|replaced| at < replaced)
@@ -105,20 +105,24 @@ impl Snapshots {
 
     /// Creates the snapshot that is due, and drops the oldest scheduled ones beyond the limit. Gateways that do this concurrently get the
     /// same result. Returns whether anything changed.
-    pub fn keep_schedule(&mut self, now_ms: u64) -> bool {
+    pub fn run_schedule(&mut self, now_ms: u64) -> bool {
         let Some(Schedule { every_hours, keep }) = self.schedule else { return false };
         let every_ms = u64::from(every_hours.max(1)) * HOUR_MS;
-        let due = Snapshot::of(BY_SCHEDULE, now_ms / every_ms * every_ms);
+        let due = Snapshot::of(SCHEDULED_PREFIX, now_ms / every_ms * every_ms);
         if self.named(&due.name).is_some() {
             return false;
         }
         self.snapshots.push(due);
-        let mut scheduled: Vec<u64> =
-            self.snapshots.iter().filter(|s| s.name.starts_with(BY_SCHEDULE)).map(Snapshot::at_ms).collect();
+        let mut scheduled: Vec<u64> = self
+            .snapshots
+            .iter()
+            .filter(|s| s.name.starts_with(SCHEDULED_PREFIX))
+            .map(Snapshot::at_ms)
+            .collect();
         scheduled.sort_unstable();
         let oldest = scheduled.len().saturating_sub(keep as usize);
         let from = scheduled.get(oldest).copied().unwrap_or_default();
-        self.snapshots.retain(|s| !s.name.starts_with(BY_SCHEDULE) || s.at_ms() >= from);
+        self.snapshots.retain(|s| !s.name.starts_with(SCHEDULED_PREFIX) || s.at_ms() >= from);
         true
     }
 }
@@ -143,7 +147,7 @@ mod tests {
             (3000, Some(5001), Some(5000)),
             (5001, None, None),
         ] {
-            assert_eq!(kept.holding(written, replaced).map(Snapshot::at_ms), at, "{written} {replaced:?}");
+            assert_eq!(kept.containing(written, replaced).map(Snapshot::at_ms), at, "{written} {replaced:?}");
         }
     }
 
@@ -152,8 +156,8 @@ mod tests {
         let mut kept = snapshots(&[1]);
         kept.schedule = Some(Schedule { every_hours: 24, keep: 2 });
         let day = 24 * HOUR_MS;
-        assert!(kept.keep_schedule(3 * day + 5) && !kept.keep_schedule(3 * day + 9));
-        assert!(kept.keep_schedule(4 * day) && kept.keep_schedule(7 * day + 1));
+        assert!(kept.run_schedule(3 * day + 5) && !kept.run_schedule(3 * day + 9));
+        assert!(kept.run_schedule(4 * day) && kept.run_schedule(7 * day + 1));
         let at: Vec<u64> = kept.snapshots.iter().map(Snapshot::at_ms).collect();
         assert_eq!(at, [1, 4 * day, 7 * day]);
         assert_eq!(kept.snapshots[2].name, "auto-1970-01-08-000000");

@@ -31,7 +31,7 @@ impl Setting for Versioning {
 
     fn check(&self) -> Result<(), Refusal> {
         match self.mfa_delete {
-            Some(MfaDelete::Enabled) => Err(Refusal::Lacking("MfaDelete `Enabled`")),
+            Some(MfaDelete::Enabled) => Err(Refusal::NotSupported("MfaDelete `Enabled`")),
             _ => Ok(()),
         }
     }

@@ -174,7 +174,7 @@ impl RoutingRule {
         is_code && key_prefix_equals.as_ref().is_none_or(|prefix| key.starts_with(prefix))
     }
 
-    fn lead(&self, key: &str) -> RedirectTarget {
+    fn redirect_for(&self, key: &str) -> RedirectTarget {
         let Redirect { protocol, host_name, replace_key_prefix_with, replace_key_with, http_redirect_code } =
             &self.redirect;
         let prefix = self.condition.as_ref().and_then(|c| c.key_prefix_equals.as_deref()).unwrap_or_default();
@@ -218,7 +218,7 @@ impl Website {
                 key,
             });
         }
-        self.rules().iter().find(|rule| rule.applies(key, error)).map(|rule| rule.lead(key))
+        self.rules().iter().find(|rule| rule.applies(key, error)).map(|rule| rule.redirect_for(key))
     }
 }
 

@@ -9,7 +9,7 @@ fn all(m: &Metrics) -> Result<(ApiMetrics, ClusterMetrics, DiskMetrics, TableMet
     BlockBufferMetrics::new(m)?;
     CommitMetrics::new(m)?;
     IgnoredMetrics::new(m)?;
-    certificate_end(m)?;
+    certificate_expiry(m)?;
     peer_rtt(m)?;
     Ok((ApiMetrics::new(m, "s3")?, ClusterMetrics::new(m)?, DiskMetrics::new(m)?, TableMetrics::new(m)?))
 }

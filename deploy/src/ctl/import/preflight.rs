@@ -52,7 +52,7 @@ pub(super) async fn check_keys(client: &Client, plan: &mut Plan) -> Result<(), C
 }
 
 async fn obstacle(client: &Client, key: &Key) -> Result<Option<&'static str>, ClientError> {
-    if !KeyId::is_possible(&key.id) || !KeyId::is_possible_secret(&key.secret) {
+    if !KeyId::is_well_formed(&key.id) || !KeyId::is_valid_secret(&key.secret) {
         return Ok(Some(KeyId::RULES));
     }
     // A token needs a further scope to see secrets, so they are requested only for keys that exist.

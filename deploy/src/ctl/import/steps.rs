@@ -122,7 +122,7 @@ async fn check_buckets(
     Ok(fills)
 }
 
-pub(super) async fn carry_out(client: &Client, mut plan: Plan, how: &How) -> anyhow::Result<Report> {
+pub(super) async fn execute_plan(client: &Client, mut plan: Plan, how: &How) -> anyhow::Result<Report> {
     let mut problems = Vec::new();
     preflight::check_keys(client, &mut plan).await?;
     let mut fills = check_buckets(client, &mut plan, how, &mut problems).await?;

@@ -15,7 +15,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 /// Between two looks at a verification that runs.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After so many polls, the nodes are asked whether anything blocks them.
 const POLLS_PER_CHECK: u32 = 10;
 
@@ -83,7 +83,7 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
     let round = |node: &NodeId| before.success.get(node).map_or(0, |findings| findings.round);
     let (mut polls, mut reported) = (0, BTreeSet::new());
     loop {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let (mut json, mut answers) =
             get::<Verification>(client, Endpoint::GetVerification, &verify.on).await?;
         // A node that missed the start has only the findings of an earlier round.
@@ -105,7 +105,7 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
         let has_losses = lists.iter().any(|(lost, _)| !lost.is_empty());
         let buckets = if has_losses { bucket_names(client).await } else { BTreeMap::new() };
         let listed: String = lists.iter().map(|(lost, list)| show_lost(list, lost, &buckets)).collect();
-        let wrong = count_wrong(&answers);
+        let wrong = count_problems(&answers);
         let text = format!("{}{listed}\n{}", found(&answers), verdict(&answers, wrong));
         if let Some(json) = json.as_object_mut() {
             json.insert("error".into(), json!(answers.error));
@@ -155,7 +155,7 @@ async fn report_blocked(client: &Client, verify: &Verify, reported: &mut BTreeSe
 }
 
 /// The number of each kind of problem. Several nodes report the same lost block, so those counts are not added.
-fn wrong_by_kind(answers: &PerNode<Verification>) -> BTreeMap<&str, u64> {
+fn problems_by_kind(answers: &PerNode<Verification>) -> BTreeMap<&str, u64> {
     let mut kinds: BTreeMap<&str, u64> = BTreeMap::new();
     for (kind, count) in answers.success.values().flat_map(|findings| &findings.wrong) {
         let total = kinds.entry(kind.as_str()).or_default();
@@ -165,8 +165,8 @@ fn wrong_by_kind(answers: &PerNode<Verification>) -> BTreeMap<&str, u64> {
 }
 
 /// A node that is down makes the verification incomplete. That its peers miss it is no further problem.
-fn count_wrong(answers: &PerNode<Verification>) -> u64 {
-    let mut kinds = wrong_by_kind(answers);
+fn count_problems(answers: &PerNode<Verification>) -> u64 {
+    let mut kinds = problems_by_kind(answers);
     kinds.remove(UNLISTED);
     if !answers.error.is_empty() {
         kinds.remove(UNREACHABLE);
@@ -270,7 +270,7 @@ fn verdict(answers: &PerNode<Verification>, wrong: u64) -> String {
 fn found(answers: &PerNode<Verification>) -> String {
     let mut table = Table::new(&["Node", ">Rows", ">References", ">Blocks", ">Bytes", ">Wrong", ">Pending"]);
     let mut kinds: BTreeMap<(&str, &str), u64> =
-        wrong_by_kind(answers).into_iter().map(|(kind, count)| (("wrong", kind), count)).collect();
+        problems_by_kind(answers).into_iter().map(|(kind, count)| (("wrong", kind), count)).collect();
     let mut samples = Vec::new();
     for (node, findings) in &answers.success {
         table.row([
@@ -333,7 +333,7 @@ mod tests {
             Verification { wrong: [(LOST_BLOCK.to_owned(), 3)].into(), samples, ..Verification::default() };
         let success = [(NodeId([1; 32]), findings.clone()), (NodeId([2; 32]), findings)].into();
         let answers = PerNode { success, error: BTreeMap::new() };
-        assert_eq!(count_wrong(&answers), 3);
+        assert_eq!(count_problems(&answers), 3);
         assert!(found(&answers).ends_with("on any node: at least 3\n"));
         let text = show_lost(
             &TO_RESTORE,
@@ -363,9 +363,9 @@ mod tests {
         let wrong = [(UNREACHABLE.to_owned(), 1)].into();
         let success = [(NodeId([1; 32]), Verification { wrong, ..Verification::default() })].into();
         let mut answers = PerNode { success, error: BTreeMap::new() };
-        assert_eq!(count_wrong(&answers), 1);
+        assert_eq!(count_problems(&answers), 1);
         answers.error.insert(NodeId([2; 32]), "peer unreachable".into());
-        assert_eq!(count_wrong(&answers), 0);
+        assert_eq!(count_problems(&answers), 0);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 #[derive(Default)]
 struct Memory {
-    seen: Option<Seen>,
+    seen: Option<Observed>,
     writes: u64,
     looks: u64,
     /// Writes whose answers get lost: of those to come, this many, done or not by turns.
@@ -22,7 +22,7 @@ struct Memory {
 struct Shared(Arc<Mutex<Memory>>);
 
 impl Object for Shared {
-    async fn get(&self) -> Result<Option<Seen>, LockError> {
+    async fn get(&self) -> Result<Option<Observed>, LockError> {
         tokio::task::yield_now().await;
         let mut memory = self.0.lock();
         memory.looks += 1;
@@ -32,7 +32,7 @@ impl Object for Shared {
         Ok(memory.seen.clone())
     }
 
-    async fn wait(&self, known: &Seen, seconds: u64) -> Result<Option<Seen>, LockError> {
+    async fn wait(&self, known: &Observed, seconds: u64) -> Result<Option<Observed>, LockError> {
         let changed = async {
             let is_waiting = |memory: &Memory| memory.can_wait && memory.seen.as_ref() == Some(known);
             while is_waiting(&self.0.lock()) {
@@ -43,11 +43,11 @@ impl Object for Shared {
         self.get().await
     }
 
-    async fn put(&self, replaces: &Replaces, state: &LockState) -> Result<Wrote, LockError> {
+    async fn put(&self, replaces: &Precondition, state: &LockState) -> Result<PutOutcome, LockError> {
         tokio::task::yield_now().await;
         let mut memory = self.0.lock();
         if memory.down {
-            return Ok(Wrote::Unknown("down".into()));
+            return Ok(PutOutcome::Unknown("down".into()));
         }
         if memory.unsent > 0 {
             memory.unsent -= 1;
@@ -57,21 +57,21 @@ impl Object for Shared {
         if lost {
             memory.lose -= 1;
             if memory.lose.is_multiple_of(2) {
-                return Ok(Wrote::Unknown("lost".into()));
+                return Ok(PutOutcome::Unknown("lost".into()));
             }
         }
         let there = memory.seen.as_ref().map(|seen| seen.etag.clone());
         let holds = match replaces {
-            Replaces::Nothing => there.is_none(),
-            Replaces::Etag(etag) => there.as_ref() == Some(etag),
+            Precondition::Nothing => there.is_none(),
+            Precondition::Etag(etag) => there.as_ref() == Some(etag),
         };
         if !holds {
-            return Ok(Wrote::Refused);
+            return Ok(PutOutcome::Refused);
         }
         memory.writes += 1;
         let etag = memory.writes.to_string();
-        memory.seen = Some(Seen { etag: etag.clone(), state: state.clone() });
-        Ok(if lost { Wrote::Unknown("lost".into()) } else { Wrote::Written(etag) })
+        memory.seen = Some(Observed { etag: etag.clone(), state: state.clone() });
+        Ok(if lost { PutOutcome::Unknown("lost".into()) } else { PutOutcome::Written(etag) })
     }
 }
 
@@ -97,8 +97,12 @@ fn lock(env: &Env, object: &Shared) -> Lock<Shared> {
     Lock { env: env.clone(), object: object.clone() }
 }
 
-fn want(wait: Option<u64>) -> Want {
-    Want { owner: "test".into(), lease: Duration::from_secs(30), wait: wait.map(Duration::from_secs) }
+fn want(wait: Option<u64>) -> AcquireRequest {
+    AcquireRequest {
+        owner: "test".into(),
+        lease: Duration::from_secs(30),
+        wait: wait.map(Duration::from_secs),
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -165,9 +169,9 @@ async fn a_lock_that_is_kept_is_not_taken_over() {
     let (one, two) = (lock(&env, &object), lock(&env, &object));
     let mut held = one.acquire(&want(None)).await.unwrap().unwrap();
     let token = held.token().to_owned();
-    let keep = tokio::time::timeout(Duration::from_mins(10), one.keep(&mut held));
+    let keep_alive = tokio::time::timeout(Duration::from_mins(10), one.keep_alive(&mut held));
     let patient = want(Some(500));
-    let (kept, other) = tokio::join!(keep, two.acquire(&patient));
+    let (kept, other) = tokio::join!(keep_alive, two.acquire(&patient));
     assert!(kept.is_err() && other.unwrap().is_none());
     assert!(one.release(&token).await.unwrap());
 }
@@ -181,7 +185,7 @@ async fn a_holder_that_can_not_renew_stops_before_others_take_over() {
     let watcher = async { two.acquire(&want(None)).await.map(|held| (held, env.now())) };
     let holder = async {
         object.0.lock().down = true;
-        let why = one.keep(&mut held).await.unwrap();
+        let why = one.keep_alive(&mut held).await.unwrap();
         object.0.lock().down = false;
         (why, env.now())
     };
@@ -231,7 +235,7 @@ async fn writes_that_could_not_be_sent_are_retried() {
     object.0.lock().unsent = 2;
     let mut held = one.acquire(&want(None)).await.unwrap().unwrap();
     object.0.lock().unsent = 2;
-    let kept = tokio::time::timeout(Duration::from_mins(2), one.keep(&mut held)).await;
+    let kept = tokio::time::timeout(Duration::from_mins(2), one.keep_alive(&mut held)).await;
     assert!(kept.is_err() && object.0.lock().unsent == 0, "{kept:?}");
     object.0.lock().unsent = 2;
     assert!(one.release(held.token()).await.unwrap());

@@ -20,7 +20,7 @@ use hayloft_common::worker::{Host as _, Next, Report, Worker};
 use hayloft_proto::admin::ClusterHealth;
 use message::Message;
 use parking_lot::Mutex;
-use state::{Alert, Duty, Record, Tracker, Trouble};
+use state::{Alert, AlertScope, Record, Tracker, Trouble};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub struct Alerts {
     /// Identifies this gateway in the record, across restarts.
     instance: String,
     hostname: String,
-    duty: Mutex<Duty>,
+    duty: Mutex<AlertScope>,
     /// The targets whose last delivery failed.
     retries: Mutex<BTreeMap<String, Retry>>,
 }
@@ -89,7 +89,14 @@ impl Worker<Gateway> for Alerts {
 impl Alerts {
     pub fn new(gateway: Arc<Gateway>, monitor: Arc<Monitor>, instance: String) -> Self {
         let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        Self { gateway, monitor, instance, hostname, duty: Mutex::new(Duty::Own), retries: Mutex::default() }
+        Self {
+            gateway,
+            monitor,
+            instance,
+            hostname,
+            duty: Mutex::new(AlertScope::Own),
+            retries: Mutex::default(),
+        }
     }
 
     fn now(&self) -> Duration {
@@ -113,10 +120,10 @@ impl Alerts {
             match answer {
                 Some(is_holder) => {
                     answered_at = self.now();
-                    *self.duty.lock() = if is_holder { Duty::Cluster } else { Duty::Own };
+                    *self.duty.lock() = if is_holder { AlertScope::Cluster } else { AlertScope::Own };
                 }
                 None if self.now().saturating_sub(answered_at) >= NodeLease::TTL => {
-                    *self.duty.lock() = Duty::Cluster;
+                    *self.duty.lock() = AlertScope::Cluster;
                 }
                 None => {}
             }

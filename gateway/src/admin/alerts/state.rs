@@ -1,6 +1,6 @@
 //! Decides which alerts are due. Pure: the caller supplies the time, the troubles and the stored record.
 
-use crate::admin::events::gist;
+use crate::admin::events::problem_key;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) struct Trouble {
 impl Trouble {
     /// Identifies the trouble regardless of the numbers in its text.
     fn key(&self) -> Key {
-        (gist(&self.what), self.gateway.clone())
+        (problem_key(&self.what), self.gateway.clone())
     }
 }
 
@@ -68,7 +68,7 @@ pub(super) struct Alert {
 
 /// What a gateway reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Duty {
+pub(super) enum AlertScope {
     /// The cluster's troubles and its own.
     Cluster,
     /// Only its own: another gateway holds the lease.
@@ -136,13 +136,13 @@ impl Tracker {
     }
 
     /// The message that `target` should get now.
-    pub(super) fn due(&self, target: &str, duty: Duty) -> Option<Alert> {
+    pub(super) fn due(&self, target: &str, duty: AlertScope) -> Option<Alert> {
         let reported = self.record.reported.get(target).map_or(&[][..], Vec::as_slice);
         let has = |troubles: &[Trouble], one: &Trouble| troubles.iter().any(|other| other.key() == one.key());
         let level = |trouble: &Trouble| self.levels.get(&trouble.key()).copied().unwrap_or_default();
         let is_mine = |trouble: &Trouble| match &trouble.gateway {
             Some(gateway) => *gateway == self.gateway,
-            None => duty == Duty::Cluster,
+            None => duty == AlertScope::Cluster,
         };
         let (ongoing, mut began): (Vec<_>, Vec<_>) =
             self.present.troubles.iter().cloned().partition(|trouble| has(reported, trouble));

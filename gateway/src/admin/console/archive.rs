@@ -26,7 +26,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc::{self, Sender};
 
 /// Chunks buffered for the connection.
-const WAITING: usize = 4;
+const BUFFERED_CHUNKS: usize = 4;
 /// The entries that name the objects that were left out, and their reasons.
 const DENIED_LIST: (&str, &str) = ("hayloft-access-denied.txt", "access was denied");
 const ENCRYPTED_LIST: (&str, &str) =
@@ -71,7 +71,7 @@ impl Console {
         authorize::admit(&self.gateway, &read, &[]).await.map_err(DomainError::from)?;
         let folder = prefix.trim_end_matches('/').rsplit('/').next().filter(|name| !name.is_empty());
         let name = format!("{}.zip", folder.unwrap_or(bucket));
-        let (sender, mut pieces) = mpsc::channel(WAITING);
+        let (sender, mut pieces) = mpsc::channel(BUFFERED_CHUNKS);
         let (gateway, now_ms) = (self.gateway.clone(), self.env.wall_millis());
         self.env.spawn("archive", async move {
             if let Err(Ended::Failed(error)) =

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Wrong secrets that an address may send within [`WINDOW`].
-const MOST: u32 = 10;
+const MAX_FAILURES: u32 = 10;
 const WINDOW: Duration = Duration::from_mins(1);
 /// The most addresses that are tracked. At this limit, all are cleared.
-const ADDRESSES: usize = 10_000;
+const MAX_ADDRESSES: usize = 10_000;
 
 /// For each address, the number of failures and the start of its window.
 #[derive(Default)]
@@ -19,12 +19,12 @@ impl Attempts {
         self.0
             .lock()
             .get(from)
-            .is_none_or(|(count, since)| *count < MOST || now.saturating_sub(*since) >= WINDOW)
+            .is_none_or(|(count, since)| *count < MAX_FAILURES || now.saturating_sub(*since) >= WINDOW)
     }
 
     pub(super) fn failed(&self, from: &str, now: Duration) {
         let mut all = self.0.lock();
-        if all.len() >= ADDRESSES {
+        if all.len() >= MAX_ADDRESSES {
             all.clear();
         }
         let (count, since) = all.entry(from.to_owned()).or_insert((0, now));

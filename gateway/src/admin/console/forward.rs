@@ -1,9 +1,9 @@
 //! Passes requests on to the S3 and K2V handlers, which authorize them for the session's user like any other request.
 
 use super::answer::{Answer, Denied};
-use super::{Console, MARK, content};
+use super::{CSRF_HEADER, Console, content};
 use crate::api::auth::Caller;
-use crate::api::pipeline::Known;
+use crate::api::pipeline::Preauthenticated;
 use crate::http::body::RequestBody;
 use crate::http::percent;
 use crate::http::query::Query;
@@ -49,10 +49,10 @@ async fn forward(
     let (mut parts, body) = request.into_parts();
     let target = target.and_then(|target| target.parse().ok());
     parts.uri = target.ok_or_else(|| Denied::bad("the URL is malformed"))?;
-    for name in [header::COOKIE, header::AUTHORIZATION, MARK, header::ORIGIN] {
+    for name in [header::COOKIE, header::AUTHORIZATION, CSRF_HEADER, header::ORIGIN] {
         parts.headers.remove(name);
     }
-    parts.extensions.insert(Known(caller));
+    parts.extensions.insert(Preauthenticated(caller));
     let mut response = api.handle(Request::from_parts(parts, body), info.clone()).await;
     content::confine(response.headers_mut());
     Ok(response)

@@ -45,11 +45,11 @@ use sign_on::SignOn;
 use std::sync::Arc;
 
 /// Required on every request that is not a read. Pages of other origins cannot send it, which prevents request forgery.
-const MARK: HeaderName = HeaderName::from_static("x-hayloft-console");
+const CSRF_HEADER: HeaderName = HeaderName::from_static("x-hayloft-console");
 /// Longest request for anything but S3, K2V and the admin API, in bytes.
 const MAX_BODY: usize = 64 << 10;
 /// Paths of the admin API outside `/v2/`.
-const OF_ADMIN: [&str; 3] = ["/health", "/metrics", "/check"];
+const ADMIN_PATHS: [&str; 3] = ["/health", "/metrics", "/check"];
 
 /// The console's dependencies.
 pub struct Setup<'a> {
@@ -115,15 +115,15 @@ impl Console {
 }
 
 /// The handler of the admin port: serves both the admin API and the console.
-pub struct BesideAdmin {
+pub struct AdminWithConsole {
     pub admin: Arc<Admin>,
     pub console: Arc<Console>,
 }
 
-impl Handler for BesideAdmin {
+impl Handler for AdminWithConsole {
     fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> BoxFuture<'_, Answer> {
         let path = request.uri().path();
-        if OF_ADMIN.contains(&path) || path.starts_with("/v") {
+        if ADMIN_PATHS.contains(&path) || path.starts_with("/v") {
             return self.admin.handle(request, info);
         }
         self.console.handle(request, info)

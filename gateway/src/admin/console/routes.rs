@@ -3,7 +3,7 @@
 use super::answer::{Answer, Denied, answer};
 use super::forward::KEY_IN_QUERY;
 use super::user::{User, caller, is_own};
-use super::{Console, MARK, pages};
+use super::{CSRF_HEADER, Console, pages};
 use crate::admin::Holder;
 use crate::http::body::RequestBody;
 use crate::http::observe::{Endpoint, Traffic};
@@ -23,7 +23,7 @@ impl Console {
         if let Some(page) = pages::find(&path, request.headers()).filter(|_| reads) {
             return Ok(page);
         }
-        if !reads && !request.headers().contains_key(&MARK) {
+        if !reads && !request.headers().contains_key(&CSRF_HEADER) {
             return Err(Denied::new(StatusCode::FORBIDDEN, "the request lacks the header x-hayloft-console"));
         }
         match (request.method(), path.as_str()) {
@@ -56,7 +56,7 @@ impl Console {
                     ));
                 }
             };
-            return Ok(self.admin.answer_to(holder, &format!("/v2/{name}"), request).await);
+            return Ok(self.admin.handle_as(holder, &format!("/v2/{name}"), request).await);
         }
         let caller = caller(&user)?;
         if path.starts_with("/s3/") || path.starts_with(KEY_IN_QUERY) {

@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderValue, header};
 use serde::{Deserialize, Serialize};
 
 const NAME: &str = "hayloft";
-const LASTS_SECS: u64 = 12 * 3600;
+const LIFETIME_SECS: u64 = 12 * 3600;
 /// Characters of an admin token from which the cookie key is derived.
 const MIN_TOKEN: usize = 32;
 
@@ -51,13 +51,13 @@ pub(super) struct Seal {
 }
 
 /// A cookie that was not checked yet.
-pub(super) struct Claimed<'a> {
+pub(super) struct UnverifiedCookie<'a> {
     pub(super) seal: Seal,
     text: &'a str,
     code: &'a str,
 }
 
-impl<'a> Claimed<'a> {
+impl<'a> UnverifiedCookie<'a> {
     pub(super) fn parse(cookie: &'a str) -> Option<Self> {
         let (text, code) = cookie.split_once('.')?;
         Some(Self { seal: serde_json::from_slice(&BASE64.decode(text).ok()?).ok()?, text, code })
@@ -100,16 +100,17 @@ impl Sessions {
         now_secs: u64,
         tls: bool,
     ) -> HeaderValue {
-        let seal = Seal { subject, until_secs: now_secs + LASTS_SECS, nonce };
+        let seal = Seal { subject, until_secs: now_secs + LIFETIME_SECS, nonce };
         let text = BASE64.encode(serde_json::to_vec(&seal).unwrap_or_default());
         let code = self.0.first().map(|secret| Self::code(secret, &text, proof)).unwrap_or_default();
         let secure = if tls { "; Secure" } else { "" };
-        let cookie = format!("{NAME}={text}.{code}; Max-Age={LASTS_SECS}; HttpOnly; SameSite=Strict{secure}");
+        let cookie =
+            format!("{NAME}={text}.{code}; Max-Age={LIFETIME_SECS}; HttpOnly; SameSite=Strict{secure}");
         // Cannot fail: all of its characters are valid in a header.
         HeaderValue::from_str(&cookie).unwrap_or_else(|_| forget())
     }
 
-    pub(super) fn holds(&self, claimed: &Claimed<'_>, proof: &str, now_secs: u64) -> bool {
+    pub(super) fn holds(&self, claimed: &UnverifiedCookie<'_>, proof: &str, now_secs: u64) -> bool {
         claimed.seal.until_secs > now_secs
             && self.0.iter().any(|secret| equal(&Self::code(secret, claimed.text, proof), claimed.code))
     }
@@ -145,17 +146,17 @@ mod tests {
         let mut headers = HeaderMap::new();
         let sent = format!("a=b; {}", set.split(';').next().unwrap());
         headers.insert(header::COOKIE, sent.parse().unwrap());
-        let claimed = Claimed::parse(find(&headers).unwrap()).unwrap();
+        let claimed = UnverifiedCookie::parse(find(&headers).unwrap()).unwrap();
         assert_eq!(claimed.seal.subject, Subject::Key("GK1".into()));
         assert!(sessions.holds(&claimed, "secret", 200));
         assert!(!sessions.holds(&claimed, "another", 200), "the key was replaced");
-        assert!(!sessions.holds(&claimed, "secret", 200 + LASTS_SECS));
+        assert!(!sessions.holds(&claimed, "secret", 200 + LIFETIME_SECS));
         assert!(!Sessions::new(&RpcSecret::new([2; 32])).holds(&claimed, "secret", 200));
         let forged = BASE64.encode(
             serde_json::to_vec(&Seal { subject: Subject::Master, until_secs: 900_000, nonce: 7 }).unwrap(),
         );
         let forged = format!("{forged}.{}", claimed.code);
-        assert!(!sessions.holds(&Claimed::parse(&forged).unwrap(), "secret", 200));
-        assert!(Claimed::parse("").is_none() && Claimed::parse("e30.x").is_none());
+        assert!(!sessions.holds(&UnverifiedCookie::parse(&forged).unwrap(), "secret", 200));
+        assert!(UnverifiedCookie::parse("").is_none() && UnverifiedCookie::parse("e30.x").is_none());
     }
 }

@@ -24,7 +24,9 @@ pub(super) enum User {
 impl Console {
     /// The user and the session of a valid cookie. The session may have been signed out.
     pub(super) async fn user(&self, headers: &HeaderMap) -> Result<Option<(User, Seal)>, Denied> {
-        let Some(claimed) = session::find(headers).and_then(session::Claimed::parse) else { return Ok(None) };
+        let Some(claimed) = session::find(headers).and_then(session::UnverifiedCookie::parse) else {
+            return Ok(None);
+        };
         let (user, proof) = match &claimed.seal.subject {
             Subject::Master => match &self.admin.access.load().admin_token {
                 Some(token) => (User::Operator(Holder::Master), token.expose().to_owned()),

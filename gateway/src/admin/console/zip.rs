@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 /// Files of this size or more use ZIP64 fields. Below it, 32 bits are enough, block headers included.
-const LARGE: u64 = 0xF000_0000;
+const ZIP64_THRESHOLD: u64 = 0xF000_0000;
 /// Names are UTF-8, and the CRC and sizes follow the data in a data descriptor.
 const FLAGS: u16 = 0x0808;
 const DEFLATE: u16 = 8;
@@ -16,7 +16,7 @@ const BLOCK: usize = 0xFFFF;
 struct Entry {
     name: Vec<u8>,
     /// Time and date in MS-DOS format.
-    moment: (u16, u16),
+    dos_time: (u16, u16),
     begin: u64,
     crc: u32,
     packed: u64,
@@ -77,7 +77,7 @@ fn entry_name(key: &str) -> String {
     if name.is_empty() { "%2F".to_owned() } else { name }
 }
 
-fn moment(modified_ms: u64) -> (u16, u16) {
+fn dos_time(modified_ms: u64) -> (u16, u16) {
     let at = i64::try_from(modified_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     let at = at.unwrap_or(Timestamp::UNIX_EPOCH).to_zoned(TimeZone::UTC).datetime();
     let part = |value: i8| u16::try_from(value).unwrap_or(0);
@@ -102,17 +102,17 @@ impl Zip {
     pub(super) fn begin(&mut self, name: &str, size: u64, modified_ms: u64) -> Vec<u8> {
         let mut name = entry_name(name).into_bytes();
         name.truncate(usize::from(u16::MAX));
-        let (large, moment) = (size >= LARGE, moment(modified_ms));
+        let (large, dos_time) = (size >= ZIP64_THRESHOLD, dos_time(modified_ms));
         let sizes = if large { u32::MAX } else { 0 };
         let mut head = Record::new(0x0403_4b50)
-            .short(&[if large { 45 } else { 20 }, FLAGS, DEFLATE, moment.0, moment.1])
+            .short(&[if large { 45 } else { 20 }, FLAGS, DEFLATE, dos_time.0, dos_time.1])
             .word(&[0, sizes, sizes])
             .short(&[name.len() as u16, if large { 20 } else { 0 }])
             .bytes(&name);
         if large {
             head = head.short(&[1, 16]).long(&[0, 0]);
         }
-        self.entries.push(Entry { name, moment, begin: self.at, crc: 0, packed: 0, size: 0, large });
+        self.entries.push(Entry { name, dos_time, begin: self.at, crc: 0, packed: 0, size: 0, large });
         self.wrote(head.0)
     }
 
@@ -157,11 +157,11 @@ impl Zip {
         let (begin, count) = (self.at, self.entries.len() as u64);
         let mut out = Vec::new();
         for entry in std::mem::take(&mut self.entries) {
-            let Entry { name, moment, begin, crc, packed, size, large } = entry;
-            let wide = large || begin >= LARGE;
+            let Entry { name, dos_time, begin, crc, packed, size, large } = entry;
+            let wide = large || begin >= ZIP64_THRESHOLD;
             let field = |value| if wide { u32::MAX } else { low(value) };
             let mut record = Record::new(0x0201_4b50)
-                .short(&[45, if wide { 45 } else { 20 }, FLAGS, DEFLATE, moment.0, moment.1])
+                .short(&[45, if wide { 45 } else { 20 }, FLAGS, DEFLATE, dos_time.0, dos_time.1])
                 .word(&[crc, field(packed), field(size)])
                 .short(&[name.len() as u16, if wide { 28 } else { 0 }, 0, 0, 0])
                 .word(&[0, field(begin)])
@@ -172,7 +172,7 @@ impl Zip {
             out.extend(record.0);
         }
         let len = out.len() as u64;
-        if count >= u64::from(u16::MAX) || begin + len >= LARGE {
+        if count >= u64::from(u16::MAX) || begin + len >= ZIP64_THRESHOLD {
             let record = Record::new(0x0606_4b50)
                 .long(&[44])
                 .short(&[45, 45])

@@ -7,7 +7,7 @@ use hayloft_common::capability::{OldMember, UpgradeRequired};
 use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
-    ActiveLayout, ConsistencyMode, Loss, Phase, Remains, Role, StagedChanges, is_forced_since,
+    ActiveLayout, ConsistencyMode, Loss, Phase, Role, StagedChanges, SurvivingData, is_forced_since,
 };
 use hayloft_proto::admin::{BucketFeed, FailedLink, NodeState, StoredData};
 use hayloft_proto::error::Refusal;
@@ -83,7 +83,7 @@ pub struct NodeFacts {
     /// Its key is revoked.
     pub removed: bool,
     /// It runs on the gateway's machine.
-    pub beside: bool,
+    pub is_colocated: bool,
     /// `None` also for a node that announces none, and is reached only through bridges.
     pub address: Option<String>,
     /// The bridge of the gateway's connection to it.
@@ -341,11 +341,11 @@ impl Facts {
         Loss::of(self.layout.read_layout(), |id, partition| {
             let node = self.nodes.get(&id).filter(|node| node.connected && !node.removed);
             match node.map(NodeFacts::current) {
-                _ if abandoned.contains(&id) => Remains::Abandoned,
-                None => Remains::Nothing,
-                Some(Some(report)) if report.not_serving.contains(&partition) => Remains::Nothing,
-                Some(Some(report)) if self.is_behind(id, report) => Remains::Rows,
-                Some(_) => Remains::Everything,
+                _ if abandoned.contains(&id) => SurvivingData::Abandoned,
+                None => SurvivingData::Nothing,
+                Some(Some(report)) if report.not_serving.contains(&partition) => SurvivingData::Nothing,
+                Some(Some(report)) if self.is_behind(id, report) => SurvivingData::Rows,
+                Some(_) => SurvivingData::Everything,
             }
         })
     }

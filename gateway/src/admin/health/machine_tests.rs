@@ -26,7 +26,7 @@ fn connect(mut facts: Facts, open: &[usize]) -> Facts {
         };
         report(&mut facts, from).peers = (0..count).filter(|to| *to != from).map(link).collect();
         let (node, is_open) = (node(&mut facts, from), open.contains(&from));
-        (node.machine, node.beside) = (Some(format!("m{from}")), from == 0);
+        (node.machine, node.is_colocated) = (Some(format!("m{from}")), from == 0);
         node.address = is_open.then(|| format!("m{from}.example.org:3901"));
         node.via = (!is_open && from != 0).then(|| id(open[0]));
     }
@@ -276,8 +276,8 @@ fn a_lost_bridge_is_named_as_the_cause() {
 #[test]
 fn a_recovered_node_gets_the_zone_of_its_gateway() {
     let mut facts = open_cluster(3, 3);
-    node(&mut facts, 0).beside = false;
-    facts.nodes.insert(id(3), NodeFacts { machine: Some("m3".into()), beside: true, ..good_node(3) });
+    node(&mut facts, 0).is_colocated = false;
+    facts.nodes.insert(id(3), NodeFacts { machine: Some("m3".into()), is_colocated: true, ..good_node(3) });
     facts.gateway_machines = [("m0".into(), "z0".into()), ("m3".into(), "l'Est".into())].into();
     assert!(commands(&facts).is_empty());
     cut_off(&mut facts, 0);
@@ -287,7 +287,7 @@ fn a_recovered_node_gets_the_zone_of_its_gateway() {
     cut_off(&mut without_majority, 1);
     assert!(commands(&without_majority).is_empty());
     join(&mut facts, 3);
-    node(&mut facts, 3).beside = true;
+    node(&mut facts, 3).is_colocated = true;
     assert_eq!(commands(&facts), [removal]);
     remove(&mut facts, 0);
     assert_eq!(commands(&facts), ["apply --copies 3", "wait"]);

@@ -30,13 +30,13 @@ use tokio::sync::oneshot;
 /// The timeout of a node's report.
 const REPORT_DEADLINE: Duration = Duration::from_secs(3);
 /// How long an assessment is reused: `/health` needs no token, and there may be many partitions.
-const VERDICT_LIFETIME: Duration = Duration::from_secs(1);
+const HEALTH_CACHE_TTL: Duration = Duration::from_secs(1);
 /// The poll interval while nothing changes and no request asks for the health.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the nodes are polled at the full rate after a change or a request. It covers the usual scrape interval.
-const ATTENTION_SPAN: Duration = Duration::from_secs(20);
+const FAST_POLL_PERIOD: Duration = Duration::from_secs(20);
 /// Buckets counted at once.
-const COUNTED_AT_ONCE: usize = 16;
+const COUNT_CONCURRENCY: usize = 16;
 /// After counting the buckets, the monitor pauses this many times as long as the count took.
 const COUNT_PAUSE_FACTOR: u32 = 50;
 /// Scrapes come often and never stop, so they reuse a count for this long.
@@ -60,7 +60,7 @@ struct State {
     polls: BTreeMap<NodeId, Poll>,
     polled_at: Option<Duration>,
     /// Until then, the background task polls in every turn.
-    attentive_until: Duration,
+    fast_poll_until: Duration,
     outline: Option<Outline>,
     recovery_key_file: Option<PathBuf>,
     announcer: Option<Arc<Announcer>>,
@@ -126,7 +126,7 @@ impl Monitor {
 
     /// The health from the latest reports. It waits for no node, and keeps polling at the full rate for the next request.
     pub fn health(&self) -> ClusterHealth {
-        self.state.lock().attentive_until = self.now() + ATTENTION_SPAN;
+        self.state.lock().fast_poll_until = self.now() + FAST_POLL_PERIOD;
         self.last_health()
     }
 
@@ -134,7 +134,7 @@ impl Monitor {
     pub fn last_health(&self) -> ClusterHealth {
         let now = self.now();
         if let Some((at, health)) = &self.state.lock().verdict
-            && now.saturating_sub(*at) < VERDICT_LIFETIME
+            && now.saturating_sub(*at) < HEALTH_CACHE_TTL
         {
             return health.clone();
         }
@@ -226,9 +226,9 @@ impl Monitor {
         let is_attentive = {
             let mut state = self.state.lock();
             if state.outline != outline {
-                (state.outline, state.attentive_until) = (outline, now + ATTENTION_SPAN);
+                (state.outline, state.fast_poll_until) = (outline, now + FAST_POLL_PERIOD);
             }
-            now < state.attentive_until
+            now < state.fast_poll_until
         };
         self.poll_nodes_if_older(if is_attentive { Duration::ZERO } else { IDLE_POLL_INTERVAL }).await;
     }
@@ -249,7 +249,7 @@ impl Monitor {
         let (cluster, clocks) = (self.membership.cluster(), self.membership.clocks());
         let (ids, peers) = (self.node_ids(), self.membership.peers());
         let now_ms = self.now_ms();
-        let expires = self.tls.as_ref().and_then(|tls| tls.ends_secs());
+        let expires = self.tls.as_ref().and_then(|tls| tls.expires_secs());
         let unavailable =
             Capability::ALL.iter().filter_map(|capability| cluster.require(*capability).err()).collect();
         let (roster, staged) = (cluster.pool().trust().roster(), self.membership.staged());
@@ -280,7 +280,9 @@ impl Monitor {
                 machine: member.map(|member| member.name.clone()),
                 bridge_only: member.is_some_and(|member| member.role == MemberRole::Bridge),
                 removed: roster.as_ref().is_some_and(|roster| roster.is_removed(id)),
-                beside: own_machine.zip(member).map_or(stats.beside, |(own, member)| *own == member.name),
+                is_colocated: own_machine
+                    .zip(member)
+                    .map_or(stats.is_colocated, |(own, member)| *own == member.name),
                 via: cluster.pool().bridge_to(id),
                 connected: stats.connected && split.is_none(),
                 split,
@@ -397,7 +399,7 @@ impl Monitor {
     pub async fn count(&self) -> Result<StoredData, DomainError> {
         let buckets = self.gateway.control.list_buckets().await?;
         let mut stored = StoredData { buckets: buckets.len(), ..StoredData::default() };
-        for some in buckets.chunks(COUNTED_AT_ONCE) {
+        for some in buckets.chunks(COUNT_CONCURRENCY) {
             let counters = some.iter().map(|row| self.gateway.control.counters(row));
             for counters in futures::future::try_join_all(counters).await? {
                 stored.objects = stored.objects.saturating_add(counters.objects);

@@ -45,7 +45,7 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
         let key = "If none appears, read this machine's logs: \"belongs to another cluster\" means that `hayloft recover` was given the \
                    wrong recovery key, or needs --cluster-id. Repeat it with the right ones.";
         let address =
-            facts.nodes.values().filter(|node| node.beside).find_map(|node| node.address.as_deref());
+            facts.nodes.values().filter(|node| node.is_colocated).find_map(|node| node.address.as_deref());
         return vec![
             step(dial, vec![format!("hayloft add-peer {}", quoted(address.unwrap_or("HOST")))]),
             step(key, Vec::new()),
@@ -125,7 +125,7 @@ fn after_recovery(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextS
     let (id, own) = facts
         .nodes
         .iter()
-        .find(|(id, node)| node.beside && !node.bridge_only && !facts.layout.has_role(**id))?;
+        .find(|(id, node)| node.is_colocated && !node.bridge_only && !facts.layout.has_role(**id))?;
     let zone = facts.gateway_machines.get(own.machine.as_ref()?)?;
     let is_down = |id: NodeId| facts.state(id) == NodeState::Down;
     let has_gateway = |id: &NodeId| {

@@ -86,7 +86,7 @@ pub(crate) fn choose_registrar(
             failed,
             is_doubtful,
             !gateways.contains(name),
-            !node.beside,
+            !node.is_colocated,
         );
         (direct > 0 || failed == 0).then_some((rank, id, name, address))
     });
@@ -97,7 +97,7 @@ pub(crate) fn choose_registrar(
     }
     let rank = |(id, node, _): &(NodeId, &NodeFacts, &str)| {
         let is_announced = node.address.as_ref().is_some_and(|address| addresses.contains(address));
-        (!is_announced, !node.beside, best.is_none_or(|(_, best, ..)| best != *id))
+        (!is_announced, !node.is_colocated, best.is_none_or(|(_, best, ..)| best != *id))
     };
     members().min_by_key(rank).map(|(id, _, name)| info(id, name, addresses.to_vec()))
 }

@@ -52,7 +52,8 @@ fn alternatives(facts: &Facts) -> Vec<(BridgedRoute, Vec<NodeId>)> {
         let needs_no_bridge = from.is_some_and(|from| from == via || theirs.contains(&from));
         // This gateway fails together with a bridge on its own machine, and no member needs to reach a bridge-only node.
         let is_irrelevant = is_bridge_only(to)
-            || from.map_or_else(|| facts.nodes.get(&via).is_some_and(|node| node.beside), is_bridge_only);
+            || from
+                .map_or_else(|| facts.nodes.get(&via).is_some_and(|node| node.is_colocated), is_bridge_only);
         if !needs_no_bridge && !is_irrelevant {
             let others = ours.intersection(theirs).copied().filter(|bridge| *bridge != via).collect();
             found.push((BridgedRoute { from, to, via }, others));

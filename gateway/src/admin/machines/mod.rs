@@ -233,7 +233,7 @@ impl Admin {
     }
 
     /// What an encoded roster adds to this gateway's, for the event log.
-    pub(super) fn roster_news(&self, encoded: &str) -> Vec<String> {
+    pub(super) fn roster_additions(&self, encoded: &str) -> Vec<String> {
         let Some(imported) = decode_roster(encoded) else {
             return Vec::new();
         };

@@ -11,7 +11,7 @@ use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Destination, RemoteStore, Replication, Setting as _, Target, Webhook};
 use hayloft_proto::admin::{TargetBucket, TargetInfo, TargetKind, TargetTest, TestTarget};
 use serde_json::json;
-use settings::{changed_target, new_target, shown_format};
+use settings::{changed_target, format_to_api, new_target};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ impl Usage {
                 format!("{address}/...")
             },
             arn,
-            format: webhook.and_then(|webhook| shown_format(webhook.format)),
+            format: webhook.and_then(|webhook| format_to_api(webhook.format)),
             has_token: webhook.is_some_and(|webhook| webhook.token.is_some()),
             alerts: target.alerts,
             region: store.map(|store| store.region.clone()),

@@ -13,7 +13,7 @@ const FORMATS: [(WebhookFormat, setting::WebhookFormat); 4] = [
     (WebhookFormat::Discord, setting::WebhookFormat::Discord),
 ];
 
-pub(super) fn shown_format(format: setting::WebhookFormat) -> Option<WebhookFormat> {
+pub(super) fn format_to_api(format: setting::WebhookFormat) -> Option<WebhookFormat> {
     FORMATS.into_iter().find(|(_, stored)| *stored == format).map(|(shown, _)| shown)
 }
 

@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::ops::RangeInclusive;
 
 /// Fields that need no policy condition.
-const FREE: [&str; 5] = ["policy", "x-amz-signature", "signature", "awsaccesskeyid", "file"];
+const EXEMPT_FIELDS: [&str; 5] = ["policy", "x-amz-signature", "signature", "awsaccesskeyid", "file"];
 
 /// A form's fields before its file, names in lower case, in their order.
 pub type Fields = Vec<(String, String)>;
@@ -100,7 +100,7 @@ impl<'a> Signed<'a> {
             return Err(AuthError::UnsupportedMechanism);
         }
         let (key, session, secret) = credentials_of(now_secs, &self.access_key, self.token, keys).await?;
-        if !self.is_by(secret.as_deref().unwrap_or(&key.secret)) {
+        if !self.is_signed_by(secret.as_deref().unwrap_or(&key.secret)) {
             return Err(AuthError::BadSignature2 { access_key: self.access_key.clone() });
         }
         let version =
@@ -114,7 +114,7 @@ impl<'a> Signed<'a> {
         })
     }
 
-    fn is_by(&self, secret: &str) -> bool {
+    fn is_signed_by(&self, secret: &str) -> bool {
         let ours = match &self.kind {
             Kind::Version2 => sigv2::sign(secret, self.policy),
             Kind::Version4(credential) => SigningKey::derive(secret, credential).sign(self.policy),
@@ -189,7 +189,7 @@ pub fn check(fields: &Fields, bucket: &str, now_ms: u64) -> Result<RangeInclusiv
     }
     // A checksum can only make the upload fail.
     let is_free = |name: &str| {
-        FREE.contains(&name) || name.starts_with("x-ignore-") || name.starts_with("x-amz-checksum-")
+        EXEMPT_FIELDS.contains(&name) || name.starts_with("x-ignore-") || name.starts_with("x-amz-checksum-")
     };
     // A policy that names no bucket would be valid for all buckets of its key.
     let mut names = fields.iter().map(|(name, _)| name.as_str()).chain(["bucket"]);

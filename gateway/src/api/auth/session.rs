@@ -10,7 +10,7 @@ use hayloft_common::policy::{Policy, PolicyError};
 use serde::{Deserialize, Serialize};
 
 /// The token's prefix: its format version.
-const FORM: &str = "H1";
+const FORMAT_VERSION: &str = "H1";
 
 /// Longest session policy, in bytes, as in AWS. It is parsed for every request.
 pub const MAX_POLICY: usize = 2048;
@@ -37,7 +37,7 @@ pub struct Credentials {
 
 /// A parsed but unverified token.
 #[derive(Debug)]
-pub struct Claimed<'a> {
+pub struct UnverifiedToken<'a> {
     pub session: Session,
     text: &'a str,
     code: &'a str,
@@ -45,7 +45,7 @@ pub struct Claimed<'a> {
 
 /// A verified session, with its policy parsed.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Narrowed {
+pub struct SessionScope {
     policy: Option<Policy>,
     until_secs: u64,
 }
@@ -63,20 +63,21 @@ impl Session {
     pub fn credentials(&self, secret: &str) -> Credentials {
         let text = BASE64.encode(serde_json::to_vec(self).unwrap_or_default());
         let (code, id, secret) = derive(secret, &text);
-        Credentials { id, secret, token: format!("{FORM}.{text}.{code}") }
+        Credentials { id, secret, token: format!("{FORMAT_VERSION}.{text}.{code}") }
     }
 
     /// Parses the session policy.
-    pub fn narrowed(&self) -> Result<Narrowed, PolicyError> {
-        let policy = (!self.policy.is_empty()).then(|| Policy::of_caller(self.policy.as_bytes()));
-        Ok(Narrowed { policy: policy.transpose()?, until_secs: self.until_secs })
+    pub fn narrowed(&self) -> Result<SessionScope, PolicyError> {
+        let policy = (!self.policy.is_empty()).then(|| Policy::parse_session(self.policy.as_bytes()));
+        Ok(SessionScope { policy: policy.transpose()?, until_secs: self.until_secs })
     }
 }
 
-impl<'a> Claimed<'a> {
+impl<'a> UnverifiedToken<'a> {
     pub fn parse(token: &'a str) -> Option<Self> {
         let mut parts = token.split('.');
-        let (FORM, text, code, None) = (parts.next()?, parts.next()?, parts.next()?, parts.next()) else {
+        let (FORMAT_VERSION, text, code, None) = (parts.next()?, parts.next()?, parts.next()?, parts.next())
+        else {
             return None;
         };
         let session: Session = serde_json::from_slice(&BASE64.decode(text).ok()?).ok()?;
@@ -91,7 +92,7 @@ impl<'a> Claimed<'a> {
     }
 }
 
-impl Narrowed {
+impl SessionScope {
     /// The session policy. Without one the session has all rights of its key.
     pub fn policy(&self) -> Option<&Policy> {
         self.policy.as_ref()
@@ -111,7 +112,7 @@ mod tests {
     fn a_token_tells_the_secret_to_who_knows_the_keys() {
         let session = Session { key: "k".into(), until_secs: 7, policy: String::new() };
         let made = session.credentials("secret");
-        let claimed = Claimed::parse(&made.token).unwrap();
+        let claimed = UnverifiedToken::parse(&made.token).unwrap();
         assert_eq!(claimed.session, session);
         assert_eq!(claimed.secret("secret", &made.id), Some(made.secret.clone()));
         assert_eq!(claimed.secret("other", &made.id), None);
@@ -119,13 +120,13 @@ mod tests {
         let longer = Session { until_secs: 8, ..session }.credentials("?").token;
         let code = made.token.rsplit_once('.').unwrap().1;
         let forged = format!("{}.{code}", longer.rsplit_once('.').unwrap().0);
-        assert_eq!(Claimed::parse(&forged).unwrap().secret("secret", &made.id), None);
+        assert_eq!(UnverifiedToken::parse(&forged).unwrap().secret("secret", &made.id), None);
     }
 
     proptest! {
         #[test]
         fn any_token_is_taken(text in "(H1)?.{0,5}[.]?[a-zA-Z0-9]{0,30}[.]?.{0,5}") {
-            let _ = Claimed::parse(&text);
+            let _ = UnverifiedToken::parse(&text);
         }
     }
 }

@@ -84,7 +84,7 @@ impl Claim {
     }
 
     /// Verifies the signature. `bucket` is the virtual-hosted bucket, if any.
-    pub fn is_by(&self, secret: &str, request: Signable<'_>, bucket: Option<&str>) -> bool {
+    pub fn is_signed_by(&self, secret: &str, request: Signable<'_>, bucket: Option<&str>) -> bool {
         let holds = |request, is_signed| {
             let text = string_to_sign(request, self.expires, bucket, is_signed);
             super::sigv4::equal(&sign(secret, &text), &self.signature)
@@ -220,7 +220,7 @@ mod tests {
 
     const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 
-    fn is_by(
+    fn is_signed_by(
         method: &str,
         path: &str,
         bucket: Option<&str>,
@@ -231,7 +231,7 @@ mod tests {
             headers.iter().map(|(n, v)| (HeaderName::from_static(n), HeaderValue::from_static(v))).collect();
         let query = Query::default();
         let request = Signable { method, raw_path: path, path, query: &query, headers: &headers, host: "" };
-        Claim::of_header(header).unwrap().is_by(SECRET, request, bucket)
+        Claim::of_header(header).unwrap().is_signed_by(SECRET, request, bucket)
     }
 
     /// AWS, "Signing and authenticating REST requests".
@@ -239,9 +239,9 @@ mod tests {
     fn the_documented_requests_are_by_their_key() {
         let date = ("date", "Tue, 27 Mar 2007 19:36:42 +0000");
         let get = "AWS AKIAIOSFODNN7EXAMPLE:qgk2+6Sv9/oM7G3qLEjTH1a1l1g=";
-        assert!(is_by("GET", "/photos/puppy.jpg", Some("awsexamplebucket1"), &[date], get));
-        assert!(is_by("GET", "/awsexamplebucket1/photos/puppy.jpg", None, &[date], get));
-        assert!(!is_by("GET", "/awsexamplebucket1/photos/kitten.jpg", None, &[date], get));
+        assert!(is_signed_by("GET", "/photos/puppy.jpg", Some("awsexamplebucket1"), &[date], get));
+        assert!(is_signed_by("GET", "/awsexamplebucket1/photos/puppy.jpg", None, &[date], get));
+        assert!(!is_signed_by("GET", "/awsexamplebucket1/photos/kitten.jpg", None, &[date], get));
         let put = [
             ("date", "Tue, 27 Mar 2007 21:06:08 +0000"),
             ("x-amz-acl", "public-read"),
@@ -252,7 +252,7 @@ mod tests {
             ("x-amz-meta-checksumalgorithm", "crc32"),
         ];
         let by = "AWS AKIAIOSFODNN7EXAMPLE:ilyl83RwaSoYIEdixDQcA4OnAnc=";
-        assert!(is_by("PUT", "/db-backup.dat.gz", Some("static.johnsmith.net"), &put, by));
+        assert!(is_signed_by("PUT", "/db-backup.dat.gz", Some("static.johnsmith.net"), &put, by));
     }
 
     #[test]

@@ -81,8 +81,8 @@ pub struct SigningKeys(Arc<Mutex<LruCache<Credential, (String, SigningKey)>>>);
 
 impl Default for SigningKeys {
     fn default() -> Self {
-        const KEPT: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
-        Self(Arc::new(Mutex::new(LruCache::new(KEPT))))
+        const CAPACITY: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
+        Self(Arc::new(Mutex::new(LruCache::new(CAPACITY))))
     }
 }
 

@@ -9,7 +9,7 @@ use super::error::{AuthError, SignatureMismatch};
 use super::payload::Payload;
 use super::presigned::{self, Presigned};
 use super::public_url::PublicUrl;
-use super::session::{Claimed, Narrowed};
+use super::session::{SessionScope, UnverifiedToken};
 use super::sigv2;
 use super::sigv4::{self, Authorization, Credential, SigningKey, SigningKeys};
 use crate::data::{DomainError, Gateway};
@@ -73,7 +73,7 @@ pub trait KeyLookup: Send + Sync {
 impl KeyLookup for Gateway {
     async fn find(&self, id: &str) -> Result<Option<Arc<KeyRow>>, DomainError> {
         // Skip the lookup for a malformed id.
-        if !KeyId::is_possible(id) {
+        if !KeyId::is_well_formed(id) {
             return Ok(None);
         }
         match self.control.key(&KeyId(id.to_owned())).await {
@@ -90,7 +90,7 @@ pub struct Caller {
     /// `None` if the request is unsigned.
     pub key: Option<Arc<KeyRow>>,
     /// The restrictions of temporary credentials on the key's permissions.
-    pub session: Option<Arc<Narrowed>>,
+    pub session: Option<Arc<SessionScope>>,
     pub payload: Payload,
     pub proof: Proof,
     /// `None`: the request has no signature.
@@ -182,7 +182,7 @@ pub async fn authenticate(
         && !in_query
         && let Some(claim) = version_2_claim(request)?
     {
-        return Box::pin(by_version_2(config, now_secs, request, claim, keys)).await;
+        return Box::pin(authenticate_v2(config, now_secs, request, claim, keys)).await;
     }
     let claim = match (in_header, in_query) {
         (true, true) => return Err(AuthError::TwoMechanisms),
@@ -207,7 +207,7 @@ pub async fn authenticate(
 }
 
 /// A key, with the restrictions and secret of a session, if any.
-type Credentials = (Arc<KeyRow>, Option<Arc<Narrowed>>, Option<String>);
+type Credentials = (Arc<KeyRow>, Option<Arc<SessionScope>>, Option<String>);
 
 /// Looks up the key for an id or, with a security token, the session's parent key.
 async fn credentials(
@@ -229,7 +229,7 @@ pub(super) async fn credentials_of(
 ) -> Result<Credentials, AuthError> {
     let claimed = match token {
         None => None,
-        Some(token) => Some(Claimed::parse(token).ok_or(AuthError::SecurityToken)?),
+        Some(token) => Some(UnverifiedToken::parse(token).ok_or(AuthError::SecurityToken)?),
     };
     let owner = claimed.as_ref().map_or(id, |claimed| claimed.session.key.as_str());
     let key = keys.find(owner).await.map_err(AuthError::Lookup)?;
@@ -251,7 +251,7 @@ fn version_2_claim(request: RequestHead<'_>) -> Result<Option<sigv2::Claim>, Aut
     }
 }
 
-async fn by_version_2(
+async fn authenticate_v2(
     config: &AuthConfig,
     now_secs: u64,
     request: RequestHead<'_>,
@@ -278,15 +278,15 @@ async fn by_version_2(
     };
     let payload = plain_payload(request.headers)?.ok_or(AuthError::UnsupportedMechanism)?;
     let (key, session, secret) = credentials(now_secs, request, &claim.access_key, keys).await?;
-    let is_by = |request: RequestHead<'_>| {
+    let is_signed_by = |request: RequestHead<'_>| {
         let bucket = vhost::bucket_of_host(request.host, config.root_domain.as_deref());
-        claim.is_by(secret.as_deref().unwrap_or(&key.secret), request, bucket.as_deref())
+        claim.is_signed_by(secret.as_deref().unwrap_or(&key.secret), request, bucket.as_deref())
     };
     // Clients sign the public path, including the prefix that a proxy strips.
     let is_by_public_url = |PublicUrl { path, .. }: &PublicUrl| {
-        is_by(Signable { raw_path: &format!("{path}{}", request.raw_path), ..request })
+        is_signed_by(Signable { raw_path: &format!("{path}{}", request.raw_path), ..request })
     };
-    if !is_by(request) && !config.public.as_ref().is_some_and(is_by_public_url) {
+    if !is_signed_by(request) && !config.public.as_ref().is_some_and(is_by_public_url) {
         return Err(AuthError::BadSignature2 { access_key: claim.access_key });
     }
     Ok(Caller { key: Some(key), session, payload, proof, signature: Some(SignatureVersion::V2) })
@@ -448,7 +448,7 @@ fn check_signature(
     let others: &[CanonicalForm] = if claim.credential.service == "s3" {
         &[CanonicalForm::Raw, CanonicalForm::ValuesAsSent]
     } else {
-        &[CanonicalForm::Raw, CanonicalForm::Twice]
+        &[CanonicalForm::Raw, CanonicalForm::DoubleEncoded]
     };
     for form in others {
         if is_valid(&sign_as(request, *form)?) {

@@ -1,10 +1,10 @@
 //! The decision itself, from the session policy and the bucket's rules. No I/O.
 
 use super::request::{AccessRequest, Action, Values};
-use crate::api::auth::session::Narrowed;
+use crate::api::auth::session::SessionScope;
 use crate::data::CallerAccess;
 use crate::data::access::{Answer, Basis};
-use hayloft_common::policy::{Evaluation, Fact, PolicyQuery, Verdict};
+use hayloft_common::policy::{ConditionKey, Evaluation, PolicyQuery, Verdict};
 
 /// Decides all actions of a request. The error is the first action that is denied.
 pub(super) fn all_actions(access: &CallerAccess, values: Values<'_>) -> Result<Answer, Action> {
@@ -21,7 +21,7 @@ pub(super) fn all_actions(access: &CallerAccess, values: Values<'_>) -> Result<A
         }
         Ok(combined)
     };
-    let if_new = Values { assumed: Some((&Fact::Header("if-none-match"), "*")), ..values };
+    let if_new = Values { assumed: Some((&ConditionKey::Header("if-none-match"), "*")), ..values };
     match decide(values) {
         // For a caller who may only create objects, `If-None-Match: *` is added, so that any program works with such a key.
         Err(_) if request.overwrites() => decide(if_new).map(|_| Answer::IfNew),
@@ -49,7 +49,7 @@ pub(super) fn could_allow(access: &CallerAccess, request: &AccessRequest, action
 }
 
 pub(super) fn session(request: &AccessRequest) -> Option<&hayloft_common::policy::Policy> {
-    request.requester.caller.session.as_deref().and_then(Narrowed::policy)
+    request.requester.caller.session.as_deref().and_then(SessionScope::policy)
 }
 
 pub(super) fn action_within(

@@ -7,7 +7,9 @@ use super::decide::action_within;
 use super::request::{AccessRequest, Action, Requester, Values};
 use crate::data::access::{Answer, Basis};
 use crate::data::{CallerAccess, Right};
-use hayloft_common::policy::{Assumption, Evaluation, Fact, Facts, PolicyQuery, Region, is_listing};
+use hayloft_common::policy::{
+    Assumption, ConditionKey, Evaluation, PolicyContext, PolicyQuery, Region, is_listing,
+};
 use hayloft_common::schema::KeyRow;
 use hayloft_proto::admin::{AccessGrant, AccessSource};
 use std::cell::RefCell;
@@ -92,7 +94,7 @@ struct Probe<'a> {
 
 impl<'a> Probe<'a> {
     fn new(access: &'a CallerAccess, key: Option<&Arc<KeyRow>>, action: Action) -> Self {
-        let request = AccessRequest::new(Requester::imagined(key.cloned()), &access.bucket.name, action);
+        let request = AccessRequest::new(Requester::simulated(key.cloned()), &access.bucket.name, action);
         Self { access, request }
     }
 
@@ -100,8 +102,8 @@ impl<'a> Probe<'a> {
         PolicyQuery { key: self.request.requester.key_id(), action: self.request.action.name, object }
     }
 
-    fn facts<'f>(&'f self, sample: Option<&'f str>, if_new: bool) -> Imagined<'f> {
-        Imagined { request: &self.request, sample, if_new, unknown: RefCell::default() }
+    fn facts<'f>(&'f self, sample: Option<&'f str>, if_new: bool) -> SimulatedValues<'f> {
+        SimulatedValues { request: &self.request, sample, if_new, unknown: RefCell::default() }
     }
 
     fn grants(&self, operation: &str) -> Vec<AccessGrant> {
@@ -164,7 +166,7 @@ impl<'a> Probe<'a> {
         attempt(false).or_else(|| (self.request.action == PUT).then(|| attempt(true)).flatten())
     }
 
-    fn evaluate(&self, facts: &Imagined<'_>, assumption: Assumption) -> (Answer, Option<Basis>) {
+    fn evaluate(&self, facts: &SimulatedValues<'_>, assumption: Assumption) -> (Answer, Option<Basis>) {
         let action = self.request.action;
         let object = facts.sample.filter(|_| !is_listing(action.name));
         action_within(self.access, &self.request, action, object, &Evaluation::assuming(facts, assumption))
@@ -172,7 +174,7 @@ impl<'a> Probe<'a> {
 }
 
 /// The condition values of a simulated request.
-struct Imagined<'a> {
+struct SimulatedValues<'a> {
     request: &'a AccessRequest,
     /// The object's key, or the listing's prefix.
     sample: Option<&'a str>,
@@ -181,13 +183,13 @@ struct Imagined<'a> {
     unknown: RefCell<BTreeSet<String>>,
 }
 
-impl Facts for Imagined<'_> {
-    fn values(&self, fact: &Fact) -> Vec<String> {
+impl PolicyContext for SimulatedValues<'_> {
+    fn values(&self, fact: &ConditionKey) -> Vec<String> {
         let action = self.request.action;
         let own = match fact {
-            Fact::Prefix => self.sample.filter(|_| is_listing(action.name)),
-            Fact::ObjectCreationOperation => (action == PUT).then_some("true"),
-            Fact::Header("if-none-match") => self.if_new.then_some("*"),
+            ConditionKey::Prefix => self.sample.filter(|_| is_listing(action.name)),
+            ConditionKey::ObjectCreationOperation => (action == PUT).then_some("true"),
+            ConditionKey::Header("if-none-match") => self.if_new.then_some("*"),
             _ => {
                 return Values { request: self.request, version: None, existing_tags: &[], assumed: None }
                     .values(fact);
@@ -196,19 +198,19 @@ impl Facts for Imagined<'_> {
         own.map(str::to_owned).into_iter().collect()
     }
 
-    fn is_unknown(&self, fact: &Fact) -> bool {
+    fn is_unknown(&self, fact: &ConditionKey) -> bool {
         let is_unknown = match fact {
-            Fact::Username
-            | Fact::UserId
-            | Fact::PrincipalArn
-            | Fact::PrincipalAccount
-            | Fact::PrincipalType
-            | Fact::ResourceAccount
-            | Fact::S3ResourceAccount
-            | Fact::Prefix
-            | Fact::ObjectCreationOperation
-            | Fact::Header("if-none-match") => false,
-            Fact::AuthType | Fact::SignatureVersion | Fact::SignatureAge => {
+            ConditionKey::Username
+            | ConditionKey::UserId
+            | ConditionKey::PrincipalArn
+            | ConditionKey::PrincipalAccount
+            | ConditionKey::PrincipalType
+            | ConditionKey::ResourceAccount
+            | ConditionKey::S3ResourceAccount
+            | ConditionKey::Prefix
+            | ConditionKey::ObjectCreationOperation
+            | ConditionKey::Header("if-none-match") => false,
+            ConditionKey::AuthType | ConditionKey::SignatureVersion | ConditionKey::SignatureAge => {
                 !self.request.requester.is_anonymous()
             }
             _ => true,

@@ -16,7 +16,7 @@ pub use request::{AccessRequest, Action, Requester};
 use crate::data::access::Answer;
 use crate::data::{Bucket, CallerAccess, DomainError, Gateway, Right, VersionName};
 use crate::limits::CONTROL_REFRESH;
-use hayloft_common::policy::{Evaluation, Fact, Policy, PolicyQuery, Verdict};
+use hayloft_common::policy::{ConditionKey, Evaluation, Policy, PolicyQuery, Verdict};
 use hayloft_common::schema::setting::{Permission, Snapshot, Snapshots, Tag};
 use hayloft_common::schema::{ObjectMetadata, Permissions};
 use request::Values;
@@ -76,7 +76,9 @@ struct Decision {
 pub async fn authorize(gateway: &Gateway, mut request: AccessRequest) -> Result<Permit, NotAuthorized> {
     if request.copy_source.is_some() {
         let sources = Box::pin(copy_source_values(gateway, &request)).await?;
-        request.values.extend(sources.into_iter().map(|source| (Fact::Header("x-amz-copy-source"), source)));
+        request
+            .values
+            .extend(sources.into_iter().map(|source| (ConditionKey::Header("x-amz-copy-source"), source)));
     }
     let decision = decide_current(gateway, &request).await?;
     Ok(Permit { request, decision, issued: Instant::now() })
@@ -250,7 +252,8 @@ impl Decision {
 
     /// Whether a policy asks for the object's tags. As in S3, they don't count for a write that replaces the object.
     fn needs_tags(&self, request: &AccessRequest) -> bool {
-        (self.access.rules.ask_for_tags() || decide::session(request).is_some_and(Policy::asks_for_tags))
+        (self.access.rules.uses_object_tags()
+            || decide::session(request).is_some_and(Policy::needs_object_tags))
             && request.object.is_some()
             && request.action.name != "s3:PutObject"
     }
@@ -330,7 +333,7 @@ impl Decision {
     /// Whether the caller may learn that an object is missing: as in S3, only callers who may list it.
     fn reveals_absence(&self, request: &AccessRequest) -> bool {
         let prefix = request.object.as_deref().unwrap_or_default();
-        let values = Values { assumed: Some((&Fact::Prefix, prefix)), ..self.values(request) };
+        let values = Values { assumed: Some((&ConditionKey::Prefix, prefix)), ..self.values(request) };
         decide::allows(&self.access, values, LIST, None)
     }
 

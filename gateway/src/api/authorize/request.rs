@@ -4,7 +4,7 @@ use crate::api::auth::{Caller, Proof};
 use crate::data::{Right, VersionName};
 use crate::http::date;
 use crate::http::server::RequestInfo;
-use hayloft_common::policy::{ACCOUNT, Fact, Facts, MAX_STEPS, arn_of_key};
+use hayloft_common::policy::{ACCOUNT, ConditionKey, MAX_STEPS, PolicyContext, arn_of_key};
 use hayloft_common::schema::KeyRow;
 use hayloft_common::schema::setting::Tag;
 use http::{HeaderMap, HeaderValue, header};
@@ -57,7 +57,7 @@ impl Requester {
     }
 
     /// A requester with only a key, for access reports.
-    pub(super) fn imagined(key: Option<Arc<KeyRow>>) -> Self {
+    pub(super) fn simulated(key: Option<Arc<KeyRow>>) -> Self {
         let caller = Caller { key, ..Caller::anonymous() };
         Self {
             caller,
@@ -83,31 +83,33 @@ impl Requester {
         self.caller.key.is_none() && !self.is_operator()
     }
 
-    fn value(&self, fact: &Fact) -> Option<String> {
+    fn value(&self, fact: &ConditionKey) -> Option<String> {
         let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
         let key = self.caller.key.as_deref();
         match fact {
-            Fact::SourceIp => self.ip().map(|ip| ip.to_string()),
-            Fact::SecureTransport => Some(self.tls.to_string()),
-            Fact::TlsVersion => self.tls_version.map(str::to_owned),
-            Fact::Referer => self.referer.as_ref().map(text),
-            Fact::UserAgent => self.user_agent.as_ref().map(text),
-            Fact::CurrentTime => Some(date::iso(self.now_secs * 1000)),
-            Fact::EpochTime => Some(self.now_secs.to_string()),
-            Fact::Username => key.map(|key| key.name.value.clone()),
-            Fact::UserId => key.map(|key| key.id.0.clone()),
-            Fact::PrincipalArn => key.map(|key| arn_of_key(&key.id.0)),
-            Fact::PrincipalAccount => Some(if key.is_some() { ACCOUNT } else { "anonymous" }.to_owned()),
-            Fact::PrincipalType => Some(if key.is_some() { "User" } else { "Anonymous" }.to_owned()),
-            Fact::ResourceAccount | Fact::S3ResourceAccount => Some(ACCOUNT.to_owned()),
-            Fact::AuthType => match self.caller.proof {
+            ConditionKey::SourceIp => self.ip().map(|ip| ip.to_string()),
+            ConditionKey::SecureTransport => Some(self.tls.to_string()),
+            ConditionKey::TlsVersion => self.tls_version.map(str::to_owned),
+            ConditionKey::Referer => self.referer.as_ref().map(text),
+            ConditionKey::UserAgent => self.user_agent.as_ref().map(text),
+            ConditionKey::CurrentTime => Some(date::iso(self.now_secs * 1000)),
+            ConditionKey::EpochTime => Some(self.now_secs.to_string()),
+            ConditionKey::Username => key.map(|key| key.name.value.clone()),
+            ConditionKey::UserId => key.map(|key| key.id.0.clone()),
+            ConditionKey::PrincipalArn => key.map(|key| arn_of_key(&key.id.0)),
+            ConditionKey::PrincipalAccount => {
+                Some(if key.is_some() { ACCOUNT } else { "anonymous" }.to_owned())
+            }
+            ConditionKey::PrincipalType => Some(if key.is_some() { "User" } else { "Anonymous" }.to_owned()),
+            ConditionKey::ResourceAccount | ConditionKey::S3ResourceAccount => Some(ACCOUNT.to_owned()),
+            ConditionKey::AuthType => match self.caller.proof {
                 Proof::None | Proof::Operator => None,
                 Proof::Header => Some("REST-HEADER".to_owned()),
                 Proof::Form => Some("POST".to_owned()),
                 Proof::Query { .. } => Some("REST-QUERY-STRING".to_owned()),
             },
-            Fact::SignatureVersion => self.caller.signature.map(|version| version.name().to_owned()),
-            Fact::SignatureAge => match self.caller.proof {
+            ConditionKey::SignatureVersion => self.caller.signature.map(|version| version.name().to_owned()),
+            ConditionKey::SignatureAge => match self.caller.proof {
                 Proof::Query { signed_secs, .. } => {
                     Some((self.now_secs.saturating_sub(signed_secs) * 1000).to_string())
                 }
@@ -133,7 +135,7 @@ pub struct AccessRequest {
     /// Actions that headers or the body add. All must be allowed.
     pub further_actions: Vec<Action>,
     /// The operation's condition values. A key may occur several times.
-    pub values: Vec<(Fact, String)>,
+    pub values: Vec<(ConditionKey, String)>,
     /// The bucket and key that a copy reads.
     pub copy_source: Option<(String, String)>,
     /// The operation reads the object and passes it to [`super::Permit::check_object`] before it does anything else with it.
@@ -169,10 +171,12 @@ impl AccessRequest {
 
     /// Whether it creates an object regardless of what exists under the key.
     pub(super) fn overwrites(&self) -> bool {
-        let has = |wanted: Fact| self.values.iter().any(|(fact, _)| *fact == wanted);
-        self.values.iter().any(|(fact, value)| *fact == Fact::ObjectCreationOperation && value == "true")
-            && !has(Fact::Header("if-none-match"))
-            && !has(Fact::Header("if-match"))
+        let has = |wanted: ConditionKey| self.values.iter().any(|(fact, _)| *fact == wanted);
+        self.values
+            .iter()
+            .any(|(fact, value)| *fact == ConditionKey::ObjectCreationOperation && value == "true")
+            && !has(ConditionKey::Header("if-none-match"))
+            && !has(ConditionKey::Header("if-match"))
     }
 }
 
@@ -184,15 +188,15 @@ pub(super) struct Values<'a> {
     pub(super) version: Option<VersionName>,
     pub(super) existing_tags: &'a [Tag],
     /// A value that the request doesn't have, to find out whether it would be allowed with it.
-    pub(super) assumed: Option<(&'a Fact, &'a str)>,
+    pub(super) assumed: Option<(&'a ConditionKey, &'a str)>,
 }
 
-impl Facts for Values<'_> {
-    fn values(&self, fact: &Fact) -> Vec<String> {
+impl PolicyContext for Values<'_> {
+    fn values(&self, fact: &ConditionKey) -> Vec<String> {
         match (fact, self.assumed) {
             (_, Some((assumed, value))) if assumed == fact => vec![value.to_owned()],
-            (Fact::VersionId, _) => self.version.iter().map(ToString::to_string).collect(),
-            (Fact::ExistingObjectTag(key), _) => {
+            (ConditionKey::VersionId, _) => self.version.iter().map(ToString::to_string).collect(),
+            (ConditionKey::ExistingObjectTag(key), _) => {
                 let tags = self.existing_tags.iter().filter(|tag| tag.key == *key);
                 tags.map(|tag| tag.value.clone()).collect()
             }
@@ -204,11 +208,13 @@ impl Facts for Values<'_> {
     }
 
     /// Only CreateMultipartUpload has these headers, so a policy that requires them would deny every part.
-    fn was_checked(&self, fact: &Fact) -> bool {
+    fn was_checked(&self, fact: &ConditionKey) -> bool {
         self.request.continues_upload
             && matches!(
                 fact,
-                Fact::Header("x-amz-server-side-encryption" | "x-amz-server-side-encryption-aws-kms-key-id")
+                ConditionKey::Header(
+                    "x-amz-server-side-encryption" | "x-amz-server-side-encryption-aws-kms-key-id"
+                )
             )
     }
 }

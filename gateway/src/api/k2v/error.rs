@@ -2,7 +2,7 @@
 //!
 //! Errors in common with S3 (authentication, access, buckets, overload) use S3's codes and statuses.
 
-use crate::api::pipeline::FrontError;
+use crate::api::pipeline::PipelineError;
 use crate::api::s3::error::S3Error;
 use crate::data::DomainError;
 use crate::data::ItemError;
@@ -80,8 +80,8 @@ impl From<DomainError> for K2vFailure {
     }
 }
 
-impl From<FrontError> for K2vFailure {
-    fn from(error: FrontError) -> Self {
+impl From<PipelineError> for K2vFailure {
+    fn from(error: PipelineError) -> Self {
         S3Error::from(error).into()
     }
 }

@@ -16,7 +16,7 @@ pub mod route;
 use crate::api::auth::payload::Payload;
 use crate::api::auth::{AuthConfig, AuthError, Proof};
 use crate::api::authorize::{self, AccessRequest, Requester};
-use crate::api::pipeline::{Accepted, Api, ErrorContext, Front, FrontError, Head};
+use crate::api::pipeline::{Accepted, Api, ErrorContext, Head, Pipeline, PipelineError};
 use crate::data::{DomainError, Gateway};
 use crate::http::body::ResponseBody;
 use crate::http::percent;
@@ -30,7 +30,7 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 /// The handler of the K2V port.
-pub type K2vApi = Front<K2v>;
+pub type K2vApi = Pipeline<K2v>;
 
 pub struct K2v {
     gateway: Arc<Gateway>,
@@ -71,7 +71,7 @@ impl Api for K2v {
         Box::pin(async move {
             let Accepted { operation: (operation, target), mut caller, now_secs, head, body, info } = request;
             if caller.key.is_none() && caller.proof != Proof::Operator {
-                return Err(FrontError::Auth(AuthError::Anonymous).into());
+                return Err(PipelineError::Auth(AuthError::Anonymous).into());
             }
             check_headers(&head.headers)?;
             let payload = std::mem::replace(&mut caller.payload, Payload::Unsigned);

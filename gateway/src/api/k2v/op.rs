@@ -21,7 +21,7 @@ const MAX_POLL_SECS: u64 = 600;
 /// Longest body of a PollRange: three keys and a marker, each byte of the keys an escape such as `\u0001`.
 const MAX_POLL_BODY: usize = 128 << 10;
 /// Copies of a JSON body in memory: the text, the parsed form, and the messages to nodes.
-const JSON_TIMES: usize = 3;
+const JSON_MEMORY_FACTOR: usize = 3;
 
 type Answer = K2vResult<Response<ResponseBody>>;
 
@@ -69,14 +69,14 @@ fn poll_time(asked: Option<u64>) -> Duration {
     Duration::from_secs(asked.unwrap_or(POLL_SECS).min(MAX_POLL_SECS))
 }
 
-fn json_answer(body: Bytes) -> Response<ResponseBody> {
+fn json_response(body: Bytes) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::from(body));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 
 /// Returns an item in the negotiated format.
-fn item_answer(item: Claimed<Item>, form: Form) -> Answer {
+fn item_response(item: Claimed<Item>, form: Form) -> Answer {
     let token = item.get().context().to_token();
     let values = item.get().values();
     let single = <[_; 1]>::try_from(&values[..]).ok().map(|[value]: [Option<&Bytes>; 1]| value.is_some());
@@ -87,7 +87,7 @@ fn item_answer(item: Claimed<Item>, form: Form) -> Answer {
         }
         (Form::Json, _) | (Form::Either, None) => {
             let size = item.get().value_bytes() / 3 * 4 + 64;
-            json_answer(item.into_bytes(|item| json::write(&json::Values(&item), size)))
+            json_response(item.into_bytes(|item| json::write(&json::Values(&item), size)))
         }
         (Form::Raw | Form::Either, Some(is_value)) => {
             let mut response = empty(StatusCode::NO_CONTENT);
@@ -127,7 +127,7 @@ impl Call<'_> {
     async fn read_item(&self, request: &K2vRequest) -> Answer {
         let form = request.form()?;
         let item = self.gateway.items.read(self.bucket, request.partition_key(), request.sort_key()?).await?;
-        item_answer(item, form)
+        item_response(item, form)
     }
 
     /// Runs a poll, ending it on shutdown. Releases the request slot if it `waits`.
@@ -155,7 +155,7 @@ impl Call<'_> {
         let poll =
             self.gateway.items.poll_item(self.bucket, request.partition_key(), sort_key, seen, timeout);
         match self.waiting(request, true, poll).await? {
-            Some(item) => item_answer(item, form),
+            Some(item) => item_response(item, form),
             None => Ok(empty(StatusCode::NOT_MODIFIED)),
         }
     }
@@ -196,7 +196,7 @@ impl Call<'_> {
         let most = most.min(MAX_K2V_INDEX_PAGE);
         let page = self.gateway.items.index(self.bucket, prefix, (start, end), most, reverse).await?;
         let question = json::IndexQuestion { prefix, start, end, limit, reverse };
-        Ok(json_answer(json::write(&json::Index(question, &page), 256).into()))
+        Ok(json_response(json::write(&json::Index(question, &page), 256).into()))
     }
 
     fn max_batch(&self) -> usize {
@@ -204,7 +204,7 @@ impl Call<'_> {
     }
 
     async fn insert_batch(&self, mut request: K2vRequest) -> Answer {
-        let body = request.receive(self.gateway, self.max_batch(), JSON_TIMES).await?;
+        let body = request.receive(self.gateway, self.max_batch(), JSON_MEMORY_FACTOR).await?;
         let items: Vec<json::BatchItem> = json::parse(body.get())?;
         let delete = Operation::DeleteItem.action();
         if items.iter().any(json::BatchItem::is_deletion) && !request.permit.allows(delete) {
@@ -225,7 +225,7 @@ impl Call<'_> {
     }
 
     async fn read_batch(&self, mut request: K2vRequest) -> Answer {
-        let body = request.receive(self.gateway, self.max_batch(), JSON_TIMES).await?;
+        let body = request.receive(self.gateway, self.max_batch(), JSON_MEMORY_FACTOR).await?;
         let searches: Vec<json::Search> = json::parse(body.get())?;
         let claimed = body.map(drop);
         let wanted: Vec<K2vSearch> = searches.iter().map(Into::into).collect();
@@ -233,11 +233,11 @@ impl Call<'_> {
         drop(wanted);
         let body = found.into_bytes(|pages| json::write(&json::ReadBatchResponse(&searches, &pages), 4096));
         drop(claimed);
-        Ok(json_answer(body))
+        Ok(json_response(body))
     }
 
     async fn delete_batch(&self, mut request: K2vRequest) -> Answer {
-        let body = request.receive(self.gateway, self.max_batch(), JSON_TIMES).await?;
+        let body = request.receive(self.gateway, self.max_batch(), JSON_MEMORY_FACTOR).await?;
         let ranges: Vec<json::Delete> = json::parse(body.get())?;
         let claimed = body.map(drop);
         let wanted: Vec<K2vDelete> = ranges.iter().map(Into::into).collect();
@@ -248,7 +248,7 @@ impl Call<'_> {
             .map(|(range, deleted_items)| json::Deleted { range, deleted_items })
             .collect();
         drop(claimed);
-        Ok(json_answer(json::write(&deleted, 256).into()))
+        Ok(json_response(json::write(&deleted, 256).into()))
     }
 
     async fn poll_range(&self, mut request: K2vRequest) -> Answer {
@@ -263,7 +263,7 @@ impl Call<'_> {
         let polled = self.gateway.items.poll_range(self.bucket, &poll, timeout);
         match self.waiting(&request, waits, polled).await? {
             Some(seen) => {
-                Ok(json_answer(seen.into_bytes(|seen| json::write(&json::PollRangeResponse(&seen), 4096))))
+                Ok(json_response(seen.into_bytes(|seen| json::write(&json::PollRangeResponse(&seen), 4096))))
             }
             None => Ok(empty(StatusCode::NOT_MODIFIED)),
         }

@@ -14,7 +14,7 @@ use crate::api::authorize::{AccessRequest, Action, Requester};
 use crate::data::{Right, VersionName};
 use crate::http::query::Query;
 use hayloft_common::date::write_iso;
-use hayloft_common::policy::Fact;
+use hayloft_common::policy::ConditionKey;
 use hayloft_common::schema::setting::TagSet;
 use hayloft_common::schema::{Lock, RetentionMode};
 use http::{HeaderMap, HeaderName, header};
@@ -101,7 +101,7 @@ pub fn access_request(requester: Requester, call: Call<'_>) -> S3Result<AccessRe
         "ListenBucketNotification" => {
             // Events show keys, as a listing does.
             derived.require("s3:ListBucket", Right::Read);
-            derived.value(Fact::Prefix, call.query.get("prefix").unwrap_or_default());
+            derived.value(ConditionKey::Prefix, call.query.get("prefix").unwrap_or_default());
         }
         _ => match call.document {
             Document::None => {}
@@ -110,7 +110,7 @@ pub fn access_request(requester: Requester, call: Call<'_>) -> S3Result<AccessRe
         },
     }
     if let Some(creates) = operation.creates() {
-        derived.value(Fact::ObjectCreationOperation, creates.to_string());
+        derived.value(ConditionKey::ObjectCreationOperation, creates.to_string());
         if creates {
             derived.write_conditions()?;
         }
@@ -157,21 +157,23 @@ impl Derived<'_> {
         self.request.further_actions.push(Action { name, right });
     }
 
-    fn value(&mut self, fact: Fact, value: impl Into<String>) {
+    fn value(&mut self, fact: ConditionKey, value: impl Into<String>) {
         self.request.values.push((fact, value.into()));
     }
 
     fn header(&mut self, name: &'static str) -> S3Result<()> {
         if let Some(value) = text_of(self.headers, name)? {
-            self.value(Fact::Header(name), value);
+            self.value(ConditionKey::Header(name), value);
         }
         Ok(())
     }
 
     fn listing(&mut self, query: &Query) {
-        for (fact, name) in
-            [(Fact::Prefix, "prefix"), (Fact::Delimiter, "delimiter"), (Fact::MaxKeys, "max-keys")]
-        {
+        for (fact, name) in [
+            (ConditionKey::Prefix, "prefix"),
+            (ConditionKey::Delimiter, "delimiter"),
+            (ConditionKey::MaxKeys, "max-keys"),
+        ] {
             if let Some(value) = query.get(name) {
                 self.value(fact, value);
             }
@@ -181,7 +183,7 @@ impl Derived<'_> {
     /// Only `If-None-Match: *` rules out an overwrite, which is what policies use that key for.
     fn write_conditions(&mut self) -> S3Result<()> {
         if text_of(self.headers, "if-none-match")? == Some("*") {
-            self.value(Fact::Header("if-none-match"), "*");
+            self.value(ConditionKey::Header("if-none-match"), "*");
         }
         self.etag_conditions()
     }
@@ -268,8 +270,8 @@ impl Derived<'_> {
 
     fn tags(&mut self, set: &TagSet) {
         for tag in &set.tags {
-            self.value(Fact::RequestObjectTagKeys, &tag.key);
-            self.value(Fact::RequestObjectTag(tag.key.clone()), &tag.value);
+            self.value(ConditionKey::RequestObjectTagKeys, &tag.key);
+            self.value(ConditionKey::RequestObjectTag(tag.key.clone()), &tag.value);
         }
     }
 
@@ -277,12 +279,15 @@ impl Derived<'_> {
         if let Some(retention) = lock.retention {
             let mode = if retention.mode == RetentionMode::Governance { "GOVERNANCE" } else { "COMPLIANCE" };
             let remaining_secs = (retention.until_ms / 1000).saturating_sub(self.request.requester.now_secs);
-            self.value(Fact::LockMode, mode);
-            self.value(Fact::LockRetainUntilDate, write_iso(retention.until_ms));
-            self.value(Fact::LockRemainingRetentionDays, remaining_secs.div_ceil(DAY_SECS).to_string());
+            self.value(ConditionKey::LockMode, mode);
+            self.value(ConditionKey::LockRetainUntilDate, write_iso(retention.until_ms));
+            self.value(
+                ConditionKey::LockRemainingRetentionDays,
+                remaining_secs.div_ceil(DAY_SECS).to_string(),
+            );
         }
         if let Some(hold) = lock.legal_hold {
-            self.value(Fact::LockLegalHold, if hold { "ON" } else { "OFF" });
+            self.value(ConditionKey::LockLegalHold, if hold { "ON" } else { "OFF" });
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::xml::XmlWriter;
 use crate::api::auth::{AuthError, names_customer_key};
 use crate::api::cors::CorsError;
-use crate::api::pipeline::{ErrorContext, FrontError};
+use crate::api::pipeline::{ErrorContext, PipelineError};
 use crate::data::{BodyFault, DomainError, NotEncrypted};
 use crate::http::body::ResponseBody;
 use crate::http::date;
@@ -362,7 +362,7 @@ impl From<SettingRefusal> for S3Error {
             SettingRefusal::Tag(_) => Self::new(Code::InvalidTag, text),
             SettingRefusal::Malformed(_) => Self::malformed_xml(text),
             SettingRefusal::Period { .. } => Self::new(Code::InvalidRetentionPeriod, text),
-            SettingRefusal::Lacking(what) => Self::not_implemented(what),
+            SettingRefusal::NotSupported(what) => Self::not_implemented(what),
             SettingRefusal::Argument(_) => Self::new(Code::InvalidArgument, text),
             SettingRefusal::Policy(_) => Self::new(Code::MalformedPolicy, text),
             SettingRefusal::Request(_) | SettingRefusal::TooLarge { .. } => {
@@ -378,21 +378,21 @@ impl From<NotEncrypted> for S3Error {
     }
 }
 
-impl From<FrontError> for S3Error {
-    fn from(error: FrontError) -> Self {
+impl From<PipelineError> for S3Error {
+    fn from(error: PipelineError) -> Self {
         let text = error.to_string();
         match error {
-            FrontError::Uri(_) => Self::new(Code::InvalidURI, text),
-            FrontError::Auth(error) => error.into(),
-            FrontError::NoHost | FrontError::Cors(CorsError::NoOrigin | CorsError::NoMethod) => {
+            PipelineError::Uri(_) => Self::new(Code::InvalidURI, text),
+            PipelineError::Auth(error) => error.into(),
+            PipelineError::NoHost | PipelineError::Cors(CorsError::NoOrigin | CorsError::NoMethod) => {
                 Self::new(Code::BadRequest, text)
             }
-            FrontError::Cors(CorsError::NotEnabled | CorsError::NotAllowed) => {
+            PipelineError::Cors(CorsError::NotEnabled | CorsError::NotAllowed) => {
                 Self::new(Code::AccessForbidden, text)
             }
-            FrontError::Cors(CorsError::Lookup(error)) => error.into(),
-            FrontError::Overloaded => Self::new(Code::SlowDown, text),
-            FrontError::HeadersTooLarge => Self::new(Code::RequestHeaderSectionTooLarge, text),
+            PipelineError::Cors(CorsError::Lookup(error)) => error.into(),
+            PipelineError::Overloaded => Self::new(Code::SlowDown, text),
+            PipelineError::HeadersTooLarge => Self::new(Code::RequestHeaderSectionTooLarge, text),
         }
     }
 }

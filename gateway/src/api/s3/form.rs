@@ -52,7 +52,7 @@ const NOT_HEADERS: [&str; 8] = [
     "x-amz-trailer",
 ];
 /// Headers of the POST request itself that are kept. No signature covers them, so each can only make the write fail.
-const KEPT: [&str; 3] = ["if-match", "if-none-match", "x-amz-expected-bucket-owner"];
+const FORWARDED_HEADERS: [&str; 3] = ["if-match", "if-none-match", "x-amz-expected-bucket-owner"];
 
 /// The data for a form's response.
 pub(super) struct Reply {
@@ -200,7 +200,7 @@ fn headers_of(fields: &Fields, of_post: &HeaderMap) -> S3Result<HeaderMap> {
         let header = HeaderName::try_from(header).map_err(|_| invalid())?;
         headers.append(header, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?);
     }
-    for name in KEPT {
+    for name in FORWARDED_HEADERS {
         for value in of_post.get_all(name) {
             headers.append(name, value.clone());
         }

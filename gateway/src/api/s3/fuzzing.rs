@@ -112,7 +112,7 @@ pub fn range_and_conditions(bytes: &[u8]) {
         if_none_match: Some(text.clone()),
         ..Conditions::default()
     };
-    let _ = conditions.judge(&text, size);
+    let _ = conditions.evaluate(&text, size);
     if let Ok(source) = parse_copy_source(&text) {
         assert!(!source.bucket.is_empty() && !source.key.is_empty());
     }

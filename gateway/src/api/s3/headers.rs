@@ -111,7 +111,7 @@ fn without_aws_chunked(value: &str) -> String {
 }
 
 /// Sets the stored headers on a response, then applies `response-*` overrides.
-pub fn to_answer(metadata: &ObjectMetadata, query: &Query, out: &mut HeaderMap) -> S3Result<()> {
+pub fn set_on_response(metadata: &ObjectMetadata, query: &Query, out: &mut HeaderMap) -> S3Result<()> {
     out.insert(header::CONTENT_TYPE, HeaderValue::from_static(DEFAULT_TYPE));
     for (name, value) in metadata.response_headers() {
         // Another version may have stored an invalid header. Skip it rather than fail the read.
@@ -190,7 +190,7 @@ mod tests {
             ]
         );
         let mut out = HeaderMap::new();
-        to_answer(&stored, &Query::default(), &mut out).unwrap();
+        set_on_response(&stored, &Query::default(), &mut out).unwrap();
         assert_eq!(out["x-amz-meta-b"].as_bytes(), "ü".as_bytes());
         assert_eq!(out.len(), 6);
     }
@@ -207,7 +207,7 @@ mod tests {
     fn response_parameters_override() {
         let query = Query::parse("response-content-type=a%2Fb&response-expires=never").unwrap();
         let mut out = HeaderMap::new();
-        to_answer(
+        set_on_response(
             &ObjectMetadata::from_headers(vec![("content-type".into(), "x/y".into())]),
             &query,
             &mut out,
@@ -218,7 +218,10 @@ mod tests {
             (&HeaderValue::from_static("a/b"), &HeaderValue::from_static("never"))
         );
         let query = Query::parse("response-content-type=a%0D%0Ax:%20y").unwrap();
-        assert!(to_answer(ObjectMetadata::EMPTY, &query, &mut out).is_err(), "no header can be smuggled in");
+        assert!(
+            set_on_response(ObjectMetadata::EMPTY, &query, &mut out).is_err(),
+            "no header can be smuggled in"
+        );
     }
 
     #[test]
@@ -238,7 +241,7 @@ mod tests {
         fn stored_headers_of_any_text_are_answered(name in any::<String>(), value in any::<String>()) {
             let mut out = HeaderMap::new();
             let stored = serde_json::from_value(serde_json::json!([[name, value]])).unwrap();
-            prop_assert!(to_answer(&stored, &Query::default(), &mut out).is_ok());
+            prop_assert!(set_on_response(&stored, &Query::default(), &mut out).is_ok());
         }
     }
 }

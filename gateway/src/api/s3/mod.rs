@@ -45,7 +45,7 @@ pub use polls::Polls;
 use crate::api::auth::{Payload, PublicUrl};
 use crate::api::authorize::Requester;
 use crate::api::offline::BucketHandler;
-use crate::api::pipeline::{Accepted, Api, ErrorContext, Front, Head};
+use crate::api::pipeline::{Accepted, Api, ErrorContext, Head, Pipeline};
 use crate::data::Gateway;
 use crate::http::query::Query;
 use crate::http::server::RequestInfo;
@@ -57,13 +57,13 @@ use hayloft_common::env::Env;
 use hayloft_common::schema::KeyRow;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use operation::{Level, Who};
+use operation::{Level, RequiredAuth};
 use operations::Row;
 use request::S3Request;
 use std::sync::Arc;
 
 /// The handler of the S3 port.
-pub type S3Api = Front<S3>;
+pub type S3Api = Pipeline<S3>;
 
 pub struct S3 {
     gateway: Arc<Gateway>,
@@ -114,7 +114,7 @@ impl S3 {
 }
 
 /// A routed request.
-pub struct Asked {
+pub struct RoutedRequest {
     row: &'static Row,
     target: Target,
     /// With the parameters of a presigned URL that stand for headers, if there are any.
@@ -122,10 +122,10 @@ pub struct Asked {
 }
 
 impl Api for S3 {
-    type Operation = Asked;
+    type Operation = RoutedRequest;
     type Failure = S3Error;
 
-    fn find(&self, head: &Head) -> S3Result<Asked> {
+    fn find(&self, head: &Head) -> S3Result<RoutedRequest> {
         let target = Target::of(&head.path, &head.host, self.config.root_domain.as_deref())?;
         access_log::note(|request| {
             let named = |name: &String| Some(name.clone()).filter(|name| !name.is_empty());
@@ -152,10 +152,10 @@ impl Api for S3 {
             let text = "This gateway has not received the cluster's encryption keys yet. Please try again.";
             return Err(S3Error::new(Code::ServiceUnavailable, text));
         }
-        Ok(Asked { row, target, headers })
+        Ok(RoutedRequest { row, target, headers })
     }
 
-    fn name(asked: &Asked) -> &'static str {
+    fn name(asked: &RoutedRequest) -> &'static str {
         asked.row.operation.name
     }
 
@@ -164,10 +164,10 @@ impl Api for S3 {
         Some(target.bucket).filter(|bucket| !bucket.is_empty())
     }
 
-    fn run(&self, request: Accepted<Asked>) -> BoxFuture<'_, S3Result<S3Response>> {
+    fn run(&self, request: Accepted<RoutedRequest>) -> BoxFuture<'_, S3Result<S3Response>> {
         Box::pin(async move {
             let Accepted { operation: asked, mut caller, now_secs, head, body, info } = request;
-            let Asked { row, target: Target { bucket, object }, headers } = asked;
+            let RoutedRequest { row, target: Target { bucket, object }, headers } = asked;
             let (operation, headers) = (&row.operation, headers.unwrap_or(head.headers));
             let url = match &self.config.auth.public {
                 Some(PublicUrl { scheme, host, path }) => format!("{scheme}://{host}{path}{}", head.path),
@@ -189,7 +189,7 @@ impl Api for S3 {
                 payload,
                 body,
             };
-            if operation.caller == Who::Form {
+            if operation.caller == RequiredAuth::Form {
                 let reply = Box::pin(self.unpack_form(&mut request)).await?;
                 let response = Box::pin(op::run(
                     self.gateway.clone(),

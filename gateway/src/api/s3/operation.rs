@@ -12,7 +12,7 @@ pub enum Level {
 
 /// The authorization that an operation requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Who {
+pub enum RequiredAuth {
     /// Any key: no existing bucket is involved.
     Key,
     /// The signer of a form, which is then authorized as a PutObject.
@@ -34,10 +34,10 @@ pub struct Operation {
     /// The other query parameters that it takes.
     pub takes: &'static [&'static str],
     /// The headers that it can't honour, if any.
-    pub lacks: &'static [&'static [Lacking]],
+    pub lacks: &'static [&'static [UnsupportedHeader]],
     /// The policy action that the caller needs.
     pub action: &'static str,
-    pub caller: Who,
+    pub caller: RequiredAuth,
 }
 
 /// The operations as which copy sources, websites, ZIP downloads and the entries of DeleteObjects are authorized.
@@ -51,15 +51,15 @@ pub static LIST_OBJECTS: Operation =
 impl Operation {
     /// An operation that is only authorized, never routed.
     const fn implied(name: &'static str, level: Level, action: &'static str, right: Right) -> Self {
-        let caller = Who::Right(right);
+        let caller = RequiredAuth::Right(right);
         Self { name, method: "", level, selected_by: &[], with: &[], takes: &[], lacks: &[], action, caller }
     }
 
     /// The key right that allows it. `None` if any key may, or a form identifies the caller.
     pub fn right(&self) -> Option<Right> {
         match self.caller {
-            Who::Right(right) => Some(right),
-            Who::Key | Who::Form => None,
+            RequiredAuth::Right(right) => Some(right),
+            RequiredAuth::Key | RequiredAuth::Form => None,
         }
     }
 
@@ -87,7 +87,7 @@ impl Operation {
 
     /// Whether it can create, change or delete an object, and so cause an event in the change feed.
     pub fn changes_objects(&self) -> bool {
-        matches!(self.caller, Who::Form | Who::Right(Right::Write))
+        matches!(self.caller, RequiredAuth::Form | RequiredAuth::Right(Right::Write))
             && self.creates() != Some(false)
             && self.name != "AbortMultipartUpload"
     }
@@ -112,7 +112,7 @@ impl std::fmt::Debug for Operation {
 
 /// An unsupported header that would change an operation's behaviour.
 #[derive(Debug)]
-pub struct Lacking {
+pub struct UnsupportedHeader {
     /// In lower case. A trailing `*` is a wildcard, so that headers S3 adds to the family later are rejected too.
     pub header: &'static str,
     /// Values without effect, case-insensitive.

@@ -8,7 +8,7 @@ use super::op::setting;
 use super::op::setting::Unset::{Empty, Missing, Says};
 use super::op::{self, Function};
 pub use super::operation::Level;
-use super::operation::{Lacking, Operation, Who};
+use super::operation::{Operation, RequiredAuth, UnsupportedHeader};
 use crate::data::Right;
 use hayloft_common::schema::setting::{
     Accelerate, Cors, Notification, OwnershipControls, PublicAccessBlock, Replication, RequestPayment,
@@ -21,38 +21,38 @@ pub(super) struct Row {
     pub(super) function: Function,
 }
 
-const fn lacking(header: &'static str) -> Lacking {
-    Lacking { header, harmless: &[] }
+const fn lacking(header: &'static str) -> UnsupportedHeader {
+    UnsupportedHeader { header, harmless: &[] }
 }
 
-const fn but(header: &'static str, harmless: &'static [&'static str]) -> Lacking {
-    Lacking { header, harmless }
+const fn but(header: &'static str, harmless: &'static [&'static str]) -> UnsupportedHeader {
+    UnsupportedHeader { header, harmless }
 }
 
 /// Storage options. `strict` exempts the supported storage classes, and the encryption headers that exist today.
-const KEEPING: &[Lacking] = &[
+const STORAGE_OPTIONS: &[UnsupportedHeader] = &[
     lacking("x-amz-object-lock-event-*"),
     lacking("x-amz-server-side-encryption*"),
     but("x-amz-storage-class", &[]),
 ];
-const CUSTOMER_KEY: &[Lacking] = &[lacking("x-amz-server-side-encryption-customer-*")];
-const SOURCE: &[Lacking] = &[lacking("x-amz-copy-source-server-side-encryption-customer-*")];
+const CUSTOMER_KEY: &[UnsupportedHeader] = &[lacking("x-amz-server-side-encryption-customer-*")];
+const SOURCE: &[UnsupportedHeader] = &[lacking("x-amz-copy-source-server-side-encryption-customer-*")];
 /// Ignoring it would replace the whole object with a fragment.
-const RANGE: &[Lacking] = &[lacking("content-range")];
-const OFFSET: &[Lacking] = &[lacking("x-amz-write-offset-bytes")];
-const DATES: &[Lacking] = &[lacking("if-modified-since"), lacking("if-unmodified-since")];
-const ETAGS: &[Lacking] = &[lacking("if-match"), lacking("if-none-match")];
-const ABSENCE: &[Lacking] = &[lacking("if-none-match")];
+const RANGE: &[UnsupportedHeader] = &[lacking("content-range")];
+const OFFSET: &[UnsupportedHeader] = &[lacking("x-amz-write-offset-bytes")];
+const DATES: &[UnsupportedHeader] = &[lacking("if-modified-since"), lacking("if-unmodified-since")];
+const ETAGS: &[UnsupportedHeader] = &[lacking("if-match"), lacking("if-none-match")];
+const ABSENCE: &[UnsupportedHeader] = &[lacking("if-none-match")];
 /// For directory buckets.
-const OTHER_CONDITIONS: &[Lacking] = &[lacking("x-amz-if-match-*")];
+const OTHER_CONDITIONS: &[UnsupportedHeader] = &[lacking("x-amz-if-match-*")];
 /// Objects are never archived, so none has a restore status.
-const ATTRIBUTES: &[Lacking] = &[but("x-amz-optional-object-attributes", &["RestoreStatus"])];
-const NEW_BUCKET: &[Lacking] = &[
+const ATTRIBUTES: &[UnsupportedHeader] = &[but("x-amz-optional-object-attributes", &["RestoreStatus"])];
+const NEW_BUCKET: &[UnsupportedHeader] = &[
     but("x-amz-bucket-object-lock-enabled", &["false", "true"]),
     but("x-amz-bucket-namespace", &["global"]),
 ];
 /// The parameters of an object read.
-const READING: [&str; 8] = [
+const READ_PARAMS: [&str; 8] = [
     "versionId",
     "partNumber",
     "response-cache-control",
@@ -65,7 +65,7 @@ const READING: [&str; 8] = [
 
 macro_rules! function {
     (Key $($path:ident)::+) => {
-        Function::Alone(|cx| Box::pin(op::$($path)::+(cx)))
+        Function::NoBucket(|cx| Box::pin(op::$($path)::+(cx)))
     };
     ($right:ident $($path:ident)::+) => {
         Function::OnBucket(|cx, bucket| Box::pin(op::$($path)::+(cx, bucket)))
@@ -74,13 +74,13 @@ macro_rules! function {
 
 macro_rules! caller {
     (Key) => {
-        Who::Key
+        RequiredAuth::Key
     };
     (Form) => {
-        Who::Form
+        RequiredAuth::Form
     };
     ($right:ident) => {
-        Who::Right(Right::$right)
+        RequiredAuth::Right(Right::$right)
     };
 }
 
@@ -207,8 +207,8 @@ pub(super) static OPERATIONS: &[Row] = operations! {
         takes ["versionId"],
         lacks [CUSTOMER_KEY, ETAGS, DATES]
         ("s3:GetObjectAttributes", Read) => attributes::get;
-    GET Object GetObject takes READING, lacks [CUSTOMER_KEY] ("s3:GetObject", Read) => get::get;
-    HEAD Object HeadObject takes READING, lacks [CUSTOMER_KEY] ("s3:GetObject", Read) => get::head;
+    GET Object GetObject takes READ_PARAMS, lacks [CUSTOMER_KEY] ("s3:GetObject", Read) => get::get;
+    HEAD Object HeadObject takes READ_PARAMS, lacks [CUSTOMER_KEY] ("s3:GetObject", Read) => get::head;
     PUT Object UploadPartCopy by ["partNumber", "uploadId"] with "x-amz-copy-source"
         lacks [CUSTOMER_KEY, SOURCE, ETAGS, DATES]
         ("s3:PutObject", Write) => copy::part;
@@ -216,13 +216,13 @@ pub(super) static OPERATIONS: &[Row] = operations! {
         lacks [CUSTOMER_KEY, RANGE, ETAGS, DATES]
         ("s3:PutObject", Write) => multipart::put_part;
     PUT Object CopyObject with "x-amz-copy-source"
-        lacks [KEEPING, SOURCE, DATES]
+        lacks [STORAGE_OPTIONS, SOURCE, DATES]
         ("s3:PutObject", Write) => copy::object;
     PUT Object PutObject
-        lacks [KEEPING, RANGE, OFFSET, DATES]
+        lacks [STORAGE_OPTIONS, RANGE, OFFSET, DATES]
         ("s3:PutObject", Write) => put::object;
     POST Object CreateMultipartUpload by ["uploads"]
-        lacks [KEEPING, ETAGS, DATES]
+        lacks [STORAGE_OPTIONS, ETAGS, DATES]
         ("s3:PutObject", Write) => multipart::create;
     POST Object CompleteMultipartUpload by ["uploadId"]
         lacks [CUSTOMER_KEY, DATES]
@@ -252,7 +252,7 @@ const fn of_setting(
         takes: &[],
         lacks: &[],
         action,
-        caller: Who::Right(right),
+        caller: RequiredAuth::Right(right),
     };
     Row { operation, function }
 }

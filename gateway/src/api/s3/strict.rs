@@ -4,7 +4,7 @@
 //! Rejecting them would break every application that uses such an SDK.
 
 use super::error::{S3Error, S3Result};
-use super::operation::{Lacking, Operation};
+use super::operation::{Operation, UnsupportedHeader};
 use super::{encryption, storage_class};
 use http::{HeaderMap, HeaderValue};
 
@@ -23,7 +23,7 @@ const MINIO_EXTENSIONS: [(&str, &[&str], &str); 3] = [
     ("x-minio-extract", &["GetObject", "HeadObject", "ListObjectsV2"], "download the ZIP file"),
 ];
 
-impl Lacking {
+impl UnsupportedHeader {
     fn names(&self, header: &str) -> bool {
         match self.header.strip_suffix('*') {
             Some(start) => header.starts_with(start),

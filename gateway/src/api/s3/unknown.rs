@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// Limits metric cardinality, because clients choose the names. The rest count as `other`.
 const MAX_NAMES: usize = 100;
-const LONGEST: usize = 64;
+const MAX_NAME_LEN: usize = 64;
 
 /// `x-amz-…` headers that some operation honours or rejects by name, or that have no effect. `*` is a wildcard.
 const KNOWN: [&str; 44] = [
@@ -102,7 +102,8 @@ impl Unknown {
     fn note(&self, name: &str) {
         let mut seen = self.seen.lock();
         let is_new = !seen.contains(name);
-        let label = if is_new && (seen.len() >= MAX_NAMES || name.len() > LONGEST) { "other" } else { name };
+        let label =
+            if is_new && (seen.len() >= MAX_NAMES || name.len() > MAX_NAME_LEN) { "other" } else { name };
         if is_new && label == name {
             seen.insert(name.to_owned());
             tracing::info!(name, "ignoring an unknown request header or query parameter");

@@ -2,7 +2,7 @@
 //!
 //! MD5 is the slowest per-byte work of a PUT (about 570 MB/s for one stream), so it runs concurrently with hashing and sending.
 //! A task passes blocks in order to the blocking pool, at most a few blocks behind the body, and digests small ones itself. The
-//! pool digests concurrent uploads together ([`Together`]).
+//! pool digests concurrent uploads together ([`Md5Batcher`]).
 
 use super::Blocks;
 use super::checksum::{Checksum, ChecksumAlgorithm};
@@ -11,7 +11,7 @@ use crate::limits::{DIGEST_GATHER, DIGEST_QUEUE, IN_LINE_BYTES};
 use bytes::Bytes;
 use crc_fast::CrcAlgorithm;
 use hayloft_common::env::{Dropped, Env};
-use hayloft_common::md5::{Md5, Together};
+use hayloft_common::md5::{Md5, Md5Batcher};
 use hayloft_common::schema::ChecksumKind;
 use sha1::Sha1;
 use sha2::{Digest as _, Sha256, Sha512};
@@ -140,12 +140,12 @@ pub(crate) struct Digests {
 }
 
 /// Digests being computed.
-pub(crate) struct Digesting {
+pub(crate) struct Digester {
     md5: Md5,
     sum: Option<(ChecksumAlgorithm, Sum)>,
 }
 
-impl Digesting {
+impl Digester {
     pub(crate) fn new(algorithm: Option<ChecksumAlgorithm>) -> Self {
         Self { md5: Md5::default(), sum: algorithm.map(|a| (a, Sum::new(a))) }
     }
@@ -157,11 +157,11 @@ impl Digesting {
         }
     }
 
-    /// As [`Digesting::update`], in the blocking pool, for large inputs.
+    /// As [`Digester::update`], in the blocking pool, for large inputs.
     async fn update_in_pool(
         self,
         env: &Env,
-        together: &Arc<Together>,
+        together: &Arc<Md5Batcher>,
         data: Bytes,
         hurry: impl Future<Output = ()>,
     ) -> Result<Self, Dropped> {
@@ -197,11 +197,11 @@ pub(crate) struct DigestTask {
     /// How many blocks, from the first, must be digested now to avoid stalling the body.
     due: watch::Sender<usize>,
     pushed: usize,
-    result: oneshot::Receiver<Digesting>,
+    result: oneshot::Receiver<Digester>,
 }
 
 impl DigestTask {
-    pub(crate) fn start(blocks: &Blocks, mut state: Digesting) -> Self {
+    pub(crate) fn start(blocks: &Blocks, mut state: Digester) -> Self {
         let (sender, mut queue) = mpsc::channel::<Bytes>(DIGEST_QUEUE);
         let (done, result) = oneshot::channel();
         let (env, together) = (blocks.rows.env.clone(), blocks.md5.clone());

@@ -13,7 +13,7 @@ pub(crate) mod rewrite;
 use crate::data::rows::Rows;
 use crate::limits::DomainConfig;
 use budget::Memory;
-use hayloft_common::md5::Together;
+use hayloft_common::md5::Md5Batcher;
 use hayloft_proto::transport::flow_control::window::Transfer;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(crate) struct Blocks {
     pub(crate) memory: Arc<Memory>,
     flow: Arc<Flow>,
     /// Batches the MD5 work of concurrent uploads.
-    md5: Arc<Together>,
+    md5: Arc<Md5Batcher>,
     pub(crate) config: DomainConfig,
 }
 

@@ -34,7 +34,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The limit on attempts to fetch a block while too few nodes respond.
-const FETCH_TRIES: u32 = 4;
+const FETCH_ATTEMPTS: u32 = 4;
 
 /// A fetch in flight. Dropping it cancels the fetch.
 pub(crate) struct Fetch {
@@ -110,7 +110,7 @@ impl Blocks {
                         format!("block {} does not have the length recorded in its object", entry.hash);
                     return Err(DomainError::Damaged { detail });
                 }
-                Err(error) if error.is_retryable() && tries + 1 < FETCH_TRIES => {
+                Err(error) if error.is_retryable() && tries + 1 < FETCH_ATTEMPTS => {
                     tries += 1;
                     tokio::time::sleep(Duration::from_millis(50 << tries)).await;
                 }
@@ -320,7 +320,7 @@ impl Download {
     }
 
     /// Whether the client's speed, the memory and the link all allow one more piece of `bytes`.
-    fn has_room(&self, bytes: usize) -> bool {
+    fn has_capacity(&self, bytes: usize) -> bool {
         let held = self.ahead.len();
         self.blocks.memory.downloads.can_spare(bytes)
             && (held + 1).saturating_sub(MIN_GET_WINDOW) * bytes <= self.read_ahead.bytes()
@@ -339,7 +339,7 @@ impl Download {
             let bytes = piece.memory();
             let claim = if self.ahead.is_empty() {
                 self.blocks.memory.downloads.claim(bytes).await?
-            } else if self.has_room(bytes)
+            } else if self.has_capacity(bytes)
                 && let Some(claim) = self.blocks.memory.downloads.try_claim(bytes)
             {
                 claim
@@ -348,7 +348,7 @@ impl Download {
                 return Ok(());
             };
             self.transfer
-                .note_round_trip(self.blocks.rows.store.round_trip(&piece.entry.hash, Direction::Download));
+                .record_round_trip(self.blocks.rows.store.round_trip(&piece.entry.hash, Direction::Download));
             self.ahead.push_back(Fetch::start(&self.blocks, piece, claim));
         }
         Ok(())

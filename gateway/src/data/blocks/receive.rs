@@ -18,8 +18,8 @@ use super::Blocks;
 use super::body::{Body, BodyChecks, BodyError, BodyFault, Expected};
 use super::budget::{Budget, Claim, hold};
 use super::checksum::{Checksum, ChecksumAlgorithm};
-use super::digest::{DigestTask, Digesting, Digests};
-use super::references::{Referred, Referrer};
+use super::digest::{DigestTask, Digester, Digests};
+use super::references::{ReferencedBlocks, Referrer};
 use crate::data::error::DomainError;
 use crate::data::rows::moment::Moment;
 use crate::limits::{IN_LINE_BYTES, MIN_PROGRESS_BYTES, MIN_PUT_WINDOW, UPLOAD_STALL_TIMEOUT};
@@ -46,7 +46,7 @@ use tokio::time::Instant;
 pub(crate) enum Content {
     /// In the row, in the form that is stored there.
     Inline(ObjectData),
-    Blocks(Referred),
+    Blocks(ReferencedBlocks),
     /// In one block that is not sent yet: see [`Target::holds_back_block`].
     SingleBlock(EncodedBlock),
 }
@@ -85,14 +85,14 @@ impl Target {
 }
 
 /// A block being filled: the kind byte of a raw envelope, then plain bytes.
-struct Filling<'a> {
+struct BlockBuffer<'a> {
     envelope: Vec<u8>,
     capacity: usize,
     memory: &'a Budget,
     claim: Claim,
 }
 
-impl Filling<'_> {
+impl BlockBuffer<'_> {
     /// Moves as much of `piece` as fits.
     fn take(&mut self, piece: &mut Bytes) {
         let n = (self.capacity - self.envelope.len()).min(piece.len());
@@ -228,14 +228,14 @@ pub(crate) async fn receive(
         stall_guard: StallGuard::default(),
     };
     let mut size = 0u64;
-    let mut filling: Option<Filling<'_>> = None;
+    let mut filling: Option<BlockBuffer<'_>> = None;
     while let Some(mut piece) =
         receiver.next_piece(&mut body, filling.as_ref().map(|block| block.memory)).await?
     {
         size += piece.len() as u64;
         check_length(size, checks.length)?;
         while !piece.is_empty() {
-            if filling.as_ref().is_some_and(Filling::is_full) {
+            if filling.as_ref().is_some_and(BlockBuffer::is_full) {
                 Box::pin(receiver.send(filling.take(), false)).await?;
             }
             let mut block = match filling.take() {
@@ -327,7 +327,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// Claims memory for the next block. `left`: bytes still to come, if known.
-    async fn begin(&mut self, left: Option<u64>) -> Result<Filling<'a>, DomainError> {
+    async fn begin(&mut self, left: Option<u64>) -> Result<BlockBuffer<'a>, DomainError> {
         let config = &self.blocks.config;
         let encrypts = self.blocks.encrypts(self.customer_key);
         let most = if encrypts { config.block_size.min(MAX_PLAIN_BLOCK) } else { config.block_size };
@@ -344,11 +344,11 @@ impl<'a> Receiver<'a> {
         let mut envelope =
             Vec::with_capacity(if left.is_some() { capacity } else { capacity.min(IN_LINE_BYTES) });
         envelope.push(block::RAW);
-        Ok(Filling { envelope, capacity, memory, claim })
+        Ok(BlockBuffer { envelope, capacity, memory, claim })
     }
 
     /// Encodes and sends a block.
-    async fn send(&mut self, filling: Option<Filling<'_>>, is_last: bool) -> Result<(), DomainError> {
+    async fn send(&mut self, filling: Option<BlockBuffer<'_>>, is_last: bool) -> Result<(), DomainError> {
         let Some(filling) = filling else { return Ok(()) };
         let EncodedBlock { entry, envelope } = self.encode(filling, is_last).await?;
         self.entries.push(entry);
@@ -359,8 +359,8 @@ impl<'a> Receiver<'a> {
     }
 
     /// Compresses, encrypts and hashes a block.
-    async fn encode(&mut self, filling: Filling<'_>, is_last: bool) -> Result<EncodedBlock, DomainError> {
-        let Filling { envelope, mut claim, .. } = filling;
+    async fn encode(&mut self, filling: BlockBuffer<'_>, is_last: bool) -> Result<EncodedBlock, DomainError> {
+        let BlockBuffer { envelope, mut claim, .. } = filling;
         let len = envelope.len() - block::OVERHEAD;
         let raw = match claim.split(envelope.len().min(self.blocks.config.block_size)) {
             Some(part) => hold(envelope, part),
@@ -369,7 +369,7 @@ impl<'a> Receiver<'a> {
         let plain = raw.slice(block::OVERHEAD..);
         let digests = self
             .digests
-            .get_or_insert_with(|| DigestTask::start(self.blocks, Digesting::new(self.target.algorithm)));
+            .get_or_insert_with(|| DigestTask::start(self.blocks, Digester::new(self.target.algorithm)));
         while_sending(&mut self.sends, digests.push(plain.clone(), is_last)).await??;
         let level = self.blocks.config.compression;
         // The cluster may have become encrypted since the block was begun. The commit replaces blocks that are stored plain.
@@ -399,21 +399,21 @@ impl<'a> Receiver<'a> {
     }
 
     /// Whether the window admits a block of `bytes`, whose memory is claimed already. True if nothing is in flight.
-    fn has_room(&self, bytes: usize) -> bool {
+    fn has_capacity(&self, bytes: usize) -> bool {
         let held = self.sends.calls.len();
         (held < MIN_PUT_WINDOW || self.blocks.memory.uploads.can_spare(0)) && self.window.admits(held, bytes)
     }
 
     async fn put(&mut self, hash: Hash, envelope: Bytes) -> Result<(), DomainError> {
         let bytes = envelope.len();
-        while !self.has_room(bytes) {
+        while !self.has_capacity(bytes) {
             if let Some(sent) = self.sends.next().await {
                 sent?;
             }
         }
         self.sends.sent.insert(hash, Some(Moment::now(&self.blocks.rows.env)));
         let (blocks, referrer) = (self.blocks, self.target.referrer());
-        self.window.note_round_trip(blocks.rows.store.round_trip(&hash, Upload));
+        self.window.record_round_trip(blocks.rows.store.round_trip(&hash, Upload));
         self.sends.calls.push(Box::pin(async move {
             blocks.put_block(referrer, hash, envelope).await?;
             Ok(Some(hash))
@@ -422,11 +422,15 @@ impl<'a> Receiver<'a> {
     }
 
     /// Ends the body: returns it inline if it is small, and otherwise sends the rest and waits until all blocks are durable.
-    async fn finish(self, size: u64, last: Option<Filling<'_>>) -> Result<(Digests, Content), DomainError> {
+    async fn finish(
+        self,
+        size: u64,
+        last: Option<BlockBuffer<'_>>,
+    ) -> Result<(Digests, Content), DomainError> {
         if self.entries.is_empty() && size <= self.target.inline_max as u64 {
             let mut envelope = last.map_or_else(|| vec![block::RAW], |filling| filling.envelope);
             envelope.drain(..block::OVERHEAD);
-            let mut digesting = Digesting::new(self.target.algorithm);
+            let mut digesting = Digester::new(self.target.algorithm);
             digesting.update(&envelope);
             return Ok((
                 digesting.finish(),
@@ -437,7 +441,10 @@ impl<'a> Receiver<'a> {
         Box::pin(self.finish_blocks(last)).await
     }
 
-    async fn finish_blocks(mut self, last: Option<Filling<'_>>) -> Result<(Digests, Content), DomainError> {
+    async fn finish_blocks(
+        mut self,
+        last: Option<BlockBuffer<'_>>,
+    ) -> Result<(Digests, Content), DomainError> {
         if self.target.holds_back_block
             && self.entries.is_empty()
             && let Some(filling) = last
@@ -457,13 +464,13 @@ impl<'a> Receiver<'a> {
             sent?;
         }
         let digests = self.finish_digests().await?;
-        Ok((digests, Content::Blocks(Referred { blocks: self.entries, since: self.since })))
+        Ok((digests, Content::Blocks(ReferencedBlocks { blocks: self.entries, since: self.since })))
     }
 
     async fn finish_digests(&mut self) -> Result<Digests, DomainError> {
         match self.digests.take() {
             Some(task) => task.finish().await,
-            None => Ok(Digesting::new(self.target.algorithm).finish()),
+            None => Ok(Digester::new(self.target.algorithm).finish()),
         }
     }
 }
@@ -484,9 +491,9 @@ impl Blocks {
         &self,
         referrer: Referrer<'_>,
         EncodedBlock { entry, envelope }: EncodedBlock,
-    ) -> Result<Referred, DomainError> {
+    ) -> Result<ReferencedBlocks, DomainError> {
         let since = Moment::now(&self.rows.env);
         self.put_block(referrer, entry.hash, envelope).await?;
-        Ok(Referred { blocks: vec![entry], since })
+        Ok(ReferencedBlocks { blocks: vec![entry], since })
     }
 }

@@ -9,7 +9,7 @@ use super::budget::hold;
 use crate::data::error::DomainError;
 use crate::data::rows::all;
 use crate::data::rows::moment::Moment;
-use crate::data::store::{Refer, StoreError, row_bytes};
+use crate::data::store::{RefPurpose, StoreError, row_bytes};
 use crate::limits::{PUT_AGAIN_BLOCKS_IN_FLIGHT, REFER_BATCH};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::block;
@@ -34,13 +34,13 @@ pub(crate) struct Referrer<'a> {
 }
 
 /// Blocks in order, durable, with references of one version; with manifest rows if more than `MAX_ROW_BLOCKS`.
-pub(crate) struct Referred {
+pub(crate) struct ReferencedBlocks {
     pub(crate) blocks: Vec<BlockEntry>,
     /// No reference was written or renewed before this.
     pub(crate) since: Moment,
 }
 
-impl Referred {
+impl ReferencedBlocks {
     /// Whether the version may be committed unchanged: no node can have begun to delete its references.
     pub(crate) fn is_fresh(&self, env: &Env) -> bool {
         self.blocks.is_empty() || self.since.age(env) <= COMMIT_MAX_AGE
@@ -76,7 +76,7 @@ impl Blocks {
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
     ) -> Result<Vec<BlockEntry>, DomainError> {
-        Ok(self.write_references(referrer, blocks, Refer::New(referrer.class)).await?)
+        Ok(self.write_references(referrer, blocks, RefPurpose::New(referrer.class)).await?)
     }
 
     /// Raises the class of existing references. Nodes then need less of each block, so nothing has to be put again.
@@ -85,7 +85,7 @@ impl Blocks {
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
     ) -> Result<(), DomainError> {
-        self.write_references(referrer, blocks, Refer::Renewal).await?;
+        self.write_references(referrer, blocks, RefPurpose::Renewal).await?;
         Ok(())
     }
 
@@ -94,7 +94,7 @@ impl Blocks {
         &self,
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
-        refer: Refer,
+        refer: RefPurpose,
     ) -> Result<Vec<BlockEntry>, StoreError> {
         let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
         let mut seen = HashSet::default();
@@ -119,7 +119,7 @@ impl Blocks {
     pub(crate) async fn put_again(
         &self,
         referrer: Referrer<'_>,
-        referred: &mut Referred,
+        referred: &mut ReferencedBlocks,
         lacking: Vec<BlockEntry>,
     ) -> Result<(), DomainError> {
         if lacking.is_empty() {
@@ -155,7 +155,7 @@ impl Blocks {
         since: Moment,
     ) -> Result<Option<Moment>, DomainError> {
         let began = Moment::now(&self.rows.env);
-        let renewed = match self.write_references(referrer, blocks, Refer::Renewal).await {
+        let renewed = match self.write_references(referrer, blocks, RefPurpose::Renewal).await {
             Ok(lacking) => self.transfer_all(referrer, lacking).await,
             Err(error @ StoreError::Unavailable(_)) => Err(error.into()),
             Err(error) => return Err(renewal_failed(&error.into())),
@@ -177,7 +177,7 @@ impl Blocks {
     pub(crate) async fn while_renewing<T>(
         &self,
         referrer: Referrer<'_>,
-        referred: &mut Referred,
+        referred: &mut ReferencedBlocks,
         work: impl Future<Output = Result<T, DomainError>>,
     ) -> Result<T, DomainError> {
         let heartbeat = async {
@@ -265,11 +265,11 @@ impl Blocks {
         &self,
         referrer: Referrer<'_>,
         blocks: Vec<BlockEntry>,
-    ) -> Result<Referred, DomainError> {
+    ) -> Result<ReferencedBlocks, DomainError> {
         let since = Moment::now(&self.rows.env);
         let manifest = self.write_manifest_if_long(referrer.version, &blocks);
         let (lacking, ()) = tokio::try_join!(self.add_references(referrer, &blocks), manifest)?;
-        let mut referred = Referred { blocks, since };
+        let mut referred = ReferencedBlocks { blocks, since };
         self.put_again(referrer, &mut referred, lacking).await?;
         Ok(referred)
     }
@@ -281,7 +281,7 @@ impl Blocks {
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
     ) -> Result<(), DomainError> {
-        let references = async { Ok(self.write_references(referrer, blocks, Refer::Renewal).await?) };
+        let references = async { Ok(self.write_references(referrer, blocks, RefPurpose::Renewal).await?) };
         tokio::try_join!(references, self.write_manifest_if_long(referrer.version, blocks)).map(drop)
     }
 
@@ -297,7 +297,7 @@ impl Blocks {
     pub(crate) async fn adopt_again(
         &self,
         referrer: Referrer<'_>,
-        referred: &mut Referred,
+        referred: &mut ReferencedBlocks,
     ) -> Result<(), DomainError> {
         *referred = self.adopt(referrer, referred.blocks.clone()).await?;
         if referred.is_fresh(&self.rows.env) { Ok(()) } else { Err(not_fresh()) }

@@ -8,7 +8,7 @@ use super::budget::hold;
 use super::encrypt::masked;
 use super::read::{Fetch, Piece};
 use super::receive::EncodedBlock;
-use super::references::{Referred, Referrer};
+use super::references::{ReferencedBlocks, Referrer};
 use crate::data::error::DomainError;
 use crate::data::rows::moment::Moment;
 use crate::limits::{IN_LINE_BYTES, MIN_PUT_WINDOW};
@@ -55,7 +55,7 @@ impl Blocks {
         self: &Arc<Self>,
         to: Destination<'_>,
         mut blocks: Vec<BlockEntry>,
-    ) -> Result<Referred, DomainError> {
+    ) -> Result<ReferencedBlocks, DomainError> {
         if self.must_encrypt(&blocks, to.customer_key) {
             let pieces: Vec<Piece> = blocks.into_iter().map(Piece::whole).collect();
             return Box::pin(self.adopt_pieces(to, &pieces)).await;
@@ -72,7 +72,7 @@ impl Blocks {
         self: &Arc<Self>,
         old: Referrer<'_>,
         new: VersionId,
-        referred: &mut Referred,
+        referred: &mut ReferencedBlocks,
     ) -> Result<(), DomainError> {
         let to = Destination { referrer: Referrer { version: new, ..old }, customer_key: None };
         let work = self.adopt_encrypted(to, referred.blocks.clone());
@@ -86,7 +86,7 @@ impl Blocks {
         self: &Arc<Self>,
         to: Destination<'_>,
         pieces: &[Piece],
-    ) -> Result<Referred, DomainError> {
+    ) -> Result<ReferencedBlocks, DomainError> {
         let encrypt = self.encrypts(to.customer_key) || pieces.iter().any(|piece| piece.entry.key.is_some());
         let (list, gaps) = plan(pieces, encrypt);
         let shared: Vec<BlockEntry> = list.iter().flatten().copied().collect();
@@ -101,7 +101,7 @@ impl Blocks {
             .map(|entry| masked(entry, to.customer_key))
             .collect();
         self.write_manifest_if_long(to.referrer.version, &blocks).await?;
-        let mut referred = Referred { blocks, since: stored.since };
+        let mut referred = ReferencedBlocks { blocks, since: stored.since };
         self.put_again(to.referrer, &mut referred, lacking).await?;
         Ok(referred)
     }
@@ -111,9 +111,9 @@ impl Blocks {
         &self,
         to: Destination<'_>,
         plain: Bytes,
-    ) -> Result<Referred, DomainError> {
+    ) -> Result<ReferencedBlocks, DomainError> {
         if plain.is_empty() {
-            return Ok(Referred { blocks: Vec::new(), since: Moment::now(&self.rows.env) });
+            return Ok(ReferencedBlocks { blocks: Vec::new(), since: Moment::now(&self.rows.env) });
         }
         let encoded = self.encode_block(to, self.encrypts(to.customer_key), 0, plain).await?;
         self.store_encoded(to.referrer, encoded).await
@@ -127,7 +127,7 @@ impl Blocks {
         pieces: &[Piece],
         shared: &[BlockEntry],
         mut since: Moment,
-    ) -> Result<Referred, DomainError> {
+    ) -> Result<ReferencedBlocks, DomainError> {
         let env = &self.rows.env;
         let mut blocks: Vec<BlockEntry> = Vec::with_capacity(pieces.len());
         let mut renew_at = env.now() + HEARTBEAT;
@@ -147,7 +147,7 @@ impl Blocks {
             {
                 let position = blocks.len() + calls.len();
                 // The new block has no hash yet, so estimate from the old one's nodes.
-                window.note_round_trip(self.rows.store.round_trip(&piece.entry.hash, Upload));
+                window.record_round_trip(self.rows.store.round_trip(&piece.entry.hash, Upload));
                 calls.push_back(async move {
                     let claim = self.memory.downloads.claim(piece.memory()).await?;
                     let plain = Fetch::start(self, piece.clone(), claim).wait(None).await?;
@@ -159,7 +159,7 @@ impl Blocks {
             }
             blocks.extend(calls.next().await.transpose()?);
         }
-        Ok(Referred { blocks, since })
+        Ok(ReferencedBlocks { blocks, since })
     }
 
     /// Whether `piece` may start with `held` others in flight. Their memory must be spare too, as they may not have claimed it yet.

@@ -14,12 +14,12 @@ struct Entry<V> {
 }
 
 /// An LRU cache whose entries expire. Times are from `Env::now`.
-pub(crate) struct Aged<K, V> {
+pub(crate) struct TtlCache<K, V> {
     entries: Mutex<LruCache<K, Entry<V>>>,
     max_age: Duration,
 }
 
-impl<K: Hash + Eq + Clone, V: Clone> Aged<K, V> {
+impl<K: Hash + Eq + Clone, V: Clone> TtlCache<K, V> {
     /// Takes the capacity and the maximum age.
     pub(crate) fn new((entries, max_age): (usize, Duration)) -> Self {
         let entries = NonZeroUsize::new(entries).unwrap_or(NonZeroUsize::MIN);
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn values_age_and_are_never_replaced_by_older_ones() {
         let s = Duration::from_secs;
-        let cache = Aged::new((10, s(30)));
+        let cache = TtlCache::new((10, s(30)));
         cache.put(s(10), "k", 1);
         cache.put(s(9), "k", 0);
         assert_eq!(cache.peek_valid(s(40), &"k"), Some(1));
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn only_values_in_use_are_refreshed() {
         let s = Duration::from_secs;
-        let cache = Aged::new((10, s(600)));
+        let cache = TtlCache::new((10, s(600)));
         cache.put(s(0), "idle", 1);
         cache.put(s(0), "used", 1);
         assert_eq!(cache.get(s(100), &"used"), Some(1));

@@ -22,9 +22,9 @@ pub(crate) mod usage;
 
 use crate::data::error::DomainError;
 use crate::data::rows::Rows;
-use crate::data::rows::read::Reading;
+use crate::data::rows::read::Consistency;
 use crate::limits::{CONTROL_REFRESH, DomainConfig, KEY_LOOKUPS};
-use cache::Aged;
+use cache::TtlCache;
 use hayloft_common::crdt::Lww;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::Targets;
@@ -45,12 +45,12 @@ pub(crate) enum Source {
 pub struct Control {
     rows: Arc<Rows>,
     source: Source,
-    keys: Aged<KeyId, Arc<KeyRow>>,
+    keys: TtlCache<KeyId, Arc<KeyRow>>,
     /// Admin tokens. They expire instead of being refreshed.
-    tokens: Aged<String, Arc<AdminTokenRow>>,
-    names: Aged<String, BucketId>,
-    buckets: Aged<BucketId, Arc<BucketRow>>,
-    settings: Aged<BucketId, Arc<known::Settings>>,
+    tokens: TtlCache<String, Arc<AdminTokenRow>>,
+    names: TtlCache<String, BucketId>,
+    buckets: TtlCache<BucketId, Arc<BucketRow>>,
+    settings: TtlCache<BucketId, Arc<known::Settings>>,
     usages: Usages,
     /// Limits concurrent lookups of uncached keys.
     lookups: Semaphore,
@@ -77,11 +77,11 @@ impl Control {
         let control = Arc::new(Self {
             rows,
             source,
-            keys: Aged::new(cache()),
-            tokens: Aged::new((config.control_entries, CONTROL_REFRESH)),
-            names: Aged::new(cache()),
-            buckets: Aged::new(cache()),
-            settings: Aged::new(cache()),
+            keys: TtlCache::new(cache()),
+            tokens: TtlCache::new((config.control_entries, CONTROL_REFRESH)),
+            names: TtlCache::new(cache()),
+            buckets: TtlCache::new(cache()),
+            settings: TtlCache::new(cache()),
             usages: Usages::new(config.control_entries),
             lookups: Semaphore::new(KEY_LOOKUPS),
             index_shards: config.index_shards,
@@ -93,7 +93,7 @@ impl Control {
             target_changes: tokio::sync::Mutex::default(),
         });
         if source == Source::Quorum {
-            control.keep_fresh();
+            control.start_refresh();
         }
         control
     }
@@ -113,7 +113,7 @@ impl Control {
         let pk = control_partition_key(R::TABLE);
         let (mut from, mut out) = (Vec::new(), Vec::new());
         loop {
-            let (rows, next) = self.rows.read_range::<R>(Reading::Plain, &pk, from, None, 1000).await?;
+            let (rows, next) = self.rows.read_range::<R>(Consistency::Plain, &pk, from, None, 1000).await?;
             out.extend(rows.into_iter().filter(R::is_live));
             match next {
                 Some(next) => from = next,

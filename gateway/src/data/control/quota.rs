@@ -47,25 +47,25 @@ impl Control {
         if (0..more.len()).all(|n| more[n] <= 0 || limits[n].is_none()) {
             return Ok(None);
         }
-        let (usage, came) = (self.usages.of(bucket.id()), self.rows.env.now());
-        if let Some((admitted, is_due)) = usage.admit_by_share(came, &limits, more) {
+        let (usage, arrived) = (self.usages.of(bucket.id()), self.rows.env.now());
+        if let Some((admitted, is_due)) = usage.admit_by_share(arrived, &limits, more) {
             if is_due {
                 self.count_in_background(&usage, &bucket.row);
             }
             return Ok(Some(admitted));
         }
-        self.count_now(&usage, &bucket.row, came).await?;
-        if let QuotaCheck::Fits(admitted) = usage.judge(&limits, more) {
+        self.count_now(&usage, &bucket.row, arrived).await?;
+        if let QuotaCheck::Fits(admitted) = usage.admit_by_count(&limits, more) {
             return Ok(Some(admitted));
         }
         // Quotas may have been raised, and the write may replace something.
         let (row, more) = tokio::try_join!(self.bucket_row(bucket.id()), growth())?;
         let (limits, mut pause) = (most(&row.quotas.value), PAUSE);
         loop {
-            let (may_change, n, used) = match usage.judge(&limits, more) {
+            let (may_change, n, used) = match usage.admit_by_count(&limits, more) {
                 QuotaCheck::Fits(admitted) => return Ok(Some(admitted)),
                 QuotaCheck::Undecided(n, used) => {
-                    (self.rows.env.now().saturating_sub(came) < QUOTA_WAIT_TIMEOUT, n, used)
+                    (self.rows.env.now().saturating_sub(arrived) < QUOTA_WAIT_TIMEOUT, n, used)
                 }
                 // A node that lags still counts what was removed a moment ago.
                 QuotaCheck::Exceeded(n, used) => (pause < 4 * PAUSE, n, used),
@@ -90,10 +90,10 @@ impl Control {
         &self,
         usage: &Arc<Usage>,
         row: &BucketRow,
-        came: Duration,
+        arrived: Duration,
     ) -> Result<(), DomainError> {
         let turn = usage.counting.clone().lock_owned().await;
-        usage.count(turn, (&self.rows.env, &*self.rows.store), row, came).await
+        usage.count(turn, (&self.rows.env, &*self.rows.store), row, arrived).await
     }
 
     /// Starts a count in the background, unless one is running.

@@ -11,7 +11,7 @@ const ACTIVE: Duration = Duration::from_secs(30);
 
 impl Control {
     /// Starts the refresh task. It ends with the gateway.
-    pub(crate) fn keep_fresh(self: &Arc<Self>) {
+    pub(crate) fn start_refresh(self: &Arc<Self>) {
         let weak = Arc::downgrade(self);
         self.rows.env.spawn("control refresh", async move {
             loop {

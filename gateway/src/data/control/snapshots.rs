@@ -12,7 +12,7 @@ use std::time::Duration;
 const AHEAD_MS: u64 = 200;
 /// The pause before checking whether another gateway has overwritten a change.
 const SETTLE: Duration = Duration::from_millis(50);
-const MAX_TRIES: usize = 10;
+const MAX_ATTEMPTS: usize = 10;
 
 impl Control {
     /// Takes a snapshot of the present, or of the past time `at_ms`. Four round trips plus 200 ms, for a bucket of any size.
@@ -80,7 +80,7 @@ impl Control {
     /// Creates and deletes a bucket's scheduled snapshots.
     pub async fn apply_schedule(&self, bucket: BucketId) -> Result<(), DomainError> {
         let keep = |kept: &mut Snapshots| {
-            Ok(self.rows.env.confirmed_wall_millis().is_some_and(|now_ms| kept.keep_schedule(now_ms)))
+            Ok(self.rows.env.confirmed_wall_millis().is_some_and(|now_ms| kept.run_schedule(now_ms)))
         };
         self.change_snapshots(bucket, keep).await
     }
@@ -91,7 +91,7 @@ impl Control {
         bucket: BucketId,
         change: impl Fn(&mut Snapshots) -> Result<bool, DomainError> + Send + Sync,
     ) -> Result<(), DomainError> {
-        for _ in 0..MAX_TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let mut kept = self.read_settings(bucket).await?.get::<Snapshots>()?.unwrap_or_default();
             if !change(&mut kept)? {
                 return Ok(());

@@ -3,7 +3,7 @@
 use super::Control;
 use super::known::{Settings, read_record};
 use crate::data::error::DomainError;
-use crate::limits::CONTROL_TOLD;
+use crate::limits::CONTROL_PROPAGATION;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::StorageClass;
 use hayloft_common::schema::setting::number::CLASS_CONVERSION;
@@ -79,7 +79,7 @@ impl Control {
     }
 
     /// Sets a bucket's default class. `convert_existing` also starts a conversion of all its versions, or restarts it. Setting
-    /// the standard class cancels a conversion. All gateways apply the class after [`CONTROL_TOLD`].
+    /// the standard class cancels a conversion. All gateways apply the class after [`CONTROL_PROPAGATION`].
     pub async fn set_default_class(
         &self,
         bucket: BucketId,
@@ -97,7 +97,7 @@ impl Control {
             (StorageClass::Coded, _) => {
                 let convert_until_ms = if convert_existing {
                     // Until then, other gateways may still write standard objects.
-                    Some(self.rows.env.wall_millis() + CONTROL_TOLD.as_millis() as u64)
+                    Some(self.rows.env.wall_millis() + CONTROL_PROPAGATION.as_millis() as u64)
                 } else {
                     self.read_settings(bucket).await?.get::<DefaultClass>()?.and_then(|old| old.convert_until_ms)
                 };

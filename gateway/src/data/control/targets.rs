@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// How long after a write a concurrent write of another gateway may still replace it.
 const SETTLE: Duration = Duration::from_millis(250);
-const MAX_TRIES: usize = 10;
+const MAX_ATTEMPTS: usize = 10;
 
 fn decode(row: &SettingsRow) -> Result<Targets, DomainError> {
     let Some(json) = row.document(TARGETS) else { return Ok(Targets::default()) };
@@ -41,7 +41,7 @@ impl Control {
             self.require(Capability::ChangeFeed)?;
         }
         let _turn = self.target_changes.lock().await;
-        for _ in 0..MAX_TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let mut targets = self.targets().await?;
             if targets.0.get(name) == target.as_ref() {
                 return Ok(());

@@ -40,19 +40,19 @@ fn beyond(most: &Limits, have: Amount, more: Amount) -> Option<usize> {
 }
 
 #[derive(Default)]
-struct Numbers {
+struct UsageState {
     /// The start time and result of the last count.
     counted: Option<(Duration, Amount)>,
     /// Admitted since then, or in progress then.
     since: Amount,
     /// Admitted and still in progress.
-    under_way: Amount,
+    in_flight: Amount,
 }
 
 /// This gateway's estimate of one bucket's usage.
 #[derive(Default)]
 pub(super) struct Usage {
-    numbers: Mutex<Numbers>,
+    numbers: Mutex<UsageState>,
     pub(super) counting: Arc<Queue<()>>,
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct Admitted {
 impl Drop for Admitted {
     fn drop(&mut self) {
         let mut numbers = self.usage.numbers.lock();
-        numbers.under_way = minus(numbers.under_way, self.more);
+        numbers.in_flight = minus(numbers.in_flight, self.more);
     }
 }
 
@@ -78,9 +78,9 @@ pub(super) enum QuotaCheck {
 }
 
 impl Usage {
-    fn admit(self: &Arc<Self>, numbers: &mut Numbers, more: Amount) -> Admitted {
+    fn admit(self: &Arc<Self>, numbers: &mut UsageState, more: Amount) -> Admitted {
         numbers.since = plus(numbers.since, more);
-        numbers.under_way = plus(numbers.under_way, more);
+        numbers.in_flight = plus(numbers.in_flight, more);
         Admitted { usage: self.clone(), more }
     }
 
@@ -103,7 +103,7 @@ impl Usage {
     }
 
     /// Checks a write against a count that was just made.
-    pub(super) fn judge(self: &Arc<Self>, most: &Limits, more: Amount) -> QuotaCheck {
+    pub(super) fn admit_by_count(self: &Arc<Self>, most: &Limits, more: Amount) -> QuotaCheck {
         let mut numbers = self.numbers.lock();
         let counted = numbers.counted.map(|(_, counted)| counted).unwrap_or_default();
         let with_others = plus(counted, numbers.since);
@@ -116,21 +116,21 @@ impl Usage {
         }
     }
 
-    /// Fetches a count from the nodes, unless one began after `came`.
+    /// Fetches a count from the nodes, unless one began after `arrived`.
     pub(super) async fn count(
         &self,
         _turn: OwnedMutexGuard<()>,
         (env, store): (&Env, &dyn Store),
         row: &BucketRow,
-        came: Duration,
+        arrived: Duration,
     ) -> Result<(), DomainError> {
         let began = env.now();
         let ended = {
             let numbers = self.numbers.lock();
-            if numbers.counted.is_some_and(|(began, _)| began > came) {
+            if numbers.counted.is_some_and(|(began, _)| began > arrived) {
                 return Ok(());
             }
-            minus(numbers.since, numbers.under_way)
+            minus(numbers.since, numbers.in_flight)
         };
         let counted = count(store, row).await?;
         let mut numbers = self.numbers.lock();

@@ -22,7 +22,7 @@ const PAGE_EVENTS: u32 = 1000;
 /// The page size while an undecided event blocks the reader, which then asks for the same events again and again.
 const BLOCKED_PAGE_EVENTS: u32 = 16;
 /// The least time between two reads, unless there is a backlog. Each read that raises the fence costs a sync.
-const PACE: Duration = Duration::from_millis(250);
+const MIN_READ_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the writer of an undecided event has to withdraw it.
 const RESOLVE_DELAY: Duration = Duration::from_secs(20);
 /// The bounds of what [`Backoff`] adds to the fence delay, and for how long.
@@ -163,7 +163,7 @@ impl Reader {
                 Wake::Unknown => break,
             }
         }
-        tokio::time::sleep((read_at + PACE).saturating_sub(self.feed.env.now())).await;
+        tokio::time::sleep((read_at + MIN_READ_INTERVAL).saturating_sub(self.feed.env.now())).await;
     }
 
     fn request(&self, now: Duration) -> ReadEvents {

@@ -9,7 +9,7 @@ use super::single::of_total;
 use super::types::{K2vDelete, K2vSearch};
 use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
-use crate::limits::{K2V_RANGES_AT_ONCE, K2V_SINGLES, MAX_K2V_ANSWER};
+use crate::limits::{K2V_RANGE_CONCURRENCY, K2V_SINGLES, MAX_K2V_RESPONSE};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::k2v::{Item, KeyRange};
 use hayloft_proto::quorum::k2v::{IndexPage, IndexQuery, Insert, RangePage, RangeQuery, insert_of};
@@ -89,12 +89,12 @@ impl Items {
         self.read_singles(bucket, searches, &singles, &used, &mut pages).await?;
         let reads: Vec<_> =
             ranges.into_iter().map(|index| self.search(bucket, &searches[index], index, &used)).collect();
-        let read: Vec<_> = stream::iter(reads).buffered(K2V_RANGES_AT_ONCE).try_collect().await?;
+        let read: Vec<_> = stream::iter(reads).buffered(K2V_RANGE_CONCURRENCY).try_collect().await?;
         for (index, page) in read {
             pages[index] = page;
         }
         let cost = used.into_inner();
-        self.answering(pages, cost).await
+        self.claim_response(pages, cost).await
     }
 
     /// Runs single-item searches, with one read per [`K2V_SINGLES`] items of a partition key.
@@ -115,7 +115,7 @@ impl Items {
         let reads: Vec<_> = groups
             .into_iter()
             .map(|(partition_key, group)| async move {
-                if used.load(Ordering::Relaxed) >= MAX_K2V_ANSWER {
+                if used.load(Ordering::Relaxed) >= MAX_K2V_RESPONSE {
                     return Ok::<_, ItemError>((group, None));
                 }
                 let keys: Vec<String> =
@@ -128,7 +128,7 @@ impl Items {
                 Ok((group, Some(found)))
             })
             .collect();
-        let read: Vec<_> = stream::iter(reads).buffered(K2V_RANGES_AT_ONCE).try_collect().await?;
+        let read: Vec<_> = stream::iter(reads).buffered(K2V_RANGE_CONCURRENCY).try_collect().await?;
         for (group, found) in read {
             let found = found.unwrap_or_default();
             // Searches that did not fit in the response are truncated.
@@ -159,7 +159,7 @@ impl Items {
         let Ok(range) = KeyRange::new(prefix, start, end, search.reverse) else {
             return Ok((index, RangePage::default()));
         };
-        let full = used.load(Ordering::Relaxed) >= MAX_K2V_ANSWER;
+        let full = used.load(Ordering::Relaxed) >= MAX_K2V_RESPONSE;
         if full && !search.reverse {
             return Ok((index, RangePage { items: Vec::new(), next: Some(search.beginning()) }));
         }
@@ -186,7 +186,7 @@ impl Items {
             as_search(delete).check()?;
         }
         let ranges: Vec<_> = deletes.iter().map(|delete| self.delete_range(bucket, delete)).collect();
-        stream::iter(ranges).buffered(K2V_RANGES_AT_ONCE).try_collect().await
+        stream::iter(ranges).buffered(K2V_RANGE_CONCURRENCY).try_collect().await
     }
 
     async fn delete_range(&self, bucket: &Bucket, delete: &K2vDelete) -> ItemResult<u64> {
@@ -217,7 +217,7 @@ impl Items {
                 self.store().insert(bucket.id(), inserts).await.map_err(of_total(total))?;
             }
             match page.next {
-                Some(next) => query.range = query.range.on_from(next.as_bytes()),
+                Some(next) => query.range = query.range.resume_from(next.as_bytes()),
                 None => return Ok(deleted),
             }
         }

@@ -4,7 +4,7 @@ use super::Items;
 use crate::data::control::types::Bucket;
 use crate::data::control::usage::{Admitted, Amount, minus, plus};
 use crate::data::error::DomainError;
-use crate::limits::{K2V_RANGES_AT_ONCE, K2V_SINGLES};
+use crate::limits::{K2V_RANGE_CONCURRENCY, K2V_SINGLES};
 use futures::FutureExt as _;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::k2v::{Item, WriterId};
@@ -54,7 +54,7 @@ impl Items {
         let written: Vec<Written<'_>> = written.into_iter().collect();
         let groups = written.chunk_by(|a, b| a.0.0 == b.0.0).flat_map(|group| group.chunks(K2V_SINGLES));
         let reads: Vec<_> = groups.map(|group| self.group_growth(bucket, group)).collect();
-        let mut reads = stream::iter(reads).buffer_unordered(K2V_RANGES_AT_ONCE);
+        let mut reads = stream::iter(reads).buffer_unordered(K2V_RANGE_CONCURRENCY);
         let mut sum = [0; 3];
         while let Some(grown) = reads.next().await {
             sum = plus(sum, grown?);

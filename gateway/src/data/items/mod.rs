@@ -4,7 +4,7 @@
 //! left to `common::k2v`.
 //!
 //! Memory is claimed before a request is read ([`Items::receive`]) and once a response's size is known, and is held until the last byte is used
-//! ([`Claimed`]). Beyond [`MAX_K2V_ANSWER`], searches are truncated and return a continuation key.
+//! ([`Claimed`]). Beyond [`MAX_K2V_RESPONSE`], searches are truncated and return a continuation key.
 
 pub(crate) mod answer;
 mod batch;
@@ -21,7 +21,7 @@ use crate::data::control::Control;
 use crate::data::error::DomainError;
 use crate::data::rows::Rows;
 use crate::data::store::items::K2vStore;
-use crate::limits::{DomainConfig, MAX_K2V_ANSWER};
+use crate::limits::{DomainConfig, MAX_K2V_RESPONSE};
 use answer::Claimed;
 use error::{ItemError, ItemResult};
 use futures::StreamExt as _;
@@ -86,10 +86,10 @@ impl Items {
     }
 
     /// Claims `cost` bytes for a response that has been read.
-    async fn answering<T>(&self, value: T, cost: usize) -> ItemResult<Claimed<T>> {
+    async fn claim_response<T>(&self, value: T, cost: usize) -> ItemResult<Claimed<T>> {
         let claim = self.memory.downloads.claim(cost).await?;
         Ok(Claimed::new(value, claim))
     }
 }
 
-const _: () = assert!(MAX_K2V_ANSWER >= hayloft_common::limits::MAX_K2V_ITEM);
+const _: () = assert!(MAX_K2V_RESPONSE >= hayloft_common::limits::MAX_K2V_ITEM);

@@ -17,7 +17,7 @@ use crate::data::store::items::TOO_MANY_POLLS;
 use crate::limits::K2V_POLL_MEMORY;
 use futures::FutureExt as _;
 use hayloft_common::k2v::{Context, Item, KeyRange, Marker};
-use hayloft_proto::quorum::k2v::{K2vError, RangeNews};
+use hayloft_proto::quorum::k2v::{K2vError, RangeChanges};
 use std::time::Duration;
 
 /// Counts a waiting S3 request among the gateway's polls until it is dropped.
@@ -90,7 +90,7 @@ impl Items {
         drop(waiting);
         let Some(item) = polled else { return Ok(None) };
         let cost = cost(sort_key, &item);
-        Ok(Some(self.answering(item, cost).await?))
+        Ok(Some(self.claim_response(item, cost).await?))
     }
 
     /// Waits for changes in a range since its marker. Without a marker, returns the whole range at once. `None` on timeout.
@@ -109,12 +109,12 @@ impl Items {
         // A short marker can be large once decoded.
         let text = poll.marker.as_ref().map_or(0, String::len);
         let waiting = self.begin_poll(text + marker.as_ref().map_or(0, Marker::weight))?;
-        let polled = self.range_news(bucket, poll, range, marker, timeout).await?;
+        let polled = self.range_changes(bucket, poll, range, marker, timeout).await?;
         drop(waiting);
-        let Some(RangeNews { marker, items }) = polled else { return Ok(None) };
+        let Some(RangeChanges { marker, items }) = polled else { return Ok(None) };
         let seen = RangeSeen { marker: marker.to_text(), items };
         let cost = seen.marker.len() + cost_of(&seen.items);
-        Ok(Some(self.answering(seen, cost).await?))
+        Ok(Some(self.claim_response(seen, cost).await?))
     }
 
     fn item_wait(&self, watched: &WatchedItem, seen: &Context) -> Wait<Item> {
@@ -127,14 +127,14 @@ impl Items {
         .boxed()
     }
 
-    async fn range_news(
+    async fn range_changes(
         &self,
         bucket: &Bucket,
         poll: &RangePoll,
         range: KeyRange,
         marker: Option<Marker>,
         timeout: Duration,
-    ) -> ItemResult<Option<RangeNews>> {
+    ) -> ItemResult<Option<RangeChanges>> {
         let (id, monotonic) = (bucket.id(), bucket.row.monotonic_reads.value);
         let look = |marker, timeout| {
             self.store().poll_range(id, &poll.partition_key, range.clone(), marker, timeout, monotonic)
@@ -159,7 +159,7 @@ impl Items {
         }
     }
 
-    fn range_wait(&self, watched: &WatchedRange, range: &KeyRange, marker: &Marker) -> Wait<RangeNews> {
+    fn range_wait(&self, watched: &WatchedRange, range: &KeyRange, marker: &Marker) -> Wait<RangeChanges> {
         let (store, watched) = (self.rows.store.clone(), watched.clone());
         let (range, marker) = (range.clone(), Some(marker.clone()));
         async move {

@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, FutureExt as _, Shared, WeakShared};
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Item, KeyRange};
 use hayloft_common::map::HashMap;
-use hayloft_proto::quorum::k2v::RangeNews;
+use hayloft_proto::quorum::k2v::RangeChanges;
 use parking_lot::Mutex;
 use std::hash::Hash;
 use std::sync::Arc;
@@ -65,7 +65,7 @@ impl WatchedRange {
 }
 
 type ItemPolls = SharedPolls<WatchedItem, Item>;
-type RangePolls = SharedPolls<WatchedRange, RangeNews>;
+type RangePolls = SharedPolls<WatchedRange, RangeChanges>;
 
 /// A gateway's waiting polls.
 pub(super) struct Polls {

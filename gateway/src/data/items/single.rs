@@ -32,7 +32,7 @@ impl Items {
         let item = found.into_iter().next().flatten().filter(|item| item.dots().next().is_some());
         let item = item.ok_or(ItemError::NoSuchItem)?;
         let cost = cost(sort_key, &item);
-        self.answering(item, cost).await
+        self.claim_response(item, cost).await
     }
 
     /// Writes a value that supersedes what `seen` covers. `value`: `None` deletes. One round trip.

@@ -20,7 +20,7 @@
 //! A version also gets a new id if its plain blocks must be replaced by encrypted ones, for example because the cluster was encrypted
 //! during the upload. Under the old id, the references to the plain blocks would never be deleted.
 
-use super::displace::{id_written, is_in_place, kept_row};
+use super::displace::{id_written, is_in_order, new_version_row};
 use super::encryption::VerifiedKey;
 use super::import::{Import, ImportGuard};
 use super::row::{object_row, owner, shard_of};
@@ -29,12 +29,12 @@ use super::{Objects, change, checksums};
 use crate::data::blocks::checksum::Checksum;
 use crate::data::blocks::read::data_of;
 use crate::data::blocks::receive::{Content, EncodedBlock};
-use crate::data::blocks::references::{Referred, Referrer};
+use crate::data::blocks::references::{ReferencedBlocks, Referrer};
 use crate::data::control::types::{Bucket, VersioningMode};
 use crate::data::error::DomainError;
 use crate::data::feed::{Change, ChangeKind, Outbox};
 use crate::data::rows::Rows;
-use crate::data::rows::compare_and_set::{PlainWrite, Refused, Repeats};
+use crate::data::rows::compare_and_set::{PlainWrite, Refused, RetryBudget};
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::data::rows::moment::Moment;
 use crate::data::store::{Put, RowsOfBlock, StoreError, row_bytes};
@@ -95,7 +95,7 @@ struct Prepared<'a> {
     owner: BlockOwner,
     version: ObjectVersion,
     /// The version's stored blocks and the age of their references. `None` for inline data.
-    referred: Option<Referred>,
+    referred: Option<ReferencedBlocks>,
     versioning: VersioningMode,
     guard: Option<Arc<dyn ImportGuard>>,
     customer_key: Option<VerifiedKey>,
@@ -177,7 +177,7 @@ impl Objects {
             }
             Write::AddVersion => Box::pin(self.add_version(&mut prepared, &fresh, &others)).await?,
             Write::Plain(_) | Write::WithBlock | Write::SingleNode => {
-                let mut repeats = Repeats::new(&self.rows);
+                let mut repeats = RetryBudget::new(&self.rows);
                 while let Err(error) =
                     self.commit_plain(&mut prepared, unsent.take(), floor, &fresh, &others).await
                 {
@@ -338,8 +338,8 @@ impl Objects {
         EncodedBlock { entry, envelope }: EncodedBlock,
     ) -> Result<Option<Refused>, DomainError> {
         let env = self.rows.env.clone();
-        let referred = Referred { blocks: vec![entry], since: Moment::now(&env) };
-        prepared.referred = Some(Referred { blocks: vec![entry], ..referred });
+        let referred = ReferencedBlocks { blocks: vec![entry], since: Moment::now(&env) };
+        prepared.referred = Some(ReferencedBlocks { blocks: vec![entry], ..referred });
         let is_fresh = Arc::new(move || referred.is_fresh(&env));
         let reference = self.blocks.reference(referrer(&prepared.version, &prepared.owner), entry.hash);
         let place = place_of(&outbox.shard().partition_key());
@@ -355,12 +355,12 @@ impl Objects {
 
     /// With versioning enabled, makes sure that the version's id sorts above all earlier versions of the key, replacing
     /// the id if necessary. Returns the row that this write needs for the `null` version, if any.
-    async fn take_place(
+    async fn ensure_id_order(
         &self,
         prepared: &mut Prepared<'_>,
         write: &ConditionalWrite,
     ) -> Result<Option<ObjectRow>, DomainError> {
-        if prepared.versioning == VersioningMode::Enabled && !is_in_place(prepared.version.id, write) {
+        if prepared.versioning == VersioningMode::Enabled && !is_in_order(prepared.version.id, write) {
             prepared.version.id = VersionId::kept(write.stamp());
             if let Some(referred) = &mut prepared.referred {
                 self.blocks.adopt_again(referrer(&prepared.version, &prepared.owner), referred).await?;
@@ -461,7 +461,7 @@ where
                 Err(error) => return Ok(Step::Abort(error)),
             }
         }
-        let displaced = self.objects.take_place(self.prepared, write).await?;
+        let displaced = self.objects.ensure_id_order(self.prepared, write).await?;
         let (stamp, Prepared { bucket, key, version, .. }) = (write.stamp(), &*self.prepared);
         let mut companions = (self.others)(stamp);
         companions.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
@@ -474,7 +474,7 @@ where
         if version.id.is_versioned() && !self.objects.blocks.config.planted.has(PlantedBug::LeakAttempts) {
             let slots = self.attempts.iter().filter_map(|(_, id)| id.slot());
             write.delete_on_abort(
-                slots.map(|slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
+                slots.map(|slot| new_version_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
             );
         }
         let (rows, changes) = (self.prepared.rows(stamp, companions), self.prepared.changes());

@@ -20,8 +20,8 @@
 
 use super::commit::{NewVersion, Write};
 use super::import::Import;
-use super::known_parts::KnownPart;
-use super::parts::{USUAL_CHECKSUM, part_number};
+use super::known_parts::CachedPart;
+use super::parts::{DEFAULT_CHECKSUM, part_number};
 use super::row::{check_key, owner, shard_of};
 use super::types::{CompleteUpload, ExpectedChecksum, NamedPart, PutDone, UploadRef, VersionName};
 use super::uploads::{OpenUpload, closed};
@@ -29,14 +29,14 @@ use super::{Objects, checksums};
 use crate::data::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::data::blocks::digest::{combine, composite, multipart_etag};
 use crate::data::blocks::receive::Content;
-use crate::data::blocks::references::{Referred, Referrer};
+use crate::data::blocks::references::{ReferencedBlocks, Referrer};
 use crate::data::control::types::VersioningMode;
 use crate::data::error::DomainError;
 use crate::data::feed::ChangeKind;
 use crate::data::rows::all;
 use crate::data::rows::moment::Moment;
 use crate::data::rows::precondition::Condition;
-use crate::data::rows::read::Reading;
+use crate::data::rows::read::Consistency;
 use hayloft_common::id::{UploadId, VersionId};
 use hayloft_common::limits::{MAX_OBJECT_SIZE, MIN_PART_SIZE};
 use hayloft_common::map::HashSet;
@@ -93,15 +93,15 @@ fn made_by(
 }
 
 /// Parts whose blocks were given references for `version` speculatively, no earlier than `since`.
-struct Early {
+struct SpeculativeRefs {
     version: VersionId,
-    parts: BTreeMap<u16, KnownPart>,
+    parts: BTreeMap<u16, CachedPart>,
     /// Their blocks that must be put again.
     lacking: Vec<BlockEntry>,
     since: Moment,
 }
 
-impl Early {
+impl SpeculativeRefs {
     /// Whether all these parts belong to the object. If not, `version` must not be committed: it has references to
     /// blocks that the object does not contain, and nothing would ever delete them.
     fn are_in(&self, chosen: &[(u16, &PartVersion)]) -> bool {
@@ -220,7 +220,7 @@ fn assemble(
     let checksum = match open.checksum {
         Some(wanted) => Some(checksum_of(wanted, parts)?),
         // The upload requested no checksum, but all parts may have the default one.
-        None => checksum_of((USUAL_CHECKSUM, ChecksumKind::FullObject), parts).ok(),
+        None => checksum_of((DEFAULT_CHECKSUM, ChecksumKind::FullObject), parts).ok(),
     };
     let entry = |(number, part): &(u16, &PartVersion)| PartEntry {
         number: *number,
@@ -272,16 +272,19 @@ impl Objects {
         let is_plain = condition.is_none() && versioning == VersioningMode::Unversioned;
         let floor = async {
             // A plain write reads the stamp that it must exceed. A conditional write learns it from its prepare.
-            let present =
-                if is_plain { self.row(Reading::Plain, &target.bucket, &target.key).await? } else { None };
+            let present = if is_plain {
+                self.row(Consistency::Plain, &target.bucket, &target.key).await?
+            } else {
+                None
+            };
             Ok(present.map_or(Stamp::ZERO, |row| row.stamp))
         };
         let (stored, upload, floor, conditional, early) = tokio::try_join!(
             self.stored_parts(target, &numbers),
-            self.upload_row(Reading::Plain, target),
+            self.upload_row(Consistency::Plain, target),
             floor,
             self.begin_if(&target.bucket, &target.key, condition, versioning),
-            self.refer_known(target, &numbers)
+            self.reference_cached(target, &numbers)
         )?;
         let open = match upload {
             Some(row) if row.is_live() => self.opened(target, row)?,
@@ -290,7 +293,7 @@ impl Objects {
         let chosen = choose(&complete.parts, &numbers, &stored)?;
         let assembly = assemble(complete, &open, &chosen)?;
         let _reservation = self.admit_object(&target.bucket, &target.key, assembly.size).await?;
-        let early = if early.are_in(&chosen) { early } else { self.nothing_early(target) };
+        let early = if early.are_in(&chosen) { early } else { self.no_speculative_refs(target) };
         let version = early.version;
         let referred = self.gather(target, open.class, &chosen, early).await?;
         let mut metadata = open.metadata;
@@ -324,7 +327,7 @@ impl Objects {
     /// quorum.
     async fn made(&self, complete: &CompleteUpload) -> Result<Option<PutDone>, DomainError> {
         let target = &complete.target;
-        let object = self.row(Reading::Monotonic, &target.bucket, &target.key).await?;
+        let object = self.row(Consistency::Monotonic, &target.bucket, &target.key).await?;
         self.repeat(complete, object.as_ref()).await
     }
 
@@ -359,7 +362,7 @@ impl Objects {
         let target = &complete.target;
         // Read again, because the first read may have preceded the commit that closed the upload. The read is monotonic
         // because success may only be reported for an object that is on a write quorum.
-        let object = self.row(Reading::Monotonic, &target.bucket, &target.key).await?;
+        let object = self.row(Consistency::Monotonic, &target.bucket, &target.key).await?;
         let stamp = object.as_ref().map(|row| row.stamp);
         if let Some(done) = self.repeat(complete, object.as_ref()).await? {
             return Ok(done);
@@ -382,7 +385,7 @@ impl Objects {
         let ranges: Vec<_> = numbers.chunks(500).map(|c| c[0]..c[c.len() - 1] + 1).collect();
         let read = |range: Range<u16>| {
             let most = range.len();
-            self.read_parts(Reading::Plain, target, range, most)
+            self.read_parts(Consistency::Plain, target, range, most)
         };
         let rows = all(ranges.into_iter().map(read).collect()).await?;
         Ok(rows.into_iter().flatten().map(|row| (row.number, row)).collect())
@@ -390,22 +393,31 @@ impl Objects {
 
     /// Speculatively adds references to the blocks of the parts in this gateway's cache, before the stored parts are
     /// known.
-    async fn refer_known(&self, target: &UploadRef, numbers: &[u16]) -> Result<Early, DomainError> {
-        let early = self.nothing_early(target);
+    async fn reference_cached(
+        &self,
+        target: &UploadRef,
+        numbers: &[u16],
+    ) -> Result<SpeculativeRefs, DomainError> {
+        let early = self.no_speculative_refs(target);
         let parts: BTreeMap<_, _> =
             numbers.iter().filter_map(|n| Some((*n, self.parts.take(target.upload, *n)?))).collect();
         let blocks: Vec<BlockEntry> =
-            parts.values().flat_map(|part: &KnownPart| part.blocks.iter().copied()).collect();
+            parts.values().flat_map(|part: &CachedPart| part.blocks.iter().copied()).collect();
         let Some(class) = parts.values().next().map(|part| part.class) else { return Ok(early) };
         let referrer = Referrer { version: early.version, owner: &owner(&target.bucket, &target.key), class };
         let lacking = self.blocks.add_references(referrer, &blocks).await?;
-        Ok(Early { parts, lacking, ..early })
+        Ok(SpeculativeRefs { parts, lacking, ..early })
     }
 
     /// A new version id without any speculative references.
-    fn nothing_early(&self, target: &UploadRef) -> Early {
+    fn no_speculative_refs(&self, target: &UploadRef) -> SpeculativeRefs {
         let version = version_of(target.upload, self.rows.env.random_u64());
-        Early { version, parts: BTreeMap::new(), lacking: Vec::new(), since: Moment::now(&self.rows.env) }
+        SpeculativeRefs {
+            version,
+            parts: BTreeMap::new(),
+            lacking: Vec::new(),
+            since: Moment::now(&self.rows.env),
+        }
     }
 
     /// Lists the object's blocks in order, adds the references that `early` lacks, and writes manifest rows if the list
@@ -415,8 +427,8 @@ impl Objects {
         target: &UploadRef,
         class: StorageClass,
         parts: &[(u16, &PartVersion)],
-        early: Early,
-    ) -> Result<Referred, DomainError> {
+        early: SpeculativeRefs,
+    ) -> Result<ReferencedBlocks, DomainError> {
         let version = early.version;
         let known = |number: &u16, part: &PartVersion| early.parts.get(number).filter(|k| k.id == part.id);
         let mut calls = Vec::with_capacity(parts.len());
@@ -439,7 +451,7 @@ impl Objects {
         let referrer = Referrer { version, owner: &owner(&target.bucket, &target.key), class };
         let manifest = self.blocks.write_manifest_if_long(version, &blocks);
         let (lacking, ()) = tokio::try_join!(self.blocks.add_references(referrer, &rest), manifest)?;
-        let mut referred = Referred { blocks, since: early.since };
+        let mut referred = ReferencedBlocks { blocks, since: early.since };
         self.blocks.put_again(referrer, &mut referred, [early.lacking, lacking].concat()).await?;
         Ok(referred)
     }

@@ -6,7 +6,7 @@
 use super::Objects;
 use super::version::commit_rewritten;
 use crate::data::blocks::read::data_of;
-use crate::data::blocks::references::{Referred, Referrer};
+use crate::data::blocks::references::{ReferencedBlocks, Referrer};
 use crate::data::error::DomainError;
 use crate::data::feed::Shard;
 use crate::data::rows::all;
@@ -45,7 +45,7 @@ struct SwapBlocks<'a> {
     blocks_id: VersionId,
     /// The class of the new references.
     class: StorageClass,
-    referred: Referred,
+    referred: ReferencedBlocks,
     /// Whether an attempt with this `blocks_id` was sent.
     is_spent: bool,
 }

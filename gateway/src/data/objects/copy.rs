@@ -16,11 +16,11 @@ use super::row::{check_key, owner};
 use super::types::{CopyObject, ObjectHead, PutDone, detail_of};
 use super::{Objects, checksums};
 use crate::data::blocks::checksum::{Checksum, ChecksumAlgorithm};
-use crate::data::blocks::digest::{DigestTask, Digesting, Digests};
+use crate::data::blocks::digest::{DigestTask, Digester, Digests};
 use crate::data::blocks::encrypt::{inline_bytes, unmasked};
 use crate::data::blocks::read::{self, pieces};
 use crate::data::blocks::receive::Content;
-use crate::data::blocks::references::{Referred, Referrer};
+use crate::data::blocks::references::{ReferencedBlocks, Referrer};
 use crate::data::blocks::rewrite::Destination;
 use crate::data::error::DomainError;
 use crate::data::feed::ChangeKind;
@@ -169,7 +169,7 @@ impl Objects {
         &self,
         source: &ObjectVersion,
         target: Referrer<'_>,
-    ) -> Result<Referred, DomainError> {
+    ) -> Result<ReferencedBlocks, DomainError> {
         let blocks = self.all_blocks(source).await?;
         self.blocks.adopt_encrypted(Destination { referrer: target, customer_key: None }, blocks).await
     }
@@ -202,7 +202,7 @@ impl Objects {
         algorithm: Option<ChecksumAlgorithm>,
     ) -> Result<Digests, DomainError> {
         let mut bytes = self.read_source(source, range)?;
-        let mut task = DigestTask::start(&self.blocks, Digesting::new(algorithm));
+        let mut task = DigestTask::start(&self.blocks, Digester::new(algorithm));
         while let Some(piece) = bytes.next().await {
             task.push(piece?, false).await?;
         }

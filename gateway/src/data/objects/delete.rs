@@ -5,7 +5,7 @@
 //! may be a `null` version.
 
 use super::delete_batch::Entry;
-use super::displace::{id_written, is_in_place, kept_row};
+use super::displace::{id_written, is_in_order, new_version_row};
 use super::row::{check_key, object_row, shard_of};
 use super::types::{DeleteOutcome, Deleted, Deletion, VersionKind, VersionName};
 use super::{Objects, change};
@@ -68,7 +68,7 @@ struct AddMarker<'a> {
 impl AddMarker<'_> {
     fn marker(&self, id: VersionId, stamp: Stamp) -> RowBytes {
         let state = ObjectState::Live(Box::new(delete_marker(id, self.objects.rows.env.wall_millis())));
-        row_bytes(&kept_row(self.bucket, self.key, id.slot().unwrap_or(Slot::KEPT_NULL), stamp, state))
+        row_bytes(&new_version_row(self.bucket, self.key, id.slot().unwrap_or(Slot::KEPT_NULL), stamp, state))
     }
 }
 
@@ -84,7 +84,7 @@ impl Plan for AddMarker<'_> {
         let displaced = objects.displaced(bucket, key, versioning, current).await?;
         // A retry keeps the marker's id for as long as that id sorts above everything else.
         let id = match (versioning, self.attempts.last()) {
-            (VersioningMode::Enabled, Some((_, id))) if is_in_place(*id, write) => *id,
+            (VersioningMode::Enabled, Some((_, id))) if is_in_order(*id, write) => *id,
             (VersioningMode::Enabled, _) => VersionId::kept(stamp),
             _ => VersionId::kept_null(stamp),
         };
@@ -95,7 +95,7 @@ impl Plan for AddMarker<'_> {
         let created =
             self.attempts.iter().filter_map(|(_, id)| id.slot()).filter(|slot| *slot != Slot::KEPT_NULL);
         write.restore_on_abort(
-            created.map(|slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
+            created.map(|slot| new_version_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
         );
         let mut rows = vec![tombstone(bucket, key, stamp)];
         if versioning == VersioningMode::Enabled {

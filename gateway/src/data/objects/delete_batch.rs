@@ -3,10 +3,10 @@
 //! Every change of a key is a conditional write of the object's row, so concurrent entries would only invalidate each other. They
 //! run in sequence instead, and noncurrent versions that need no further checks are deleted many to a write.
 
-use super::displace::{if_locked, kept_row, unchanged_row};
+use super::displace::{if_locked, new_version_row, unchanged_row};
 use super::row::{check_key, shard_of};
 use super::types::{Deleted, Deletion, VersionName};
-use super::version::{born, is_named};
+use super::version::{created_at, is_named};
 use super::{Objects, change};
 use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
@@ -46,8 +46,9 @@ impl Plan for RemoveNoncurrent<'_> {
         if versions.is_empty() || self.sent.is_some() {
             return Ok(Step::Abort(Ok(())));
         }
-        let deleted =
-            versions.iter().map(|row| kept_row(bucket, key, row.slot, write.stamp(), ObjectState::Tombstone));
+        let deleted = versions
+            .iter()
+            .map(|row| new_version_row(bucket, key, row.slot, write.stamp(), ObjectState::Tombstone));
         let rows: Vec<_> = iter::once(unchanged_row(bucket, key, write)).chain(deleted).collect();
         let names = versions.iter().filter_map(ObjectRow::live).map(|version| VersionName::of(version.id));
         let changes = names.map(|name| change::deleted(key, Some(name))).collect();
@@ -144,12 +145,13 @@ impl Objects {
             return Ok(Vec::new());
         }
         let latest = if let Some(object) = write.row().and_then(ObjectRow::live) {
-            Some(born(object))
+            Some(created_at(object))
         } else {
             let newest = self.newest_left(bucket, key, write, None).await?;
-            newest.as_ref().and_then(ObjectRow::live).filter(|version| version.is_marker()).map(born)
+            newest.as_ref().and_then(ObjectRow::live).filter(|version| version.is_marker()).map(created_at)
         };
-        let is_noncurrent = |version: &ObjectVersion| latest.is_some_and(|latest| born(version) < latest);
+        let is_noncurrent =
+            |version: &ObjectVersion| latest.is_some_and(|latest| created_at(version) < latest);
         stored.retain(|row| row.live().is_some_and(is_noncurrent) && if_locked(row).is_none());
         Ok(stored)
     }

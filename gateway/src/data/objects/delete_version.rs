@@ -1,13 +1,13 @@
 //! Permanently deleting one version of an object, unless Object Lock or a snapshot protects it.
 
-use super::displace::{if_locked, kept_row};
+use super::displace::{if_locked, new_version_row};
 use super::row::{object_row, shard_of};
 use super::types::{Deleted, Deletion, VersionKind, VersionName};
-use super::version::{born, is_named, slot_of};
+use super::version::{created_at, is_named, slot_of};
 use super::{Objects, change};
 use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
-use crate::data::rows::compare_and_set::Repeats;
+use crate::data::rows::compare_and_set::RetryBudget;
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{Lock, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot};
@@ -123,7 +123,7 @@ impl Objects {
     ) -> Result<Deleted, DomainError> {
         let mut plan =
             RemoveVersion { objects: self, bucket, name, deletion, only, deleted: Deleted::default() };
-        let (began, mut repeats, mut may_be_deleted) = (Instant::now(), Repeats::new(&self.rows), false);
+        let (began, mut repeats, mut may_be_deleted) = (Instant::now(), RetryBudget::new(&self.rows), false);
         loop {
             let error = match self.try_remove_version(&mut plan).await {
                 Ok(deleted) => return Ok(deleted),
@@ -155,7 +155,7 @@ impl Objects {
             // An attempt of this or an earlier request may have deleted it without recording an event.
             Outcome::Aborted(NotRemoved::Absent) => {
                 let change = change::deleted(key, Some(name));
-                let stamp = write.row_stamp().right_above().unwrap_or(write.row_stamp());
+                let stamp = write.row_stamp().successor().unwrap_or(write.row_stamp());
                 self.rows.feed.announce(shard_of(bucket, key), stamp, change).await?;
                 Ok(plan.deleted)
             }
@@ -174,11 +174,11 @@ impl Objects {
         write: &ConditionalWrite,
         goes: Option<Slot>,
     ) -> Result<Option<ObjectRow>, DomainError> {
-        let newest = write.row().and_then(ObjectRow::live).map_or(write.row_stamp(), born);
+        let newest = write.row().and_then(ObjectRow::live).map_or(write.row_stamp(), created_at);
         let is_left = |row: &ObjectRow| {
-            Some(row.slot) != goes && row.live().is_some_and(|version| born(version) <= newest)
+            Some(row.slot) != goes && row.live().is_some_and(|version| created_at(version) <= newest)
         };
-        self.newest_kept(bucket, key, is_left).await
+        self.newest_version(bucket, key, is_left).await
     }
 
     /// Detects a partly applied removal of a delete marker: the marker is gone, but the object's row is still a
@@ -227,7 +227,8 @@ impl Objects {
                 // has no object.
                 let next = self.newest_left(bucket, key, write, Some(slot)).await?;
                 let next = next.as_ref().and_then(ObjectRow::live);
-                let is_above = |next| version.live().is_some_and(|version| born(version) > born(next));
+                let is_above =
+                    |next| version.live().is_some_and(|version| created_at(version) > created_at(next));
                 let is_latest = object.is_some() || is_marker && next.is_none_or(is_above);
                 let object = next.filter(|next| !next.is_marker());
                 (
@@ -238,7 +239,7 @@ impl Objects {
         };
         let mut rows = vec![object_row(bucket, key, stamp, state)];
         rows.extend(if_locked(&version));
-        rows.push(kept_row(bucket, key, slot, stamp, ObjectState::Tombstone));
+        rows.push(new_version_row(bucket, key, slot, stamp, ObjectState::Tombstone));
         let is_retained = judges && check_lock(&version, self.rows.env.expiry_millis(), false).is_err();
         Ok(Removal { rows, is_retained, is_marker, is_latest })
     }

@@ -18,7 +18,7 @@ use hayloft_common::schema::{
 use hayloft_common::stamp::Stamp;
 
 /// Builds the row of a version or delete marker in `slot`.
-pub(super) fn kept_row(
+pub(super) fn new_version_row(
     bucket: &Bucket,
     key: &str,
     slot: Slot,
@@ -48,7 +48,7 @@ pub(super) fn if_locked(row: &ObjectRow) -> Option<ObjectRow> {
 
 /// Whether `id` sorts above every earlier version of the key and not above this attempt's ballot, and so below all
 /// later ones.
-pub(super) fn is_in_place(id: VersionId, write: &ConditionalWrite) -> bool {
+pub(super) fn is_in_order(id: VersionId, write: &ConditionalWrite) -> bool {
     // An id holds only part of a stamp, so the stamps are truncated in the same way for the comparison.
     let fitted = |stamp| VersionId::kept(stamp);
     id.is_versioned() && fitted(write.row_stamp()) < id && id <= fitted(write.stamp())
@@ -98,7 +98,8 @@ impl Objects {
             return Ok(());
         }
         let mut plan = Always(|write: &ConditionalWrite| {
-            let tombstone = |slot: &Slot| kept_row(bucket, key, *slot, write.stamp(), ObjectState::Tombstone);
+            let tombstone =
+                |slot: &Slot| new_version_row(bucket, key, *slot, write.stamp(), ObjectState::Tombstone);
             let mut rows = vec![unchanged_row(bucket, key, write)];
             rows.extend(slots.iter().map(tombstone));
             Step::commit(&rows)
@@ -120,7 +121,7 @@ impl Objects {
         versioning: VersioningMode,
         current: Option<&ObjectRow>,
     ) -> Result<Option<ObjectRow>, DomainError> {
-        let row = |state| Some(kept_row(bucket, key, Slot::KEPT_NULL, Stamp::ZERO, state));
+        let row = |state| Some(new_version_row(bucket, key, Slot::KEPT_NULL, Stamp::ZERO, state));
         match versioning {
             VersioningMode::Unversioned => Ok(None),
             // While versioning is suspended, the new object or delete marker replaces any noncurrent `null` version.

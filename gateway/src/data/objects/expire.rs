@@ -9,7 +9,7 @@ use crate::data::feed::Shard;
 use crate::data::rows::all;
 use crate::data::rows::compare_and_set::Refused;
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
-use crate::data::store::{Tried, row_bytes};
+use crate::data::store::{RefusedWrite, row_bytes};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::{ObjectRow, ObjectState};
@@ -17,14 +17,14 @@ use hayloft_common::stamp::Stamp;
 use std::collections::BTreeMap;
 
 /// Replaces an unversioned object with a tombstone, if a given version is still current and not locked.
-struct DeleteIfStill<'a> {
+struct DeleteIfCurrent<'a> {
     shard: Shard,
     key: &'a str,
     version: VersionId,
     now_ms: u64,
 }
 
-impl DeleteIfStill<'_> {
+impl DeleteIfCurrent<'_> {
     /// Returns whether `write` deleted the object.
     async fn run(mut self, mut write: ConditionalWrite) -> Result<bool, DomainError> {
         match write.run(&mut self).await? {
@@ -34,7 +34,7 @@ impl DeleteIfStill<'_> {
     }
 }
 
-impl Plan for DeleteIfStill<'_> {
+impl Plan for DeleteIfCurrent<'_> {
     /// An error if the object is locked.
     type Abort = Result<(), DomainError>;
 
@@ -58,9 +58,9 @@ impl Plan for DeleteIfStill<'_> {
 }
 
 /// The part of a refused batch that concerns row `n`. Its outcome is looked up by its own stamp, not by that of the batch.
-fn tried_row(batch: &Tried, n: usize, stamp: Stamp) -> Tried {
+fn tried_row(batch: &RefusedWrite, n: usize, stamp: Stamp) -> RefusedWrite {
     let what = batch.of_one_row(n).what.into_iter().map(|row| row.restamped(stamp)).collect();
-    Tried { stamp, what, companions: Vec::new() }
+    RefusedWrite { stamp, what, companions: Vec::new() }
 }
 
 impl Objects {
@@ -96,7 +96,7 @@ impl Objects {
     async fn expire_shard(&self, shard: Shard, found: Vec<VersionEntry>) -> Result<u64, DomainError> {
         let tombstone = |entry: &VersionEntry| {
             let (key, state) = (entry.key.clone(), ObjectState::Tombstone);
-            Some(ObjectRow::current(shard.bucket, shard.index, key, entry.stamp.right_above()?, state))
+            Some(ObjectRow::current(shard.bucket, shard.index, key, entry.stamp.successor()?, state))
         };
         let rows: Vec<ObjectRow> = found.iter().filter_map(tombstone).collect();
         let newest = rows.iter().map(|row| row.stamp).max();
@@ -117,7 +117,7 @@ impl Objects {
             let (refused, outbox) = (Refused { newest: Stamp::ZERO, tried }, outbox.of_one_change(n));
             async move {
                 let (key, version) = (entry.key.as_str(), entry.version.id);
-                let plan = DeleteIfStill { shard, key, version, now_ms: self.rows.env.expiry_millis() };
+                let plan = DeleteIfCurrent { shard, key, version, now_ms: self.rows.env.expiry_millis() };
                 plan.run(self.rows.begin_write_after(key, refused, outbox).await?).await
             }
         };
@@ -139,7 +139,7 @@ impl Objects {
 
     /// Replaces an unversioned object with a tombstone if `version` is still current, and returns whether it did. Fails
     /// if the object is locked. Two round trips.
-    pub(super) async fn delete_if_still(
+    pub(super) async fn delete_if_current(
         &self,
         bucket: BucketId,
         shard: u16,
@@ -147,7 +147,7 @@ impl Objects {
         version: VersionId,
     ) -> Result<bool, DomainError> {
         let shard = Shard { bucket, index: shard };
-        let plan = DeleteIfStill { shard, key, version, now_ms: self.rows.env.expiry_millis() };
+        let plan = DeleteIfCurrent { shard, key, version, now_ms: self.rows.env.expiry_millis() };
         plan.run(self.rows.begin_write(shard, key).await?).await
     }
 }

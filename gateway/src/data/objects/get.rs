@@ -12,7 +12,7 @@ use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
 use crate::data::rows::decode;
 use crate::data::rows::moment::Moment;
-use crate::data::rows::read::Reading;
+use crate::data::rows::read::Consistency;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use hayloft_common::schema::{ObjectRow, ObjectState, ObjectVersion};
@@ -116,7 +116,7 @@ impl Objects {
         let guess: Option<ObjectRow> = first.as_deref().and_then(|row| decode(row).ok());
         let prefetched = wanted.clone().and_then(|wanted| self.prefetch(guess.as_ref()?, part, wanted));
         let replies = early.quorum().await?;
-        let reading = Reading::of(&bucket.row);
+        let reading = Consistency::of(&bucket.row);
         let row = if self.rows.is_late(reading, asked) {
             Box::pin(self.row(reading, bucket, key)).await?
         } else if guess.is_some() && replies.lasting && replies.all.iter().all(|row| *row == first) {
@@ -153,6 +153,6 @@ impl Objects {
         part: Option<u16>,
     ) -> Result<ObjectHead, DomainError> {
         check_key(key)?;
-        self.head_of(self.row(Reading::of(&bucket.row), bucket, key).await?, key, part)
+        self.head_of(self.row(Consistency::of(&bucket.row), bucket, key).await?, key, part)
     }
 }

@@ -7,7 +7,7 @@ use super::types::UploadRef;
 use crate::data::control::types::{Bucket, VersioningMode};
 use crate::data::control::usage::{Admitted, minus};
 use crate::data::error::DomainError;
-use crate::data::rows::read::Reading;
+use crate::data::rows::read::Consistency;
 use futures::FutureExt as _;
 use hayloft_common::schema::PartRow;
 
@@ -60,7 +60,7 @@ impl Objects {
     }
 
     async fn size_of(&self, bucket: &Bucket, key: &str) -> Result<Option<i64>, DomainError> {
-        let row = self.row(Reading::Plain, bucket, key).await?;
+        let row = self.row(Consistency::Plain, bucket, key).await?;
         Ok(row.and_then(|row| row.live().map(|version| version.size as i64)))
     }
 }

@@ -2,13 +2,13 @@
 
 use super::Objects;
 use super::delete::delete_marker;
-use super::displace::{kept_row, unchanged_row};
+use super::displace::{new_version_row, unchanged_row};
 use super::row::{check_key, owner, shard_of};
 use super::types::{CompleteUpload, PutObject};
 use crate::data::blocks::body::Body;
 use crate::data::blocks::read::data_of;
 use crate::data::blocks::receive::{Content, Target, receive};
-use crate::data::blocks::references::{Referred, not_fresh};
+use crate::data::blocks::references::{ReferencedBlocks, not_fresh};
 use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
@@ -53,7 +53,7 @@ struct AddNoncurrent<'a, 'g> {
     bucket: &'a Bucket,
     key: &'a str,
     version: ObjectVersion,
-    referred: Option<Referred>,
+    referred: Option<ReferencedBlocks>,
     at: Noncurrent<'g>,
 }
 
@@ -63,7 +63,7 @@ impl Plan for AddNoncurrent<'_, '_> {
     async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<DomainError>, DomainError> {
         let Self { objects, bucket, key, .. } = *self;
         let (slot, stamp) = (self.version.id.slot().unwrap_or(Slot::KEPT_NULL), write.stamp());
-        write.restore_on_abort(vec![kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)]);
+        write.restore_on_abort(vec![new_version_row(bucket, key, slot, stamp, ObjectState::Tombstone)]);
         Ok(match objects.may_import(bucket, key, self.version.id, &self.at).await {
             Err(error) => Step::Abort(error),
             Ok(false) => Step::Abort(DomainError::PreconditionFailed { condition: "If-None-Match" }),
@@ -71,8 +71,13 @@ impl Plan for AddNoncurrent<'_, '_> {
                 Step::Abort(not_fresh())
             }
             Ok(true) => {
-                let imported =
-                    kept_row(bucket, key, slot, stamp, ObjectState::Live(Box::new(self.version.clone())));
+                let imported = new_version_row(
+                    bucket,
+                    key,
+                    slot,
+                    stamp,
+                    ObjectState::Live(Box::new(self.version.clone())),
+                );
                 Step::commit(&[unchanged_row(bucket, key, write), imported])
             }
         })
@@ -166,7 +171,7 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         version: ObjectVersion,
-        referred: Option<Referred>,
+        referred: Option<ReferencedBlocks>,
         at: Noncurrent<'_>,
     ) -> Result<(), DomainError> {
         let mut plan = AddNoncurrent { objects: self, bucket, key, version, referred, at };
@@ -186,8 +191,9 @@ impl Objects {
     ) -> Result<bool, DomainError> {
         let stamp = Stamp { micros: at.position, writer: u64::MAX };
         let from = ObjectRow::sort_key_of(key, Slot::Named { stamp, version: VersionId::default() });
-        let (rows, _) = self.kept_page(bucket, key, Some(from), NEIGHBOURS).await?;
+        let (rows, _) = self.version_page(bucket, key, Some(from), NEIGHBOURS).await?;
         let mut others = rows.iter().filter_map(ObjectRow::live).filter(|version| version.id != id);
-        Ok(!others.any(|version| version.id.born_micros() == Some(at.position)) && at.guard.allows().await?)
+        Ok(!others.any(|version| version.id.created_micros() == Some(at.position))
+            && at.guard.allows().await?)
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// A part as this gateway stored it.
 #[derive(Clone, Debug)]
-pub(super) struct KnownPart {
+pub(super) struct CachedPart {
     pub(super) id: VersionId,
     pub(super) blocks: Arc<[BlockEntry]>,
     /// The class of the part's upload, which never changes.
@@ -17,30 +17,30 @@ pub(super) struct KnownPart {
 }
 
 /// An LRU cache of block lists, bounded by the total number of blocks.
-pub(super) struct KnownParts {
+pub(super) struct PartCache {
     parts: Mutex<Parts>,
     max_blocks: usize,
 }
 
 struct Parts {
-    lists: LruCache<(UploadId, u16), KnownPart>,
+    lists: LruCache<(UploadId, u16), CachedPart>,
     /// The sum of the costs of all entries.
     cost: usize,
 }
 
-impl KnownPart {
+impl CachedPart {
     /// One more than the number of blocks, so that empty parts count towards the bound too.
     fn cost(&self) -> usize {
         self.blocks.len() + 1
     }
 }
 
-impl KnownParts {
+impl PartCache {
     pub(super) fn new(max_blocks: usize) -> Self {
         Self { parts: Mutex::new(Parts { lists: LruCache::unbounded(), cost: 0 }), max_blocks }
     }
 
-    pub(super) fn put(&self, upload: UploadId, number: u16, part: KnownPart) {
+    pub(super) fn put(&self, upload: UploadId, number: u16, part: CachedPart) {
         let mut parts = self.parts.lock();
         parts.cost += part.cost();
         if let Some(old) = parts.lists.put((upload, number), part) {
@@ -53,7 +53,7 @@ impl KnownParts {
     }
 
     /// Removes a part from the cache and returns it.
-    pub(super) fn take(&self, upload: UploadId, number: u16) -> Option<KnownPart> {
+    pub(super) fn take(&self, upload: UploadId, number: u16) -> Option<CachedPart> {
         let mut parts = self.parts.lock();
         let part = parts.lists.pop(&(upload, number))?;
         parts.cost -= part.cost();
@@ -67,8 +67,8 @@ mod tests {
 
     #[test]
     fn it_stays_in_its_bound() {
-        let memory = KnownParts::new(10);
-        let part = |n: u8| KnownPart {
+        let memory = PartCache::new(10);
+        let part = |n: u8| CachedPart {
             id: VersionId([n; 16]),
             blocks: vec![BlockEntry { hash: hayloft_common::hash::Hash::default(), len: 1, key: None }; 4]
                 .into(),

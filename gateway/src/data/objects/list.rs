@@ -28,7 +28,7 @@ use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
 use crate::data::feed::Shard;
 use crate::data::rows::omitted::{MergedRange, ReadSize};
-use crate::data::rows::read::{Reading, Seen};
+use crate::data::rows::read::{Consistency, MergedRow};
 use crate::data::rows::{all, decode};
 use crate::data::store::Replies;
 use crate::limits::{FAN_OUT, LIST_MAX_ROUNDS, LIST_MIN_READ};
@@ -44,7 +44,7 @@ use std::collections::{BTreeMap, VecDeque};
 pub(crate) trait ListedRow: Row {
     fn key(&self) -> &str;
     /// Whether the merged row appears in a listing.
-    fn shown(&self) -> bool;
+    fn is_listed(&self) -> bool;
 }
 
 impl ListedRow for ObjectRow {
@@ -52,7 +52,7 @@ impl ListedRow for ObjectRow {
         &self.key
     }
 
-    fn shown(&self) -> bool {
+    fn is_listed(&self) -> bool {
         self.is_current() && self.is_live()
     }
 }
@@ -62,7 +62,7 @@ impl ListedRow for UploadRow {
         &self.key
     }
 
-    fn shown(&self) -> bool {
+    fn is_listed(&self) -> bool {
         self.is_live()
     }
 }
@@ -137,7 +137,7 @@ struct Merged<R> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Live,
-    Doubt,
+    Uncertain,
 }
 
 /// What each reply reports for a common prefix: its witness, and the tombstones that precede the witness.
@@ -152,40 +152,44 @@ impl Group<'_> {
     }
 
     /// Returns `None` if the prefix certainly has no live row.
-    fn verdict<R: ListedRow>(&self, reading: Reading, lasting: bool) -> Result<Option<Verdict>, DomainError> {
+    fn verdict<R: ListedRow>(
+        &self,
+        reading: Consistency,
+        lasting: bool,
+    ) -> Result<Option<Verdict>, DomainError> {
         let Some(named) = self.witnesses.iter().copied().collect::<Option<Vec<&[u8]>>>() else {
             // Some reply has no witness. The prefix is certainly empty only if none has one, and all have the same
             // tombstones.
             let agree = self.witnesses.iter().all(Option::is_none)
                 && lasting
                 && self.tombstones.windows(2).all(|pair| pair[0] == pair[1]);
-            return Ok(if agree { None } else { Some(Verdict::Doubt) });
+            return Ok(if agree { None } else { Some(Verdict::Uncertain) });
         };
         let same = match reading {
             // A row that is live everywhere is live in the merge, even if nodes have different versions of it.
-            Reading::Plain => {
+            Consistency::Plain => {
                 let mut keys = Vec::with_capacity(named.len());
                 for witness in named {
                     keys.push(decode::<R>(witness)?.sort_key());
                 }
                 keys.windows(2).all(|pair| pair[0] == pair[1])
             }
-            Reading::Monotonic => lasting && named.windows(2).all(|pair| pair[0] == pair[1]),
+            Consistency::Monotonic => lasting && named.windows(2).all(|pair| pair[0] == pair[1]),
         };
-        Ok(Some(if same { Verdict::Live } else { Verdict::Doubt }))
+        Ok(Some(if same { Verdict::Live } else { Verdict::Uncertain }))
     }
 }
 
 fn merge_pages<R: ListedRow>(
     query: &Query,
-    reading: Reading,
+    reading: Consistency,
     (from, size): (&[u8], ReadSize),
     replies: &Replies<ListKeysReply>,
 ) -> Result<Merged<R>, DomainError> {
     let count = replies.all.len();
     let bound = replies.all.iter().filter_map(|r| r.next.as_ref()).min().map(|n| n.to_vec());
     let within = |at: &[u8]| bound.as_deref().is_none_or(|b| at < b);
-    let mut rows: BTreeMap<Vec<u8>, Seen<R>> = BTreeMap::new();
+    let mut rows: BTreeMap<Vec<u8>, MergedRow<R>> = BTreeMap::new();
     let mut groups: BTreeMap<String, Group<'_>> = BTreeMap::new();
     for (reply, entry) in
         replies.all.iter().enumerate().flat_map(|(i, r)| r.entries.iter().map(move |entry| (i, entry)))
@@ -199,13 +203,13 @@ fn merge_pages<R: ListedRow>(
                 }
                 if let Some(prefix) = query.group_of(row.key()) {
                     // Under a common prefix, nodes return individual rows only for tombstones, and only on request.
-                    if reading == Reading::Monotonic {
+                    if reading == Consistency::Monotonic {
                         let group = groups.entry(prefix).or_insert_with(|| Group::new(count));
                         group.tombstones[reply].push(bytes);
                     }
                     continue;
                 }
-                Seen::merge_into(&mut rows, at, row, bytes);
+                MergedRow::merge_into(&mut rows, at, row, bytes);
             }
             ListEntry::Prefix { prefix, witness } => {
                 if within(&sort_key::prefix(prefix.as_bytes())) {
@@ -316,7 +320,7 @@ impl Objects {
             // One extra entry shows whether the listing is truncated. Very small reads are no cheaper, hence the
             // minimum.
             let want = (max + 1 - out.entries.len()).max(LIST_MIN_READ);
-            self.fill(query, Reading::of(&bucket.row), &mut cursors, reads.next_round(want)).await?;
+            self.fill(query, Consistency::of(&bucket.row), &mut cursors, reads.next_round(want)).await?;
             rounds += 1;
             while let Some(cursor) = next_cursor(&mut cursors) {
                 let Some((position, item)) = cursor.buffer.pop_front() else { break };
@@ -353,7 +357,7 @@ impl Objects {
     async fn fill<R: ListedRow>(
         &self,
         query: &Query,
-        reading: Reading,
+        reading: Consistency,
         cursors: &mut [Cursor<R>],
         round: Round,
     ) -> Result<(), DomainError> {
@@ -378,19 +382,19 @@ impl Objects {
     async fn page<R: ListedRow>(
         &self,
         query: &Query,
-        reading: Reading,
+        reading: Consistency,
         cursor: &mut Cursor<R>,
         size: ReadSize,
     ) -> Result<Page<R>, DomainError> {
         let (partition_key, from) = (&cursor.partition_key[..], &cursor.from[..]);
-        let tombstones = reading == Reading::Monotonic;
+        let tombstones = reading == Consistency::Monotonic;
         let request = ListKeys { tombstones, ..query.request::<R>(partition_key, from, size) };
         let replies = self.rows.store.list_keys(request).await?;
         let Merged { range, groups, rolled_up } = merge_pages::<R>(query, reading, (from, size), &replies)?;
         cursor.reads.record(from, &range, rolled_up)?;
         let MergedRange { rows, next: mut bound, .. } = range;
         let rows = self.confirmed(reading, partition_key, rows, &replies).await?;
-        let doubts = groups.values().filter(|verdict| **verdict == Verdict::Doubt).count().min(FAN_OUT);
+        let doubts = groups.values().filter(|verdict| **verdict == Verdict::Uncertain).count().min(FAN_OUT);
         let mut probes = Vec::with_capacity(groups.len());
         for (prefix, verdict) in groups {
             probes.push(async move {
@@ -400,8 +404,11 @@ impl Objects {
             });
         }
         let decided = all(probes).await?;
-        let mut items: Vec<(Vec<u8>, Item<R>)> =
-            rows.into_iter().filter(|(_, row)| row.shown()).map(|(at, row)| (at, Item::Row(row))).collect();
+        let mut items: Vec<(Vec<u8>, Item<R>)> = rows
+            .into_iter()
+            .filter(|(_, row)| row.is_listed())
+            .map(|(at, row)| (at, Item::Row(row)))
+            .collect();
         for (prefix, live) in decided {
             let at = sort_key::prefix(prefix.as_bytes());
             // If the page ends inside a prefix that is now decided, the next page can skip the rest of that prefix.
@@ -422,13 +429,13 @@ impl Objects {
     /// That includes tombstones, so that an object that was seen deleted stays deleted.
     async fn confirmed<R: ListedRow>(
         &self,
-        reading: Reading,
+        reading: Consistency,
         partition_key: &[u8],
-        rows: BTreeMap<Vec<u8>, Seen<R>>,
+        rows: BTreeMap<Vec<u8>, MergedRow<R>>,
         replies: &Replies<ListKeysReply>,
     ) -> Result<BTreeMap<Vec<u8>, R>, DomainError> {
-        let sure = |seen: &Seen<R>| {
-            reading == Reading::Plain || (replies.lasting && seen.is_agreed(replies.all.len()))
+        let sure = |seen: &MergedRow<R>| {
+            reading == Consistency::Plain || (replies.lasting && seen.is_agreed(replies.all.len()))
         };
         let (mut out, mut doubtful) = (BTreeMap::new(), Vec::new());
         for (at, seen) in rows {
@@ -438,7 +445,7 @@ impl Objects {
                 doubtful.push(at);
             }
         }
-        for mut row in self.rows.read_lasting::<R>(partition_key, &doubtful).await? {
+        for mut row in self.rows.read_monotonic::<R>(partition_key, &doubtful).await? {
             row.detach();
             out.insert(row.sort_key(), row);
         }
@@ -448,7 +455,7 @@ impl Objects {
     /// Whether a quorum's merged rows include a live one under `prefix`, at or after `from`. `readers` such probes run at once.
     async fn any_live<R: ListedRow>(
         &self,
-        reading: Reading,
+        reading: Consistency,
         partition_key: &[u8],
         prefix: &str,
         from: &[u8],
@@ -464,12 +471,13 @@ impl Objects {
             reads.record(&from, &range, 0)?;
             let MergedRange { mut rows, next: bound, .. } = range;
             // One live row is enough, so the rows after it need not be confirmed.
-            let behind = rows.iter().find(|(_, seen)| seen.row.shown()).map(|(at, _)| successor(at.clone()));
+            let behind =
+                rows.iter().find(|(_, seen)| seen.row.is_listed()).map(|(at, _)| successor(at.clone()));
             if let Some(behind) = &behind {
                 rows.split_off(behind);
             }
             let rows = self.confirmed(reading, partition_key, rows, &replies).await?;
-            if rows.values().any(ListedRow::shown) {
+            if rows.values().any(ListedRow::is_listed) {
                 return Ok(true);
             }
             match behind.or(bound) {

@@ -10,11 +10,11 @@ use super::list::Query;
 use super::row::successor;
 use super::shard_reads::{Round, ShardReads, TombstoneReads};
 use super::types::{ListVersions, Listed, Listing, VersionEntry, VersionName, VersionStart};
-use super::version::born;
+use super::version::created_at;
 use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
 use crate::data::rows::all_shards;
-use crate::data::rows::read::Reading;
+use crate::data::rows::read::Consistency;
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::{ObjectRow, ObjectVersion, Slot, index_partition_key, sort_key};
@@ -26,7 +26,7 @@ const PAGE: usize = 1000;
 /// The most rows of one key that are collected before sorting. It is one page, so that listing a key with very many
 /// versions takes one round trip. Beyond that, the `null` version is listed last regardless of its date; it is usually
 /// the oldest.
-const MOST_TOGETHER: usize = PAGE;
+const MAX_GROUP_ROWS: usize = PAGE;
 
 /// The read position and buffered rows of one index shard.
 struct Shard {
@@ -38,12 +38,12 @@ struct Shard {
 }
 
 impl Shard {
-    /// Whether the buffer holds all rows of its first key, or at least `MOST_TOGETHER` of them.
+    /// Whether the buffer holds all rows of its first key, or at least `MAX_GROUP_ROWS` of them.
     fn has_group(&self) -> bool {
         let Some(first) = self.rows.front() else { return self.is_read };
         self.is_read
             || self.rows.back().is_some_and(|last| last.key != first.key)
-            || self.rows.len() >= MOST_TOGETHER
+            || self.rows.len() >= MAX_GROUP_ROWS
     }
 
     fn take_group(&mut self) -> Vec<ObjectRow> {
@@ -77,19 +77,23 @@ fn in_order(rows: Vec<ObjectRow>, is_whole: bool) -> Vec<VersionEntry> {
     let object = rows.iter().find(|row| row.is_current());
     let current = object.and_then(ObjectRow::live).map(|version| version.id);
     // A row newer than the current object belongs to an attempt that has not taken effect.
-    let newest = object
-        .map(|row| current.and_then(VersionId::born).unwrap_or(Stamp { writer: u64::MAX, ..row.stamp }));
-    let has_been = |version: &ObjectVersion| newest.is_none_or(|newest| version.id.born() <= Some(newest));
+    let newest = object.map(|row| {
+        current.and_then(VersionId::created_at).unwrap_or(Stamp { writer: u64::MAX, ..row.stamp })
+    });
+    let has_been =
+        |version: &ObjectVersion| newest.is_none_or(|newest| version.id.created_at() <= Some(newest));
     let mut entries: Vec<VersionEntry> = rows
         .iter()
-        .filter(|row| !row.is_kept_apart())
+        .filter(|row| !row.has_version_row())
         .filter_map(|row| Some(entry(row, row.live().filter(|version| has_been(version))?)))
         .collect();
     // The `null` version can briefly appear both in the object's row and in its own. The object's row takes precedence.
     if current.is_some_and(|id| id.slot().is_none()) {
         entries.retain(|entry| entry.name != VersionName::Null || Some(entry.version.id) == current);
     }
-    entries.sort_by_key(|entry| (Some(entry.version.id) != current, std::cmp::Reverse(born(&entry.version))));
+    entries.sort_by_key(|entry| {
+        (Some(entry.version.id) != current, std::cmp::Reverse(created_at(&entry.version)))
+    });
     if let Some(first) = entries.first_mut().filter(|_| is_whole) {
         first.is_latest = Some(first.version.id) == current || current.is_none() && first.version.is_marker();
     }
@@ -163,7 +167,7 @@ impl Objects {
                 out.entries.push(Listed::Prefix(prefix));
                 continue;
             }
-            for entry in not_seen(entries, behind) {
+            for entry in after_marker(entries, behind) {
                 if out.entries.len() == max {
                     out.next = Some(String::new());
                     return Ok(out);
@@ -186,7 +190,7 @@ impl Objects {
             .iter_mut()
             .filter(|shard| !shard.has_group() || (!shard.is_read && shard.rows.len() < round.refill_below))
             .collect();
-        let (reading, to, readers) = (Reading::of(&bucket.row), to.as_deref(), lacking.len());
+        let (reading, to, readers) = (Consistency::of(&bucket.row), to.as_deref(), lacking.len());
         let reads = lacking.into_iter().map(|shard| async move {
             let mut round = round;
             loop {
@@ -211,13 +215,13 @@ impl Objects {
 }
 
 /// Drops the versions of a key up to and including `behind`, where the previous page ended.
-fn not_seen(entries: Vec<VersionEntry>, behind: Option<VersionName>) -> Vec<VersionEntry> {
+fn after_marker(entries: Vec<VersionEntry>, behind: Option<VersionName>) -> Vec<VersionEntry> {
     match behind {
         None => entries,
         // Only older versions were read, except for `null`, which is stored last and may have been listed already.
         Some(VersionName::Kept(id)) => {
-            let time = id.born().unwrap_or_default();
-            entries.into_iter().filter(|entry| born(&entry.version) < time).collect()
+            let time = id.created_at().unwrap_or_default();
+            entries.into_iter().filter(|entry| created_at(&entry.version) < time).collect()
         }
         Some(VersionName::Null) => match entries.iter().position(|entry| entry.name == VersionName::Null) {
             Some(at) => entries.into_iter().skip(at + 1).collect(),

@@ -43,20 +43,20 @@ pub(crate) mod wait;
 use crate::data::blocks::Blocks;
 use crate::data::blocks::checksum::ChecksumAlgorithm;
 use crate::data::control::Control;
-use crate::data::control::cache::Aged;
+use crate::data::control::cache::TtlCache;
 use crate::data::control::types::{Bucket, VersioningMode};
 use crate::data::error::DomainError;
 use crate::data::rows::Rows;
 use crate::data::rows::conditional::ConditionalWrite;
 use crate::data::rows::precondition::Condition;
-use crate::data::rows::read::Reading;
-use crate::limits::{PART_MEMORY_BLOCKS, UPLOAD_SUMS_AGE};
+use crate::data::rows::read::Consistency;
+use crate::limits::{CHECKSUM_CACHE_TTL, PART_MEMORY_BLOCKS};
 use hayloft_common::id::{UploadId, VersionId};
 use hayloft_common::schema::{ChecksumKind, ObjectRow};
 use hayloft_proto::message::table::ReadRow;
-use known_parts::KnownParts;
+use known_parts::PartCache;
 use std::sync::Arc;
-pub(crate) use version::born;
+pub(crate) use version::created_at;
 
 /// The object operations for all buckets. A gateway has one instance, and clones share its state.
 #[derive(Clone)]
@@ -65,15 +65,15 @@ pub struct Objects {
     blocks: Arc<Blocks>,
     control: Arc<Control>,
     /// A cache of the checksum settings of open uploads, which never change during an upload.
-    upload_sums: Arc<Aged<UploadId, Option<(ChecksumAlgorithm, ChecksumKind)>>>,
-    parts: Arc<KnownParts>,
+    checksum_cache: Arc<TtlCache<UploadId, Option<(ChecksumAlgorithm, ChecksumKind)>>>,
+    parts: Arc<PartCache>,
 }
 
 impl Objects {
     pub(crate) fn new(rows: Arc<Rows>, blocks: Arc<Blocks>, control: Arc<Control>) -> Self {
-        let upload_sums = Arc::new(Aged::new((blocks.config.control_entries, UPLOAD_SUMS_AGE)));
-        let parts = Arc::new(KnownParts::new(PART_MEMORY_BLOCKS));
-        Self { rows, blocks, control, upload_sums, parts }
+        let checksum_cache = Arc::new(TtlCache::new((blocks.config.control_entries, CHECKSUM_CACHE_TTL)));
+        let parts = Arc::new(PartCache::new(PART_MEMORY_BLOCKS));
+        Self { rows, blocks, control, checksum_cache, parts }
     }
 
     pub(crate) fn new_version(&self) -> VersionId {
@@ -91,7 +91,7 @@ impl Objects {
     /// Reads the object's row, which may be a tombstone. One round trip, or two for a monotonic read that writes back.
     async fn row(
         &self,
-        reading: Reading,
+        reading: Consistency,
         bucket: &Bucket,
         key: &str,
     ) -> Result<Option<ObjectRow>, DomainError> {
@@ -102,7 +102,7 @@ impl Objects {
     /// Whether an object is stored under the key.
     pub(crate) async fn exists(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {
         row::check_key(key)?;
-        Ok(self.row(Reading::of(&bucket.row), bucket, key).await?.is_some_and(|row| row.live().is_some()))
+        Ok(self.row(Consistency::of(&bucket.row), bucket, key).await?.is_some_and(|row| row.live().is_some()))
     }
 
     /// Starts a conditional write if the operation depends on the current object: because the client gave a condition,

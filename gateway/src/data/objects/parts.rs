@@ -15,7 +15,7 @@
 //! - A listing takes one per 1,000 parts.
 
 use super::encryption::VerifiedKey;
-use super::known_parts::KnownPart;
+use super::known_parts::CachedPart;
 use super::list::upload_entry;
 use super::types::{EncryptionStatus, ObjectHead, PartDone, PartInfo, PartListing, UploadRef};
 use super::uploads::OpenUpload;
@@ -25,12 +25,12 @@ use crate::data::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::data::blocks::encrypt::inline_bytes;
 use crate::data::blocks::read::pieces;
 use crate::data::blocks::receive::{Content, Target, receive};
-use crate::data::blocks::references::{Referred, Referrer};
+use crate::data::blocks::references::{ReferencedBlocks, Referrer};
 use crate::data::blocks::rewrite::Destination;
 use crate::data::error::DomainError;
 use crate::data::rows::moment::Moment;
-use crate::data::rows::read::Reading;
-use crate::data::store::{Wrote, row_bytes};
+use crate::data::rows::read::Consistency;
+use crate::data::store::{WriteOutcome, row_bytes};
 use bytes::Bytes;
 use futures::future::{Either, select};
 use hayloft_common::crypt::CustomerKey;
@@ -46,7 +46,7 @@ use std::ops::Range;
 use std::pin::pin;
 
 /// The algorithm that S3 uses when a request names none.
-pub const USUAL_CHECKSUM: ChecksumAlgorithm = ChecksumAlgorithm::Crc64Nvme;
+pub const DEFAULT_CHECKSUM: ChecksumAlgorithm = ChecksumAlgorithm::Crc64Nvme;
 
 /// A part whose blocks are stored.
 struct NewPart {
@@ -54,7 +54,7 @@ struct NewPart {
     size: u64,
     md5: [u8; 16],
     checksum: Option<Checksum>,
-    referred: Referred,
+    referred: ReferencedBlocks,
     encryption: EncryptionStatus,
 }
 
@@ -106,7 +106,7 @@ fn wanted(
             Err(DomainError::ChecksumMismatch { wanted: Some(wanted) })
         }
         (Some((wanted, _)), _) => Ok(Some(wanted)),
-        (None, named) => Ok(Some(named.unwrap_or(USUAL_CHECKSUM))),
+        (None, named) => Ok(Some(named.unwrap_or(DEFAULT_CHECKSUM))),
     }
 }
 
@@ -128,7 +128,7 @@ impl Objects {
         // If the client names no algorithm, the upload's must be known before the first byte is hashed.
         let known = match named {
             Some(_) => None,
-            None => match self.upload_sums.get(self.rows.env.now(), &upload.upload) {
+            None => match self.checksum_cache.get(self.rows.env.now(), &upload.upload) {
                 Some(sum) => Some(sum),
                 None => Some(self.open_upload(&upload).await?.checksum),
             },
@@ -168,11 +168,13 @@ impl Objects {
     }
 
     /// The received content as stored blocks. Parts are never stored inline, so only an empty part has inline content.
-    async fn referred(&self, target: &Target, content: Content) -> Result<Referred, DomainError> {
+    async fn referred(&self, target: &Target, content: Content) -> Result<ReferencedBlocks, DomainError> {
         match content {
             Content::Blocks(referred) => Ok(referred),
             Content::SingleBlock(block) => self.blocks.store_encoded(target.referrer(), block).await,
-            Content::Inline(_) => Ok(Referred { blocks: Vec::new(), since: Moment::now(&self.rows.env) }),
+            Content::Inline(_) => {
+                Ok(ReferencedBlocks { blocks: Vec::new(), since: Moment::now(&self.rows.env) })
+            }
         }
     }
 
@@ -222,14 +224,14 @@ impl Objects {
                 state: PartState::Live(version),
             };
             match self.rows.store.write_rows(place, WriteMode::Put, vec![row_bytes(&row)]).await? {
-                Wrote::Done => {
-                    let known = KnownPart { id: part.id, blocks: part.referred.blocks.into(), class };
+                WriteOutcome::Done => {
+                    let known = CachedPart { id: part.id, blocks: part.referred.blocks.into(), class };
                     self.parts.put(upload.upload, number, known);
                     let (etag, checksum, encryption) =
                         (hex::encode(part.md5), part.checksum, part.encryption);
                     return Ok(PartDone { etag, checksum, modified_ms, size: part.size, encryption });
                 }
-                Wrote::Outdated(newest) => attempts.retry_above(newest).await?,
+                WriteOutcome::Outdated(newest) => attempts.retry_above(newest).await?,
             }
         }
     }
@@ -294,7 +296,7 @@ impl Objects {
         to: Destination<'_>,
         source: &ObjectHead,
         range: Range<u64>,
-    ) -> Result<Referred, DomainError> {
+    ) -> Result<ReferencedBlocks, DomainError> {
         let (data, source_key) = (&source.detail()?.data, source.customer_key.as_ref());
         if let Some(bytes) = inline_bytes(data, source_key)? {
             let bytes = bytes.get(range.start as usize..range.end as usize).unwrap_or_default();
@@ -315,7 +317,7 @@ impl Objects {
         max: usize,
     ) -> Result<PartListing, DomainError> {
         let max = max.min(MAX_LIST_PAGE);
-        let reading = Reading::of(&upload.bucket.row);
+        let reading = Consistency::of(&upload.bucket.row);
         let read = self.read_parts(reading, upload, after.saturating_add(1)..u16::MAX, max + 1);
         let (open, rows) = tokio::try_join!(self.open_upload_as(reading, upload), read)?;
         let mut parts: Vec<PartInfo> = rows.iter().filter_map(part_info).collect();
@@ -329,7 +331,7 @@ impl Objects {
     /// Reads the live parts with numbers in `numbers`, in order, until it has at least `enough`.
     pub(crate) async fn read_parts(
         &self,
-        reading: Reading,
+        reading: Consistency,
         upload: &UploadRef,
         numbers: Range<u16>,
         enough: usize,

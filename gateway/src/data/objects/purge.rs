@@ -3,7 +3,7 @@
 use super::Objects;
 use super::types::{Deletion, VersionName};
 use crate::data::error::DomainError;
-use crate::data::rows::read::Reading;
+use crate::data::rows::read::Consistency;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::{BlockOwner, BlockRefRow, ObjectRow, PartRow, Row as _, UploadRow, UploadState};
@@ -23,7 +23,7 @@ impl Objects {
     /// All live references to a block.
     pub async fn references_to(&self, block: Hash) -> Result<Vec<BlockRefRow>, DomainError> {
         let read =
-            self.rows.read_range::<BlockRefRow>(Reading::Plain, &block.0, Vec::new(), None, usize::MAX);
+            self.rows.read_range::<BlockRefRow>(Consistency::Plain, &block.0, Vec::new(), None, usize::MAX);
         Ok(read.await?.0.into_iter().filter(BlockRefRow::is_live).collect())
     }
 
@@ -57,10 +57,10 @@ impl Objects {
                 }
                 let version = owner.version(version);
                 if version.slot().is_some() {
-                    return self.purge_kept(*bucket, key, version).await;
+                    return self.purge_versioned(*bucket, key, version).await;
                 }
                 self.check_snapshots_of_current(*bucket, owner, version).await?;
-                let done = self.delete_if_still(*bucket, *shard, key, version).await?;
+                let done = self.delete_if_current(*bucket, *shard, key, version).await?;
                 Ok(if done { PurgedVersion::Object } else { PurgedVersion::Gone })
             }
             BlockOwner::Part { key, upload, .. } => {
@@ -94,7 +94,7 @@ impl Objects {
         self.check_snapshots(&bucket, &row, Some(&row)).await
     }
 
-    async fn purge_kept(
+    async fn purge_versioned(
         &self,
         bucket: BucketId,
         key: &str,

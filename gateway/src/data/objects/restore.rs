@@ -26,9 +26,9 @@ pub(super) struct Key {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Change {
-    PutBack(VersionName),
+    Revert(VersionName),
     /// The current version has the same bytes, but may have other metadata, tags or ACL. Listings do not show these.
-    PutBackIfMetadataDiffers(VersionName),
+    RevertIfMetadataDiffers(VersionName),
     Remove(VersionId),
 }
 
@@ -50,7 +50,7 @@ fn restorable(head: &ObjectHead) -> ObjectMetadata {
 impl Key {
     /// Consumes the next entry of a version listing, which has each key's versions newest first. When the entry starts
     /// a new key, returns the previous key, which is then complete.
-    fn see(open: &mut Option<Self>, entry: VersionEntry, at_ms: u64) -> Option<Self> {
+    fn observe(open: &mut Option<Self>, entry: VersionEntry, at_ms: u64) -> Option<Self> {
         let was_there = entry.version.modified_ms <= at_ms;
         match open {
             Some(open) if open.key == entry.key => {
@@ -74,9 +74,9 @@ impl Key {
             Some(then) => {
                 let (old, new) = (&then.version, &self.now.version);
                 if (&old.etag, old.size) != (&new.etag, new.size) {
-                    return Some(Change::PutBack(then.name));
+                    return Some(Change::Revert(then.name));
                 }
-                (then.name != self.now.name).then_some(Change::PutBackIfMetadataDiffers(then.name))
+                (then.name != self.now.name).then_some(Change::RevertIfMetadataDiffers(then.name))
             }
             None => (exact && !self.now.version.is_marker()).then_some(Change::Remove(self.now.version.id)),
         }
@@ -106,7 +106,7 @@ impl Objects {
                 restored.still_deleted_ms.extend(now.is_marker().then_some(now.modified_ms));
                 continue;
             };
-            changes.push(self.change_back(bucket, key, change, restore.dry_run));
+            changes.push(self.restore_key(bucket, key, change, restore.dry_run));
         }
         let mut changes = stream::iter(changes).buffer_unordered(FAN_OUT);
         while let Some(outcome) = changes.try_next().await? {
@@ -141,7 +141,7 @@ impl Objects {
             for listed in page.entries {
                 if let Listed::Entry(entry) = listed {
                     last = Some((entry.key.clone(), entry.name));
-                    keys.extend(Key::see(&mut open, entry, at_ms));
+                    keys.extend(Key::observe(&mut open, entry, at_ms));
                 }
             }
             match last.filter(|_| page.next.is_some()) {
@@ -159,7 +159,7 @@ impl Objects {
         }
     }
 
-    async fn change_back(
+    async fn restore_key(
         &self,
         bucket: &Arc<Bucket>,
         Key { key, now, .. }: Key,
@@ -174,14 +174,14 @@ impl Objects {
                 // No marker is written if the object was replaced or deleted after it was listed.
                 return Ok(if deleted.marker.is_some() { Outcome::Removed } else { Outcome::Unchanged });
             }
-            Change::PutBack(_) if dry_run => return Ok(Outcome::Restored),
-            Change::PutBack(name) | Change::PutBackIfMetadataDiffers(name) => name,
+            Change::Revert(_) if dry_run => return Ok(Outcome::Restored),
+            Change::Revert(name) | Change::RevertIfMetadataDiffers(name) => name,
         };
         let Some(source) = self.listed_version(bucket, &key, name).await? else {
             return Ok(Outcome::Unchanged);
         };
         let metadata = restorable(&source);
-        if matches!(change, Change::PutBackIfMetadataDiffers(_))
+        if matches!(change, Change::RevertIfMetadataDiffers(_))
             && let Some(current) = self.listed_version(bucket, &key, now.name).await?
             && metadata.is_equivalent(&restorable(&current))
         {

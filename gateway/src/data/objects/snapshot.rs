@@ -7,10 +7,10 @@ use super::Objects;
 use super::list::{Query, position_of, token_of};
 use super::restore::Key;
 use super::types::{ListRequest, ListStart, Listed, Listing, ObjectEntry, VersionName, VersionStart};
-use super::version::born;
+use super::version::created_at;
 use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
-use crate::data::rows::read::Reading;
+use crate::data::rows::read::Consistency;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::setting::Snapshots;
 use hayloft_common::schema::{ObjectRow, ObjectVersion};
@@ -28,8 +28,8 @@ impl Objects {
         at_ms: u64,
     ) -> Result<VersionName, DomainError> {
         let was_there = |row: &ObjectRow| row.live().is_some_and(|version| version.modified_ms <= at_ms);
-        let row = match self.row(Reading::of(&bucket.row), bucket, key).await?.filter(was_there) {
-            None => self.newest_kept(bucket, key, was_there).await?,
+        let row = match self.row(Consistency::of(&bucket.row), bucket, key).await?.filter(was_there) {
+            None => self.newest_version(bucket, key, was_there).await?,
             row => row,
         };
         let version = row.as_ref().and_then(ObjectRow::live).filter(|version| !version.is_marker());
@@ -103,7 +103,7 @@ impl Objects {
             return Ok(());
         };
         let replaced_ms = self.replaced_ms(bucket, &row.key, version, current).await?;
-        match snapshots.holding(version.modified_ms, replaced_ms) {
+        match snapshots.containing(version.modified_ms, replaced_ms) {
             None => Ok(()),
             Some(snapshot) => {
                 let why = format!("it belongs to the snapshot `{}`", snapshot.name);
@@ -122,14 +122,15 @@ impl Objects {
     ) -> Result<Option<u64>, DomainError> {
         let mut next: Option<(Stamp, u64)> = None;
         let mut see = |row: &ObjectRow| {
-            let other = row.live().filter(|other| other.id != version.id && born(other) > born(version));
-            let found = other.map(|other| (born(other), other.modified_ms));
+            let other =
+                row.live().filter(|other| other.id != version.id && created_at(other) > created_at(version));
+            let found = other.map(|other| (created_at(other), other.modified_ms));
             next = next.into_iter().chain(found).min();
         };
         current.into_iter().for_each(&mut see);
         let mut from = None;
         loop {
-            let (rows, more) = self.kept_page(bucket, key, from, PAGE).await?;
+            let (rows, more) = self.version_page(bucket, key, from, PAGE).await?;
             rows.iter().for_each(&mut see);
             match more {
                 None => return Ok(next.map(|(_, modified_ms)| modified_ms)),

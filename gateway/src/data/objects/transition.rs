@@ -13,7 +13,7 @@ use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
 use crate::data::feed::Shard;
 use crate::data::rows::conditional::{Committed, ConditionalWrite, Outcome, Plan, Step};
-use crate::data::rows::read::Reading;
+use crate::data::rows::read::Consistency;
 use crate::limits::MAX_WRITE_ATTEMPTS;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{BlockOwner, ObjectData, ObjectRow, ObjectState, ObjectVersion, StorageClass};
@@ -66,7 +66,7 @@ impl Objects {
         let mut if_coded = Transition::AlreadyCoded;
         let mut failed: Option<(VersionId, DomainError)> = None;
         for _ in 0..MAX_WRITE_ATTEMPTS {
-            let current = self.row(Reading::Monotonic, bucket, key).await?;
+            let current = self.row(Consistency::Monotonic, bucket, key).await?;
             let Some(row) = self.row_of_version(shard, key, id, current.as_ref()).await? else {
                 return Ok(Transition::Gone);
             };

@@ -10,7 +10,7 @@ use super::{Objects, checksums};
 use crate::data::blocks::checksum::ChecksumAlgorithm;
 use crate::data::blocks::digest::combines;
 use crate::data::error::DomainError;
-use crate::data::rows::read::Reading;
+use crate::data::rows::read::Consistency;
 use crate::data::store::row_bytes;
 use hayloft_common::id::UploadId;
 use hayloft_common::schema::{
@@ -83,18 +83,18 @@ impl Objects {
             sealed: None,
         };
         self.rows.write_put(place_of(&row.partition_key()), Stamp::ZERO, |_| vec![row_bytes(&row)]).await?;
-        self.upload_sums.put(self.rows.env.now(), upload, create.checksum);
+        self.checksum_cache.put(self.rows.env.now(), upload, create.checksum);
         Ok(upload)
     }
 
     /// Reads an upload, and fails with `NoSuchUpload` unless it is open. One round trip.
     pub(crate) async fn open_upload(&self, upload: &UploadRef) -> Result<OpenUpload, DomainError> {
-        self.open_upload_as(Reading::Plain, upload).await
+        self.open_upload_as(Consistency::Plain, upload).await
     }
 
     pub(crate) async fn open_upload_as(
         &self,
-        reading: Reading,
+        reading: Consistency,
         upload: &UploadRef,
     ) -> Result<OpenUpload, DomainError> {
         let row = self.upload_row(reading, upload).await?.ok_or_else(|| upload.missing())?;
@@ -104,7 +104,7 @@ impl Objects {
     /// Reads an upload's row, open or closed. One round trip.
     pub(crate) async fn upload_row(
         &self,
-        reading: Reading,
+        reading: Consistency,
         upload: &UploadRef,
     ) -> Result<Option<UploadRow>, DomainError> {
         check_key(&upload.key)?;
@@ -117,7 +117,7 @@ impl Objects {
         match row.state.clone() {
             UploadState::Open { metadata, checksum, class } => {
                 let checksum = checksums::of_upload(checksum, &metadata);
-                self.upload_sums.put(self.rows.env.now(), upload.upload, checksum);
+                self.checksum_cache.put(self.rows.env.now(), upload.upload, checksum);
                 Ok(OpenUpload { row, metadata, checksum, class })
             }
             UploadState::Closed => Err(upload.missing()),

@@ -13,7 +13,7 @@ use crate::data::control::types::{Bucket, VersioningMode};
 use crate::data::error::DomainError;
 use crate::data::feed::{ChangeKind, Shard};
 use crate::data::rows::conditional::{Committed, ConditionalWrite, Outcome, Plan, Step};
-use crate::data::rows::read::Reading;
+use crate::data::rows::read::Consistency;
 use crate::limits::MAX_WRITE_ATTEMPTS;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{Lock, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, sort_key};
@@ -36,9 +36,9 @@ pub(super) fn is_named(version: &ObjectVersion, name: VersionName) -> bool {
 
 /// A version's position in its key's history. It comes from the id, or from the modification time if the id is
 /// unversioned.
-pub(crate) fn born(version: &ObjectVersion) -> Stamp {
+pub(crate) fn created_at(version: &ObjectVersion) -> Stamp {
     let by_date = Stamp { micros: version.modified_ms.saturating_mul(1000), writer: 0 };
-    version.id.born().unwrap_or(by_date)
+    version.id.created_at().unwrap_or(by_date)
 }
 
 /// Fails if the row holds a delete marker.
@@ -101,7 +101,7 @@ impl Objects {
     /// Reads the row in one of a key's version slots.
     async fn read_slot(
         &self,
-        reading: Reading,
+        reading: Consistency,
         shard: Shard,
         key: &str,
         slot: Slot,
@@ -117,7 +117,7 @@ impl Objects {
         name: VersionName,
     ) -> Result<ObjectRow, DomainError> {
         check_key(key)?;
-        let reading = Reading::of(&bucket.row);
+        let reading = Consistency::of(&bucket.row);
         let holds_it = |row: &ObjectRow| row.live().is_some_and(|version| is_named(version, name));
         if name == VersionName::Null
             && let Some(current) = self.row(reading, bucket, key).await?.filter(holds_it)
@@ -142,7 +142,7 @@ impl Objects {
         let is_it = |row: &&ObjectRow| row.live().is_some_and(|version| is_named(version, name));
         match current.filter(is_it) {
             Some(row) => Ok(Some(row.kept().unwrap_or_else(|| row.clone()))),
-            None => self.read_slot(Reading::Monotonic, shard_of(bucket, key), key, slot_of(name)).await,
+            None => self.read_slot(Consistency::Monotonic, shard_of(bucket, key), key, slot_of(name)).await,
         }
     }
 
@@ -159,7 +159,7 @@ impl Objects {
             return Ok(Some(row.clone()));
         }
         let Some(slot) = id.slot() else { return Ok(None) };
-        Ok(self.read_slot(Reading::Monotonic, shard, key, slot).await?.filter(holds_it))
+        Ok(self.read_slot(Consistency::Monotonic, shard, key, slot).await?.filter(holds_it))
     }
 
     /// As [`Objects::head`], for a version.
@@ -190,7 +190,7 @@ impl Objects {
 
     /// Reads a page of a key's version rows, without their details: newest first, and `null` last. `from` is the
     /// position that the previous page returned.
-    pub(super) async fn kept_page(
+    pub(super) async fn version_page(
         &self,
         bucket: &Bucket,
         key: &str,
@@ -200,11 +200,11 @@ impl Objects {
         let partition_key = shard_of(bucket, key).partition_key();
         let from = from.unwrap_or_else(|| successor(ObjectRow::current_key(key)));
         let to = sort_key::after_prefix(&sort_key::whole(key.as_bytes()));
-        self.rows.read_range(Reading::Plain, &partition_key, from, to, limit).await
+        self.rows.read_range(Consistency::Plain, &partition_key, from, to, limit).await
     }
 
     /// The key's newest version or delete marker for which `counts` is true, with its detail.
-    pub(crate) async fn newest_kept(
+    pub(crate) async fn newest_version(
         &self,
         bucket: &Bucket,
         key: &str,
@@ -213,7 +213,7 @@ impl Objects {
         let is_left = |row: &&ObjectRow| row.live().is_some() && counts(row);
         let mut from = None;
         let newest = loop {
-            let (rows, next) = self.kept_page(bucket, key, from, PAGE).await?;
+            let (rows, next) = self.version_page(bucket, key, from, PAGE).await?;
             let found = rows.iter().filter(is_left).find(|row| row.slot != Slot::KEPT_NULL);
             match (found, next) {
                 (Some(found), _) => break Some(found.clone()),
@@ -221,9 +221,9 @@ impl Objects {
                 (None, next) => from = next,
             }
         };
-        let (reading, shard) = (Reading::of(&bucket.row), shard_of(bucket, key));
+        let (reading, shard) = (Consistency::of(&bucket.row), shard_of(bucket, key));
         let null = self.read_slot(reading, shard, key, Slot::KEPT_NULL).await?.filter(|row| is_left(&row));
-        let age = |row: &ObjectRow| row.live().map_or(Stamp::ZERO, born);
+        let age = |row: &ObjectRow| row.live().map_or(Stamp::ZERO, created_at);
         match (newest, null) {
             (Some(newest), Some(null)) if age(&null) > age(&newest) => Ok(Some(null)),
             (Some(newest), _) => self.read_slot(reading, shard, key, newest.slot).await,
@@ -237,7 +237,7 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
     ) -> Result<Option<ObjectVersion>, DomainError> {
-        let newest = self.newest_kept(bucket, key, |_| true).await?;
+        let newest = self.newest_version(bucket, key, |_| true).await?;
         Ok(newest.as_ref().and_then(ObjectRow::live).filter(|version| version.is_marker()).cloned())
     }
 

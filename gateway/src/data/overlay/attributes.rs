@@ -40,11 +40,11 @@ impl Overlay {
         let mut metadata = about.head.metadata().clone();
         metadata.set_tags(&tags);
         let acl = acl.unwrap_or_default().list;
-        if acl != AccessList::PRIVATE && settings.rules()?.takes_acl(&acl).is_ok() {
+        if acl != AccessList::PRIVATE && settings.rules()?.check_acl(&acl).is_ok() {
             metadata.set_acl(&acl);
         }
         let mark = origin.mark(&metadata);
-        let lock = lock_here(metadata.lock(), settings.get::<ObjectLock>()?, self.env.wall_millis())
+        let lock = imported_lock(metadata.lock(), settings.get::<ObjectLock>()?, self.env.wall_millis())
             .map_err(|why| {
                 unexpected(format!(
                     "{key} is locked there ({why}), but this bucket has no Object Lock. Enable Object Lock on it"
@@ -58,7 +58,7 @@ impl Overlay {
 
 /// The lock of an imported version. Without a retention in force it gets the bucket's default, as any new version does. The error says
 /// why it is locked, if the bucket could not enforce that.
-fn lock_here(there: Lock, setting: Option<ObjectLock>, now_ms: u64) -> Result<Lock, String> {
+fn imported_lock(there: Lock, setting: Option<ObjectLock>, now_ms: u64) -> Result<Lock, String> {
     let Some(setting) = setting else {
         return there.protection(now_ms, false).map_or(Ok(Lock::default()), Err);
     };

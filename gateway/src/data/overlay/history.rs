@@ -10,7 +10,7 @@ use super::{Fetched, Origin, Overlay};
 use crate::data::blocks::body::BodyChecks;
 use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
-use crate::data::objects::born;
+use crate::data::objects::created_at;
 use crate::data::objects::import::{ImportGuard, Noncurrent};
 use crate::data::objects::types::{PutObject, VersionEntry};
 use async_trait::async_trait;
@@ -113,7 +113,7 @@ fn plan<'a>(
     ceiling: u64,
 ) -> Vec<(&'a RemoteVersion, u64)> {
     let copies = copies(history, local);
-    let position_of = |entry: &VersionEntry| born(&entry.version).micros;
+    let position_of = |entry: &VersionEntry| created_at(&entry.version).micros;
     let copied: BTreeSet<_> = copies.iter().flatten().map(|copy| copy.version.id).collect();
     let written_here = local.iter().filter(|entry| !copied.contains(&entry.version.id));
     let mut above = written_here.map(position_of).fold(ceiling, u64::min);

@@ -151,7 +151,7 @@ impl Overlay {
     }
 
     /// Whether the origin's date for a version is after a date of ours. A date far in the future says only that its clock is wrong.
-    pub(crate) fn is_later_there(&self, their_ms: u64, our_ms: u64) -> bool {
+    pub(crate) fn is_newer_in_origin(&self, their_ms: u64, our_ms: u64) -> bool {
         our_ms < their_ms && their_ms <= self.env.wall_millis() + CLOCK_TOLERANCE_MS
     }
 

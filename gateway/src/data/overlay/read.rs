@@ -137,7 +137,7 @@ impl ReadThrough {
         let size = self.download.about.head.version.size;
         if let Some(claim) = self.claim.take() {
             if range == (0..size) && self.download.range == range && size <= MAX_PUT_SIZE {
-                return self.store_on_the_way(claim);
+                return self.tee_to_store(claim);
             }
             self.overlay.fetch_in_background(&self.bucket, &self.origin, &self.key, Some(claim));
         }
@@ -150,7 +150,7 @@ impl ReadThrough {
     }
 
     /// Sends each chunk to both the client and the store. Either continues if the other fails.
-    fn store_on_the_way(self, claim: FetchClaim) -> Content {
+    fn tee_to_store(self, claim: FetchClaim) -> Content {
         let Self { overlay, bucket, origin, key, download: Download { about, mut body, .. }, .. } = self;
         let (to_client, mut for_client) = mpsc::channel(BUFFERED_PIECES);
         let (to_store, mut for_store) = mpsc::channel(BUFFERED_PIECES);

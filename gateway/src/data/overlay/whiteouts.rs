@@ -17,7 +17,7 @@ use hayloft_common::limits::{MAX_K2V_KEY, MAX_LIST_PAGE, MAX_OBJECT_KEY};
 use hayloft_common::schema::ObjectVersion;
 use std::sync::Arc;
 
-const HOME: BucketId = BucketId(*b"hayloft.whiteout");
+const SYSTEM_BUCKET: BucketId = BucketId(*b"hayloft.whiteout");
 const _: () = assert!(MAX_OBJECT_KEY <= MAX_K2V_KEY);
 
 #[derive(Clone)]
@@ -63,7 +63,7 @@ impl Fingerprint {
 
 impl Whiteouts {
     pub(super) fn new(items: Arc<Items>) -> Self {
-        Self { items, home: Arc::new(Bucket::system(HOME)) }
+        Self { items, home: Arc::new(Bucket::system(SYSTEM_BUCKET)) }
     }
 
     pub(crate) async fn contains(&self, bucket: BucketId, key: &str) -> Result<bool, DomainError> {

@@ -2,14 +2,14 @@
 //!
 //! Plain writes of such rows take part in the same order. A plain write that nodes refuse as outdated may still have reached one of them,
 //! and another writer may have built on it. Sending it again with a higher stamp could then apply it twice, so it continues as a
-//! [`ConditionalWrite`] without a condition, which first finds out. Only if that is impossible is it repeated ([`Repeats`]).
+//! [`ConditionalWrite`] without a condition, which first finds out. Only if that is impossible is it repeated ([`RetryBudget`]).
 
 use super::conditional::{ConditionalWrite, Outcome, Plan};
 use super::precondition::Condition;
 use super::{Rows, all};
 use crate::data::error::DomainError;
 use crate::data::feed::{Change, Outbox, Shard, read_object};
-use crate::data::store::{Put, StoreError, Tried};
+use crate::data::store::{Put, RefusedWrite, StoreError};
 use crate::limits::MAX_WRITE_ATTEMPTS;
 use hayloft_common::cas::{CasRow, End, Wanted};
 use hayloft_common::planted::PlantedBug;
@@ -21,9 +21,9 @@ use hayloft_proto::quorum::cas::StepOutcome;
 /// How many more times a plain write with an unknown outcome may be repeated. Every client would retry on the error
 /// anyway. A reader may then see the write twice, before and after another one (`common/docs/conditional-writes.md`,
 /// "Unknown outcomes").
-pub(crate) struct Repeats(usize);
+pub(crate) struct RetryBudget(usize);
 
-impl Repeats {
+impl RetryBudget {
     pub(crate) fn new(rows: &Rows) -> Self {
         Self(if rows.planted.has(PlantedBug::NeverRepeat) { 0 } else { MAX_WRITE_ATTEMPTS })
     }
@@ -59,7 +59,7 @@ pub(crate) struct PlainWrite {
 pub(crate) struct Refused {
     pub(crate) newest: Stamp,
     /// `None` if no node stored it.
-    pub(crate) tried: Option<Tried>,
+    pub(crate) tried: Option<RefusedWrite>,
 }
 
 impl Rows {
@@ -132,12 +132,12 @@ impl Rows {
         make: impl FnOnce(Stamp) -> PlainWrite + Send,
     ) -> Result<(Stamp, Option<ConditionalWrite>), DomainError> {
         let turn = self.turns.join(&read_object(shard, key));
-        let acting = turn.wait().await;
+        let turn_guard = turn.wait().await;
         let (stamp, mut outbox) = (self.clock.next(), self.feed.outbox(shard));
         let PlainWrite { rows, changes } = make(stamp);
         let events = outbox.attempt(stamp, changes);
         let refused = self.send_plain(&mut outbox, stamp, rows, events).await?;
-        drop(acting);
+        drop(turn_guard);
         let Some(refused) = refused else { return Ok((stamp, None)) };
         Ok((stamp, Some(self.begin_write_after(key, refused, outbox).await?)))
     }
@@ -153,7 +153,7 @@ impl Rows {
         let turn = self.turns.join(&read);
         let mut operation = self.store.conditional(&self.clock, read, Wanted::Anything, newest, tried);
         if !self.planted.has(PlantedBug::NeverRepeat) {
-            operation.may_repeat();
+            operation.allow_reapply();
         }
         ConditionalWrite::begin(operation, None, key, turn, outbox).await
     }
@@ -188,9 +188,9 @@ impl Rows {
                     operation.write(make(operation.stamp()), Vec::new()).await?
                 }
                 StepOutcome::Row => operation.fail().await?,
-                StepOutcome::Over(End::Written(_)) => return Ok(Ended::Written),
-                StepOutcome::Over(End::Failed) => return Ok(Ended::Failed(operation.row().cloned())),
-                StepOutcome::Over(End::Unknown) => {
+                StepOutcome::Finished(End::Written(_)) => return Ok(Ended::Written),
+                StepOutcome::Finished(End::Failed) => return Ok(Ended::Failed(operation.row().cloned())),
+                StepOutcome::Finished(End::Unknown) => {
                     return Err(DomainError::Overtaken);
                 }
             };
@@ -205,7 +205,7 @@ impl Rows {
         changes: &[Change],
         tombstone: impl Fn(&str, Stamp) -> RowBytes + Send + Sync,
     ) -> Result<(), DomainError> {
-        let mut repeats = Repeats::new(self);
+        let mut repeats = RetryBudget::new(self);
         while let Err(error) = self.try_delete(shard, changes, &tombstone).await {
             repeats.allow_after(error)?;
         }

@@ -16,7 +16,7 @@
 //! The protocol and its proof are in `common/docs/conditional-writes.md`.
 
 use super::precondition::{Condition, Precondition};
-use super::turns::{self, Acting, Turn};
+use super::turns::{self, Turn, TurnGuard};
 use crate::data::error::DomainError;
 use crate::data::feed::{Change, Outbox};
 use crate::data::store::{Conditional, ConditionalError, StoreError, row_bytes};
@@ -139,7 +139,7 @@ pub(crate) struct ConditionalWrite {
     condition: Option<Precondition>,
     key: String,
     /// Held during this write's turn, in which the gateway's other writes of the row wait.
-    acting: Option<Acting>,
+    turn_guard: Option<TurnGuard>,
     turn: Turn,
     is_prepared: bool,
     /// The idempotency token of the client's request.
@@ -215,7 +215,7 @@ impl ConditionalWrite {
             operation,
             condition: condition.map(|condition| condition.holds),
             key: key.to_owned(),
-            acting: turn.wait().await,
+            turn_guard: turn.wait().await,
             turn,
             is_prepared: false,
             call,
@@ -227,14 +227,14 @@ impl ConditionalWrite {
         };
         write.check_known()?;
         // If another write has just read the row, preparing now would only invalidate its ballot.
-        if write.condition.is_none() || write.turn.seen(write.acting.as_ref()).is_none() {
+        if write.condition.is_none() || write.turn.seen(write.turn_guard.as_ref()).is_none() {
             write.status = match write.prepare().await {
                 Ok(status) => status,
                 Err(error) => return Err(write.outbox.fail(error).await),
             };
         }
         // The caller may receive a long body before it runs the write.
-        write.acting = None;
+        write.turn_guard = None;
         Ok(write)
     }
 
@@ -251,7 +251,7 @@ impl ConditionalWrite {
     /// Runs attempts until one commits or the plan aborts.
     pub(crate) async fn run<P: Plan>(&mut self, plan: &mut P) -> Result<Outcome<P::Abort>, DomainError> {
         let outcome = self.run_attempts(plan).await;
-        self.acting = None;
+        self.turn_guard = None;
         match outcome {
             Ok(Outcome::Committed(by)) => {
                 let id = self.effective_attempt();
@@ -293,7 +293,7 @@ impl ConditionalWrite {
                 Step::Abort(value) => {
                     let since = self.turn.now();
                     let found = self.operation.fail().await.map_err(|e| self.failed(e))?;
-                    if found == StepOutcome::Over(End::Failed) {
+                    if found == StepOutcome::Finished(End::Failed) {
                         return Ok(Outcome::Aborted(value));
                     }
                     // The row that the plan saw was replaced, or an earlier attempt took effect after all.
@@ -321,8 +321,8 @@ impl ConditionalWrite {
 
     /// Waits until no other write of the row has its turn in this gateway, and prepares if that has not been done.
     async fn take_turn(&mut self) -> Result<Status, DomainError> {
-        if self.status == Status::Open && self.acting.is_none() {
-            self.acting = self.turn.wait().await;
+        if self.status == Status::Open && self.turn_guard.is_none() {
+            self.turn_guard = self.turn.wait().await;
             self.check_known()?;
         }
         if self.status == Status::Open && !self.is_prepared {
@@ -330,7 +330,7 @@ impl ConditionalWrite {
         }
         if self.status == Status::Committed {
             // The caller may continue with another write of the row, which would wait for this one's turn.
-            self.acting = None;
+            self.turn_guard = None;
         }
         Ok(self.status)
     }
@@ -342,10 +342,10 @@ impl ConditionalWrite {
             // The known state may be the effect of this very request, sent before.
             return Ok(());
         }
-        let known = self.turn.stood(self.acting.as_ref()).filter(|_| !self.operation.was_tried());
+        let known = self.turn.confirmed(self.turn_guard.as_ref()).filter(|_| !self.operation.was_tried());
         let verdict = known.map_or(Ok(()), |known| condition.check_etag(known.etag.as_deref(), &self.key));
         if verdict.is_err() {
-            self.acting = None;
+            self.turn_guard = None;
         }
         verdict
     }
@@ -381,7 +381,7 @@ impl ConditionalWrite {
         let status = self.evaluate(found, since, etag).await;
         // A write that must retry keeps its turn. Two that prepared in each other's turns would invalidate each other forever.
         if !matches!(status, Ok(Status::Open)) {
-            self.acting = None;
+            self.turn_guard = None;
         }
         status
     }
@@ -400,7 +400,7 @@ impl ConditionalWrite {
                 && let Some(slot) = self.own_current_version()
             {
                 found = self.abort_except(slot).await?;
-                if found == StepOutcome::Over(End::Failed) {
+                if found == StepOutcome::Finished(End::Failed) {
                     return Ok(Status::Committed);
                 }
                 continue;
@@ -412,27 +412,27 @@ impl ConditionalWrite {
                 self.condition.as_ref().and_then(|condition| condition.check(object, &self.key).err());
             found = match (found, &self.condition) {
                 (StepOutcome::Row, _) if refusal.is_none() => {
-                    turns::note(self.acting.as_mut(), since, current.as_deref(), false);
+                    turns::note(self.turn_guard.as_mut(), since, current.as_deref(), false);
                     return Ok(Status::Open);
                 }
                 (StepOutcome::Row, _) => self.operation.fail().await.map_err(|e| self.failed(e))?,
-                (StepOutcome::Over(End::Written(stamp)), _) => {
+                (StepOutcome::Finished(End::Written(stamp)), _) => {
                     self.written = Some(stamp);
                     if let Some(first_sent) = self.first_sent {
-                        turns::note(self.acting.as_mut(), first_sent, etag, true);
+                        turns::note(self.turn_guard.as_mut(), first_sent, etag, true);
                     }
                     return Ok(Status::Committed);
                 }
-                (StepOutcome::Over(End::Failed), Some(_)) => {
-                    turns::note(self.acting.as_mut(), since, current.as_deref(), true);
+                (StepOutcome::Finished(End::Failed), Some(_)) => {
+                    turns::note(self.turn_guard.as_mut(), since, current.as_deref(), true);
                     return Err(refusal.unwrap_or(DomainError::Conflict));
                 }
-                (StepOutcome::Over(End::Failed), None) => {
+                (StepOutcome::Finished(End::Failed), None) => {
                     return Err(DomainError::Internal(
                         "an unconditional write reported a failed condition".into(),
                     ));
                 }
-                (StepOutcome::Over(End::Unknown), _) => return Err(DomainError::Overtaken),
+                (StepOutcome::Finished(End::Unknown), _) => return Err(DomainError::Overtaken),
             };
         }
     }

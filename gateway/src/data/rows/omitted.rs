@@ -6,7 +6,7 @@
 //!
 //! A node that ignores the request sends its tombstones, so its reply needs no special treatment.
 
-use super::read::{Reading, Seen};
+use super::read::{Consistency, MergedRow};
 use crate::data::store::Replies;
 use hayloft_common::schema::Row;
 use hayloft_proto::message::table::OmittedRun;
@@ -23,7 +23,7 @@ pub(crate) struct ReadSize {
 
 /// The rows of a quorum's replies, merged. They are complete below `next`.
 pub(crate) struct MergedRange<R> {
-    pub(crate) rows: BTreeMap<Vec<u8>, Seen<R>>,
+    pub(crate) rows: BTreeMap<Vec<u8>, MergedRow<R>>,
     /// `None` at the end of the range.
     pub(crate) next: Option<Vec<u8>>,
     /// Whether a disagreement ended the page early, possibly at its start.
@@ -34,7 +34,7 @@ impl<R: Row> MergedRange<R> {
     /// Ends the page, which began at `from`, where omitted tombstones could first change the result.
     pub(crate) fn cut_at_disagreement<T>(
         &mut self,
-        reading: Reading,
+        reading: Consistency,
         from: &[u8],
         replies: &Replies<T>,
         omitted: impl Fn(&T) -> &[OmittedRun],
@@ -45,9 +45,9 @@ impl<R: Row> MergedRange<R> {
         }
         let lacking = self.rows.iter().find(|(_, seen)| seen.row.is_live() && !seen.is_in_all(runs.len()));
         let unconfirmed = match reading {
-            Reading::Plain => None,
-            Reading::Monotonic if replies.lasting => first_difference(&runs),
-            Reading::Monotonic => Some(Vec::new()),
+            Consistency::Plain => None,
+            Consistency::Monotonic if replies.lasting => first_difference(&runs),
+            Consistency::Monotonic => Some(Vec::new()),
         };
         let first = lacking.map(|(at, _)| at.clone()).into_iter().chain(unconfirmed).min();
         if let Some(cut) = first.filter(|cut| self.next.as_ref().is_none_or(|next| cut < next)) {

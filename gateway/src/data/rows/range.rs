@@ -2,7 +2,7 @@
 
 use super::moment::Moment;
 use super::omitted::{MergedRange, ReadSize};
-use super::read::{Reading, Seen};
+use super::read::{Consistency, MergedRow};
 use super::{Rows, decode};
 use crate::data::error::DomainError;
 use crate::data::store::{Replies, row_bytes};
@@ -15,7 +15,7 @@ impl Rows {
     /// are more. Rows of objects come without their details.
     pub(crate) async fn read_range<R: Row>(
         &self,
-        what: Reading,
+        what: Consistency,
         partition_key: &[u8],
         mut from: Vec<u8>,
         to: Option<Vec<u8>>,
@@ -36,7 +36,7 @@ impl Rows {
     /// Reads one page of a range. If tombstones are omitted, an object with live versions still comes with its own.
     pub(crate) async fn read_page<R: Row>(
         &self,
-        what: Reading,
+        what: Consistency,
         partition_key: &[u8],
         from: &[u8],
         to: Option<&[u8]>,
@@ -68,14 +68,14 @@ impl Rows {
                 page.end_at(start);
             }
         }
-        if what == Reading::Monotonic {
-            let is_doubtful = |seen: &&Seen<R>| !(replies.lasting && seen.is_agreed(replies.all.len()));
+        if what == Consistency::Monotonic {
+            let is_doubtful = |seen: &&MergedRow<R>| !(replies.lasting && seen.is_agreed(replies.all.len()));
             if R::TABLE == TableId::Object {
                 // These rows lack their details and so cannot be written back. They are read again in full.
                 let doubtful =
                     page.rows.iter().filter(|(_, seen)| is_doubtful(seen)).map(|(key, _)| key.clone());
                 let doubtful: Vec<Vec<u8>> = doubtful.collect();
-                for mut row in self.read_lasting::<R>(partition_key, &doubtful).await? {
+                for mut row in self.read_monotonic::<R>(partition_key, &doubtful).await? {
                     row.detach();
                     page.rows.entry(row.sort_key()).and_modify(|seen| seen.row = row);
                 }
@@ -92,14 +92,14 @@ impl Rows {
 fn merge<R: Row>(replies: &Replies<ReadRangeReply>) -> Result<MergedRange<R>, DomainError> {
     // The merge is complete only below the lowest key at which a reply stopped.
     let next = replies.all.iter().filter_map(|r| r.next.as_ref()).min().map(|n| n.to_vec());
-    let mut rows: BTreeMap<Vec<u8>, Seen<R>> = BTreeMap::new();
+    let mut rows: BTreeMap<Vec<u8>, MergedRow<R>> = BTreeMap::new();
     for bytes in replies.all.iter().flat_map(|r| &r.rows) {
         let row: R = decode(bytes)?;
         let key = row.sort_key();
         if next.as_ref().is_some_and(|n| key >= *n) {
             continue;
         }
-        Seen::merge_into(&mut rows, key, row, bytes);
+        MergedRow::merge_into(&mut rows, key, row, bytes);
     }
     Ok(MergedRange { rows, next, is_cut: false })
 }

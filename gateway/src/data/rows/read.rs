@@ -1,10 +1,10 @@
 //! Quorum reads: merging the replies, and handling replies that differ.
 //!
-//! A plain read ([`Reading::Plain`]) sees every write that was acknowledged before it began. It may also see a write
+//! A plain read ([`Consistency::Plain`]) sees every write that was acknowledged before it began. It may also see a write
 //! that is in progress or failed halfway, which a later read from a different quorum may miss. Nodes that lag are
 //! repaired in the background.
 //!
-//! A monotonic read ([`Reading::Monotonic`]) returns only data that every later read also sees. If the replies agree
+//! A monotonic read ([`Consistency::Monotonic`]) returns only data that every later read also sees. If the replies agree
 //! and come from enough nodes to prove that ([`Replies::lasting`]), it answers at once. Otherwise it first writes the
 //! merged row back to a write quorum, and fails if it cannot. The merged row comes from a quorum read, so it includes
 //! whatever an earlier monotonic read returned. Reads therefore never go back in time, whichever gateways serve them
@@ -27,14 +27,14 @@ use std::collections::BTreeMap;
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reading {
+pub(crate) enum Consistency {
     /// A later read may return older data, if this one saw a write that was not acknowledged.
     Plain,
     /// Every later read returns the same data or newer.
     Monotonic,
 }
 
-impl Reading {
+impl Consistency {
     /// The level that the bucket is configured to give its clients.
     pub(crate) fn of(bucket: &BucketRow) -> Self {
         if bucket.monotonic_reads.value { Self::Monotonic } else { Self::Plain }
@@ -42,7 +42,7 @@ impl Reading {
 }
 
 /// One row of a range read, merged over the replies that contain it.
-pub(crate) struct Seen<R> {
+pub(crate) struct MergedRow<R> {
     pub(crate) row: R,
     first: Vec<u8>,
     /// The number of replies whose encoding of the row equals `first`.
@@ -51,7 +51,7 @@ pub(crate) struct Seen<R> {
     replies: usize,
 }
 
-impl<R: Row> Seen<R> {
+impl<R: Row> MergedRow<R> {
     /// Adds one reply's `row`, which was decoded from `bytes`, to the rows of a page.
     pub(crate) fn merge_into(rows: &mut BTreeMap<Vec<u8>, Self>, sort_key: Vec<u8>, row: R, bytes: &[u8]) {
         if let Some(seen) = rows.get_mut(&sort_key) {
@@ -99,13 +99,13 @@ impl Rows {
     ) -> Result<Option<R>, DomainError> {
         // Boxed because most callers hit a cache first. Inline, this future would enlarge theirs, which every request
         // moves.
-        Box::pin(self.read_as(Reading::Plain, partition_key, sort_key)).await
+        Box::pin(self.read_as(Consistency::Plain, partition_key, sort_key)).await
     }
 
     /// Reads one row, which may be a tombstone. One round trip, or two if a monotonic read has to write it back.
     pub(crate) async fn read_as<R: Row>(
         &self,
-        what: Reading,
+        what: Consistency,
         partition_key: Vec<u8>,
         sort_key: Vec<u8>,
     ) -> Result<Option<R>, DomainError> {
@@ -120,21 +120,21 @@ impl Rows {
     }
 
     /// Whether a monotonic read that began at `asked` is too old to be written back, and so has to be repeated.
-    pub(crate) fn is_late(&self, what: Reading, asked: Moment) -> bool {
-        what == Reading::Monotonic && asked.age(&self.env) >= REPAIR_MAX_AGE
+    pub(crate) fn is_late(&self, what: Consistency, asked: Moment) -> bool {
+        what == Consistency::Monotonic && asked.age(&self.env) >= REPAIR_MAX_AGE
     }
 
     /// Merges the replies to a read that began at `asked`. A monotonic read waits for any write-back that it needs; a
     /// plain read starts a repair in the background.
     pub(crate) async fn repaired<R: Row>(
         &self,
-        what: Reading,
+        what: Consistency,
         asked: Moment,
         replies: &Replies<StoredRow>,
     ) -> Result<Option<R>, DomainError> {
         let (row, differ) = merge::<R>(&replies.all)?;
         match &row {
-            Some(row) if what == Reading::Monotonic && (differ || !replies.lasting) => {
+            Some(row) if what == Consistency::Monotonic && (differ || !replies.lasting) => {
                 self.write_back(asked, place_of(&row.partition_key()), vec![row_bytes(row)]).await?;
             }
             Some(row) if differ => self.repair(asked, row),
@@ -145,7 +145,7 @@ impl Rows {
 
     /// Reads rows of one partition in full, and writes back those that are not known to be on a write quorum. Returns
     /// them in the order of `keys`, without those that no node of the quorum has.
-    pub(crate) async fn read_lasting<R: Row>(
+    pub(crate) async fn read_monotonic<R: Row>(
         &self,
         partition_key: &[u8],
         keys: &[Vec<u8>],
@@ -153,12 +153,12 @@ impl Rows {
         let mut out = Vec::with_capacity(keys.len());
         // In groups, so that no read exceeds `REPAIR_MAX_AGE` before it is written back.
         for keys in keys.chunks(8 * FAN_OUT) {
-            out.extend(self.read_lasting_group(partition_key, keys).await?);
+            out.extend(self.read_monotonic_group(partition_key, keys).await?);
         }
         Ok(out)
     }
 
-    async fn read_lasting_group<R: Row>(
+    async fn read_monotonic_group<R: Row>(
         &self,
         partition_key: &[u8],
         keys: &[Vec<u8>],
@@ -177,7 +177,7 @@ impl Rows {
         };
         let mut asked = Moment::now(&self.env);
         let mut found = all(keys.iter().map(read).collect()).await?;
-        if self.is_late(Reading::Monotonic, asked) {
+        if self.is_late(Consistency::Monotonic, asked) {
             asked = Moment::now(&self.env);
             found = all(keys.iter().map(read).collect()).await?;
         }

@@ -3,7 +3,7 @@
 use super::{Rows, all};
 use crate::data::error::DomainError;
 use crate::data::rows::moment::Moment;
-use crate::data::store::{Wrote, row_bytes};
+use crate::data::store::{WriteOutcome, row_bytes};
 use crate::limits::{WRITE_BACK_BYTES, WRITE_BACK_ROWS};
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{Row, place_of};
@@ -50,8 +50,8 @@ impl Rows {
                 return Err(failed("the read took too long".into()));
             }
             match tokio::time::timeout(left, self.store.write_rows(place, WriteMode::Merge, batch)).await {
-                Ok(Ok(Wrote::Done)) => Ok(()),
-                Ok(Ok(Wrote::Outdated(_))) => {
+                Ok(Ok(WriteOutcome::Done)) => Ok(()),
+                Ok(Ok(WriteOutcome::Outdated(_))) => {
                     Err(failed("the nodes rejected the write-back as outdated".into()))
                 }
                 Ok(Err(error)) => Err(failed(error.to_string())),

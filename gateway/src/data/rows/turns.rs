@@ -23,40 +23,40 @@ type RowKey = (Vec<u8>, Vec<u8>);
 
 /// What an earlier write learned about a row.
 #[derive(Clone, Debug)]
-pub(crate) struct Known {
+pub(crate) struct ObservedRow {
     /// The event counter before the messages that revealed this state were sent.
     since: u64,
     /// The `ETag` of the live row, if there is one.
     pub(crate) etag: Option<String>,
     /// Whether the state is confirmed: it was the row's value at some moment after `since`.
-    stood: bool,
+    confirmed: bool,
 }
 
 /// The queues of the rows that have conditional writes in progress.
 #[derive(Default)]
 pub(crate) struct Turns {
-    rows: Mutex<HashMap<RowKey, Arc<Queue<Option<Known>>>>>,
+    rows: Mutex<HashMap<RowKey, Arc<Queue<Option<ObservedRow>>>>>,
     /// A logical clock that orders arrivals and observations.
     events: AtomicU64,
 }
 
-/// One write's membership in a row's queue. It must be dropped after its [`Acting`], or the queue is not removed.
+/// One write's membership in a row's queue. It must be dropped after its [`TurnGuard`], or the queue is not removed.
 pub(crate) struct Turn {
     turns: Arc<Turns>,
     key: RowKey,
-    queue: Arc<Queue<Option<Known>>>,
-    came: u64,
+    queue: Arc<Queue<Option<ObservedRow>>>,
+    arrived: u64,
 }
 
 /// The lock that a write holds during its turn. It guards what is known about the row.
-pub(crate) type Acting = OwnedMutexGuard<Option<Known>>;
+pub(crate) type TurnGuard = OwnedMutexGuard<Option<ObservedRow>>;
 
 impl Turns {
     /// Joins the queue of a row, without waiting.
     pub(crate) fn join(self: &Arc<Self>, read: &ReadRow) -> Turn {
         let key = (read.partition_key.clone(), read.sort_key.clone());
         let queue = self.rows.lock().entry(key.clone()).or_default().clone();
-        Turn { turns: self.clone(), key, queue, came: self.now() }
+        Turn { turns: self.clone(), key, queue, arrived: self.now() }
     }
 
     fn now(&self) -> u64 {
@@ -71,7 +71,7 @@ impl Turns {
 
 impl Turn {
     /// Waits for this write's turn. Returns `None` on timeout.
-    pub(crate) async fn wait(&self) -> Option<Acting> {
+    pub(crate) async fn wait(&self) -> Option<TurnGuard> {
         tokio::time::timeout(TURN_WAIT, self.queue.clone().lock_owned()).await.ok()
     }
 
@@ -81,20 +81,20 @@ impl Turn {
     }
 
     /// The row's state, if another write confirmed it after this one arrived.
-    pub(crate) fn stood<'a>(&self, acting: Option<&'a Acting>) -> Option<&'a Known> {
-        self.seen(acting).filter(|known| known.stood)
+    pub(crate) fn confirmed<'a>(&self, turn_guard: Option<&'a TurnGuard>) -> Option<&'a ObservedRow> {
+        self.seen(turn_guard).filter(|known| known.confirmed)
     }
 
     /// The row's state, confirmed or not, if another write observed it after this one arrived.
-    pub(crate) fn seen<'a>(&self, acting: Option<&'a Acting>) -> Option<&'a Known> {
-        acting?.as_ref().filter(|known| known.since > self.came)
+    pub(crate) fn seen<'a>(&self, turn_guard: Option<&'a TurnGuard>) -> Option<&'a ObservedRow> {
+        turn_guard?.as_ref().filter(|known| known.since > self.arrived)
     }
 }
 
 /// Records the row's state for the next writes in the queue. `since` is from before the messages that revealed it.
-pub(crate) fn note(acting: Option<&mut Acting>, since: u64, etag: Option<&str>, stood: bool) {
-    if let Some(acting) = acting {
-        **acting = Some(Known { since, etag: etag.map(str::to_owned), stood });
+pub(crate) fn note(turn_guard: Option<&mut TurnGuard>, since: u64, etag: Option<&str>, confirmed: bool) {
+    if let Some(turn_guard) = turn_guard {
+        **turn_guard = Some(ObservedRow { since, etag: etag.map(str::to_owned), confirmed });
     }
 }
 
@@ -122,10 +122,10 @@ mod tests {
     async fn one_acts_at_a_time_and_nobody_waits_for_ever() {
         let turns = Arc::new(Turns::default());
         let (one, two, other) = (turns.join(&read(1)), turns.join(&read(1)), turns.join(&read(2)));
-        let acting = one.wait().await;
-        assert!(acting.is_some() && other.wait().await.is_some());
+        let turn_guard = one.wait().await;
+        assert!(turn_guard.is_some() && other.wait().await.is_some());
         assert!(two.wait().await.is_none(), "a turn that is not given up");
-        drop(acting);
+        drop(turn_guard);
         assert!(two.wait().await.is_some());
         drop((one, other));
         assert_eq!(turns.len(), 1);
@@ -137,14 +137,14 @@ mod tests {
     async fn only_what_stood_since_one_came_refutes() {
         let turns = Arc::new(Turns::default());
         let (one, early) = (turns.join(&read(1)), turns.join(&read(1)));
-        let mut acting = one.wait().await;
+        let mut turn_guard = one.wait().await;
         let since = one.now();
         let late = turns.join(&read(1));
-        note(acting.as_mut(), since, Some("e"), false);
-        assert_eq!(early.seen(acting.as_ref()).map(|known| known.etag.as_deref()), Some(Some("e")));
-        assert!(early.stood(acting.as_ref()).is_none() && late.seen(acting.as_ref()).is_none());
-        note(acting.as_mut(), since, None, true);
-        assert_eq!(early.stood(acting.as_ref()).map(|known| known.etag.as_deref()), Some(None));
-        assert!(late.stood(acting.as_ref()).is_none() && late.stood(None).is_none());
+        note(turn_guard.as_mut(), since, Some("e"), false);
+        assert_eq!(early.seen(turn_guard.as_ref()).map(|known| known.etag.as_deref()), Some(Some("e")));
+        assert!(early.confirmed(turn_guard.as_ref()).is_none() && late.seen(turn_guard.as_ref()).is_none());
+        note(turn_guard.as_mut(), since, None, true);
+        assert_eq!(early.confirmed(turn_guard.as_ref()).map(|known| known.etag.as_deref()), Some(None));
+        assert!(late.confirmed(turn_guard.as_ref()).is_none() && late.confirmed(None).is_none());
     }
 }

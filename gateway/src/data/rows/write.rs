@@ -2,7 +2,7 @@
 
 use super::Rows;
 use crate::data::error::DomainError;
-use crate::data::store::{Wrote, row_bytes};
+use crate::data::store::{WriteOutcome, row_bytes};
 use crate::limits::MAX_WRITE_ATTEMPTS;
 use hayloft_common::env::BackOff;
 use hayloft_common::hash::Hash;
@@ -35,8 +35,8 @@ impl Rows {
         loop {
             let stamp = attempts.stamp();
             match self.store.write_rows(place, WriteMode::Put, make(stamp)).await? {
-                Wrote::Done => return Ok(stamp),
-                Wrote::Outdated(newest) => attempts.retry_above(newest).await?,
+                WriteOutcome::Done => return Ok(stamp),
+                WriteOutcome::Outdated(newest) => attempts.retry_above(newest).await?,
             }
         }
     }

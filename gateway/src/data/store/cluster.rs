@@ -6,8 +6,8 @@ use super::feed::{ClusterFeeds, FeedStore, Receipt};
 use super::items::K2vStore;
 use super::local::{self, LocalBlockReader};
 use super::{
-    Conditional, ConditionalError, EarlyRow, Put, Replies, RowsOfBlock, Store, StoreError, StoredRow, Tried,
-    Wrote,
+    Conditional, ConditionalError, EarlyRow, Put, RefusedWrite, Replies, RowsOfBlock, Store, StoreError,
+    StoredRow, WriteOutcome,
 };
 use crate::limits::DomainConfig;
 use async_trait::async_trait;
@@ -30,11 +30,11 @@ use hayloft_proto::message::table::{
     IndexCounters, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow, ReadRowReply,
     RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply,
 };
-use hayloft_proto::quorum::cas::{self, CasError, Operation, StepOutcome, Why};
+use hayloft_proto::quorum::cas::{self, CasCause, CasError, Operation, StepOutcome};
 use hayloft_proto::quorum::distance;
 use hayloft_proto::quorum::fetch;
 use hayloft_proto::quorum::k2v::K2v;
-use hayloft_proto::quorum::references::{self, Refer};
+use hayloft_proto::quorum::references::{self, RefPurpose};
 use hayloft_proto::quorum::relay::Relay;
 use hayloft_proto::quorum::stragglers::Stragglers;
 use hayloft_proto::quorum::{self, EarlyRead, QuorumError, Verdict};
@@ -107,13 +107,13 @@ impl ClusterStore {
 }
 
 /// The layout before a read. Comparing it with the layout afterwards shows whether the replies are lasting.
-struct Asked {
+struct LayoutAtRead {
     cluster: Arc<Cluster>,
     place: Hash,
     before: Arc<ActiveLayout>,
 }
 
-impl Asked {
+impl LayoutAtRead {
     fn new(cluster: &Arc<Cluster>, place: Hash) -> Self {
         Self { cluster: cluster.clone(), place, before: cluster.layout() }
     }
@@ -154,13 +154,13 @@ async fn read<M: Message>(
     place: Hash,
     message: M,
 ) -> Result<Replies<M::Reply>, StoreError> {
-    let asked = Asked::new(cluster, place);
+    let asked = LayoutAtRead::new(cluster, place);
     let replies = quorum::read(cluster, place, message).await.map_err(failed)?;
     Ok(asked.replies(replies.into_iter().map(|(_, reply)| reply).collect()))
 }
 
 struct Early {
-    asked: Asked,
+    asked: LayoutAtRead,
     read: EarlyRead<ReadRow>,
 }
 
@@ -181,9 +181,9 @@ impl EarlyRow for Early {
 
 fn conditional_failed(failed_with: CasError) -> ConditionalError {
     let error = match failed_with.why {
-        Why::Nodes(error) => failed(error),
-        Why::Contended => StoreError::Contended,
-        why @ Why::Row(_) => StoreError::Damaged(why.to_string()),
+        CasCause::Nodes(error) => failed(error),
+        CasCause::Contended => StoreError::Contended,
+        why @ CasCause::Row(_) => StoreError::Damaged(why.to_string()),
     };
     ConditionalError { error, maybe_written: failed_with.maybe_written }
 }
@@ -212,8 +212,8 @@ impl Conditional for ConditionalCalls {
         self.0.withdraw(rows);
     }
 
-    fn may_repeat(&mut self) {
-        self.0.may_repeat();
+    fn allow_reapply(&mut self) {
+        self.0.allow_reapply();
     }
 
     fn set_token(&mut self, token: IdempotencyToken) {
@@ -280,15 +280,15 @@ impl Store for ClusterStore {
         place: Hash,
         mode: WriteMode,
         rows: Vec<RowBytes>,
-    ) -> Result<Wrote, StoreError> {
+    ) -> Result<WriteOutcome, StoreError> {
         let judge = |reply: &WriteRowsReply| match newest(reply) {
             Some(_) => Verdict::Reject,
             None => Verdict::Accept,
         };
         match quorum::write(&self.cluster, place, WriteRows::new(mode, rows), Bytes::new(), judge).await {
-            Ok(_) => Ok(Wrote::Done),
+            Ok(_) => Ok(WriteOutcome::Done),
             Err(QuorumError::Rejected { replies }) => {
-                Ok(Wrote::Outdated(replies.iter().filter_map(newest).max().unwrap_or_default()))
+                Ok(WriteOutcome::Outdated(replies.iter().filter_map(newest).max().unwrap_or_default()))
             }
             Err(error) => Err(failed(error)),
         }
@@ -310,7 +310,7 @@ impl Store for ClusterStore {
         read: ReadRow,
         wanted: Wanted,
         floor: Stamp,
-        tried: Option<Tried>,
+        tried: Option<RefusedWrite>,
     ) -> Box<dyn Conditional> {
         let mut operation = Operation::new(&self.cluster, clock, read, wanted, tried);
         operation.above(floor);
@@ -323,7 +323,7 @@ impl Store for ClusterStore {
 
     fn read_row_early(&self, ask: ReadRow) -> Box<dyn EarlyRow> {
         let place = place_of(&ask.partition_key);
-        let asked = Asked::new(&self.cluster, place);
+        let asked = LayoutAtRead::new(&self.cluster, place);
         let may_be_new = ask.table.capability().is_some();
         let read = quorum::read_early(&self.cluster, place, ask);
         Box::new(Early { asked, read: if may_be_new { read.substituting(holds_none) } else { read } })
@@ -395,7 +395,7 @@ impl Store for ClusterStore {
                 Some(newest) => Put::Outdated { newest, tried: None },
                 None => Put::Done([reply.feed].into_iter().collect()),
             })),
-            Err(error) if error.maybe_done() => Err(StoreError::Unavailable(error.to_string())),
+            Err(error) if error.maybe_executed() => Err(StoreError::Unavailable(error.to_string())),
             Err(error) => {
                 if matches!(error, RpcError::Remote { code: RemoteCode::Unsupported, .. }) {
                     let again = self.cluster.env().now() + OLD_NODE;
@@ -422,7 +422,7 @@ impl Store for ClusterStore {
         &self,
         place: Hash,
         references: Vec<RowBytes>,
-        refer: Refer,
+        refer: RefPurpose,
     ) -> Result<Vec<Hash>, StoreError> {
         references::write(&self.cluster, place, references, refer).await.map_err(failed)
     }

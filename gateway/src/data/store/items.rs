@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Context, Item, KeyRange, Marker};
 use hayloft_proto::quorum::k2v::{
-    IndexPage, IndexQuery, Insert, K2v, K2vCounts, K2vError, RangeNews, RangePage, RangeQuery,
+    IndexPage, IndexQuery, Insert, K2v, K2vCounts, K2vError, RangeChanges, RangePage, RangeQuery,
 };
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ pub trait K2vStore: Send + Sync + 'static {
         marker: Option<Marker>,
         timeout: Duration,
         monotonic: bool,
-    ) -> Result<Option<RangeNews>, K2vError>;
+    ) -> Result<Option<RangeChanges>, K2vError>;
 }
 
 #[async_trait]
@@ -127,7 +127,7 @@ impl K2vStore for K2v {
         marker: Option<Marker>,
         timeout: Duration,
         monotonic: bool,
-    ) -> Result<Option<RangeNews>, K2vError> {
+    ) -> Result<Option<RangeChanges>, K2vError> {
         self.poll_range(bucket, partition_key, range, marker, timeout, monotonic).await
     }
 }

@@ -24,9 +24,9 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// Smaller blocks are faster by RPC.
-const WORTH: usize = 128 << 10;
+const MIN_BLOCK_BYTES: usize = 128 << 10;
 /// The limit on concurrent reads, which bounds how many a hung disk can block.
-const READS: usize = 32;
+const MAX_READS: usize = 32;
 /// How long RPC is used after a failed read. The file may be in another container.
 const PAUSE: Duration = Duration::from_secs(10);
 
@@ -39,7 +39,7 @@ pub(crate) struct LocalBlockReader {
 
 impl Default for LocalBlockReader {
     fn default() -> Self {
-        Self { reads: Arc::new(Semaphore::new(READS)), from: AtomicU64::new(0) }
+        Self { reads: Arc::new(Semaphore::new(MAX_READS)), from: AtomicU64::new(0) }
     }
 }
 
@@ -52,12 +52,12 @@ impl LocalBlockReader {
         max: usize,
         key: Option<BlockKey>,
     ) -> Option<Bytes> {
-        if max < WORTH {
+        if max < MIN_BLOCK_BYTES {
             return None;
         }
-        let node = fetch::first_asked(cluster, place_of_block(&block))?;
+        let node = fetch::preferred_node(cluster, place_of_block(&block))?;
         let now = cluster.env().now().as_millis() as u64;
-        if !cluster.pool().peer_stats(node).beside || now < self.from.load(Ordering::Relaxed) {
+        if !cluster.pool().peer_stats(node).is_colocated || now < self.from.load(Ordering::Relaxed) {
             return None;
         }
         let permit = self.reads.clone().try_acquire_owned().ok()?;

@@ -34,8 +34,8 @@ use hayloft_proto::message::table::{
     WriteRows,
 };
 use hayloft_proto::quorum::cas::StepOutcome;
-pub use hayloft_proto::quorum::cas::{Put, RowsOfBlock, Tried};
-pub use hayloft_proto::quorum::references::Refer;
+pub use hayloft_proto::quorum::cas::{Put, RefusedWrite, RowsOfBlock};
+pub use hayloft_proto::quorum::references::RefPurpose;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
 use items::K2vStore;
 use std::ops::Range;
@@ -44,7 +44,7 @@ use std::time::Duration;
 
 /// The outcome of a write that enough nodes answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wrote {
+pub enum WriteOutcome {
     /// Durable on a write quorum of each set.
     Done,
     /// In mode `Put`: retry above this stamp. Some nodes may have stored the rows.
@@ -92,8 +92,8 @@ pub trait Conditional: Send + Sync {
     /// Sets the request's idempotency token. Call this before `prepare`. See [`hayloft_common::cas::IdempotencyToken`].
     fn set_token(&mut self, token: IdempotencyToken);
 
-    /// See [`hayloft_common::cas::Proposer::may_repeat`].
-    fn may_repeat(&mut self);
+    /// See [`hayloft_common::cas::Proposer::allow_reapply`].
+    fn allow_reapply(&mut self);
 
     /// Runs the prepare phase, which reads the current row. One round trip.
     async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError>;
@@ -174,7 +174,7 @@ pub trait Store: Send + Sync + 'static {
         place: Hash,
         mode: WriteMode,
         rows: Vec<RowBytes>,
-    ) -> Result<Wrote, StoreError>;
+    ) -> Result<WriteOutcome, StoreError>;
 
     /// A plain write of rows of one partition, all stamped `stamp`. At least the first row must support conditional writes. One round trip.
     async fn put_rows(
@@ -193,7 +193,7 @@ pub trait Store: Send + Sync + 'static {
         read: ReadRow,
         wanted: Wanted,
         floor: Stamp,
-        tried: Option<Tried>,
+        tried: Option<RefusedWrite>,
     ) -> Box<dyn Conditional>;
 
     async fn read_row(&self, read: ReadRow) -> Result<Replies<StoredRow>, StoreError>;
@@ -264,7 +264,7 @@ pub trait Store: Send + Sync + 'static {
         &self,
         place: Hash,
         references: Vec<RowBytes>,
-        refer: Refer,
+        refer: RefPurpose,
     ) -> Result<Vec<Hash>, StoreError>;
 
     /// The bytes that `block` is the hash of, from the nearest node that has a good copy; at most `max`. For an encrypted block, they

@@ -7,7 +7,9 @@ use super::error::failed;
 use super::feed::FeedStore;
 use super::items::K2vStore;
 use super::refusing::{Refusing, no_quorum};
-use super::{Conditional, EarlyRow, Put, Refer, Replies, Store, StoreError, StoredRow, Tried, Wrote};
+use super::{
+    Conditional, EarlyRow, Put, RefPurpose, RefusedWrite, Replies, Store, StoreError, StoredRow, WriteOutcome,
+};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::cas::Wanted;
@@ -152,7 +154,7 @@ impl Store for ReachableStore {
         Err(no_quorum())
     }
 
-    async fn write_rows(&self, _: Hash, _: WriteMode, _: Vec<RowBytes>) -> Result<Wrote, StoreError> {
+    async fn write_rows(&self, _: Hash, _: WriteMode, _: Vec<RowBytes>) -> Result<WriteOutcome, StoreError> {
         Err(no_quorum())
     }
 
@@ -172,7 +174,7 @@ impl Store for ReachableStore {
         _: ReadRow,
         _: Wanted,
         _: Stamp,
-        _: Option<Tried>,
+        _: Option<RefusedWrite>,
     ) -> Box<dyn Conditional> {
         Box::new(Refusing)
     }
@@ -181,7 +183,7 @@ impl Store for ReachableStore {
         Err(no_quorum())
     }
 
-    async fn refer_blocks(&self, _: Hash, _: Vec<RowBytes>, _: Refer) -> Result<Vec<Hash>, StoreError> {
+    async fn refer_blocks(&self, _: Hash, _: Vec<RowBytes>, _: RefPurpose) -> Result<Vec<Hash>, StoreError> {
         Err(no_quorum())
     }
 

@@ -16,7 +16,7 @@ use hayloft_proto::message::table::{ReadRow, RowBytes};
 use hayloft_proto::quorum::QuorumError;
 use hayloft_proto::quorum::cas::StepOutcome;
 use hayloft_proto::quorum::k2v::{
-    IndexPage, IndexQuery, Insert, K2vCounts, K2vError, RangeNews, RangePage, RangeQuery,
+    IndexPage, IndexQuery, Insert, K2vCounts, K2vError, RangeChanges, RangePage, RangeQuery,
 };
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ impl Conditional for Refusing {
 
     fn set_token(&mut self, _: IdempotencyToken) {}
 
-    fn may_repeat(&mut self) {}
+    fn allow_reapply(&mut self) {}
 
     async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError> {
         Err(not_written())
@@ -152,7 +152,7 @@ impl K2vStore for Refusing {
         _: Option<Marker>,
         _: Duration,
         _: bool,
-    ) -> Result<Option<RangeNews>, K2vError> {
+    ) -> Result<Option<RangeChanges>, K2vError> {
         Err(no_k2v())
     }
 }

@@ -1,6 +1,6 @@
 //! An issued certificate: its stored form, and the checks that it passes before it is served.
 
-use crate::http::tls::end_of;
+use crate::http::tls::expiry_of;
 use rustls::client::verify_server_name;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::server::ParsedCertificate;
@@ -63,7 +63,7 @@ impl TryFrom<Record> for Certificate {
         if let Some(name) = record.subject.names.iter().find(|name| !is_covered(name)) {
             return Err(InvalidCertificate::Name(name.clone()));
         }
-        let ends = end_of(leaf).ok_or(InvalidCertificate::Expiry)?;
+        let ends = expiry_of(leaf).ok_or(InvalidCertificate::Expiry)?;
         Ok(Self { record, key, ends })
     }
 }

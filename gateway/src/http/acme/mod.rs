@@ -151,7 +151,7 @@ impl Acme {
 
     fn install(&mut self, certificate: &Certificate) {
         self.setup.resolver.set_certificate(certificate.key.clone());
-        self.tls.set_ends_secs(certificate.ends);
+        self.tls.set_expires_secs(certificate.ends);
         let record = &certificate.record;
         self.renew_at = if record.subject == self.setup.subject {
             schedule::renew_at(record.obtained, certificate.ends)

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_mins(5);
 /// The limit on step retries in one attempt.
-const MAX_REPEATS: u32 = 20;
+const MAX_RETRIES: u32 = 20;
 const POLL: BackOff = BackOff { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
 const MAX_POLL_WAIT: Duration = Duration::from_mins(1);
 
@@ -90,8 +90,8 @@ impl<'a> Attempt<'a> {
             match self.step().await {
                 Ok(Some(chain)) => return Ok(chain),
                 Ok(None) => polls += 1,
-                Err(AcmeError::BadNonce) if repeats < MAX_REPEATS => repeats += 1,
-                Err(AcmeError::Unavailable(_)) if self.has_ordered() && repeats < MAX_REPEATS => {
+                Err(AcmeError::BadNonce) if repeats < MAX_RETRIES => repeats += 1,
+                Err(AcmeError::Unavailable(_)) if self.has_ordered() && repeats < MAX_RETRIES => {
                     (polls, repeats) = (polls + 1, repeats + 1);
                 }
                 Err(error) => return Err(error),

@@ -48,7 +48,7 @@ async fn deliver(subscription: &Subscription) -> Result<Infallible, Stop> {
     let shard = subscription.lease_shard();
     loop {
         let start = subscription.cursor(shard).await?;
-        let mut worker = Worker {
+        let mut worker = Notifier {
             subscription,
             shard,
             rules: &rules,
@@ -131,7 +131,7 @@ async fn read_cursors(subscription: &Subscription, shard: Shard, out: mpsc::Send
     }
 }
 
-struct Worker<'a> {
+struct Notifier<'a> {
     subscription: &'a Subscription,
     shard: Shard,
     /// The configurations that name this target. An event that several select is sent once, under the first.
@@ -143,7 +143,7 @@ struct Worker<'a> {
     unreachable_since: Option<Duration>,
 }
 
-impl Worker<'_> {
+impl Notifier<'_> {
     /// Returns `Ok` when the stored cursor has passed all that was read, so that reading must start again from there.
     async fn send(
         &mut self,
@@ -177,7 +177,7 @@ impl Worker<'_> {
                         self.report();
                     }
                 }
-                Some(batch) = batches.recv(), if self.queue.has_room() => self.add(batch),
+                Some(batch) = batches.recv(), if self.queue.has_capacity() => self.add(batch),
                 Some((id, result)) = requests.next() => self.finish(id, result)?,
                 () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
             }

@@ -70,7 +70,7 @@ impl<T> Queue<T> {
         }
     }
 
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.entries.first_key_value().is_none_or(|(oldest, _)| self.next_id - oldest < WINDOW)
     }
 
@@ -239,7 +239,7 @@ mod tests {
         let mut queue = queue_of(&["failing"]);
         assert_eq!(take(&mut queue, START), Some(0));
         queue.failed(0, START, 0);
-        while queue.has_room() {
+        while queue.has_capacity() {
             push(&mut queue, "other", 1);
             let id = take(&mut queue, START).unwrap();
             queue.succeeded(id);
@@ -247,7 +247,7 @@ mod tests {
         assert_eq!((queue.next_id, queue.cursor()), (WINDOW, Some(cursor(0))));
         assert_eq!(take(&mut queue, RETRY.first), Some(0));
         queue.succeeded(0);
-        assert!(queue.has_room() && !queue.is_failing() && queue.cursor().is_none());
+        assert!(queue.has_capacity() && !queue.is_failing() && queue.cursor().is_none());
     }
 
     #[test]

@@ -39,7 +39,7 @@ impl From<ClientError> for WebhookError {
     fn from(error: ClientError) -> Self {
         match error {
             ClientError::Unreachable { reason, .. } => Self::Unreachable(reason),
-            ClientError::Silent { .. } => Self::Timeout,
+            ClientError::Stalled { .. } => Self::Timeout,
             ClientError::Broken { reason, .. } => Self::Broken(reason),
         }
     }

@@ -13,7 +13,7 @@ pub(super) enum Position {
 }
 
 #[derive(Default)]
-pub(super) struct Ages {
+pub(super) struct VersionClassifier {
     /// The current key, and the write time of its last listed version.
     last: Option<(String, u64)>,
     old: u32,
@@ -21,9 +21,9 @@ pub(super) struct Ages {
     marker: Option<VersionEntry>,
 }
 
-impl Ages {
+impl VersionClassifier {
     /// Takes the next entry of a listing. Returns the entries whose position is now known, if a rule can apply to them.
-    pub(super) fn see(&mut self, entry: VersionEntry) -> Vec<(VersionEntry, Position)> {
+    pub(super) fn observe(&mut self, entry: VersionEntry) -> Vec<(VersionEntry, Position)> {
         let written = entry.version.modified_ms;
         let replaced = self.last.replace((entry.key.clone(), written)).filter(|(key, _)| *key == entry.key);
         let Some((_, since_ms)) = replaced else {
@@ -74,7 +74,7 @@ mod tests {
                 extension: VersionExtension::default(),
             },
         };
-        let mut ages = Ages::default();
+        let mut ages = VersionClassifier::default();
         let mut found = Vec::new();
         for (key, written, is_latest, is_marker) in [
             ("a", 9, true, false),
@@ -85,7 +85,7 @@ mod tests {
             ("c", 4, false, false),
             ("d", 1, true, true),
         ] {
-            found.extend(ages.see(entry(key, written, is_latest, is_marker)));
+            found.extend(ages.observe(entry(key, written, is_latest, is_marker)));
         }
         found.extend(ages.end());
         let found: Vec<_> = found.iter().map(|(entry, position)| (entry.key.as_str(), *position)).collect();

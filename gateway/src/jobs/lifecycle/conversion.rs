@@ -4,7 +4,7 @@
 //! which renews the lease, publishes the progress, and lets any gateway resume. Transitions are idempotent, so two workers on one bucket
 //! only waste effort.
 
-use super::pace::{Answered, Pace};
+use super::pace::{RequestCount, Throttle};
 use super::transition::{can_transition, transition_all};
 use crate::data::control::known::Settings;
 use crate::data::{
@@ -13,7 +13,7 @@ use crate::data::{
 };
 use crate::jobs::buckets::{self, JobError, Work};
 use crate::jobs::lease::{Lease, LeaseRecord};
-use crate::limits::CONTROL_TOLD;
+use crate::limits::CONTROL_PROPAGATION;
 use hayloft_common::env::Env;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::SettingsRow;
@@ -46,7 +46,7 @@ impl LeaseRecord for ClassConversion {
 /// One gateway's worker.
 pub struct Converter {
     id: u64,
-    answered: Answered,
+    answered: RequestCount,
 }
 
 impl Worker<Gateway> for Converter {
@@ -74,7 +74,7 @@ impl Worker<Gateway> for Converter {
 }
 
 impl Converter {
-    pub fn new(env: &Env, answered: &Answered) -> Self {
+    pub fn new(env: &Env, answered: &RequestCount) -> Self {
         Self { id: env.random_u64(), answered: answered.clone() }
     }
 
@@ -95,12 +95,12 @@ impl Converter {
         }
         if previous.is_none() {
             // Other gateways may write standard objects until they have seen the new default.
-            tokio::time::sleep(CONTROL_TOLD).await;
+            tokio::time::sleep(CONTROL_PROPAGATION).await;
         }
         let mut turn = Turn {
             gateway,
             bucket: &bucket,
-            pace: Pace::new(gateway.env(), &self.answered),
+            pace: Throttle::new(gateway.env(), &self.answered),
             ends: gateway.env().now() + ClassConversion::RENEW_INTERVAL,
             progress: &mut lease.record,
         };
@@ -117,7 +117,7 @@ impl Converter {
 struct Turn<'a> {
     gateway: &'a Gateway,
     bucket: &'a Bucket,
-    pace: Pace,
+    pace: Throttle,
     /// By `Env::now`.
     ends: Duration,
     progress: &'a mut ClassConversion,
@@ -149,7 +149,7 @@ impl Turn<'_> {
         for batch in due.chunks(BATCH_SIZE) {
             self.convert(batch).await?;
             self.progress.after = batch.last().map(position);
-            self.pace.rest().await;
+            self.pace.pause().await;
             if self.gateway.env().now() >= self.ends {
                 return Ok(());
             }
@@ -158,12 +158,12 @@ impl Turn<'_> {
         if self.progress.after.is_none() {
             self.end_scan();
         }
-        self.pace.rest().await;
+        self.pace.pause().await;
         Ok(())
     }
 
     async fn convert(&mut self, batch: &[VersionEntry]) -> Result<(), DomainError> {
-        let results = transition_all(self.gateway, self.bucket, batch, self.pace.at_once()).await?;
+        let results = transition_all(self.gateway, self.bucket, batch, self.pace.concurrency()).await?;
         for (entry, result) in batch.iter().zip(results) {
             match result {
                 Some(Transition::Coded) => {

@@ -11,8 +11,8 @@ mod pace;
 mod transition;
 
 pub use conversion::Converter;
-pub use pace::Answered;
-pub(crate) use pace::Pace;
+pub use pace::RequestCount;
+pub(crate) use pace::Throttle;
 
 use crate::data::{
     Bucket, Cause, DomainError, Gateway, ListUploads, ListVersions, Listed, Transition, UploadEntry,
@@ -20,14 +20,14 @@ use crate::data::{
 };
 use crate::jobs::buckets::{self, JobError, Work};
 use crate::jobs::lease::{Lease, LeaseRecord};
-use ages::{Ages, Position};
+use ages::{Position, VersionClassifier};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::env::{BackOff, Env};
 use hayloft_common::hash::Hash;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::LIFECYCLE_LEASE;
-use hayloft_common::schema::setting::{Aged, Lifecycle, Setting as _, Tag};
+use hayloft_common::schema::setting::{Lifecycle, LifecycleItem, Setting as _, Tag};
 use hayloft_common::worker::{Host as _, Next, Report, Worker};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -74,7 +74,7 @@ struct Totals {
 }
 
 /// Applies the rules of each bucket that is due. Client requests throttle it.
-pub struct LifecycleRules(pub Answered);
+pub struct LifecycleRules(pub RequestCount);
 
 impl Worker<Gateway> for LifecycleRules {
     type Error = JobError;
@@ -119,7 +119,7 @@ impl LifecycleRules {
         let rules = Hash::of(settings.document(Lifecycle::NUMBER).unwrap_or_default()).to_string();
         let record = RoundRecord { day: confirmed_ms / DAY_MS, rules, seen_ms: now_ms, done: false };
         if is_due(&settings, &record, now_ms) {
-            let totals = run(gateway, Pace::new(env, &self.0), &settings, record).await?;
+            let totals = run(gateway, Throttle::new(env, &self.0), &settings, record).await?;
             report.count(totals.objects + totals.versions + totals.uploads + totals.transitions, 0);
             tracing::info!(bucket = %settings.bucket, ?totals, "lifecycle rules applied");
         }
@@ -152,13 +152,13 @@ struct Round<'a> {
     bucket: Arc<Bucket>,
     rules: Lifecycle,
     lease: Lease<RoundRecord>,
-    pace: Pace,
+    pace: Throttle,
     totals: Totals,
 }
 
 async fn run(
     gateway: &Arc<Gateway>,
-    pace: Pace,
+    pace: Throttle,
     settings: &SettingsRow,
     record: RoundRecord,
 ) -> Result<Totals, DomainError> {
@@ -185,15 +185,15 @@ impl Round<'_> {
     async fn run(&mut self) -> Result<(), DomainError> {
         self.lease.renew(self.gateway).await?;
         caused_by(Cause { operation: Cause::LIFECYCLE.into(), ..Cause::default() }, self.versions()).await?;
-        if self.rules.has_uploads() {
+        if self.rules.aborts_uploads() {
             self.uploads().await?;
         }
         self.lease.record.done = true;
         self.lease.renew(self.gateway).await
     }
 
-    async fn rest(&mut self) -> Result<(), DomainError> {
-        self.pace.rest().await;
+    async fn pause(&mut self) -> Result<(), DomainError> {
+        self.pace.pause().await;
         if self.lease.needs_renewal(self.env.wall_millis()) {
             self.lease.renew(self.gateway).await?;
         }
@@ -201,7 +201,7 @@ impl Round<'_> {
     }
 
     async fn versions(&mut self) -> Result<(), DomainError> {
-        let (mut ages, mut start) = (Ages::default(), VersionStart::Beginning);
+        let (mut ages, mut start) = (VersionClassifier::default(), VersionStart::Beginning);
         loop {
             let list = ListVersions { start, max: MAX_LIST_PAGE, ..ListVersions::default() };
             let page = self.gateway.objects.list_versions(&self.bucket, list).await?;
@@ -209,7 +209,7 @@ impl Round<'_> {
             for listed in page.entries {
                 if let Listed::Entry(entry) = listed {
                     last = Some((entry.key.clone(), entry.name));
-                    seen.extend(ages.see(entry));
+                    seen.extend(ages.observe(entry));
                 }
             }
             let next = last.filter(|_| page.next.is_some());
@@ -221,7 +221,7 @@ impl Round<'_> {
                 Some((key, name)) => start = VersionStart::After(key, name),
                 None => return Ok(()),
             }
-            self.rest().await?;
+            self.pause().await?;
         }
     }
 
@@ -232,16 +232,17 @@ impl Round<'_> {
         while !due.is_empty() {
             let batch = due.drain(..due.len().min(BATCH_SIZE)).collect();
             self.apply(batch, now_ms).await?;
-            self.rest().await?;
+            self.pause().await?;
         }
         Ok(())
     }
 
     /// Applies the actions that are still due once the tags are known.
     async fn apply(&mut self, batch: Vec<Candidate>, now_ms: u64) -> Result<(), DomainError> {
-        let (round, at_once) = (&*self, self.pace.at_once());
+        let (round, concurrency) = (&*self, self.pace.concurrency());
         let confirmed = batch.into_iter().map(|seen| round.with_tags(seen, now_ms));
-        let batch: Vec<(Candidate, Due)> = stream::iter(confirmed).buffered(at_once).try_collect().await?;
+        let batch: Vec<(Candidate, Due)> =
+            stream::iter(confirmed).buffered(concurrency).try_collect().await?;
         let (mut latest, mut old, mut to_code) = (Vec::new(), Vec::new(), Vec::new());
         for ((entry, position), due) in batch {
             match due {
@@ -251,15 +252,15 @@ impl Round<'_> {
                 Due { .. } => {}
             }
         }
-        let objects = self.gateway.objects.expire(&self.bucket, latest, at_once).await?;
+        let objects = self.gateway.objects.expire(&self.bucket, latest, concurrency).await?;
         let removals: Vec<_> = old.iter().map(|(seen, _)| round.remove_old(seen.clone())).collect();
-        let removed: Vec<bool> = stream::iter(removals).buffered(at_once).try_collect().await?;
+        let removed: Vec<bool> = stream::iter(removals).buffered(concurrency).try_collect().await?;
         self.totals.objects += objects;
         for (((entry, _), due), is_removed) in old.into_iter().zip(removed) {
             self.totals.versions += u64::from(is_removed);
             to_code.extend((due.transition && !is_removed).then_some(entry));
         }
-        let results = transition_all(self.gateway, &self.bucket, &to_code, at_once).await?;
+        let results = transition_all(self.gateway, &self.bucket, &to_code, concurrency).await?;
         self.totals.transitions +=
             results.into_iter().filter(|result| *result == Some(Transition::Coded)).count() as u64;
         Ok(())
@@ -298,15 +299,18 @@ impl Round<'_> {
     }
 
     fn due(&self, entry: &VersionEntry, position: Position, tags: Option<&[Tag]>, now_ms: u64) -> Due {
-        let aged = |since_ms| Aged { key: &entry.key, size: entry.version.size, tags, since_ms };
+        let aged = |since_ms| LifecycleItem { key: &entry.key, size: entry.version.size, tags, since_ms };
         let (rules, written) = (&self.rules, aged(entry.version.modified_ms));
         let (expiration, transition) = match position {
             Position::Latest => (rules.expires(&written, now_ms), rules.transitions(&written, now_ms)),
             Position::Old { since_ms, newer } => {
                 let old = aged(since_ms);
-                (rules.drops_old(&old, newer, now_ms), rules.transitions_old(&old, newer, now_ms))
+                (
+                    rules.expires_noncurrent(&old, newer, now_ms),
+                    rules.transitions_noncurrent(&old, newer, now_ms),
+                )
             }
-            Position::LoneMarker => (rules.drops_marker(&written, now_ms), false),
+            Position::LoneMarker => (rules.expires_marker(&written, now_ms), false),
         };
         Due {
             expiration,
@@ -324,7 +328,7 @@ impl Round<'_> {
             for listed in page.entries {
                 let Listed::Entry(UploadEntry { key, upload, created_ms, .. }) = listed else { continue };
                 last = Some((key.clone(), upload));
-                let aged = Aged { key: &key, size: 0, tags: None, since_ms: created_ms };
+                let aged = LifecycleItem { key: &key, size: 0, tags: None, since_ms: created_ms };
                 if self.rules.aborts(&aged, now_ms) {
                     let upload = UploadRef { bucket: self.bucket.clone(), key, upload };
                     match self.gateway.objects.abort_upload(&upload).await {
@@ -338,7 +342,7 @@ impl Round<'_> {
                 Some((key, upload)) => start = UploadStart::After(key, upload),
                 None => return Ok(()),
             }
-            self.rest().await?;
+            self.pause().await?;
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of concurrent deletions: while clients are active, and while the gateway is idle.
-const AT_ONCE: (usize, usize) = (4, 16);
+const CONCURRENCY: (usize, usize) = (4, 16);
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 const WHILE_ACTIVE: DutyCycle = DutyCycle::new(1, 4).at_least(MIN_PAUSE);
 const WHILE_IDLE: DutyCycle = DutyCycle::new(4, 1).at_least(MIN_PAUSE);
@@ -15,12 +15,12 @@ const WHILE_IDLE: DutyCycle = DutyCycle::new(4, 1).at_least(MIN_PAUSE);
 const LOAD_WINDOW: Duration = Duration::from_secs(1);
 
 /// Returns the number of requests that this gateway has served so far.
-pub type Answered = Arc<dyn Fn() -> u64 + Send + Sync>;
+pub type RequestCount = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// A duty-cycle throttle that adapts to client load.
-pub(crate) struct Pace {
+pub(crate) struct Throttle {
     env: Env,
-    answered: Answered,
+    answered: RequestCount,
     /// The start of the current window, and the request count at that time.
     counted: (Duration, u64),
     /// Whether the gateway was idle in the last window.
@@ -29,8 +29,8 @@ pub(crate) struct Pace {
     began: Duration,
 }
 
-impl Pace {
-    pub(crate) fn new(env: &Env, answered: &Answered) -> Self {
+impl Throttle {
+    pub(crate) fn new(env: &Env, answered: &RequestCount) -> Self {
         let now = env.now();
         Self {
             env: env.clone(),
@@ -41,12 +41,12 @@ impl Pace {
         }
     }
 
-    pub(crate) fn at_once(&self) -> usize {
-        if self.is_idle { AT_ONCE.1 } else { AT_ONCE.0 }
+    pub(crate) fn concurrency(&self) -> usize {
+        if self.is_idle { CONCURRENCY.1 } else { CONCURRENCY.0 }
     }
 
     /// Sleeps in proportion to the time spent working since the last sleep.
-    pub(crate) async fn rest(&mut self) {
+    pub(crate) async fn pause(&mut self) {
         let (now, (since, before)) = (self.env.now(), self.counted);
         let passed = now.saturating_sub(since);
         if passed >= LOAD_WINDOW {

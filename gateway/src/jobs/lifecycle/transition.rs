@@ -13,10 +13,10 @@ pub(super) async fn transition_all(
     gateway: &Gateway,
     bucket: &Bucket,
     entries: &[VersionEntry],
-    at_once: usize,
+    concurrency: usize,
 ) -> Result<Vec<Option<Transition>>, DomainError> {
     let calls: Vec<_> = entries.iter().map(|entry| transition(gateway, bucket, entry)).collect();
-    stream::iter(calls).buffered(at_once).try_collect().await
+    stream::iter(calls).buffered(concurrency).try_collect().await
 }
 
 async fn transition(

@@ -2,7 +2,7 @@
 
 use super::progress::{Progress, Stage};
 use crate::data::Gateway;
-use crate::jobs::lifecycle::Answered;
+use crate::jobs::lifecycle::RequestCount;
 use hayloft_common::crypt::{Generation, PLAINTEXT};
 use hayloft_common::env::Env;
 use hayloft_common::worker::Report;
@@ -42,7 +42,7 @@ pub(super) struct Job<'a> {
     pub(super) env: &'a Env,
     pub(super) gateway: &'a Gateway,
     pub(super) cluster: &'a Cluster,
-    pub(super) answered: &'a Answered,
+    pub(super) answered: &'a RequestCount,
     pub(super) report: &'a Report,
     pub(super) progress: &'a Mutex<Progress>,
     /// Notified when an operator asks for the progress.

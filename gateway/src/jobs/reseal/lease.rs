@@ -5,7 +5,7 @@
 
 use super::job::Job;
 use super::progress::{Progress, Stage, Wait};
-use super::worker::{Next, Worker};
+use super::worker::{Next, StageRunner};
 use crate::data::DomainError;
 use crate::jobs::lease::{Lease, LeaseRecord};
 use hayloft_common::crypt::Generation;
@@ -69,7 +69,7 @@ struct Holder<'a> {
 /// Returns when the stage is complete. For [`Stage::Rows`], this gateway has then verified that itself.
 pub(super) async fn run(job: &Job<'_>) {
     let number = if job.goal.stage == Stage::Rows { RESEAL_LEASE } else { CONVERSION_LEASE };
-    let (holder, mut worker) = (Holder { job, id: job.env.random_u64(), number }, Worker::new(job));
+    let (holder, mut worker) = (Holder { job, id: job.env.random_u64(), number }, StageRunner::new(job));
     while holder.follow().await == Turn::Work {
         let next = tokio::select! { biased;
             () = holder.hold() => continue,

@@ -14,7 +14,7 @@ mod worker;
 pub use progress::{Amount, Progress, Skipped, Stage, Wait};
 
 use crate::data::Gateway;
-use crate::jobs::lifecycle::Answered;
+use crate::jobs::lifecycle::RequestCount;
 use hayloft_common::crypt::KeyState;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::worker::{Host as _, Next, Report, Worker, start};
@@ -45,7 +45,7 @@ impl Resealer {
     pub fn start(
         gateway: &Arc<Gateway>,
         membership: Arc<Membership>,
-        answered: Answered,
+        answered: RequestCount,
         planted: PlantedBugs,
     ) -> Arc<Self> {
         let (keys, progress) = (Mutex::default(), Mutex::default());
@@ -107,7 +107,7 @@ impl Resealer {
 
 struct Reseal {
     resealer: Arc<Resealer>,
-    answered: Answered,
+    answered: RequestCount,
     planted: PlantedBugs,
 }
 

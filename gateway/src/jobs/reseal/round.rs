@@ -8,7 +8,7 @@ use super::space::SpaceBudget;
 use crate::data::rows::decode;
 use crate::data::rows::moment::Moment;
 use crate::data::{Conversion, DomainError};
-use crate::jobs::lifecycle::Pace;
+use crate::jobs::lifecycle::Throttle;
 use futures::future::join_all;
 use hayloft_common::id::{NodeId, UploadId, VersionId};
 use hayloft_common::layout::ActiveLayout;
@@ -25,9 +25,9 @@ use std::fmt::Display;
 const MAX_EXAMPLES: usize = 10;
 const MAX_TEXT_CHARS: usize = 300;
 /// Beyond this many failed versions and plain parts, one is counted for each node that holds it.
-const MAX_REMEMBERED: usize = 100_000;
+const MAX_TRACKED: usize = 100_000;
 /// A conversion holds several blocks in memory, so fewer run at once than deletions do in a lifecycle round.
-const PACE_DIVISOR: usize = 4;
+const CONCURRENCY_DIVISOR: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Findings {
@@ -56,7 +56,7 @@ pub(super) fn wait_for(node: NodeId, reason: &impl Display) -> Wait {
 struct Round<'a> {
     job: &'a Job<'a>,
     epoch: u64,
-    pace: Pace,
+    pace: Throttle,
     found: Findings,
     /// The failed versions and the parts that were counted already.
     counted: BTreeSet<VersionId>,
@@ -65,7 +65,7 @@ struct Round<'a> {
 
 /// Runs a round over `nodes`, at the epoch of `layout`. The first one begins with a count.
 pub(super) async fn run(job: &Job<'_>, layout: &ActiveLayout, nodes: &[NodeId]) -> Findings {
-    let pace = Pace::new(job.env, job.answered);
+    let pace = Throttle::new(job.env, job.answered);
     let mut round = Round {
         job,
         epoch: layout.epoch,
@@ -109,7 +109,7 @@ impl Round<'_> {
             if !count_only {
                 self.process(node, asked, page).await;
             }
-            self.pace.rest().await;
+            self.pace.pause().await;
             if next.is_none() {
                 return Ok(total);
             }
@@ -179,9 +179,9 @@ impl Round<'_> {
             objects.reseal(asked, versions).await?;
         }
         while !due.is_empty() {
-            let at_once = (self.pace.at_once() / PACE_DIVISOR).clamp(1, due.len());
+            let concurrency = (self.pace.concurrency() / CONCURRENCY_DIVISOR).clamp(1, due.len());
             let mut batch: Vec<ObjectRow> = Vec::new();
-            for row in due.drain(..at_once) {
+            for row in due.drain(..concurrency) {
                 match self.space.take(self.job.cluster, row.live().map_or(0, |version| version.size)).await {
                     Ok(()) => batch.push(row),
                     Err((full, reason)) => drop(self.found.unscanned.insert(full, reason)),
@@ -195,7 +195,7 @@ impl Round<'_> {
             for (row, result) in batch.iter().zip(results) {
                 self.count_version(node, row, result).await;
             }
-            self.pace.rest().await;
+            self.pace.pause().await;
         }
         self.count_parts(&parts).await
     }
@@ -211,7 +211,7 @@ impl Round<'_> {
             if self.counted.contains(&part.id) || !objects.is_plain_part(part).await? {
                 continue;
             }
-            self.remember(part.id);
+            self.mark_counted(part.id);
             if last_upload != Some(row.upload) {
                 last_upload = Some(row.upload);
                 is_open = objects.is_upload_open(&row).await?;
@@ -245,7 +245,7 @@ impl Round<'_> {
                 let bucket = self.job.gateway.control.bucket_name(row.bucket).await;
                 let (key, id) = (&row.key, version.id);
                 tracing::warn!(%bucket, ?key, version = %id, %error, "cannot encrypt a version; restore or delete it");
-                self.remember(id);
+                self.mark_counted(id);
                 self.found.failed.add(amount);
                 self.skip(&format!("object {key:?} of bucket {bucket}, version {id}: {error}"));
                 return;
@@ -263,8 +263,8 @@ impl Round<'_> {
         });
     }
 
-    fn remember(&mut self, id: VersionId) {
-        if self.counted.len() < MAX_REMEMBERED {
+    fn mark_counted(&mut self, id: VersionId) {
+        if self.counted.len() < MAX_TRACKED {
             self.counted.insert(id);
         }
     }

@@ -23,7 +23,7 @@ pub(super) struct SpaceBudget {
 }
 
 /// The bytes of objects that a node takes before it reaches its reserve, if it stores `held` of all `partitions`.
-fn room(disks: &[DiskStatus], held: usize, partitions: usize) -> u64 {
+fn usable_bytes(disks: &[DiskStatus], held: usize, partitions: usize) -> u64 {
     let sum = |bytes: fn(&DiskStatus) -> u64| disks.iter().map(bytes).fold(0, u64::saturating_add);
     let (free, total) = (sum(|disk| if disk.healthy { disk.available } else { 0 }), sum(|disk| disk.total));
     (free.saturating_sub((total / 10).min(MAX_RESERVE)) / held.max(1) as u64)
@@ -35,7 +35,7 @@ impl SpaceBudget {
     pub(super) async fn take(&mut self, cluster: &Cluster, bytes: u64) -> Result<(), (NodeId, String)> {
         let now = cluster.env().now();
         if self.asked_at.is_none_or(|at| now.saturating_sub(at) > MAX_AGE) {
-            (self.left, self.asked_at) = (least_room(cluster).await, Some(now));
+            (self.left, self.asked_at) = (min_usable_bytes(cluster).await, Some(now));
         }
         let Some((left, node)) = &mut self.left else { return Ok(()) };
         *left = left.checked_sub(bytes).ok_or_else(|| {
@@ -51,12 +51,12 @@ impl SpaceBudget {
 }
 
 /// A node that does not answer is left out, because the round waits for it anyway.
-async fn least_room(cluster: &Cluster) -> Option<(u64, NodeId)> {
+async fn min_usable_bytes(cluster: &Cluster) -> Option<(u64, NodeId)> {
     let layout = cluster.layout();
     let layout = &layout.current;
     let ask = |(node, held): (NodeId, usize)| async move {
         let (status, _) = cluster.call(node, &ReadStatus {}, Body::empty(), CALL_DEADLINE).await.ok()?;
-        Some((room(&status.disks, held, layout.partitions()), node))
+        Some((usable_bytes(&status.disks, held, layout.partitions()), node))
     };
     let holders =
         layout.partition_counts().into_iter().filter(|(node, held)| *held > 0 && !layout.is_witness(*node));
@@ -77,9 +77,9 @@ mod tests {
             health: String::new(),
             healthy,
         };
-        assert_eq!(room(&[disk(500, true)], 4, 4), 400);
-        assert_eq!(room(&[disk(500, true)], 1, 4), 1600);
-        assert_eq!(room(&[disk(90, true)], 4, 4), 0);
-        assert_eq!(room(&[disk(600, true), disk(900, false)], 4, 4), 400);
+        assert_eq!(usable_bytes(&[disk(500, true)], 4, 4), 400);
+        assert_eq!(usable_bytes(&[disk(500, true)], 1, 4), 1600);
+        assert_eq!(usable_bytes(&[disk(90, true)], 4, 4), 0);
+        assert_eq!(usable_bytes(&[disk(600, true), disk(900, false)], 4, 4), 400);
     }
 }

@@ -30,7 +30,7 @@ pub(super) enum Next {
     Done,
 }
 
-pub(super) struct Worker<'a> {
+pub(super) struct StageRunner<'a> {
     job: &'a Job<'a>,
     /// When each node confirmed that it has saved the newest generation.
     learned: BTreeMap<NodeId, Duration>,
@@ -45,14 +45,14 @@ pub(super) struct Worker<'a> {
     has_skipped: bool,
 }
 
-impl Drop for Worker<'_> {
+impl Drop for StageRunner<'_> {
     /// The stage may have been completed by another gateway.
     fn drop(&mut self) {
         self.job.report.failed_retries(0);
     }
 }
 
-impl<'a> Worker<'a> {
+impl<'a> StageRunner<'a> {
     pub(super) fn new(job: &'a Job<'a>) -> Self {
         Self {
             job,

@@ -76,7 +76,7 @@ impl Comparer<'_> {
 
     /// Whether a client wrote `ours` after the origin's version.
     pub(super) fn is_later(&self, ours: &VersionEntry, their_date_ms: u64) -> bool {
-        !self.gateway.overlay.is_later_there(their_date_ms, ours.version.modified_ms)
+        !self.gateway.overlay.is_newer_in_origin(their_date_ms, ours.version.modified_ms)
     }
 
     /// Compares a version there with a local one that has the same size and ETag.

@@ -5,7 +5,7 @@ use super::error::MigrationError;
 use super::progress::{self, FINDINGS, Findings};
 use super::{probe, verify};
 use crate::data::{Bucket, DomainError, Gateway, ListVersions, VersionKind, VersionStart};
-use crate::limits::CONTROL_TOLD;
+use crate::limits::CONTROL_PROPAGATION;
 use hayloft_common::date::write_iso;
 use hayloft_common::id::BucketId;
 use hayloft_common::limits::MAX_LIST_PAGE;
@@ -93,7 +93,7 @@ pub async fn set(
 /// Writes the setting, and waits until all gateways apply it.
 async fn publish(gateway: &Gateway, bucket: BucketId, origin: &Origin) -> Result<(), DomainError> {
     gateway.control.set_record(bucket, Origin::NUMBER, origin).await?;
-    tokio::time::sleep(CONTROL_TOLD).await;
+    tokio::time::sleep(CONTROL_PROPAGATION).await;
     Ok(())
 }
 
@@ -145,7 +145,7 @@ pub async fn remove(gateway: &Gateway, bucket: &Bucket, force: bool) -> Result<B
 /// Deletes what a removed origin leaves: delete markers in a bucket without versioning, whiteouts, progress, and the setting itself.
 pub(crate) async fn clean_up(gateway: &Gateway, bucket: &Bucket) -> Result<(), DomainError> {
     // A gateway that still reads the origin would resurrect deleted objects.
-    tokio::time::sleep(2 * CONTROL_TOLD).await;
+    tokio::time::sleep(2 * CONTROL_PROPAGATION).await;
     // The records are needed again if an origin was set meanwhile.
     let is_removed = async || {
         let origin = gateway.control.setting::<Origin>(bucket).await?;

@@ -240,7 +240,7 @@ impl Page<'_> {
         }
         let overlay = &comparer.gateway.overlay;
         Ok(match overlay.deletion_date(comparer.bucket, key).await? {
-            Some(date) if overlay.is_later_there(theirs.modified_ms, date) => {
+            Some(date) if overlay.is_newer_in_origin(theirs.modified_ms, date) => {
                 Verdict::Different("it was written in the old store after it was deleted here".into())
             }
             Some(_) => Verdict::ChangedHere,
@@ -252,7 +252,7 @@ impl Page<'_> {
     async fn was_deleted(&self, key: &str, theirs: &ObjectVersion) -> Result<bool, DomainError> {
         let overlay = &self.comparer.gateway.overlay;
         let date = overlay.whiteouts.date(self.comparer.bucket.id(), key).await?;
-        Ok(date.is_some_and(|date| !overlay.is_later_there(theirs.modified_ms, date))
+        Ok(date.is_some_and(|date| !overlay.is_newer_in_origin(theirs.modified_ms, date))
             && overlay
                 .whiteouts
                 .has_version(self.comparer.bucket.id(), key, &Fingerprint::of(theirs))

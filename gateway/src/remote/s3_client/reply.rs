@@ -272,7 +272,7 @@ pub(super) fn acl(xml: &[u8]) -> Result<RemoteAcl, DomainError> {
     let root = document(xml, "AccessControlPolicy")?;
     let owner = child(&root, "Owner").and_then(|owner| owner.child_text("ID")).map_or("", str::trim);
     // `AccessList` recognizes a canned ACL by the grant to its owner.
-    let mut grants = vec![Grant { to: Grantee::Key(String::new()), gives: Permission::FullControl }];
+    let mut grants = vec![Grant { to: Grantee::Key(String::new()), allows: Permission::FullControl }];
     let mut untranslated = Vec::new();
     for grant in child(&root, "AccessControlList").into_iter().flat_map(|list| &list.children) {
         let field =
@@ -280,8 +280,8 @@ pub(super) fn acl(xml: &[u8]) -> Result<RemoteAcl, DomainError> {
         let permission = grant.child_text("Permission").map_or("", str::trim);
         let grantee = field("URI").or(field("ID")).or(field("EmailAddress")).unwrap_or(owner);
         match (grantee, Permission::named(permission)) {
-            (ALL_USERS, Some(gives)) => grants.push(Grant { to: Grantee::Everybody, gives }),
-            (AUTHENTICATED_USERS, Some(gives)) => grants.push(Grant { to: Grantee::Keys, gives }),
+            (ALL_USERS, Some(allows)) => grants.push(Grant { to: Grantee::AllUsers, allows }),
+            (AUTHENTICATED_USERS, Some(allows)) => grants.push(Grant { to: Grantee::Keys, allows }),
             _ if grantee == owner => {}
             _ => untranslated.push(format!("{permission} for {grantee}")),
         }
@@ -352,8 +352,8 @@ mod tests {
     #[test]
     fn an_acl_keeps_its_groups_and_names_other_accounts() {
         let read = |grants: &[(&str, &str, &str)]| {
-            let grants = grants.iter().map(|(field, to, gives)| {
-                format!("<Grant><Grantee><{field}>{to}</{field}></Grantee><Permission>{gives}</Permission></Grant>")
+            let grants = grants.iter().map(|(field, to, allows)| {
+                format!("<Grant><Grantee><{field}>{to}</{field}></Grantee><Permission>{allows}</Permission></Grant>")
             });
             let list = grants.collect::<Vec<_>>().concat();
             let xml = format!(

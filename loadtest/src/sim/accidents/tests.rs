@@ -56,7 +56,7 @@ async fn force(world: &World, host: HostId) {
 
 fn keeps_all_partitions(world: &World, host: HostId) -> bool {
     let control = world.node(host).unwrap().control.clone();
-    control.layout_store.holdings().all_in(PartitionState::Member).len()
+    control.layout_store.holdings().partitions_in(PartitionState::Member).len()
         == control.cluster.layout().current.partitions()
 }
 

@@ -12,7 +12,7 @@ use crate::sim::net::HostId;
 use crate::sim::world::{Standing, World};
 use hayloft_common::hash::Hash;
 use hayloft_storage::blocks::format::HEADER;
-use hayloft_storage::meta::format::DOUBT_KEY;
+use hayloft_storage::meta::format::UNTRUSTED_KEY;
 use hayloft_storage::meta::{Batch, Direction, Engine as _, KeyRange, MetaError, Space, Step, View};
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _};
@@ -149,7 +149,7 @@ fn restore(world: &World, host: HostId, snapshot: &dyn View) -> Result<(), MetaE
             Step::Next
         })?;
     }
-    batch.put(Space::Node, DOUBT_KEY, "1");
+    batch.put(Space::Node, UNTRUSTED_KEY, "1");
     let disk = world.metadata(host);
     disk.wipe();
     disk.open()?.commit(batch, true)

@@ -71,7 +71,7 @@ impl CompanionRows {
 
     /// The rows to send in an accept that rewrites `found` unchanged at `ballot`. `was_tried` says that some node may hold the row of an
     /// earlier attempt.
-    pub fn stay(&self, found: &CasRow, what: Accept, ballot: Stamp, was_tried: bool) -> Vec<RowBytes> {
+    pub fn for_rewrite(&self, found: &CasRow, what: Accept, ballot: Stamp, was_tried: bool) -> Vec<RowBytes> {
         let row = found.clone().restamped(ballot);
         let mut rows = vec![RowBytes { table: row.table(), bytes: row.encode() }];
         rows.extend(self.found.iter().cloned());

@@ -38,8 +38,8 @@ use crate::quorum::writes::{self, Verdict};
 use crate::transport::body::Body;
 use bytes::Bytes;
 use hayloft_common::cas::{
-    self, Accept, Answer, CasRow, Condition, End, IdempotencyToken, Next, Prepared, Proposer, Sets,
-    Stamped as _, Try, Wanted,
+    self, Accept, Answer, CasRow, Condition, End, IdempotencyToken, Next, Prepared, Proposer, ReplicaSets,
+    Stamped as _, UnackedWrite, Wanted,
 };
 use hayloft_common::env::BackOff;
 use hayloft_common::id::NodeId;
@@ -60,14 +60,14 @@ const RELEASE_DEADLINE: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 #[error("{why}{}", if *maybe_written { " (the write may have taken effect)" } else { "" })]
 pub struct CasError {
-    pub why: Why,
+    pub why: CasCause,
     /// If true, some node may hold the row, so the write may have taken effect or may do so later. If false, it never will.
     pub maybe_written: bool,
 }
 
 /// The cause of a [`CasError`].
 #[derive(Debug, thiserror::Error)]
-pub enum Why {
+pub enum CasCause {
     #[error(transparent)]
     Nodes(#[from] QuorumError),
     #[error("write conflict: too many concurrent writes to the same row; try again")]
@@ -82,25 +82,26 @@ pub enum StepOutcome {
     /// The caller must evaluate the condition on [`Operation::row`].
     Row,
     /// The operation has ended.
-    Over(End),
+    Finished(End),
 }
 
 /// A plain write that was refused as outdated, but that some replicas may have stored. Passing it to [`Operation::new`] resolves its
 /// outcome before it is retried.
 #[derive(Clone, Debug)]
-pub struct Tried {
+pub struct RefusedWrite {
     pub stamp: Stamp,
     /// For each row, the nodes that may have stored it.
-    pub what: Vec<Try>,
+    pub what: Vec<UnackedWrite>,
     /// The rows that were written in one transaction with the first row.
     pub companions: Vec<RowBytes>,
 }
 
-impl Tried {
+impl RefusedWrite {
     /// Describes an outdated write of `rows`, where `what` lists the nodes that may have stored each row. Returns `None` if there is
     /// nothing to resolve, because no node stored a row on which a conditional write could have built.
-    pub fn new(stamp: Stamp, what: Vec<Try>, rows: &[RowBytes]) -> Option<Self> {
-        let taken = |(row, tried): (&RowBytes, &Try)| cas::supports_cas(row.table) && !tried.is_nowhere();
+    pub fn new(stamp: Stamp, what: Vec<UnackedWrite>, rows: &[RowBytes]) -> Option<Self> {
+        let taken =
+            |(row, tried): (&RowBytes, &UnackedWrite)| cas::supports_cas(row.table) && !tried.all_refused();
         let companions = || rows.get(1..).unwrap_or_default().to_vec();
         rows.iter().zip(&what).any(taken).then(|| Self { stamp, companions: companions(), what })
     }
@@ -144,7 +145,7 @@ impl Operation {
         clock: &HybridClock,
         read: ReadRow,
         wanted: Wanted,
-        tried: Option<Tried>,
+        tried: Option<RefusedWrite>,
     ) -> Self {
         Self {
             cluster: cluster.clone(),
@@ -192,9 +193,9 @@ impl Operation {
         self.proposer.set_token(token);
     }
 
-    /// See [`Proposer::may_repeat`].
-    pub fn may_repeat(&mut self) {
-        self.proposer.may_repeat();
+    /// See [`Proposer::allow_reapply`].
+    pub fn allow_reapply(&mut self) {
+        self.proposer.allow_reapply();
     }
 
     /// Sets the compensating rows to write if the condition fails after an attempt was sent, because a node may have stored that
@@ -233,14 +234,14 @@ impl Operation {
         let first = rows.first().map(|row| CasRow::decode(row.table, &row.bytes));
         match first {
             Some(Ok(Some(row))) if row.stamp() == self.stamp() => {}
-            Some(Err(error)) => return Err(self.failed(Why::Row(error.to_string()))),
-            _ => return Err(self.failed(Why::Row("the row does not belong to this attempt".into()))),
+            Some(Err(error)) => return Err(self.failed(CasCause::Row(error.to_string()))),
+            _ => return Err(self.failed(CasCause::Row("the row does not belong to this attempt".into()))),
         }
         if self.is_stale() {
             self.proposer.restart();
             return self.drive(Next::Again).await;
         }
-        let next = self.proposer.judged(Condition::Holds);
+        let next = self.proposer.on_condition(Condition::Holds);
         let next = match next {
             Next::Accept(_) => {
                 let rows = self.companion_rows.write(self.stamp(), rows);
@@ -259,7 +260,7 @@ impl Operation {
             self.proposer.restart();
             Next::Again
         } else {
-            self.proposer.judged(Condition::Fails)
+            self.proposer.on_condition(Condition::Fails)
         };
         self.drive(next).await
     }
@@ -286,7 +287,7 @@ impl Operation {
         self.driver = Driver::for_read(&self.cluster);
     }
 
-    fn failed(&self, why: impl Into<Why>) -> CasError {
+    fn failed(&self, why: impl Into<CasCause>) -> CasError {
         CasError { why: why.into(), maybe_written: self.proposer.was_tried() }
     }
 
@@ -294,14 +295,14 @@ impl Operation {
     async fn drive(&mut self, mut next: Next) -> Result<StepOutcome, CasError> {
         loop {
             next = match next {
-                Next::Judge => return Ok(StepOutcome::Row),
-                Next::Over(end) => {
+                Next::Evaluate => return Ok(StepOutcome::Row),
+                Next::Finished(end) => {
                     if matches!(end, End::Written(_)) {
                         // The unused ballots are all below the stored row, so their promises need no release.
                         self.proposer.take_unused();
                     }
                     self.release();
-                    return Ok(StepOutcome::Over(end));
+                    return Ok(StepOutcome::Finished(end));
                 }
                 Next::Again => self.run_prepare().await?,
                 Next::Restart => {
@@ -310,16 +311,18 @@ impl Operation {
                 }
                 Next::Accept(Accept::Same) if self.cluster.has_bug(PlantedBug::SkipWriteBack) => {
                     self.release();
-                    return Ok(StepOutcome::Over(End::Failed));
+                    return Ok(StepOutcome::Finished(End::Failed));
                 }
                 Next::Accept(what) => {
                     let (stamp, was_tried) = (self.stamp(), self.was_tried());
-                    let rows = self.row().map(|row| self.companion_rows.stay(row, what, stamp, was_tried));
-                    let rows = rows.ok_or_else(|| self.failed(Why::Row("no row was supplied".into())))?;
+                    let rows =
+                        self.row().map(|row| self.companion_rows.for_rewrite(row, what, stamp, was_tried));
+                    let rows =
+                        rows.ok_or_else(|| self.failed(CasCause::Row("no row was supplied".into())))?;
                     self.accept(rows, Vec::new()).await?
                 }
                 // `run_prepare` and `accept` handle both cases themselves, for as long as replies arrive.
-                Next::Wait | Next::NoQuorum => return Err(self.failed(Why::Contended)),
+                Next::Wait | Next::NoQuorum => return Err(self.failed(CasCause::Contended)),
             };
         }
     }
@@ -328,7 +331,7 @@ impl Operation {
     async fn pause(&mut self) -> Result<(), CasError> {
         let env = self.cluster.env();
         if env.now() >= self.until {
-            return Err(self.failed(Why::Contended));
+            return Err(self.failed(CasCause::Contended));
         }
         self.pauses += 1;
         tokio::time::sleep(CONTENTION.random(self.pauses, env.random_u64())).await;
@@ -377,7 +380,7 @@ impl Operation {
                 };
             }
             if let Some(next) = self.end_phase(next, attempt).await? {
-                self.build_on(companion_rows, next == Next::Judge).await?;
+                self.build_on(companion_rows, next == Next::Evaluate).await?;
                 return Ok(next);
             }
         }
@@ -432,7 +435,7 @@ impl Operation {
                 Err(_) => self.on_error(node, attempt.is_obsolete()),
             };
         }
-        self.receipt = matches!(next, Next::Over(_)).then_some(receipt);
+        self.receipt = matches!(next, Next::Finished(_)).then_some(receipt);
         attempt.detach();
         Ok(self.end_phase(next, attempt).await?.unwrap_or(Next::Again))
     }
@@ -490,13 +493,13 @@ impl Drop for Operation {
     }
 }
 
-fn sets(layout: &ActiveLayout, partition_key: &[u8]) -> Result<Sets, QuorumError> {
+fn sets(layout: &ActiveLayout, partition_key: &[u8]) -> Result<ReplicaSets, QuorumError> {
     let partition = layout.partition_of_key(partition_key);
     let sets = layout.write_sets(partition).map_err(|_| QuorumError::NoLayout)?;
-    Ok(Sets { sets, version: layout.current.version })
+    Ok(ReplicaSets { sets, version: layout.current.version })
 }
 
-fn nodes(sets: &Sets) -> Vec<NodeId> {
+fn nodes(sets: &ReplicaSets) -> Vec<NodeId> {
     Tracker::new(&sets.sets, |_| 1).nodes().collect()
 }
 
@@ -517,7 +520,7 @@ pub async fn compare_and_set(
     let mut found = operation.prepare().await?;
     loop {
         found = match found {
-            StepOutcome::Over(end) => return Ok(Outcome { end, row: operation.row().cloned() }),
+            StepOutcome::Finished(end) => return Ok(Outcome { end, row: operation.row().cloned() }),
             StepOutcome::Row if evaluate(operation.row()) == Condition::Holds => {
                 operation.write(make(operation.stamp()), Vec::new()).await?
             }
@@ -528,7 +531,7 @@ pub async fn compare_and_set(
 
 /// Reads a row linearizably. This takes one round trip and no write if the row is settled on a quorum. Otherwise the row is rewritten to
 /// a quorum first.
-pub async fn look(
+pub async fn read_linearizable(
     cluster: &Arc<Cluster>,
     clock: &HybridClock,
     read: ReadRow,

@@ -1,7 +1,7 @@
 //! Plain writes of rows that also support conditional writes. They track which nodes may have stored each row, so that a refused write
 //! can be retried without being applied twice.
 
-use super::Tried;
+use super::RefusedWrite;
 use super::with_block::{self, AfterBlock, RowsOfBlock};
 use crate::cluster::Cluster;
 use crate::message::block::PutBlock;
@@ -11,7 +11,7 @@ use crate::quorum::error::QuorumError;
 use crate::quorum::feed::Receipt;
 use crate::quorum::relay::Relay;
 use bytes::Bytes;
-use hayloft_common::cas::{Sets, Try};
+use hayloft_common::cas::{ReplicaSets, UnackedWrite};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::QuorumState;
@@ -28,25 +28,25 @@ pub enum Put {
     /// If `tried` is `None`, no node stored the write, and it can simply be sent again. Otherwise another writer may have built on it.
     /// The caller must then pass `tried` to an [`Operation`](super::Operation) whose condition always holds, which applies the write
     /// only once.
-    Outdated { newest: Stamp, tried: Option<Tried> },
+    Outdated { newest: Stamp, tried: Option<RefusedWrite> },
 }
 
 /// Tracks which nodes may have stored each row of a plain write.
 struct WriteHistory {
     stamp: Stamp,
     /// One entry per row.
-    rows: Vec<Try>,
+    rows: Vec<UnackedWrite>,
     /// Nodes that may have stored a row in an earlier round. A refusal in this round does not rule that out.
     before: Vec<NodeId>,
 }
 
 impl WriteHistory {
     /// Records the start of a round in which the rows are sent to all nodes of `sets`.
-    fn send(&mut self, sets: &Sets, nodes: &[NodeId], rows: usize) {
+    fn send(&mut self, sets: &ReplicaSets, nodes: &[NodeId], rows: usize) {
         let seen = |node: &NodeId| self.rows.iter().any(|row| row.may_be_at(*node));
         self.before = nodes.iter().copied().filter(seen).collect();
         if self.rows.is_empty() {
-            self.rows = vec![Try::new(self.stamp, sets.clone()); rows];
+            self.rows = vec![UnackedWrite::new(self.stamp, sets.clone()); rows];
         }
         self.rows.iter_mut().for_each(|row| row.sent(nodes));
     }
@@ -107,7 +107,7 @@ async fn put_rounds(
         let (sets, epoch) = (attempt.write_sets(&place)?, attempt.layout().epoch);
         let mut tracker = attempt.write_tracker(&sets);
         let nodes: Vec<NodeId> = tracker.nodes().collect();
-        history.send(&Sets { sets, version: attempt.layout().current.version }, &nodes, all);
+        history.send(&ReplicaSets { sets, version: attempt.layout().current.version }, &nodes, all);
         if let Some(after) = &after {
             for node in nodes {
                 attempt.add(node, after.start(epoch, node, &message));
@@ -140,7 +140,7 @@ async fn put_rounds(
                 }
                 Err(error) => {
                     tracker.fail(node);
-                    if !error.maybe_done() {
+                    if !error.maybe_executed() {
                         (0..all).for_each(|row| history.refused(row, node));
                     }
                     if tracker.state() == QuorumState::Impossible && newest.is_none() {
@@ -156,7 +156,7 @@ async fn put_rounds(
         if let Some(newest) = newest.filter(|_| !attempt.is_obsolete()) {
             return Ok(Put::Outdated {
                 newest,
-                tried: Tried::new(history.stamp, history.rows, &message.rows),
+                tried: RefusedWrite::new(history.stamp, history.rows, &message.rows),
             });
         }
         // No node stores the rows before their block, which may take minutes.

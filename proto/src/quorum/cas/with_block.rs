@@ -30,12 +30,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Below this round-trip time, sending rows early saves too little to pay for the extra calls.
-const DISTANT: Duration = Duration::from_millis(5);
+const MIN_EARLY_RTT: Duration = Duration::from_millis(5);
 /// Above a minute, so that a wait does not count for the node's latency. Callers give up after [`CALL_DEADLINE`].
 const UNMEASURED_DEADLINE: Duration = Duration::from_secs(65);
 
 /// How long a node counts as full after it has refused a write.
-const FULL_FOR: Duration = Duration::from_mins(10);
+const FULL_NODE_TTL: Duration = Duration::from_mins(10);
 
 /// Ends calls that continue in the background after the put of their block has failed or was cancelled.
 const BLOCK_TIMEOUT: Duration = TRANSFER_LIFETIME;
@@ -124,7 +124,7 @@ fn has_full_replica(cluster: &Cluster, block: &Hash) -> bool {
     let nodes = layout.read_set(layout.partition_of(&place_of_block(block))).unwrap_or_default();
     nodes
         .into_iter()
-        .any(|node| cluster.pool().meter(node).full.last().is_some_and(|at| at.elapsed() < FULL_FOR))
+        .any(|node| cluster.pool().meter(node).full.last().is_some_and(|at| at.elapsed() < FULL_NODE_TTL))
 }
 
 /// Waits for the nearby copies of a block. `None` if one of them fails, or unless a quorum needs exactly one distant node besides them.
@@ -141,7 +141,7 @@ async fn near_copies(cluster: &Arc<Cluster>, block: Hash, write: Hash) -> Option
     nodes.sort_unstable();
     let [near @ .., (last, _)] = nodes.get(..cluster.write_quorum(set.len()))? else { return None };
     let radius = *last / 4;
-    if *last < DISTANT || near.last()?.0 > radius {
+    if *last < MIN_EARLY_RTT || near.last()?.0 > radius {
         return None;
     }
     let nodes: Vec<NodeId> = near.iter().map(|(_, node)| *node).collect();
@@ -239,7 +239,7 @@ impl AfterBlock {
         let request = WriteAfterBlock { write: write.clone(), block: self.block, stored_on: near.nodes };
         let call = self.cluster.call_at(epoch, node, &request, Body::empty(), UNMEASURED_DEADLINE);
         let answer = tokio::time::timeout(CALL_DEADLINE, call).await.ok()?;
-        if is_first && !answer.as_ref().is_err_and(RpcError::maybe_done) {
+        if is_first && !answer.as_ref().is_err_and(RpcError::maybe_executed) {
             self.unanswered.lock().remove(&node);
         }
         answer.ok()

@@ -5,7 +5,7 @@
 //!
 //! A context has one time for each writer, and covers all dots of that writer up to it. A client that reads a dot must therefore also read every
 //! earlier live dot of that writer. A replica may have a write and lack the previous one. That is harmless if the earlier write reached its
-//! quorum before the read began, because the quorums intersect. So only this gateway's writes to the same item within [`KEPT_FOR`] matter, and
+//! quorum before the read began, because the quorums intersect. So only this gateway's writes to the same item within [`RETENTION`] matter, and
 //! for each of them one of these holds:
 //! - the client has seen it, and supersedes it;
 //! - it is sent again with the new write;
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// Longer than the combined lifetime of a write and a read that overlaps it.
-const KEPT_FOR: Duration = MESSAGE_LIFETIME.saturating_mul(2);
+const RETENTION: Duration = MESSAGE_LIFETIME.saturating_mul(2);
 /// The limit on remembered items. Beyond it, the gateway switches to a new writer ID, which has no history.
 const MAX_RECENT: usize = 1 << 20;
 /// The limits on bytes kept to be sent again with later writes, per item and in total. Each value counts [`OVERHEAD`] bytes extra.
@@ -71,7 +71,7 @@ struct State {
     last: u64,
     recent: BTreeMap<Key, Recent>,
     /// When each dot was assigned, oldest first. It includes dots that are no longer their item's latest.
-    made: VecDeque<(Duration, Key, u64)>,
+    assigned: VecDeque<(Duration, Key, u64)>,
     /// Bytes of all values kept.
     kept: usize,
 }
@@ -101,7 +101,7 @@ impl Dots {
 
 impl State {
     fn new(writer: WriterId) -> Self {
-        Self { writer, last: 0, recent: BTreeMap::new(), made: VecDeque::new(), kept: 0 }
+        Self { writer, last: 0, recent: BTreeMap::new(), assigned: VecDeque::new(), kept: 0 }
     }
 
     fn write(
@@ -151,12 +151,14 @@ impl State {
         let recent = Recent { latest, values: keeps.then(|| values.iter().map(copy).collect()) };
         self.kept = self.kept - before + recent.bytes();
         self.recent.insert(key, recent);
-        self.made.push_back((now, key, latest));
+        self.assigned.push_back((now, key, latest));
     }
 
-    /// Drops the items that were not written within [`KEPT_FOR`].
+    /// Drops the items that were not written within [`RETENTION`].
     fn expire(&mut self, now: Duration) {
-        while let Some((_, key, latest)) = self.made.pop_front_if(|(made, ..)| *made + KEPT_FOR < now) {
+        while let Some((_, key, latest)) =
+            self.assigned.pop_front_if(|(assigned, ..)| *assigned + RETENTION < now)
+        {
             if self.recent.get(&key).is_some_and(|recent| recent.latest == latest)
                 && let Some(gone) = self.recent.remove(&key)
             {
@@ -202,7 +204,7 @@ mod tests {
         assert_eq!((values(&second), second.writers().len()), (vec![&b"2"[..]], 1));
         let blind = gateway.write(&Context::new(), b"3");
         assert_eq!((values(&blind), blind.writers().len()), (vec![&b"2"[..], b"3"], 1));
-        gateway.now += 2 * KEPT_FOR;
+        gateway.now += 2 * RETENTION;
         assert_eq!(values(&gateway.write(&Context::new(), b"4")), [b"4"]);
         assert_eq!(gateway.state.recent.len(), 1);
     }
@@ -217,9 +219,9 @@ mod tests {
         let again = gateway.write(&large.context(), b"3");
         assert_eq!(large.writers().keys().next(), again.writers().keys().next());
         assert!(gateway.state.kept > 0);
-        gateway.now += 2 * KEPT_FOR;
+        gateway.now += 2 * RETENTION;
         gateway.state.expire(gateway.now);
-        assert_eq!((gateway.state.kept, gateway.state.recent.len(), gateway.state.made.len()), (0, 0, 0));
+        assert_eq!((gateway.state.kept, gateway.state.recent.len(), gateway.state.assigned.len()), (0, 0, 0));
     }
 
     #[test]

@@ -109,7 +109,7 @@ pub(super) async fn index(
             page.entries.push((key, counts));
         }
         let Some(next) = next else { break };
-        range = range.on_from(&next);
+        range = range.resume_from(&next);
     }
     Ok(page)
 }

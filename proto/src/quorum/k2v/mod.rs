@@ -31,7 +31,7 @@ pub use poll::MAX_POLL_BYTES;
 pub use range::item_of;
 pub use spread::{SpreadRow, spread};
 pub use types::{
-    IndexPage, IndexQuery, Insert, Items, K2vError, MAX_PAGE_BYTES, RangeNews, RangePage, RangeQuery,
+    IndexPage, IndexQuery, Insert, Items, K2vError, MAX_PAGE_BYTES, RangeChanges, RangePage, RangeQuery,
     insert_of,
 };
 

@@ -8,8 +8,8 @@
 use super::K2v;
 use super::range::MergedItem;
 use super::read::Reader;
-use super::session::Woken;
-use super::types::{Items, K2vError, RangeNews};
+use super::session::WakeReason;
+use super::types::{Items, K2vError, RangeChanges};
 use crate::message::k2v::{K2vWatch, K2vWatched, Want};
 use hayloft_common::codec;
 use hayloft_common::env::BackOff;
@@ -38,7 +38,7 @@ enum Target {
 /// The change that ends a poll.
 enum Change {
     Item(Item),
-    Range(RangeNews),
+    Range(RangeChanges),
 }
 
 /// The result of one quorum read.
@@ -70,7 +70,7 @@ impl Target {
             Self::Range { range, marker } => {
                 let (next, items, nodes) = unseen(reader, range, marker).await?;
                 if !items.is_empty() {
-                    return Ok(ReadOutcome::Change(Change::Range(RangeNews { marker: next, items })));
+                    return Ok(ReadOutcome::Change(Change::Range(RangeChanges { marker: next, items })));
                 }
                 *marker = next;
                 Ok(ReadOutcome::Nothing(nodes))
@@ -127,7 +127,7 @@ impl K2v {
         marker: Option<Marker>,
         timeout: Duration,
         monotonic: bool,
-    ) -> Result<Option<RangeNews>, K2vError> {
+    ) -> Result<Option<RangeChanges>, K2vError> {
         let reader = self.reader(bucket, partition_key, monotonic);
         let Some(marker) = marker else {
             let _admitted = self.admit()?;
@@ -177,12 +177,12 @@ impl K2v {
             drop(watching);
             match woken {
                 Err(_) => return Ok(None),
-                Ok(Woken::Lost) => {
+                Ok(WakeReason::Lost) => {
                     let jitter = Duration::from_millis(env.random_u64() % JITTER_MS);
                     pauses += 1;
                     tokio::time::sleep(jitter + PAUSE.wait(pauses)).await;
                 }
-                Ok(Woken::Fired(node)) => {
+                Ok(WakeReason::Fired(node)) => {
                     // Back off if one node fires repeatedly, but reads do not return its change.
                     if reader.extra_node == Some(node) {
                         pauses += 1;
@@ -226,7 +226,7 @@ fn too_large() -> K2vError {
 }
 
 /// Reads a whole range, and returns it with a marker that covers it.
-async fn whole_range(reader: &Reader, range: &KeyRange) -> Result<RangeNews, K2vError> {
+async fn whole_range(reader: &Reader, range: &KeyRange) -> Result<RangeChanges, K2vError> {
     for _ in 0..MAX_RANGE_ATTEMPTS {
         let (mut logs, mut items, mut bytes) = (Logs::default(), Items::new(), 0);
         let mut marker = Marker::new(reader.place(), range.clone());
@@ -237,7 +237,7 @@ async fn whole_range(reader: &Reader, range: &KeyRange) -> Result<RangeNews, K2v
             for MergedItem { key, item, agree, .. } in page.items {
                 bytes += key.len() + item.value_bytes();
                 if !agree {
-                    marker.note(key.as_bytes(), item.context());
+                    marker.mark_seen(key.as_bytes(), item.context());
                 }
                 items.push((key, item));
             }
@@ -245,14 +245,14 @@ async fn whole_range(reader: &Reader, range: &KeyRange) -> Result<RangeNews, K2v
                 return Err(too_large());
             }
             let Some(next) = page.next else { break };
-            rest = rest.on_from(&next);
+            rest = rest.resume_from(&next);
         }
         marker.logs = logs.whole();
         if !marker.logs.is_empty() {
-            return Ok(RangeNews { marker, items });
+            return Ok(RangeChanges { marker, items });
         }
     }
-    Err(crate::quorum::QuorumError::LayoutMoving.into())
+    Err(crate::quorum::QuorumError::LayoutChanging.into())
 }
 
 /// Reads the items of a range that a marker has not seen, and computes the next marker.
@@ -289,7 +289,7 @@ async fn unseen(
             for MergedItem { key, item, agree, seen } in page.items {
                 if seen {
                     // Some of these logs do not have the item yet.
-                    next.note(key.as_bytes(), item.context());
+                    next.mark_seen(key.as_bytes(), item.context());
                     continue;
                 }
                 // An item that the marker lists as delivered is returned again only if it has changed.
@@ -298,7 +298,7 @@ async fn unseen(
                 }
                 bytes += key.len() + item.value_bytes();
                 if !agree {
-                    next.note(key.as_bytes(), item.context());
+                    next.mark_seen(key.as_bytes(), item.context());
                 }
                 items.push((key, item));
             }
@@ -306,14 +306,14 @@ async fn unseen(
                 return Err(too_large());
             }
             let Some(end) = page.next else { break };
-            rest = rest.on_from(&end);
+            rest = rest.resume_from(&end);
         }
         let whole = logs.whole();
         if whole.is_empty() && attempts < MAX_RANGE_ATTEMPTS {
             continue 'again;
         }
         if whole.is_empty() {
-            return Err(crate::quorum::QuorumError::LayoutMoving.into());
+            return Err(crate::quorum::QuorumError::LayoutChanging.into());
         }
         // The marker no longer needs to list the items that all these logs have.
         let caught_up = caught_up.unwrap_or_default();
@@ -330,7 +330,7 @@ async fn unseen(
     }
 }
 
-impl RangeNews {
+impl RangeChanges {
     /// Bytes of the items and the marker, for budgets.
     pub fn bytes(&self) -> usize {
         let items: usize = self.items.iter().map(|(key, item)| key.len() + item.value_bytes()).sum();

@@ -44,9 +44,9 @@ type Sent<'a> = Vec<Option<&'a K2vEntry>>;
 
 enum Verdict {
     /// All replicas exclude it, or it has been delivered.
-    LeftOut,
+    Excluded,
     /// It must be read by key.
-    Unclear,
+    NeedsRead,
     Row(Box<K2vItemRow>, bool),
 }
 
@@ -78,7 +78,7 @@ fn is_seen(cluster: &Cluster, sent: &Sent<'_>) -> bool {
 
 fn classify(cluster: &Cluster, sent: &Sent<'_>, keep_hashes: bool) -> Result<Verdict, K2vError> {
     if is_seen(cluster, sent) {
-        return Ok(Verdict::LeftOut);
+        return Ok(Verdict::Excluded);
     }
     let mut hashes = sent.iter().map(|entry| match entry.map(|entry| &entry.row) {
         Some(K2vEntryRow::Hash(hash)) => Some(*hash),
@@ -86,18 +86,18 @@ fn classify(cluster: &Cluster, sent: &Sent<'_>, keep_hashes: bool) -> Result<Ver
     });
     let first = hashes.next().flatten();
     if first.is_some() && hashes.all(|hash| hash == first) {
-        return Ok(if keep_hashes { Verdict::Unclear } else { Verdict::LeftOut });
+        return Ok(if keep_hashes { Verdict::NeedsRead } else { Verdict::Excluded });
     }
     let mut rows = Vec::with_capacity(sent.len());
     for entry in sent {
         match entry.map(|entry| &entry.row) {
             Some(K2vEntryRow::Row(bytes)) => rows.push(Some(&bytes[..])),
-            Some(K2vEntryRow::Hash(_)) => return Ok(Verdict::Unclear),
+            Some(K2vEntryRow::Hash(_)) => return Ok(Verdict::NeedsRead),
             None => rows.push(None),
         }
     }
     let (merged, agree) = merge_rows(rows)?;
-    Ok(merged.map_or(Verdict::LeftOut, |row| Verdict::Row(Box::new(row), agree)))
+    Ok(merged.map_or(Verdict::Excluded, |row| Verdict::Row(Box::new(row), agree)))
 }
 
 /// Whether a page that ends at `next` covers this key.
@@ -147,14 +147,14 @@ impl Reader {
             // In a reply of unseen rows, a replica may have omitted an older state of the row.
             let partial = want == Want::Unseen && sent.iter().any(Option::is_none);
             match classify(&self.cluster, sent, needs_write_back)? {
-                Verdict::LeftOut => {}
+                Verdict::Excluded => {}
                 Verdict::Row(row, agree) if !partial => {
                     if !agree || needs_write_back {
                         differing.push((*row).clone());
                     }
                     items.insert(key, (row.item, agree, false));
                 }
-                Verdict::Unclear | Verdict::Row(..) => {
+                Verdict::NeedsRead | Verdict::Row(..) => {
                     unclear.push(key);
                     delivered.push(seen_hash(&self.cluster, sent));
                 }
@@ -219,7 +219,7 @@ impl Reader {
                 page.items.push((key, item));
             }
             let Some(next) = merged.next else { break };
-            range = range.on_from(&next);
+            range = range.resume_from(&next);
         }
         Ok(page)
     }

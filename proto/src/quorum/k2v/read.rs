@@ -156,7 +156,7 @@ impl Reader {
         let is_late = cluster.env().now().saturating_sub(began) > REPAIR_MAX_AGE;
         if self.monotonic {
             if is_late {
-                return Err(quorum::QuorumError::LayoutMoving.into());
+                return Err(quorum::QuorumError::LayoutChanging.into());
             }
             spread(&cluster, rows, WriteMode::Merge, None, &stragglers).await?;
             return Ok(());

@@ -60,13 +60,13 @@ pub(super) struct Sessions {
 
 /// What woke a poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Woken {
+pub(super) enum WakeReason {
     Fired(NodeId),
     Lost,
 }
 
 /// A watch that is registered at some nodes. Dropping it removes the watch.
-pub(super) struct Watching {
+pub(super) struct WatchGuard {
     sessions: Arc<Sessions>,
     id: u64,
     nodes: Vec<NodeId>,
@@ -83,7 +83,7 @@ impl Sessions {
         self: &Arc<Self>,
         nodes: Vec<NodeId>,
         watch: impl FnOnce(u64) -> K2vWatch,
-    ) -> Watching {
+    ) -> WatchGuard {
         let waiter = Arc::new(Waiter::default());
         let mut state = self.state.lock();
         let id = state.next;
@@ -96,7 +96,7 @@ impl Sessions {
             let _ = commands.send(Command::Add(watch.clone()));
         }
         drop(state);
-        Watching { sessions: self.clone(), id, nodes, waiter }
+        WatchGuard { sessions: self.clone(), id, nodes, waiter }
     }
 
     fn start(self: &Arc<Self>, node: NodeId) -> mpsc::UnboundedSender<Command> {
@@ -106,13 +106,13 @@ impl Sessions {
         commands
     }
 
-    fn notify(&self, ids: impl IntoIterator<Item = u64>, what: Woken) {
+    fn notify(&self, ids: impl IntoIterator<Item = u64>, what: WakeReason) {
         let state = self.state.lock();
         for waiter in ids.into_iter().filter_map(|id| state.waiters.get(&id)) {
             let mut notifications = waiter.notifications.lock();
             match what {
-                Woken::Fired(node) => notifications.fired.push(node),
-                Woken::Lost => notifications.lost = true,
+                WakeReason::Fired(node) => notifications.fired.push(node),
+                WakeReason::Lost => notifications.lost = true,
             }
             drop(notifications);
             waiter.wake.notify_one();
@@ -120,17 +120,17 @@ impl Sessions {
     }
 }
 
-impl Watching {
+impl WatchGuard {
     /// Waits until the watch fires somewhere, or is lost.
-    pub(super) async fn woken(&self) -> Woken {
+    pub(super) async fn woken(&self) -> WakeReason {
         loop {
             {
                 let mut notifications = self.waiter.notifications.lock();
                 if let Some(node) = notifications.fired.pop() {
-                    return Woken::Fired(node);
+                    return WakeReason::Fired(node);
                 }
                 if std::mem::take(&mut notifications.lost) {
-                    return Woken::Lost;
+                    return WakeReason::Lost;
                 }
             }
             self.waiter.wake.notified().await;
@@ -138,7 +138,7 @@ impl Watching {
     }
 }
 
-impl Drop for Watching {
+impl Drop for WatchGuard {
     fn drop(&mut self) {
         let mut state = self.sessions.state.lock();
         state.waiters.remove(&self.id);
@@ -171,7 +171,7 @@ async fn run(
                 cluster.learn_encoded(layout).await;
             }
         }
-        sessions.notify(session.all(), Woken::Lost);
+        sessions.notify(session.all(), WakeReason::Lost);
     }
 }
 
@@ -252,7 +252,7 @@ impl Session {
                         self.watched.remove(id);
                     }
                     if let Some(sessions) = sessions.upgrade() {
-                        sessions.notify(refused, Woken::Lost);
+                        sessions.notify(refused, WakeReason::Lost);
                     }
                 }
                 Some(done) = self.waits.next() => {
@@ -261,7 +261,7 @@ impl Session {
                         self.watched.remove(id);
                     }
                     if let Some(sessions) = sessions.upgrade() {
-                        sessions.notify(fired, Woken::Fired(self.node));
+                        sessions.notify(fired, WakeReason::Fired(self.node));
                     }
                 }
                 Some(command) = commands.recv() => {

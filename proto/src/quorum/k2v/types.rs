@@ -51,7 +51,7 @@ pub struct IndexPage {
 
 /// The result of a range poll.
 #[derive(Clone, Debug)]
-pub struct RangeNews {
+pub struct RangeChanges {
     /// For the next poll.
     pub marker: Marker,
     /// Items that changed, deleted ones included (with [`Item::values`] `[None]`).

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 pub(crate) struct Progress(Mutex<Option<Instant>>);
 
 impl Progress {
-    pub(crate) fn note(&self) {
+    pub(crate) fn touch(&self) {
         *self.0.lock() = Some(Instant::now());
     }
 
@@ -20,7 +20,7 @@ impl Progress {
 }
 
 /// Awaits `work`. `None` if `timeout` passes without progress, or after [`TRANSFER_LIFETIME`]. `progress` returns the time of the last progress.
-pub(crate) async fn while_moving<T>(
+pub(crate) async fn with_stall_timeout<T>(
     timeout: Duration,
     progress: impl Fn() -> Option<Instant>,
     work: impl Future<Output = T>,
@@ -50,11 +50,11 @@ mod tests {
             let work = async {
                 for _ in 0..moves_for {
                     tokio::time::sleep(second).await;
-                    progress.note();
+                    progress.touch();
                 }
                 std::future::pending::<()>().await;
             };
-            assert_eq!(while_moving(20 * second, || progress.last(), work).await, None);
+            assert_eq!(with_stall_timeout(20 * second, || progress.last(), work).await, None);
             assert_eq!(began.elapsed(), fails_after);
         }
     }

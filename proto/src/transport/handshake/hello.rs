@@ -13,7 +13,7 @@
 //! sender yet. Protocol N talks to N−1: the highest common version is selected. Fields may be appended; unknown trailing bytes are ignored.
 
 use crate::error::Refusal;
-use crate::limits::{Limits, MAX_DATA_FRAME, MAX_GREETING, MAX_HEAD};
+use crate::limits::{Limits, MAX_DATA_FRAME, MAX_HEAD, MAX_HELLO};
 use crate::roster::MemberRole;
 use crate::roster::trust::Trust;
 pub use hayloft_common::config::RpcSecret;
@@ -112,7 +112,7 @@ pub struct Session {
 
 /// The negotiated parameters of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Agreed {
+pub struct Negotiated {
     pub protocol: u16,
     pub role: Role,
     /// Chosen by the dialling side.
@@ -195,7 +195,7 @@ impl Hello {
         }
         let Some(length) = bytes.get(MAGIC.len()..PREFIX) else { return Ok(PREFIX - bytes.len()) };
         let length = usize::from(length[0]) << 8 | usize::from(length[1]);
-        if !(FIELDS..=MAX_GREETING - PREFIX).contains(&length) {
+        if !(FIELDS..=MAX_HELLO - PREFIX).contains(&length) {
             return Err(Refusal::Malformed);
         }
         Ok((PREFIX + length).saturating_sub(bytes.len()))
@@ -245,7 +245,7 @@ impl Hello {
     }
 
     /// Authenticates the peer's hello and negotiates the connection's parameters. `kind` is used only on the dialling side.
-    pub fn evaluate(&self, member: &Member, session: &Session, kind: Kind) -> Result<Agreed, Refusal> {
+    pub fn evaluate(&self, member: &Member, session: &Session, kind: Kind) -> Result<Negotiated, Refusal> {
         let protocol = self.max.min(member.protocol.1);
         if protocol < self.min.max(member.protocol.0) {
             return Err(Refusal::WrongProtocol);
@@ -269,7 +269,7 @@ impl Hello {
             return Err(Refusal::WrongCluster);
         }
         let kind = if session.side == Side::Dialled { kind } else { self.kind };
-        Ok(Agreed { protocol, role, kind, params: self.params })
+        Ok(Negotiated { protocol, role, kind, params: self.params })
     }
 }
 
@@ -344,7 +344,7 @@ mod tests {
     }
 
     /// The accepting member's verdict on the dialling member's hello.
-    fn negotiate(dialling: &Member, accepting: &Member) -> Result<Agreed, Refusal> {
+    fn negotiate(dialling: &Member, accepting: &Member) -> Result<Negotiated, Refusal> {
         let (a, b) = sessions();
         let hello = Hello::make(dialling, &a, Kind::Bulk, params());
         Hello::decode(&hello.encode())?.evaluate(accepting, &b, Kind::Small)
@@ -356,8 +356,8 @@ mod tests {
         new.protocol = (3, 4);
         let mut old = member(1);
         old.protocol = (2, 3);
-        let agreed = negotiate(&new, &old).unwrap();
-        assert_eq!((agreed.protocol, agreed.kind), (3, Kind::Bulk));
+        let negotiated = negotiate(&new, &old).unwrap();
+        assert_eq!((negotiated.protocol, negotiated.kind), (3, Kind::Bulk));
         old.protocol = (1, 2);
         assert_eq!(negotiate(&new, &old), Err(Refusal::WrongProtocol));
         assert_eq!(negotiate(&old, &new), Err(Refusal::WrongProtocol));

@@ -1,7 +1,7 @@
 //! Limits concurrent handshakes and the logging of failed ones, so that unauthenticated peers can neither lock out members nor flood the log.
 
 use hayloft_common::map::HashMap;
-use hayloft_common::network::origin_of;
+use hayloft_common::network::rate_limit_key;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ fn is_loopback(from: &str) -> bool {
 impl HandshakeLimiter {
     /// `None` if too many handshakes are in progress, in total or from this address.
     pub(crate) fn begin(self: &Arc<Self>, from: &str) -> Option<HandshakePermit> {
-        let origin = origin_of(from).filter(|_| !is_loopback(from));
+        let origin = rate_limit_key(from).filter(|_| !is_loopback(from));
         let mut state = self.0.lock();
         let from_origin = origin.and_then(|origin| state.by_origin.get(&origin).copied()).unwrap_or_default();
         if state.total >= MAX_HANDSHAKES || from_origin >= MAX_PER_ADDRESS {

@@ -7,9 +7,9 @@ pub(crate) mod limiter;
 use crate::error::{Refusal, RpcError};
 use crate::limits::Limits;
 use crate::transport::handshake::hello::{
-    Agreed, Hello, Kind, Member, Params, Session, Side, VERDICT_LEN, decode_verdict, encode_verdict,
+    Hello, Kind, Member, Negotiated, Params, Session, Side, VERDICT_LEN, decode_verdict, encode_verdict,
 };
-use crate::transport::secure::{Secure, SecureError, Way};
+use crate::transport::secure::{Secure, SecureError, SocketKind};
 use hayloft_common::env::BoxStream;
 use hayloft_common::id::NodeId;
 use std::io;
@@ -69,14 +69,14 @@ impl HandshakeError {
 /// A connection whose handshake is complete.
 pub(crate) struct Established {
     pub(crate) stream: BoxStream,
-    pub(crate) way: Way,
+    pub(crate) way: SocketKind,
     pub(crate) peer: NodeId,
-    pub(crate) agreed: Agreed,
+    pub(crate) negotiated: Negotiated,
 }
 
 /// Runs the handshake on an outgoing connection.
 pub(crate) async fn dialled(
-    (stream, way): (BoxStream, Way),
+    (stream, way): (BoxStream, SocketKind),
     secure: &dyn Secure,
     member: &Member,
     expect: Option<NodeId>,
@@ -101,7 +101,7 @@ pub(crate) type Admit<'a> = &'a mut (dyn FnMut() -> Result<(), Refusal> + Send);
 
 /// Runs the handshake on an incoming connection.
 pub(crate) async fn accepted(
-    (stream, way): (BoxStream, Way),
+    (stream, way): (BoxStream, SocketKind),
     secure: &dyn Secure,
     member: &Member,
     limits: &Limits,
@@ -128,7 +128,7 @@ async fn with_timeout(
 }
 
 async fn exchange_hellos(
-    (mut stream, way): (BoxStream, Way),
+    (mut stream, way): (BoxStream, SocketKind),
     member: &Member,
     session: Session,
     kind: Kind,
@@ -147,7 +147,7 @@ async fn exchange_hellos(
         }
         Err(refusal) => Err(refusal),
     };
-    let evaluated = evaluated.and_then(|agreed| admit().map(|()| agreed));
+    let evaluated = evaluated.and_then(|negotiated| admit().map(|()| negotiated));
     stream.write_all(&encode_verdict(evaluated.map(|_| ()))).await.map_err(broken)?;
     stream.flush().await.map_err(broken)?;
     match evaluated {
@@ -155,11 +155,11 @@ async fn exchange_hellos(
             close_after_refusal(stream).await;
             Err(HandshakeError::WeRefused { peer, reason })
         }
-        Ok(agreed) => {
+        Ok(negotiated) => {
             let mut verdict = [0; VERDICT_LEN];
             stream.read_exact(&mut verdict).await.map_err(broken)?;
             match decode_verdict(verdict) {
-                Ok(Ok(())) => Ok(Established { stream, way, peer, agreed }),
+                Ok(Ok(())) => Ok(Established { stream, way, peer, negotiated }),
                 Ok(Err(reason)) => Err(HandshakeError::PeerRefused { peer, reason }),
                 Err(reason) => Err(HandshakeError::WeRefused { peer, reason }),
             }

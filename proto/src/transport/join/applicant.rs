@@ -8,7 +8,7 @@ use crate::roster::{
     Authority, Entry, Invitation, InvitationState, MachineKeys, Roster, SigningKey, Statement, Token,
 };
 use crate::transport::preamble;
-use crate::transport::secure::{Secure, Way};
+use crate::transport::secure::{Secure, SocketKind};
 use hayloft_common::env::Env;
 use std::io;
 use std::sync::Arc;
@@ -138,7 +138,7 @@ impl Applicant {
                 timeout(CONNECT_TIMEOUT, self.env.net.dial(address)).await.map_err(timed_out)??;
             preamble::write_join(&mut stream).await?;
             let mut secured =
-                self.secure.client(stream, Way::Network, None).await.map_err(io::Error::other)?;
+                self.secure.client(stream, SocketKind::Network, None).await.map_err(io::Error::other)?;
             let key = self.token.key();
             let proof = key.sign(&wire::proof_bytes(&secured.binding)).into();
             wire::send(&mut secured.stream, &Request { invitation: key.id(), proof, application }).await?;

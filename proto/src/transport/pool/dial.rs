@@ -13,7 +13,7 @@ use crate::transport::frame::Request;
 use crate::transport::handshake::hello::Kind;
 use crate::transport::handshake::{self, Established, HandshakeError};
 use crate::transport::preamble;
-use crate::transport::secure::{Way, local_socket_name};
+use crate::transport::secure::{SocketKind, local_socket_name};
 use futures::FutureExt as _;
 use hayloft_common::env::{BoxStream, Socket};
 use hayloft_common::id::NodeId;
@@ -118,7 +118,8 @@ impl Inner {
         let mut attempts = Vec::with_capacity(addresses.len() + 1);
         if let Some(stream) = self.env.net.dial_local(&local_socket_name(peer.id)) {
             let attempt = async move {
-                let established = self.handshake(stream, Way::LocalSocket, Some(peer.id), kind).await?;
+                let established =
+                    self.handshake(stream, SocketKind::LocalSocket, Some(peer.id), kind).await?;
                 Ok((established, Route::Direct(Endpoint::LocalSocket(peer.id))))
             };
             attempts.push(attempt.boxed());
@@ -145,7 +146,7 @@ impl Inner {
         kind: Kind,
     ) -> Result<Established, HandshakeError> {
         let (stream, socket) = self.dial(address, kind).await?;
-        let established = self.handshake(stream, Way::Network, expect, kind).await?;
+        let established = self.handshake(stream, SocketKind::Network, expect, kind).await?;
         Ok(self.pace(established.peer, established, socket))
     }
 
@@ -153,7 +154,7 @@ impl Inner {
     fn pace(&self, hop: NodeId, established: Established, socket: Socket) -> Established {
         let traffic = Traffic {
             hop,
-            kind: established.agreed.kind,
+            kind: established.negotiated.kind,
             caller: self.member.role,
             answers: Direction::Download,
         };
@@ -182,7 +183,7 @@ impl Inner {
     async fn connect_reversed(&self, peer: &Peer, kind: Kind) -> Result<Connected, Option<HandshakeError>> {
         let expected = self.bridge.call_back(peer.id, kind == Kind::Bulk).map_err(|_| None)?;
         let (accepted, _) = expected.arrive().await.map_err(HandshakeError::Connect)?;
-        let established = self.handshake(accepted.stream, Way::Network, Some(peer.id), kind).await?;
+        let established = self.handshake(accepted.stream, SocketKind::Network, Some(peer.id), kind).await?;
         Ok((self.pace(peer.id, established, accepted.socket), Route::Via(self.secure.local_id())))
     }
 
@@ -199,7 +200,7 @@ impl Inner {
                 reason => Some(HandshakeError::Bridge { bridge: bridge.id, reason }),
             })?;
         let (stream, socket) = self.dial_with_ticket(&bridge.endpoint, ticket, kind).await?;
-        let established = self.handshake(stream, Way::Network, Some(peer.id), kind).await?;
+        let established = self.handshake(stream, SocketKind::Network, Some(peer.id), kind).await?;
         let established = match bridge.endpoint {
             Endpoint::Address(_) => self.pace(bridge.id, established, socket),
             // The bridge charges these bytes to this machine's link.
@@ -222,8 +223,12 @@ impl Inner {
                 let stats = peer.meter.stats();
                 let is_silent =
                     stats.silent_since.is_some_and(|since| now.saturating_sub(since) > OPEN_DEADLINE);
-                let rank =
-                    (is_silent, Some(peer.id) != last, !stats.beside, stats.srtt.unwrap_or(Duration::MAX));
+                let rank = (
+                    is_silent,
+                    Some(peer.id) != last,
+                    !stats.is_colocated,
+                    stats.srtt.unwrap_or(Duration::MAX),
+                );
                 ranked.push((rank, Candidate { id: peer.id, connection, endpoint }));
             }
         }
@@ -270,7 +275,7 @@ impl Inner {
     async fn handshake(
         &self,
         stream: BoxStream,
-        way: Way,
+        way: SocketKind,
         expect: Option<NodeId>,
         kind: Kind,
     ) -> Result<Established, HandshakeError> {

@@ -10,7 +10,7 @@ use crate::transport::client::{self, ConnectionHandle};
 use crate::transport::handshake::HandshakeError;
 use crate::transport::handshake::hello::Kind;
 use crate::transport::pool::warm_up;
-use crate::transport::secure::Way;
+use crate::transport::secure::SocketKind;
 use crate::transport::socket::CloseReason;
 use crate::watched::Watched;
 use hayloft_common::env::BackOff;
@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// Between attempts to replace a bridged connection by a shorter one.
-const SHORTEN: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_mins(2) };
+const REROUTE_BACKOFF: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_mins(2) };
 /// A bridged peer first has to find its bridge again, so the two waits add up. This one is kept short.
 const LONGEST_WAIT_IF_BRIDGED: Duration = Duration::from_secs(2);
 
@@ -95,7 +95,7 @@ impl Keeper {
     /// Serves calls over a connection until it ends or a shorter route is found. Calls in flight on a replaced connection finish.
     async fn use_connection(&self, (established, route): Connected) -> Next {
         let Some(pool) = self.pool.upgrade() else { return Next::Stop };
-        self.peer.meter.set_local(established.way == Way::LocalSocket);
+        self.peer.meter.set_local(established.way == SocketKind::LocalSocket);
         let (connection, end) =
             client::start(&pool.env, established, pool.limits.clone(), Some(self.peer.meter.clone()));
         if self.kind == Kind::Bulk && pool.warms_up() {
@@ -103,7 +103,7 @@ impl Keeper {
                 .spawn("rpc widen", warm_up::run(pool.env.clone(), connection.clone(), pool.padding.clone()));
         }
         if self.kind == Kind::Small {
-            self.note_route(&route);
+            self.record_route(&route);
         }
         if !self.set(State::Up(connection.clone())) {
             return Next::Stop;
@@ -132,7 +132,7 @@ impl Keeper {
                 connection.close();
                 self.then(State::Connecting)
             }
-            why = end => self.after_end(why),
+            why = end => self.on_close(why),
             shorter = self.maintain(&connection, &route, polls) => Next::Switch(shorter.into()),
             () = self.release_when_idle(&on_demand, idle) => Next::Stop,
         }
@@ -161,7 +161,7 @@ impl Keeper {
         }
     }
 
-    fn note_route(&self, route: &Route) {
+    fn record_route(&self, route: &Route) {
         let before = self.peer.route.lock().replace(route.clone());
         if before.as_ref().and_then(Route::bridge) != route.bridge() {
             let via = route.bridge().map_or_else(|| "none".to_owned(), |bridge| bridge.short());
@@ -180,7 +180,7 @@ impl Keeper {
             Route::Direct(_) => {}
             Route::Via(bridge) => {
                 for attempt in 1..u32::MAX {
-                    tokio::time::sleep(SHORTEN.wait(attempt)).await;
+                    tokio::time::sleep(REROUTE_BACKOFF.wait(attempt)).await;
                     let Some(pool) = self.pool.upgrade() else { break };
                     if let Some(shorter) = pool.connect_shorter(&self.peer, self.kind, *bridge).await {
                         return shorter;
@@ -191,7 +191,7 @@ impl Keeper {
         pending().await
     }
 
-    fn after_end(&self, why: Result<CloseReason, oneshot::error::RecvError>) -> Next {
+    fn on_close(&self, why: Result<CloseReason, oneshot::error::RecvError>) -> Next {
         match (self.kind, self.peer.slot(Kind::Bulk).state.get()) {
             (Kind::Bulk, _) => *self.peer.lost_at.lock() = Some(Instant::now()),
             // An idle bulk connection would need much longer to notice the same failure.
@@ -200,7 +200,7 @@ impl Keeper {
         }
         match why {
             // The peer stopped responding and may be down for long, so calls must fail at once instead of waiting for a reconnect.
-            Ok(why @ CloseReason::Silent(_)) => {
+            Ok(why @ CloseReason::Unresponsive(_)) => {
                 tracing::warn!(peer = %self.peer.id, kind = ?self.kind, reason = %why, "connection lost");
                 self.then(State::Down(RpcError::Unreachable { sent: false, reason: why.to_string() }))
             }

@@ -20,7 +20,7 @@ use crate::roster::trust::Trust;
 use crate::transport::body::Body;
 use crate::transport::bridge::Bridge;
 use crate::transport::client::ConnectionHandle;
-use crate::transport::flow_control::progress::while_moving;
+use crate::transport::flow_control::progress::with_stall_timeout;
 use crate::transport::flow_control::{Direction, Flow};
 use crate::transport::frame::{Request, TraceContext};
 use crate::transport::handler::{Handler, Incoming};
@@ -47,7 +47,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 /// Calls that may take longer than this (polls) do not count for a peer's latency.
-const LONGEST_MEASURED: Duration = Duration::from_mins(1);
+const MAX_MEASURED_DEADLINE: Duration = Duration::from_mins(1);
 
 /// How long a transfer waits for a peer whose connection was lost. A router needs this long to reconnect, and clients wait a minute.
 const RECONNECT_GRACE: Duration = Duration::from_secs(30);
@@ -170,9 +170,9 @@ impl Pool {
                 srtt: zero,
                 min_rtt: zero,
                 p95: zero,
-                last_heard: now,
+                last_received: now,
                 last_answer: None,
-                beside: false,
+                is_colocated: false,
                 silent_since: None,
             };
         }
@@ -299,12 +299,12 @@ impl Pool {
             self.connection(node, kind).await?.call(request, body, measured).await
         };
         if options.class == Class::Small {
-            let call = send(Kind::Small, deadline <= LONGEST_MEASURED);
+            let call = send(Kind::Small, deadline <= MAX_MEASURED_DEADLINE);
             return tokio::time::timeout(deadline, call).await.unwrap_or(Err(RpcError::Timeout));
         }
         let meter = self.meter(node);
         let queued = (bytes > 0).then(|| meter.backlog(Direction::Upload).add(bytes));
-        let call = Box::pin(while_moving(deadline, || meter.progress.last(), send(Kind::Bulk, false)));
+        let call = Box::pin(with_stall_timeout(deadline, || meter.progress.last(), send(Kind::Bulk, false)));
         let answer = call.await.unwrap_or(Err(RpcError::Timeout))?;
         if let Some(queued) = queued {
             queued.arrived(bytes);
@@ -367,10 +367,10 @@ impl Pool {
         if let State::Down(error) = peer.slot(Kind::Small).state.get() {
             return Err(error);
         }
-        self.inner.keep(&peer, kind);
+        self.inner.spawn_keeper(&peer, kind);
         if self.inner.warms_up() {
             // Open it early, so that it is ready for the first block.
-            self.inner.keep(&peer, Kind::Bulk);
+            self.inner.spawn_keeper(&peer, Kind::Bulk);
         }
         let settled = |state: &State| match state {
             State::Up(connection) => connection.is_open(),
@@ -396,12 +396,12 @@ impl Inner {
         if self.on_demand.get() {
             peer.slot(kind).used.store(true, Ordering::SeqCst);
             peer.slot(Kind::Small).used.store(true, Ordering::SeqCst);
-            self.keep(peer, Kind::Small);
+            self.spawn_keeper(peer, Kind::Small);
         }
     }
 
     /// Spawns a keeper, which opens and maintains the connection, unless one is running.
-    fn keep(self: &Arc<Self>, peer: &Arc<Peer>, kind: Kind) {
+    fn spawn_keeper(self: &Arc<Self>, peer: &Arc<Peer>, kind: Kind) {
         let unused = peer.slot(kind).state.modify(|state| {
             let unused = matches!(state, State::Unused);
             if unused {

@@ -3,7 +3,7 @@
 //! Production uses [`tls`]. The simulator has a plaintext implementation, which no daemon can be configured to use. Cluster membership is
 //! checked afterwards by the handshake ([`crate::transport::handshake::hello`]), which is bound to this session by [`Secured::binding`].
 //!
-//! Processes of one user on one machine use a local socket ([`Way::LocalSocket`]), unencrypted after the TLS handshake, because encryption took
+//! Processes of one user on one machine use a local socket ([`SocketKind::LocalSocket`]), unencrypted after the TLS handshake, because encryption took
 //! a tenth of the gateway's CPU in a download. Anyone who could read those bytes (root, the same user) can also read the daemons' memory and
 //! files. Another user's process that takes a node's socket name is rejected, because the kernel reports the peer's user (`SO_PEERCRED`). The
 //! binding differs between a local socket and the network, so a proxy cannot present one as the other. TCP on loopback is always encrypted: with
@@ -17,7 +17,7 @@ use hayloft_common::id::NodeId;
 
 /// The kind of socket under a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum SocketKind {
     Network,
     /// A socket between processes of one user on one machine (`Net::dial_local`). The peer is authenticated as usual, but later traffic is not
     /// encrypted. The module's documentation explains why that is safe.
@@ -36,11 +36,11 @@ pub trait Secure: Send + Sync + 'static {
     async fn client(
         &self,
         stream: BoxStream,
-        way: Way,
+        way: SocketKind,
         expect: Option<NodeId>,
     ) -> Result<Secured, SecureError>;
     /// Secures an incoming connection.
-    async fn server(&self, stream: BoxStream, way: Way) -> Result<Secured, SecureError>;
+    async fn server(&self, stream: BoxStream, way: SocketKind) -> Result<Secured, SecureError>;
     /// This node's own id.
     fn local_id(&self) -> NodeId;
 }

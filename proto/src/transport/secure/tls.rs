@@ -1,7 +1,7 @@
 //! TLS 1.3 between nodes. Both sides present a self-signed certificate for their Ed25519 key, and are identified by that key alone. Names, dates
 //! and issuers are ignored. Sessions are never resumed, so every connection proves possession of the key.
 //!
-//! On a local socket ([`Way::LocalSocket`]), TLS ends after its handshake and the stream continues in plaintext. Neither side may have read
+//! On a local socket ([`SocketKind::LocalSocket`]), TLS ends after its handshake and the stream continues in plaintext. Neither side may have read
 //! beyond the last record by then, so they take turns:
 //!
 //! ```text
@@ -9,7 +9,7 @@
 //! accepted             … handshake, one byte | TLS ends, waits                      | …
 //! ```
 
-use super::{Secure, SecureError, Secured, Way};
+use super::{Secure, SecureError, Secured, SocketKind};
 use crate::roster::identity::{Identity, TLS_NAME};
 use async_trait::async_trait;
 use hayloft_common::env::BoxStream;
@@ -68,7 +68,7 @@ impl Secure for TlsSecure {
     async fn client(
         &self,
         stream: BoxStream,
-        way: Way,
+        way: SocketKind,
         expect: Option<NodeId>,
     ) -> Result<Secured, SecureError> {
         // One verifier per connection, because it holds the expected key and records the presented one.
@@ -90,8 +90,8 @@ impl Secure for TlsSecure {
         let mut stream = connected?;
         let (peer, binding) = finish_session(stream.get_mut().1, way)?;
         let stream: BoxStream = match way {
-            Way::Network => Box::new(stream),
-            Way::LocalSocket => {
+            SocketKind::Network => Box::new(stream),
+            SocketKind::LocalSocket => {
                 check_end_of_tls(stream.read_u8().await?)?;
                 let mut bare = stream.into_inner().0;
                 bare.write_u8(END_OF_TLS).await?;
@@ -101,7 +101,7 @@ impl Secure for TlsSecure {
         Ok(Secured { stream, peer, binding })
     }
 
-    async fn server(&self, stream: BoxStream, way: Way) -> Result<Secured, SecureError> {
+    async fn server(&self, stream: BoxStream, way: SocketKind) -> Result<Secured, SecureError> {
         let mut stream = self.acceptor.accept(stream).await.map_err(|error| {
             // The alert that a client sends when its `KeyVerifier` expected another node.
             match error.get_ref().and_then(|inner| inner.downcast_ref()) {
@@ -111,8 +111,8 @@ impl Secure for TlsSecure {
         })?;
         let (peer, binding) = finish_session(stream.get_mut().1, way)?;
         let stream: BoxStream = match way {
-            Way::Network => Box::new(stream),
-            Way::LocalSocket => {
+            SocketKind::Network => Box::new(stream),
+            SocketKind::LocalSocket => {
                 stream.write_u8(END_OF_TLS).await?;
                 stream.flush().await?;
                 let mut bare = stream.into_inner().0;
@@ -168,14 +168,14 @@ fn check_end_of_tls(byte: u8) -> std::io::Result<()> {
 /// Configures a session after its handshake. Returns the peer's ID and the channel binding.
 fn finish_session<Side>(
     session: &mut ConnectionCommon<Side>,
-    way: Way,
+    way: SocketKind,
 ) -> Result<(NodeId, [u8; 32]), SecureError> {
     session.set_buffer_limit(Some(MAX_BYTES_AHEAD));
     let peer = peer_id(session.peer_certificates())?;
     // If the two sides disagree on the kind of socket, their bindings differ and they refuse each other.
     let context: Option<&[u8]> = match way {
-        Way::Network => None,
-        Way::LocalSocket => Some(b"local socket"),
+        SocketKind::Network => None,
+        SocketKind::LocalSocket => Some(b"local socket"),
     };
     Ok((peer, session.export_keying_material([0; 32], EXPORTER_LABEL, context)?))
 }

@@ -4,11 +4,11 @@
 use crate::error::{RemoteCode, RpcError};
 use crate::limits::MAX_ERROR_TEXT;
 use crate::transport::body::{Body, Command, Piece, ReadFeedback};
-use crate::transport::flow_control::progress::{Progress, while_moving};
+use crate::transport::flow_control::progress::{Progress, with_stall_timeout};
 use crate::transport::frame::{Frame, Request};
 use crate::transport::handler::Incoming;
 use crate::transport::handshake::Established;
-use crate::transport::handshake::hello::{Agreed, Kind};
+use crate::transport::handshake::hello::{Kind, Negotiated};
 use crate::transport::multiplex::{End, Event};
 use crate::transport::pool::warm_up::{self, PADDING};
 use crate::transport::server::registry::{CallLimits, CallPermit, Shared};
@@ -44,7 +44,7 @@ struct ServerConnection<'a> {
     shared: &'a Arc<Shared>,
     socket: FramedSocket,
     peer: NodeId,
-    agreed: Agreed,
+    negotiated: Negotiated,
     call_limits: CallLimits,
     commands: mpsc::UnboundedSender<Command>,
     inbox: mpsc::UnboundedReceiver<Command>,
@@ -61,13 +61,13 @@ pub(crate) async fn run(
     commands: mpsc::UnboundedSender<Command>,
     inbox: mpsc::UnboundedReceiver<Command>,
 ) -> CloseReason {
-    let Established { peer, agreed, .. } = established;
+    let Established { peer, negotiated, .. } = established;
     let socket = FramedSocket::new(shared.env.clone(), established, End::Server, shared.limits.clone(), None);
     let mut server = ServerConnection {
         shared,
         socket,
         peer,
-        agreed,
+        negotiated,
         call_limits,
         commands,
         inbox,
@@ -185,7 +185,7 @@ impl ServerConnection<'_> {
     }
 
     fn respond(&mut self, stream: u32, answer: Result<(Bytes, Body), RpcError>) {
-        let cap = self.agreed.params.max_head as usize;
+        let cap = self.negotiated.params.max_head as usize;
         let answer = answer.and_then(|(head, body)| {
             if head.len() <= cap {
                 return Ok((head, body));
@@ -212,7 +212,7 @@ impl ServerConnection<'_> {
             Event::Data { stream, end, bytes } => {
                 let Some(call) = self.calls.get_mut(&stream) else { return };
                 if let Some(received) = call.received.as_ref().filter(|_| end) {
-                    received.note();
+                    received.touch();
                 }
                 if let Some(pieces) = &call.arriving {
                     // The handler may have dropped the body.
@@ -256,8 +256,8 @@ impl ServerConnection<'_> {
         let deadline = Duration::from_millis(u64::from(request.deadline_ms));
         let call = Incoming {
             peer: self.peer,
-            peer_role: self.agreed.role,
-            protocol: self.agreed.protocol,
+            peer_role: self.negotiated.role,
+            protocol: self.negotiated.protocol,
             method: request.method,
             head: request.head,
             body,
@@ -278,7 +278,7 @@ impl ServerConnection<'_> {
                     _ => handler.handle(call).await,
                 }
             };
-            let answer = while_moving(deadline, progress, work).await;
+            let answer = with_stall_timeout(deadline, progress, work).await;
             guard.finish(answer.unwrap_or(Err(RpcError::Timeout)));
         });
         self.calls.insert(stream, ActiveCall { task, arriving, received, _permit: permit });

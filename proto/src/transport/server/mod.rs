@@ -14,11 +14,11 @@ use crate::transport::body::Command;
 use crate::transport::concurrency_limit::ConcurrencyLimit;
 use crate::transport::flow_control::Direction;
 use crate::transport::flow_control::paced::Traffic;
-use crate::transport::handshake::hello::{Agreed, Kind, Member};
+use crate::transport::handshake::hello::{Kind, Member, Negotiated};
 use crate::transport::handshake::{self, HandshakeError};
 use crate::transport::join::{self, JOIN_TIMEOUT};
 use crate::transport::preamble::{self, Purpose};
-use crate::transport::secure::{Secure, SecureError, Way};
+use crate::transport::secure::{Secure, SecureError, SocketKind};
 use crate::transport::server::registry::Shared;
 use hayloft_common::env::{Accepted, BoxStream, Env, Listener, TaskHandle};
 use hayloft_common::watch;
@@ -36,7 +36,7 @@ pub struct Server {
     addr: String,
 }
 
-/// Starts to accept connections on `listener`, and from processes on this machine on `local` ([`Way::LocalSocket`]).
+/// Starts to accept connections on `listener`, and from processes on this machine on `local` ([`SocketKind::LocalSocket`]).
 pub fn serve(
     env: Env,
     listener: Box<dyn Listener>,
@@ -62,13 +62,14 @@ pub fn serve(
         open_connections: Mutex::new(BTreeMap::new()),
         open: watch::Sender::new(0),
     });
-    let listeners = [Some((listener, Way::Network)), local.map(|local| (local, Way::LocalSocket))];
+    let listeners =
+        [Some((listener, SocketKind::Network)), local.map(|local| (local, SocketKind::LocalSocket))];
     let accept = |(listener, way)| env.spawn("rpc accept", accept_loop(shared.clone(), listener, way));
     let accept = listeners.into_iter().flatten().map(accept).collect();
     Server { shared, accept, addr }
 }
 
-async fn accept_loop(shared: Arc<Shared>, listener: Box<dyn Listener>, way: Way) {
+async fn accept_loop(shared: Arc<Shared>, listener: Box<dyn Listener>, way: SocketKind) {
     loop {
         match listener.accept().await {
             Ok(accepted) => {
@@ -100,7 +101,7 @@ impl Drop for Registration {
     }
 }
 
-async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
+async fn connection(shared: Arc<Shared>, accepted: Accepted, way: SocketKind) {
     let Accepted { stream, from, socket } = accepted;
     let number = shared.accepted.fetch_add(1, Ordering::Relaxed);
     let failed = |reason: &dyn std::fmt::Display| {
@@ -145,16 +146,16 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
         }
         Err(error) => return failed(&error),
     };
-    if established.agreed.kind == Kind::Bulk {
+    if established.negotiated.kind == Kind::Bulk {
         socket.tune_for_bulk();
     }
     let peer = established.peer;
-    if let Some(bridge) = shared.handler.bridge().filter(|_| way == Way::Network) {
-        let Agreed { kind, role: caller, .. } = established.agreed;
+    if let Some(bridge) = shared.handler.bridge().filter(|_| way == SocketKind::Network) {
+        let Negotiated { kind, role: caller, .. } = established.negotiated;
         let traffic = Traffic { hop: peer, kind, caller, answers: Direction::Upload };
         established.stream = bridge.flow().pace(established.stream, socket, traffic);
     }
-    tracing::debug!(%peer, from, kind = ?established.agreed.kind, "peer connected");
+    tracing::debug!(%peer, from, kind = ?established.negotiated.kind, "peer connected");
     let (commands, inbox) = mpsc::unbounded_channel();
     shared.register(number, commands.clone());
     let (trust, close) = (shared.member.trust.clone(), commands.clone());
@@ -164,7 +165,7 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
         let _ = close.send(Command::Close);
     });
     let _registration = Registration { shared: shared.clone(), number, revocation };
-    let (peer_role, protocol) = (established.agreed.role, established.agreed.protocol);
+    let (peer_role, protocol) = (established.negotiated.role, established.negotiated.protocol);
     shared.handler.connected(&Connection { number, peer, peer_role, protocol, from: &from });
     let call_limits = shared.call_limits(peer);
     let why = connection::run(&shared, established, call_limits, commands, inbox).await;
@@ -180,7 +181,8 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
 async fn answer_applicant(shared: &Shared, stream: BoxStream, from: &str) -> Result<(), String> {
     let registrar = shared.handler.registrar().ok_or("this node admits no machines")?;
     let answer = async {
-        let secured = shared.secure.server(stream, Way::Network).await.map_err(|error| error.to_string())?;
+        let secured =
+            shared.secure.server(stream, SocketKind::Network).await.map_err(|error| error.to_string())?;
         let answered = join::answer(&shared.env, &shared.member.trust, registrar, secured, from).await;
         answered.map_err(|error| error.to_string())?.map_err(|refusal| refusal.to_string())
     };
@@ -192,7 +194,7 @@ async fn answer_applicant(shared: &Shared, stream: BoxStream, from: &str) -> Res
 impl Server {
     /// Also serves the connections of another listener.
     pub fn add_listener(&mut self, listener: Box<dyn Listener>) {
-        let accept = accept_loop(self.shared.clone(), listener, Way::Network);
+        let accept = accept_loop(self.shared.clone(), listener, SocketKind::Network);
         self.accept.push(self.shared.env.spawn("rpc accept", accept));
     }
 

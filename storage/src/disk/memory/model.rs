@@ -63,9 +63,9 @@ pub(super) struct State {
 }
 
 /// splitmix64: small, and the same everywhere.
-pub(super) struct Dice(pub(super) u64);
+pub(super) struct SplitMix(pub(super) u64);
 
-impl Dice {
+impl SplitMix {
     pub(super) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -158,7 +158,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn need_dir(&self, dir: &str) -> io::Result<()> {
+    pub(super) fn require_dir(&self, dir: &str) -> io::Result<()> {
         match self.current.get(dir) {
             _ if dir.is_empty() => Ok(()),
             Some(Node::Dir) => Ok(()),
@@ -196,8 +196,8 @@ impl State {
         self.inodes.retain(|id, inode| named.contains(id) || Arc::strong_count(&inode.open) > 1);
     }
 
-    pub(super) fn crash(&mut self, mode: usize, dice: &mut Dice) {
-        let keep = |dice: &mut Dice| match mode {
+    pub(super) fn crash(&mut self, mode: usize, dice: &mut SplitMix) {
+        let keep = |dice: &mut SplitMix| match mode {
             0 => false,
             1 => true,
             _ => dice.below(2) == 0,
@@ -247,7 +247,7 @@ impl Inode {
         self.doomed = 0;
     }
 
-    pub(super) fn crash(&mut self, keep: &dyn Fn(&mut Dice) -> bool, dice: &mut Dice) {
+    pub(super) fn crash(&mut self, keep: &dyn Fn(&mut SplitMix) -> bool, dice: &mut SplitMix) {
         for change in self.pending.drain(..) {
             match change {
                 Change::Truncate(len) => {

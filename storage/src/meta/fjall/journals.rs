@@ -60,7 +60,7 @@ pub(super) fn repair(dir: &Path) -> Result<Option<String>, RepairError> {
             return Err(RepairError::UnknownFormat(format!("its `version` file contains \"{shown}\"")));
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            begin_anew(dir)?;
+            reset_interrupted(dir)?;
             return Ok(None);
         }
         Err(error) => return Err(error.into()),
@@ -107,7 +107,7 @@ pub(super) fn repair(dir: &Path) -> Result<Option<String>, RepairError> {
 }
 
 /// Removes the empty journal that an interrupted first start leaves, which fjall would refuse. It writes `version` before any data.
-fn begin_anew(dir: &Path) -> io::Result<()> {
+fn reset_interrupted(dir: &Path) -> io::Result<()> {
     let (keyspaces, journals) = (dir.join("keyspaces"), list(dir)?);
     let mut has_data = keyspaces.try_exists()? && std::fs::read_dir(keyspaces)?.next().is_some();
     for (_, path) in &journals {

@@ -7,7 +7,7 @@ use fjall::{AbstractTree as _, Database, Keyspace};
 use std::time::Duration;
 
 /// A key that nothing is stored at, in any keyspace.
-const NOTHING: &[u8] = &[0];
+const UNUSED_KEY: &[u8] = &[0];
 /// How long to wait for a flush before compacting. Data flushed later is left to the next compaction.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -18,7 +18,7 @@ const TOLERATED_DEAD_DIVISOR: u64 = 16;
 /// fjall holds up writes from 20 tables in the top level on, and can't merge them while it compacts everything.
 const FEW_TABLES: usize = 4;
 /// The limit on output tables. Beyond it, the tables get larger instead.
-const MOST_TABLES: u64 = 1024;
+const MAX_TABLES: u64 = 1024;
 
 /// The journal is padded with removals of keys of this length, in batches that are short enough not to delay other writes.
 const PADDING_KEY: usize = 32 << 10;
@@ -51,7 +51,7 @@ impl Blobs {
 pub(super) fn marks(spaces: &[Space]) -> Batch {
     let mut batch = Batch::new();
     for space in spaces {
-        batch.delete(*space, NOTHING);
+        batch.delete(*space, UNUSED_KEY);
     }
     batch
 }
@@ -104,7 +104,7 @@ pub(super) fn compact(
         files.hold_tables(keyspace);
         files.hold_blobs(keyspace);
         let snapshots = &db.supervisor.snapshot_tracker;
-        let table_bytes = (keyspace.disk_space() / MOST_TABLES).max(FILE_BYTES);
+        let table_bytes = (keyspace.disk_space() / MAX_TABLES).max(FILE_BYTES);
         let compacted = keyspace.tree.major_compact(table_bytes, snapshots.get_seqno_safe_to_gc());
         compacted.map_err(|e| engine_error("a compaction", e.into()))?;
         release()?;

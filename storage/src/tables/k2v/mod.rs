@@ -12,7 +12,7 @@ pub use insert::Inserted;
 pub(crate) use keys::{index_key, of_partition};
 pub use log::Changed;
 pub(crate) use log::number;
-pub use read::{At, IndexPage};
+pub use read::{IndexPage, LogPosition};
 
 use super::reaction::Counts;
 use super::{Overlay, TablesError, counters};

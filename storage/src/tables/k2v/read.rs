@@ -31,7 +31,7 @@ pub type IndexPage = (Vec<(String, K2vCounts)>, Option<ByteBuf>);
 
 /// The node's log, and the position up to which a view holds all changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct At {
+pub struct LogPosition {
     pub log: LogId,
     pub position: u64,
 }
@@ -49,11 +49,11 @@ impl Tables {
     pub fn read_k2v_items(
         &self,
         view: &dyn View,
-        ask: &ReadK2vItems,
+        request: &ReadK2vItems,
     ) -> Result<ReadK2vItemsReply, TablesError> {
-        let base = self.k2v_base(&ask.bucket, &ask.partition_key);
-        let (mut rows, mut bytes) = (Vec::with_capacity(ask.sort_keys.len()), 0);
-        for sort_key in &ask.sort_keys {
+        let base = self.k2v_base(&request.bucket, &request.partition_key);
+        let (mut rows, mut bytes) = (Vec::with_capacity(request.sort_keys.len()), 0);
+        for sort_key in &request.sort_keys {
             if bytes >= PAGE_BYTES {
                 break;
             }
@@ -68,25 +68,25 @@ impl Tables {
     pub fn read_k2v_range(
         &self,
         view: &dyn View,
-        ask: &ReadK2vRange,
-        at: At,
+        request: &ReadK2vRange,
+        at: LogPosition,
     ) -> Result<ReadK2vRangeReply, TablesError> {
-        let base = self.k2v_base(&ask.bucket, &ask.partition_key);
-        let since = ask.marker.as_ref().and_then(|marker| marker.logs.get(&at.log)).copied();
+        let base = self.k2v_base(&request.bucket, &request.partition_key);
+        let since = request.marker.as_ref().and_then(|marker| marker.logs.get(&at.log)).copied();
         let mut page = RangePage {
             view,
-            ask,
+            request,
             base: &base,
             since,
-            limit: ask.limit.max(1) as usize,
+            limit: request.limit.max(1) as usize,
             visits_left: MAX_VISITED,
             bytes: 0,
             rows: 0,
             entries: Vec::new(),
             next: None,
         };
-        let changed = match (ask.want, since) {
-            (Want::Unseen, Some(since)) => changes(view, &base, since, &ask.range)?,
+        let changed = match (request.want, since) {
+            (Want::Unseen, Some(since)) => changes(view, &base, since, &request.range)?,
             _ => None,
         };
         match changed {
@@ -95,7 +95,7 @@ impl Tables {
         }
         let RangePage { entries, next, .. } = page;
         let forgotten = log::forgotten(view, &base)?;
-        let caught_up = ask.marker.as_ref().map(|marker| caught_up(view, &base, marker)).transpose()?;
+        let caught_up = request.marker.as_ref().map(|marker| caught_up(view, &base, marker)).transpose()?;
         Ok(ReadK2vRangeReply {
             entries,
             next: next.map(ByteBuf::from),
@@ -111,16 +111,16 @@ impl Tables {
     pub fn read_k2v_index(
         &self,
         view: &dyn View,
-        ask: &ReadK2vIndex,
+        request: &ReadK2vIndex,
         holds: &dyn Fn(Partition) -> bool,
     ) -> Result<IndexPage, TablesError> {
-        let prefix = entry(INDEX, &[ask.bucket.as_bytes()]);
+        let prefix = entry(INDEX, &[request.bucket.as_bytes()]);
         let with = |key: &[u8]| [&prefix[..], key].concat();
-        let to = ask.range.to.as_ref().map(|to| with(to)).or_else(|| range::after_prefix(&prefix));
-        let keys = KeyRange { from: with(&ask.range.from), to };
-        let limit = ask.limit.max(1) as usize;
+        let to = request.range.to.as_ref().map(|to| with(to)).or_else(|| range::after_prefix(&prefix));
+        let keys = KeyRange { from: with(&request.range.from), to };
+        let limit = request.limit.max(1) as usize;
         let (mut entries, mut next, mut visited, mut failed) = (Vec::new(), None, 0, None);
-        view.scan(Space::K2v, &keys, direction(&ask.range), &mut |key, _| {
+        view.scan(Space::K2v, &keys, direction(&request.range), &mut |key, _| {
             let partition_key = &key[prefix.len()..];
             if entries.len() >= limit || visited >= MAX_VISITED {
                 next = Some(ByteBuf::from(partition_key.to_vec()));
@@ -162,7 +162,12 @@ impl Tables {
     }
 
     /// Whether there is a change that the watch has not seen.
-    pub fn is_news(&self, view: &dyn View, watch: &K2vWatch, log: LogId) -> Result<bool, TablesError> {
+    pub fn has_unseen_change(
+        &self,
+        view: &dyn View,
+        watch: &K2vWatch,
+        log: LogId,
+    ) -> Result<bool, TablesError> {
         let base = self.k2v_base(&watch.bucket, &watch.partition_key);
         let (range, marker) = match &watch.what {
             K2vWatched::Item { sort_key, seen } => {
@@ -233,7 +238,7 @@ fn caught_up(view: &dyn View, base: &[u8], marker: &Marker) -> Result<Vec<u32>, 
 /// A page of a range being collected.
 struct RangePage<'a> {
     view: &'a dyn View,
-    ask: &'a ReadK2vRange,
+    request: &'a ReadK2vRange,
     base: &'a [u8],
     /// The marker's position in this node's log.
     since: Option<u64>,
@@ -252,7 +257,7 @@ impl RangePage<'_> {
     }
 
     fn scan(&mut self) -> Result<(), TablesError> {
-        let range = self.ask.range.clone();
+        let range = self.request.range.clone();
         let with = |key: &[u8]| [self.base, key].concat();
         let to = range.to.as_ref().map(|to| with(to)).or_else(|| range::after_prefix(self.base));
         let keys = KeyRange { from: with(&range.from), to };
@@ -270,7 +275,7 @@ impl RangePage<'_> {
     /// The rows of these sort keys.
     fn of(&mut self, changed: BTreeSet<Vec<u8>>) -> Result<(), TablesError> {
         let mut changed: Vec<Vec<u8>> = changed.into_iter().collect();
-        if self.ask.range.reverse {
+        if self.request.range.reverse {
             changed.reverse();
         }
         for sort_key in changed {
@@ -289,7 +294,7 @@ impl RangePage<'_> {
     fn take(&mut self, key: &[u8], sort_key: &[u8], stored: &Stored) -> Result<(), TablesError> {
         self.visits_left -= 1;
         let seen = self.is_seen(key, sort_key, stored)?;
-        let wanted = match self.ask.want {
+        let wanted = match self.request.want {
             Want::All => !seen,
             Want::Live => stored.live,
             Want::Conflicts => stored.live && stored.decode_short::<K2vItemRow>(key)?.item.is_conflict(),
@@ -309,7 +314,7 @@ impl RangePage<'_> {
     }
 
     fn is_seen(&self, key: &[u8], sort_key: &[u8], stored: &Stored) -> Result<bool, TablesError> {
-        let (Some(since), Some(marker)) = (self.since, &self.ask.marker) else { return Ok(false) };
+        let (Some(since), Some(marker)) = (self.since, &self.request.marker) else { return Ok(false) };
         Ok(log::of(self.view, key)? <= since || is_covered(stored, key, marker.seen_of(sort_key))?)
     }
 }

@@ -12,7 +12,9 @@
 
 use crate::blocks::{DiskId, DiskUse, Location, SegmentUsage};
 use crate::node::{Node, indexed_location};
-use crate::workers::support::block_copies::{Moved, entries_in_segment, lies_in, relocate, wait_for_puts};
+use crate::workers::support::block_copies::{
+    Moved, entries_in_segment, is_in_segment, relocate, wait_for_puts,
+};
 use crate::workers::support::pull::reading;
 use crate::workers::support::scan_batch::ScanBatch;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
@@ -24,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const NAME: &str = "compaction";
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// A segment that could not be compacted is skipped for this long.
 const SKIP_TIME: Duration = Duration::from_mins(10);
 /// Blocks copied concurrently, so that one sync covers many.
@@ -33,7 +35,7 @@ const PARALLEL: usize = 32;
 const BATCH_BYTES: u64 = 32 << 20;
 const BATCH_BYTES_IN_USE: u64 = 2 << 20;
 /// On a disk that is low on space, segments are compacted from this percentage of dead bytes.
-const TIGHT_PERCENT: u64 = 10;
+const LOW_SPACE_PERCENT: u64 = 10;
 /// The open segment is compacted only if it has this many dead bytes, or is entirely dead.
 const MIN_DEAD_BYTES: u64 = 1 << 20;
 /// Dead bytes that every segment has: its header.
@@ -46,16 +48,16 @@ pub struct Compaction {
     /// Segments that could not be compacted, and until when they are skipped.
     skipped: Mutex<BTreeMap<(DiskId, u32), Duration>>,
     /// The segment in progress. Each step copies one batch; a restart starts it over.
-    begun: Mutex<Option<Chosen>>,
+    begun: Mutex<Option<SegmentProgress>>,
 }
 
 /// Requests a round over every segment with dead bytes, however few.
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
-    background.ask_for_round(NAME).await
+    background.request_round(NAME).await
 }
 
 /// A segment being compacted, and the progress.
-struct Chosen {
+struct SegmentProgress {
     disk: DiskId,
     segment: u32,
     /// Where the next batch begins.
@@ -87,7 +89,7 @@ impl Worker<Background> for Compaction {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         if node.rows.plane().is_err() || !node.blocks.store.is_counted() {
-            return Ok(Next::After(IDLE));
+            return Ok(Next::After(IDLE_INTERVAL));
         }
         let begun = self.begun.lock().take();
         if let Some(chosen) = begun {
@@ -106,7 +108,7 @@ impl Worker<Background> for Compaction {
                     .advance_round(node, NAME, round.number, |round| round.finish(now_ms))
                     .await?;
             }
-            return Ok(Next::After(IDLE));
+            return Ok(Next::After(IDLE_INTERVAL));
         };
         self.advance(background, chosen, report).await
     }
@@ -116,7 +118,7 @@ impl Compaction {
     async fn advance(
         &self,
         background: &Arc<Background>,
-        chosen: Chosen,
+        chosen: SegmentProgress,
         report: &Report,
     ) -> Result<Next, WorkerError> {
         let segment = (chosen.disk, chosen.segment);
@@ -129,7 +131,7 @@ impl Compaction {
     }
 
     /// The eligible segment with the highest percentage of dead bytes.
-    async fn choose(&self, background: &Arc<Background>, asked: bool) -> Option<Chosen> {
+    async fn choose(&self, background: &Arc<Background>, asked: bool) -> Option<SegmentProgress> {
         let node = &background.node;
         let now = node.env.now();
         self.skipped.lock().retain(|_, until| *until > now);
@@ -153,11 +155,11 @@ impl Compaction {
         self.best(background, &disks, asked)
     }
 
-    fn best(&self, background: &Background, disks: &[Candidates], asked: bool) -> Option<Chosen> {
+    fn best(&self, background: &Background, disks: &[Candidates], asked: bool) -> Option<SegmentProgress> {
         let least = if asked { 0 } else { u64::from(background.settings.compact_dead_percent.max(1)) };
-        let mut best: Option<(u64, Chosen)> = None;
+        let mut best: Option<(u64, SegmentProgress)> = None;
         for Candidates { disk, appending, segments } in disks {
-            let least = if disk.tight { least.min(TIGHT_PERCENT) } else { least };
+            let least = if disk.is_low_on_space { least.min(LOW_SPACE_PERCENT) } else { least };
             for (&segment, usage) in segments {
                 let dead = usage.dead_bytes();
                 let share = dead * 100 / usage.file_bytes.max(1);
@@ -173,7 +175,13 @@ impl Compaction {
                 if worth && share >= least && !skipped && better {
                     best = Some((
                         share,
-                        Chosen { disk: disk.disk, segment, offset: 0, blocks: Vec::new(), damaged: false },
+                        SegmentProgress {
+                            disk: disk.disk,
+                            segment,
+                            offset: 0,
+                            blocks: Vec::new(),
+                            damaged: false,
+                        },
                     ));
                 }
             }
@@ -185,11 +193,11 @@ impl Compaction {
 /// Copies the next batch of a segment, and removes the segment after the last. Returns the remaining work.
 async fn compact_batch(
     background: &Arc<Background>,
-    chosen: Chosen,
+    chosen: SegmentProgress,
     report: &Report,
-) -> Result<Option<Chosen>, WorkerError> {
+) -> Result<Option<SegmentProgress>, WorkerError> {
     let node = &background.node;
-    let Chosen { disk, segment, offset, mut blocks, damaged } = chosen;
+    let SegmentProgress { disk, segment, offset, mut blocks, damaged } = chosen;
     if offset == 0 {
         close_segment(node, disk, segment).await?;
     }
@@ -200,7 +208,7 @@ async fn compact_batch(
     blocks.extend(batch.live.iter().map(|(block, _)| *block));
     report.count(0, copy(background, batch.live).await?);
     if let Some(offset) = batch.next {
-        return Ok(Some(Chosen { disk, segment, offset, blocks, damaged }));
+        return Ok(Some(SegmentProgress { disk, segment, offset, blocks, damaged }));
     }
     if offset > 0 {
         // A disk that was reopened between two steps has resumed appending to its last segment.
@@ -257,7 +265,7 @@ async fn is_still_indexed(
     reading(node, move |node| {
         for block in blocks {
             let location = indexed_location(&*node.rows.engine, &block)?;
-            if location.is_some_and(|location| lies_in(&location, disk, segment)) {
+            if location.is_some_and(|location| is_in_segment(&location, disk, segment)) {
                 return Ok(true);
             }
         }

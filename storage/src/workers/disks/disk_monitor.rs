@@ -20,7 +20,7 @@ pub fn watch(background: &Arc<Background>) {
             if let Err(error) = node.blocks.store.refresh().await {
                 tracing::warn!(%error, "cannot check the data disks");
             }
-            if node.blocks.store.has_gone() {
+            if node.blocks.store.has_missing_disk() {
                 revive(&background).await;
             }
             node.blocks.store.preallocate();

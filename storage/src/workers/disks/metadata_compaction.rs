@@ -16,18 +16,18 @@ use std::time::Duration;
 
 pub const NAME: &str = "metadata compaction";
 
-/// A compaction needs this many removals, and at least 1/`OF_ENTRIES` of all entries.
+/// A compaction needs this many removals, and at least 1/`ENTRIES_DIVISOR` of all entries.
 const REMOVALS: u64 = 10_000;
-const OF_ENTRIES: u64 = 4;
+const ENTRIES_DIVISOR: u64 = 4;
 /// The same for the bytes of data that may have been overwritten.
 const DEAD_BYTES: u64 = 64 << 20;
-const OF_BYTES: u64 = 10;
+const BYTES_DIVISOR: u64 = 10;
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 pub struct MetadataCompaction;
 
 pub fn start(background: &Arc<Background>) {
-    background.compaction_asked.store(true, Ordering::Relaxed);
+    background.compaction_requested.store(true, Ordering::Relaxed);
     background.workers.wake(NAME);
 }
 
@@ -44,7 +44,7 @@ impl Worker<Background> for MetadataCompaction {
         let waiting =
             |name| background.workers.get(name).and_then(|slot| slot.report.status().queue).unwrap_or(0);
         let is_removing = waiting(tombstones::NAME) + waiting(PARTITION_DROP) > 0;
-        let is_asked = background.compaction_asked.swap(false, Ordering::Relaxed);
+        let is_asked = background.compaction_requested.swap(false, Ordering::Relaxed);
         if is_asked && node.control.cluster.key_state().is_encrypted() {
             if !node.rows.metadata_space.has_free_space(2 * JOURNAL_PADDING) {
                 return Err(WorkerError::Other(
@@ -54,11 +54,11 @@ impl Worker<Background> for MetadataCompaction {
             reading(node, move |node| Ok(node.rows.engine.replace_journal()?)).await?;
         }
         let spaces = node.rows.engine.stats().spaces;
-        for stats in spaces.into_iter().filter(|stats| is_asked || is_worth_it(stats, is_removing)) {
+        for stats in spaces.into_iter().filter(|stats| is_asked || should_compact(stats, is_removing)) {
             // The whole keyspace is rewritten before the old files are deleted.
             if !node.rows.metadata_space.has_free_space(stats.bytes) {
                 let known = SpaceStats { unexamined_bytes: stats.dead_bytes, ..stats };
-                if !is_asked && !is_worth_it(&known, is_removing) {
+                if !is_asked && !should_compact(&known, is_removing) {
                     // The keyspace may only have grown, so this is not an error.
                     continue;
                 }
@@ -77,8 +77,8 @@ impl Worker<Background> for MetadataCompaction {
 }
 
 /// Whether a keyspace is to be compacted. `is_removing`: more rows are about to be removed.
-pub fn is_worth_it(stats: &SpaceStats, is_removing: bool) -> bool {
-    let removals = stats.removals >= REMOVALS && stats.removals * OF_ENTRIES >= stats.entries;
-    let dead = stats.unexamined_bytes >= DEAD_BYTES && stats.unexamined_bytes * OF_BYTES >= stats.bytes;
+pub fn should_compact(stats: &SpaceStats, is_removing: bool) -> bool {
+    let removals = stats.removals >= REMOVALS && stats.removals * ENTRIES_DIVISOR >= stats.entries;
+    let dead = stats.unexamined_bytes >= DEAD_BYTES && stats.unexamined_bytes * BYTES_DIVISOR >= stats.bytes;
     (removals && !is_removing) || dead
 }

@@ -8,7 +8,7 @@
 //! - The disk appears after a layout change. Its records can no longer be replayed, so the node distrusts its metadata and refills it.
 //! - The disk stays missing for `DISK_TIMEOUT` and other nodes can refill this one. The node then also distrusts its metadata.
 
-use crate::blocks::{DiskId, Returned};
+use crate::blocks::{DiskId, ReturnedDisk};
 use crate::commit::CommitError;
 use crate::node::Node;
 use crate::workers::background::LAYOUT_SYNC;
@@ -26,8 +26,8 @@ const DISK_TIMEOUT: Duration = Duration::from_mins(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Marks all of this node's partitions as lost, and starts a new incarnation.
-pub(crate) async fn trust_nothing(node: &Arc<Node>, incarnation: u64) -> Result<(), WorkerError> {
-    node.control.layout_store.outlive(incarnation).await?;
+pub(crate) async fn mark_all_lost(node: &Arc<Node>, incarnation: u64) -> Result<(), WorkerError> {
+    node.control.layout_store.handle_rollback(incarnation).await?;
     node.rows.begin_k2v_log().await?;
     node.control.membership.renew(incarnation);
     stop_waiting(node).await
@@ -46,7 +46,7 @@ async fn forget(node: &Arc<Node>, disks: Vec<DiskId>) -> Result<(), WorkerError>
 }
 
 /// Replays the redo records of disks that are back but not in use yet. The wait ends with the last missing disk.
-pub(crate) async fn catch_up(background: &Background, returned: &[Returned]) -> Result<(), WorkerError> {
+pub(crate) async fn catch_up(background: &Background, returned: &[ReturnedDisk]) -> Result<(), WorkerError> {
     let node = &background.node;
     for disk in returned {
         let Some(late) = node.control.pending_replay.load_full() else { return Ok(()) };
@@ -64,7 +64,7 @@ pub(crate) async fn catch_up(background: &Background, returned: &[Returned]) -> 
         };
         let epoch = node.control.cluster.layout().epoch;
         if write_ahead::are_outdated(&found, epoch) {
-            return give_up(node, "the layout changed before the missing disk was back").await;
+            return abandon(node, "the layout changed before the missing disk was back").await;
         }
         checkpoint::replay_all(node, found).await?;
         if node.control.cluster.layout().epoch != epoch {
@@ -86,7 +86,7 @@ pub(crate) async fn catch_up(background: &Background, returned: &[Returned]) -> 
 }
 
 /// Abandons the missing disks after the timeout, if other nodes can refill this one. Returns the delay until the next check, if any.
-pub(crate) async fn look(
+pub(crate) async fn check_timeout(
     background: &Background,
     layout: &ActiveLayout,
 ) -> Result<Option<Duration>, WorkerError> {
@@ -101,15 +101,15 @@ pub(crate) async fn look(
     if pull::ready_sources(node, layout, &partitions).await?.len() < partitions.len() {
         return Ok(Some(POLL_INTERVAL));
     }
-    give_up(node, "timed out waiting for the missing disk").await?;
+    abandon(node, "timed out waiting for the missing disk").await?;
     Ok(None)
 }
 
-async fn give_up(node: &Arc<Node>, reason: &str) -> Result<(), WorkerError> {
+async fn abandon(node: &Arc<Node>, reason: &str) -> Result<(), WorkerError> {
     tracing::error!(
         reason,
         "this node may be missing writes that it acknowledged; resynchronizing its partitions from other nodes"
     );
     let known = node.control.membership.progress().get(&node.id).map_or(0, |progress| progress.incarnation);
-    trust_nothing(node, known.saturating_add(1)).await
+    mark_all_lost(node, known.saturating_add(1)).await
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const NAME: &str = "rebalance";
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The most index entries examined, and blocks moved, in one step.
 const PAGE: u64 = 8192;
 const MOVES: usize = 256;
@@ -29,7 +29,7 @@ const RETRY_INTERVAL: Duration = Duration::from_hours(1);
 pub struct Rebalance;
 
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
-    background.ask_for_round(NAME).await
+    background.request_round(NAME).await
 }
 
 impl Worker<Background> for Rebalance {
@@ -46,14 +46,14 @@ impl Worker<Background> for Rebalance {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         if node.rows.plane().is_err() {
-            return Ok(Next::After(IDLE));
+            return Ok(Next::After(IDLE_INTERVAL));
         }
         let (now, shares) = (node.env.wall_millis(), shares(node));
         let mut round = background.block_work.round(node, NAME).await?;
         // A running round uses the current disks. If they changed since it began, another round follows.
         if round.began_ms.is_none() {
             if round.disks == shares && !round.is_due(now) {
-                return Ok(Next::After(IDLE));
+                return Ok(Next::After(IDLE_INTERVAL));
             }
             let all = entries(node);
             let init = |round: &mut Round| (round.all, round.disks, round.faults) = (all, shares, 0);
@@ -80,7 +80,7 @@ impl Worker<Background> for Rebalance {
         background
             .block_work
             .advance_round(node, NAME, round.number, |round| {
-                (round.done, round.faults) = (round.done + page.looked, faults);
+                (round.done, round.faults) = (round.done + page.examined, faults);
                 if let Some(next) = page.next {
                     round.cursor = next;
                     return;
@@ -91,7 +91,7 @@ impl Worker<Background> for Rebalance {
                 }
             })
             .await?;
-        let done = round.done + page.looked;
+        let done = round.done + page.examined;
         report.progress(done, round.all.max(done));
         Ok(Next::Again)
     }
@@ -114,20 +114,20 @@ fn shares(node: &Node) -> BTreeMap<DiskId, u64> {
 struct Page {
     moves: Vec<(Hash, Location, DiskId)>,
     next: Option<Vec<u8>>,
-    looked: u64,
+    examined: u64,
 }
 
 /// Reads index entries from `from`, and selects the blocks that are not on their preferred disk.
 async fn read_page(node: &Arc<Node>, from: Vec<u8>) -> Result<Page, WorkerError> {
     reading(node, move |node| {
-        let mut page = Page { moves: Vec::new(), next: None, looked: 0 };
+        let mut page = Page { moves: Vec::new(), next: None, examined: 0 };
         let range = KeyRange { from, to: None };
         node.rows.engine.scan(Space::BlockIndex, &range, Direction::Forward, &mut |key, value| {
-            if page.looked >= PAGE || page.moves.len() >= MOVES {
+            if page.examined >= PAGE || page.moves.len() >= MOVES {
                 page.next = Some(key.to_vec());
                 return Step::Stop;
             }
-            page.looked += 1;
+            page.examined += 1;
             if let (Ok(block), Ok(at)) = (<[u8; 32]>::try_from(&key[..]), Location::decode(value))
                 && node.blocks.store.is_readable(&at)
                 && let Some(to) = node.blocks.store.preferred(&Hash(block)).filter(|to| *to != at.disk)

@@ -10,14 +10,14 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Takes a snapshot whenever the last one is older than `snapshot_interval`.
-pub struct Timed {
+pub struct ScheduledSnapshot {
     pub snapshots: Arc<Snapshots>,
     pub interval: Duration,
     /// When this process took its last one, by its monotonic clock.
     taken: Mutex<Option<Duration>>,
 }
 
-impl Timed {
+impl ScheduledSnapshot {
     pub fn new(snapshots: Arc<Snapshots>, interval: Duration) -> Self {
         Self { snapshots, interval, taken: Mutex::default() }
     }
@@ -31,7 +31,7 @@ impl Timed {
     }
 }
 
-impl Worker<Background> for Timed {
+impl Worker<Background> for ScheduledSnapshot {
     type Error = WorkerError;
 
     fn name(&self) -> &'static str {
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_ahead_costs_one_snapshot_at_most() {
-        let timed = Timed::new(
+        let timed = ScheduledSnapshot::new(
             Snapshots::new("snapshots".into(), "key".into(), "roster".into()),
             Duration::from_hours(1),
         );

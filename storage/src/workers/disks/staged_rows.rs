@@ -111,7 +111,7 @@ pub(crate) fn compare_when_decided(background: &Arc<Background>) {
     background.node.env.clone().spawn("staged rows watch", async move {
         loop {
             background.node.control.staged.partition_decided().await;
-            background.sync.ask_to_compare();
+            background.sync.request_compare();
         }
     });
 }
@@ -210,7 +210,7 @@ async fn copy_from_peers(node: &Node, row: &ObjectRow) -> Option<WriteRows> {
 /// Makes the other replicas refuse a write. True if all of them do, and none has stored it: it then was never acknowledged and never will
 /// be. Applying it would change the object long after its upload failed.
 async fn fence(node: &Node, row: &ObjectRow) -> bool {
-    let Some(ballot) = row.stamp.right_above().map(cas::ballot) else { return false };
+    let Some(ballot) = row.stamp.successor().map(cas::ballot) else { return false };
     let (cluster, others) = (&node.control.cluster, other_replicas(node, &place_of(&row.partition_key())));
     let layout = cluster.layout();
     if others.is_empty()

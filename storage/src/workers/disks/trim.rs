@@ -18,7 +18,7 @@ use futures::stream::{self, StreamExt as _};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::ActiveLayout;
 use hayloft_common::planted::PlantedBug;
-use hayloft_proto::message::block::{MAX_SHOWN, ShareStats, ShowShares};
+use hayloft_proto::message::block::{MAX_SHOW_SHARES, ShareStats, ShowShares};
 use hayloft_proto::message::sync::HaveBlocks;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -95,7 +95,7 @@ impl Worker<Background> for Trim {
             *pass = Pass { epoch: layout.epoch, ..Pass::default() };
         }
         if pass.ready.is_empty() {
-            pass.read_on(background, &layout).await?;
+            pass.read_next(background, &layout).await?;
         }
         pass.trim_batch(background, &layout, report).await?;
         let is_over = pass.next.is_none() && pass.ready.is_empty();
@@ -130,7 +130,7 @@ async fn scan_after_change(
     {
         return Ok(());
     }
-    background.ask_for_round(BLOCK_SCAN).await?;
+    background.request_round(BLOCK_SCAN).await?;
     let batch = Batch::of_put(Space::Node, SCANNED_KEY, version.to_le_bytes().to_vec());
     node.rows.plane()?.commit.submit(Job::entries(batch)).await?;
     *scanned = version;
@@ -140,7 +140,7 @@ async fn scan_after_change(
 impl Pass {
     /// Reads the next page, and keeps the candidates for which the other nodes' indexes show their shares. That question needs no disk
     /// reads, so a node that is down or being refilled does not make the third one read its blocks in every pass.
-    async fn read_on(
+    async fn read_next(
         &mut self,
         background: &Arc<Background>,
         layout: &Arc<ActiveLayout>,
@@ -177,7 +177,7 @@ impl Pass {
     ) -> Result<(), WorkerError> {
         let node = &background.node;
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        while batch.len() < MAX_SHOWN
+        while batch.len() < MAX_SHOW_SHARES
             && bytes < BATCH_BYTES
             && let Some(candidate) = self.ready.pop_front()
         {

@@ -12,11 +12,11 @@
 //! renewal to the other node, and the two would postpone each other forever. The safety argument is in `common/docs/garbage-collection.md`,
 //! "References of uncommitted versions".
 
-use super::drop_versions::note;
-use super::kept_versions::{fates, kept_key};
-use super::queue_reader::{Most, QueueReader, Turn};
+use super::drop_versions::record_error;
+use super::kept_versions::{fates, retained_key};
+use super::queue_reader::{BatchLimits, QueueReader, Schedule};
 use super::references::{drop_manifests, drop_references, finish};
-use super::version_liveness::{Commit, Fate, Subject, committed};
+use super::version_liveness::{Commit, Liveness, Subject, committed};
 use crate::commit::Job;
 use crate::node::Node;
 use crate::tables::queue::{Entry, Kind, Work};
@@ -36,7 +36,7 @@ use tokio::sync::Mutex;
 pub const NAME: &str = "check references";
 
 /// The most references checked in one step.
-const STEP: Most = Most { entries: 4096, bytes: 1 << 20 };
+const STEP: BatchLimits = BatchLimits { entries: 4096, bytes: 1 << 20 };
 /// Requests in flight at once.
 const PARALLEL: usize = 16;
 
@@ -62,17 +62,17 @@ impl Worker<Background> for CheckRefs {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         let age = background.settings.uncommitted_age;
-        let turn = Turn { delay: age, each: background.settings.takeover_delay };
+        let turn = Schedule { delay: age, each: background.settings.takeover_delay };
         if node.control.cluster.layout().is_empty() {
             return Ok(Next::After(turn.look()));
         }
         // Runs even while no timestamp can be trusted yet, so that future timestamps are corrected now, not `age` later.
         let mut reader = self.0.lock().await;
-        let ripe = reader.next(node, report, turn, STEP, |_| true).await?;
+        let eligible = reader.next(node, report, turn, STEP, |_| true).await?;
         if background.clock_watch.time_since_jump(&node.env) >= age {
-            check(background, report, ripe.entries).await?;
+            check(background, report, eligible.entries).await?;
         }
-        Ok(if ripe.is_last { Next::After(turn.look()) } else { Next::Again })
+        Ok(if eligible.is_last { Next::After(turn.look()) } else { Next::Again })
     }
 }
 
@@ -97,7 +97,7 @@ async fn check(
     let subjects: Vec<Subject> =
         live.iter().map(|reference| reference.subject.clone()).collect::<BTreeSet<_>>().into_iter().collect();
     let (commits, failed) = committed(node, &subjects).await?;
-    note(node, report, failed);
+    record_error(node, report, failed);
     let mut commits: BTreeMap<Subject, Commit> = subjects.into_iter().zip(commits).collect();
     fence(node, report, &mut commits).await?;
     let mut abandoned = Vec::new();
@@ -131,15 +131,15 @@ async fn fence(
 ) -> Result<(), WorkerError> {
     let doubtful = commits
         .iter()
-        .filter(|(subject, commit)| **commit == Commit::Abandoned && kept_key(subject).is_some());
+        .filter(|(subject, commit)| **commit == Commit::Abandoned && retained_key(subject).is_some());
     let doubtful: Vec<Subject> = doubtful.map(|(subject, _)| subject.clone()).collect();
     if doubtful.is_empty() {
         return Ok(());
     }
     let (fates, failed) = fates(node, &doubtful).await?;
-    note(node, report, failed);
+    record_error(node, report, failed);
     for (subject, fate) in doubtful.into_iter().zip(fates) {
-        if fate != Fate::Gone {
+        if fate != Liveness::Gone {
             commits.insert(subject, Commit::Unsettled);
         }
     }
@@ -216,7 +216,7 @@ async fn renewed(
             }
             Err(error) => {
                 unknown.extend(references.into_iter().map(|(_, version)| version));
-                note(node, report, Some(error));
+                record_error(node, report, Some(error));
             }
         }
     }
@@ -247,7 +247,7 @@ async fn drop_abandoned(
         .map(|(subject, references)| (subject.clone(), references.iter().map(|r| r.block).collect()))
         .collect();
     let (done, failed) = drop_references(node, &dropped).await?;
-    note(node, report, failed);
+    record_error(node, report, failed);
     let mut finished = Vec::new();
     for ((subject, references), done) in versions.into_iter().zip(done) {
         if !done {
@@ -261,7 +261,7 @@ async fn drop_abandoned(
                 );
                 finished.extend(references.into_iter().map(|r| (r.key, r.entry)));
             }
-            Err(error) => note(node, report, Some(error)),
+            Err(error) => record_error(node, report, Some(error)),
         }
     }
     Ok(finished)

@@ -1,6 +1,6 @@
 //! Deletes the objects that arrived in a bucket after its deletion (`common/docs/garbage-collection.md`, "Deleted buckets").
 
-use super::replicas::{ask_all, members};
+use super::replicas::{call_all, members};
 use super::version_liveness::write_merge;
 use crate::meta::Space;
 use crate::node::Node;
@@ -63,7 +63,7 @@ async fn page(
 ) -> Result<(Vec<RowBytes>, Option<Vec<u8>>), RpcError> {
     let (table, partition_key) = (TableId::Object, shard.partition_key());
     let read = ReadRange { table, partition_key, from, to: None, limit: PAGE_ROWS, omit: MAX_OMITTED };
-    let page = ask_all(node, epoch, &[replica], &read).await?.pop();
+    let page = call_all(node, epoch, &[replica], &read).await?.pop();
     let page = page
         .filter(|page| page.next.as_ref().is_none_or(|next| next[..] > read.from[..]))
         .ok_or_else(|| RpcError::bad_request("a peer returned a page that does not advance"))?;
@@ -74,8 +74,8 @@ async fn page(
 /// `None` for a tombstone, and for a version of a versioned bucket, which may be locked.
 fn tombstone_of(shard: Shard, bytes: &[u8]) -> Option<RowBytes> {
     let row = codec::decode::<ObjectRow>(bytes).ok();
-    let row = row.filter(|row| row.is_live() && row.is_current() && !row.is_kept_apart())?;
-    let stamp = row.stamp.right_above()?;
+    let row = row.filter(|row| row.is_live() && row.is_current() && !row.has_version_row())?;
+    let stamp = row.stamp.successor()?;
     let tombstone = ObjectRow::current(shard.bucket, shard.index, row.key, stamp, ObjectState::Tombstone);
     Some(RowBytes { table: TableId::Object, bytes: codec::encode(&tombstone) })
 }

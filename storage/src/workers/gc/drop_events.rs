@@ -2,7 +2,7 @@
 //!
 //! Every replica does this for itself. No tombstones are needed, because a node ignores copies of the events that it has dropped.
 
-use super::queue_reader::{Most, QueueReader, Turn};
+use super::queue_reader::{BatchLimits, QueueReader, Schedule};
 use crate::commit::Job;
 use crate::node::Node;
 use crate::tables::queue::{Kind, Work};
@@ -16,7 +16,7 @@ pub const NAME: &str = "drop events";
 
 /// Events per job, so that client writes are committed in between.
 const JOB_EVENTS: usize = 1000;
-const ONE_FEED: Most = Most { entries: 1, bytes: 1 << 10 };
+const ONE_FEED: BatchLimits = BatchLimits { entries: 1, bytes: 1 << 10 };
 
 pub struct DropEvents(Mutex<QueueReader>);
 
@@ -35,19 +35,19 @@ impl Worker<Background> for DropEvents {
 
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
-        let pause = Turn { delay: background.settings.drop_delay, each: Duration::ZERO }.look();
+        let pause = Schedule { delay: background.settings.drop_delay, each: Duration::ZERO }.look();
         if node.control.cluster.layout().is_empty() {
             return Ok(Next::After(pause));
         }
-        let at_once = Turn { delay: Duration::ZERO, each: Duration::ZERO };
-        let ripe = self.0.lock().await.next(node, report, at_once, ONE_FEED, |_| true).await?;
-        for (key, entry) in ripe.entries {
+        let at_once = Schedule { delay: Duration::ZERO, each: Duration::ZERO };
+        let eligible = self.0.lock().await.next(node, report, at_once, ONE_FEED, |_| true).await?;
+        for (key, entry) in eligible.entries {
             if let Work::DropEvents { partition_key, until } = &entry.work {
                 drop_until(node, report, partition_key, *until).await?;
             }
             node.rows.plane()?.commit.submit(Job::done(vec![(key, entry)])).await?;
         }
-        Ok(if ripe.is_last { Next::After(pause) } else { Next::Again })
+        Ok(if eligible.is_last { Next::After(pause) } else { Next::Again })
     }
 }
 

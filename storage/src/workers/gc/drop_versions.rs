@@ -6,10 +6,10 @@
 //! `common/docs/garbage-collection.md`, "References of replaced versions".
 
 use super::kept_versions::fates;
-use super::queue_reader::{Most, QueueReader, Turn};
+use super::queue_reader::{BatchLimits, QueueReader, Schedule};
 use super::references::{drop_manifests, drop_references, finish, read_page};
-use super::replicas::{ask_all, members};
-use super::version_liveness::{Fate, Subject, read_and_write_back, write_merge};
+use super::replicas::{call_all, members};
+use super::version_liveness::{Liveness, Subject, read_and_write_back, write_merge};
 use crate::commit::Job;
 use crate::node::Node;
 use crate::tables::queue::{Entry, Kind, Work};
@@ -32,9 +32,9 @@ use tokio::sync::Mutex;
 pub const NAME: &str = "drop versions";
 
 /// The most versions processed in one step, and bytes of their block lists.
-const STEP: Most = Most { entries: 4096, bytes: 1 << 20 };
+const STEP: BatchLimits = BatchLimits { entries: 4096, bytes: 1 << 20 };
 /// The most uploads processed in one step.
-const STEP_UPLOADS: Most = Most { entries: 16, bytes: 1 << 20 };
+const STEP_UPLOADS: BatchLimits = BatchLimits { entries: 16, bytes: 1 << 20 };
 /// The longest wait after a pass with failures.
 const RETRY: Duration = Duration::from_mins(1);
 /// Part rows read and deleted at once.
@@ -70,7 +70,8 @@ impl Worker<Background> for DropVersions {
 
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
-        let turn = Turn { delay: background.settings.drop_delay, each: background.settings.takeover_delay };
+        let turn =
+            Schedule { delay: background.settings.drop_delay, each: background.settings.takeover_delay };
         if node.control.cluster.layout().is_empty() {
             return Ok(Next::After(turn.look()));
         }
@@ -80,14 +81,14 @@ impl Worker<Background> for DropVersions {
         let errors = report.status().errors;
         // Uploads first, because deleting their parts queues versions to drop.
         if !state.uploads_seen {
-            let ripe = state.uploads.next(node, &Report::default(), turn, STEP_UPLOADS, |_| true).await?;
-            state.uploads_seen = ripe.is_last;
-            drop_uploads(node, report, ripe.entries).await?;
+            let eligible = state.uploads.next(node, &Report::default(), turn, STEP_UPLOADS, |_| true).await?;
+            state.uploads_seen = eligible.is_last;
+            drop_uploads(node, report, eligible.entries).await?;
         }
-        let ripe = state.versions.next(node, report, turn, STEP, |_| true).await?;
-        drop_versions(node, report, ripe.entries).await?;
+        let eligible = state.versions.next(node, report, turn, STEP, |_| true).await?;
+        drop_versions(node, report, eligible.entries).await?;
         state.failed |= report.status().errors > errors;
-        if ripe.is_last && state.uploads_seen {
+        if eligible.is_last && state.uploads_seen {
             state.uploads_seen = false;
             // Back off, because without a quorum an immediate retry would fail too.
             let failed = std::mem::take(&mut state.failed);
@@ -125,14 +126,14 @@ async fn drop_versions(
     }
     let subjects: Vec<Subject> = queued.iter().map(|queued| queued.subject.clone()).collect();
     let (fates, failed) = fates(node, &subjects).await?;
-    note(node, report, failed);
+    record_error(node, report, failed);
     let (mut gone, mut wanted) = (Vec::new(), Vec::new());
     for (queued, fate) in queued.into_iter().zip(fates) {
         match fate {
-            Fate::Gone => gone.push(queued),
+            Liveness::Gone => gone.push(queued),
             // It is queued again when it is finally replaced.
-            Fate::Wanted => wanted.push((queued.key, queued.entry)),
-            Fate::Unknown => {}
+            Liveness::Wanted => wanted.push((queued.key, queued.entry)),
+            Liveness::Unknown => {}
         }
     }
     if !wanted.is_empty() {
@@ -141,13 +142,13 @@ async fn drop_versions(
     let dropped: Vec<(Subject, Vec<Hash>)> =
         gone.iter().map(|queued| (queued.subject.clone(), queued.blocks.clone())).collect();
     let (done, failed) = drop_references(node, &dropped).await?;
-    note(node, report, failed);
+    record_error(node, report, failed);
     let mut finished = Vec::with_capacity(gone.len());
     for (queued, mut done) in gone.into_iter().zip(done) {
         if done && queued.manifest {
             let dropped = drop_manifests(node, &queued.subject).await;
             done = dropped.is_ok();
-            note(node, report, dropped.err());
+            record_error(node, report, dropped.err());
         }
         if done {
             finished.push((queued.key, queued.entry));
@@ -158,7 +159,7 @@ async fn drop_versions(
 }
 
 /// Records an error that did not stop other work. The failed work stays queued.
-pub(crate) fn note(node: &Node, report: &Report, error: Option<WorkerError>) {
+pub(crate) fn record_error(node: &Node, report: &Report, error: Option<WorkerError>) {
     if let Some(error) = error {
         tracing::debug!(%error, "background work is postponed");
         report.error(node.env.now(), &error);
@@ -178,7 +179,7 @@ async fn drop_uploads(
             Ok(true) => finished.push((key, entry)),
             // It is queued again when it is closed.
             Ok(false) => open.push((key, entry)),
-            Err(error) => note(node, report, Some(error)),
+            Err(error) => record_error(node, report, Some(error)),
         }
     }
     if !open.is_empty() {
@@ -211,7 +212,7 @@ impl Upload {
             return Ok(false);
         }
         if let Some(completed) = row.and_then(|row| row.completed) {
-            self.keep_object(node, completed).await?;
+            self.replicate_object(node, completed).await?;
         }
         let (place, to) = (Hash::of(&partition_key), sort_key::after_prefix(&sort_key));
         let mut from = sort_key;
@@ -238,7 +239,7 @@ impl Upload {
 
     /// Ensures that the completed object, or its replacement, is on a write quorum. An unacknowledged completion may have reached only one node,
     /// and could not be retried without the parts.
-    async fn keep_object(&self, node: &Arc<Node>, completed: Stamp) -> Result<(), WorkerError> {
+    async fn replicate_object(&self, node: &Arc<Node>, completed: Stamp) -> Result<(), WorkerError> {
         let partition_key = self.partition_key();
         let sort_key = ObjectRow::current_key(&self.key);
         let row = read_and_write_back(node, TableId::Object, &partition_key, &sort_key).await?;
@@ -251,7 +252,7 @@ impl Upload {
         let nodes = members(&layout, layout.partition_of_key(&partition_key));
         let ask =
             ReadHeads { table: TableId::Object, partition_key, sort_keys: vec![ByteBuf::from(sort_key)] };
-        for reply in ask_all(node, layout.epoch, &nodes, &ask).await? {
+        for reply in call_all(node, layout.epoch, &nodes, &ask).await? {
             for bytes in reply.rows.iter().flatten() {
                 let row: ObjectRow = decode(bytes)?;
                 if row.stamp >= completed {

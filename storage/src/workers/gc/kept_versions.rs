@@ -5,7 +5,7 @@
 //! (`common/docs/versions.md`). This module therefore uses such a write both to read the state and to fence it: afterwards, no
 //! operation that began earlier can restore the version. The same holds for the blocks of a version that were replaced by encrypted ones.
 
-use super::version_liveness::{Fate, Subject, read_and_write_back, superseded};
+use super::version_liveness::{Liveness, Subject, read_and_write_back, superseded};
 use crate::node::Node;
 use crate::workers::WorkerError;
 use futures::stream::{self, StreamExt as _};
@@ -27,16 +27,16 @@ const MAX_ATTEMPTS: usize = 4;
 pub(super) async fn fates(
     node: &Arc<Node>,
     subjects: &[Subject],
-) -> Result<(Vec<Fate>, Option<WorkerError>), WorkerError> {
-    let plain: Vec<Subject> = subjects.iter().filter(|s| kept_key(s).is_none()).cloned().collect();
+) -> Result<(Vec<Liveness>, Option<WorkerError>), WorkerError> {
+    let plain: Vec<Subject> = subjects.iter().filter(|s| retained_key(s).is_none()).cloned().collect();
     let (plain, mut failed) = superseded(node, &plain).await?;
     let mut plain = plain.into_iter();
-    let mut fates = vec![Fate::Unknown; subjects.len()];
+    let mut fates = vec![Liveness::Unknown; subjects.len()];
     let mut objects: BTreeMap<(Vec<u8>, String), Vec<usize>> = BTreeMap::new();
     for (index, subject) in subjects.iter().enumerate() {
-        match kept_key(subject) {
+        match retained_key(subject) {
             Some(key) => objects.entry((subject.owner.partition_key(), key.into())).or_default().push(index),
-            None => fates[index] = plain.next().unwrap_or(Fate::Unknown),
+            None => fates[index] = plain.next().unwrap_or(Liveness::Unknown),
         }
     }
     // The versions of one object take turns, because concurrent writes of its row would only preempt each other.
@@ -61,7 +61,7 @@ pub(super) async fn fates(
 }
 
 /// The object key, if the subject is a retained version.
-pub(super) fn kept_key(subject: &Subject) -> Option<&str> {
+pub(super) fn retained_key(subject: &Subject) -> Option<&str> {
     let is_kept = subject.owner.version(subject.version).slot().is_some();
     match &subject.owner {
         BlockOwner::Object { key, .. } | BlockOwner::Converted { key, .. } if is_kept => Some(key),
@@ -69,7 +69,7 @@ pub(super) fn kept_key(subject: &Subject) -> Option<&str> {
     }
 }
 
-async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, WorkerError> {
+async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Liveness, WorkerError> {
     let (partition_key, (_, sort_key)) = (subject.owner.partition_key(), subject.owner.row(subject.version));
     let head = ReadRow { table: TableId::Object, partition_key, sort_key: ObjectRow::current_key(key) };
     let clock = HybridClock::new(node.env.clone());
@@ -89,7 +89,7 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
         let brought = current.as_ref().and_then(ObjectRow::kept).filter(|row| row.sort_key() == sort_key);
         let id = |row: &ObjectRow| row.live().map(ObjectVersion::blocks_id);
         let is_wanted = brought.as_ref().or(kept.as_ref()).and_then(id) == Some(subject.version);
-        let fate = if is_wanted { Fate::Wanted } else { Fate::Gone };
+        let fate = if is_wanted { Liveness::Wanted } else { Liveness::Gone };
         let Some(kept) = kept else {
             // The row's tombstone was collected, so every replica had it.
             operation.fail().await.map_err(WorkerError::other)?;
@@ -112,7 +112,7 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
             let rows = std::iter::once(&row).chain(&along).map(bytes).collect();
             operation.write(rows, Vec::new()).await.map_err(WorkerError::other)?
         };
-        if let StepOutcome::Over(_) = found {
+        if let StepOutcome::Finished(_) = found {
             return Ok(fate);
         }
     }

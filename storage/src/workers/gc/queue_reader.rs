@@ -1,7 +1,7 @@
 //! Reads one kind of work from the queue: selects the entries that are due on this node, and computes how long to wait for more.
 //!
 //! Every replica of a row queues the work that follows from it. The first node of the partition's current replica set does the work
-//! when it is due. The others wait longer ([`Turn`]), so they act only if the first node could not. Entries of partitions that this
+//! when it is due. The others wait longer ([`Schedule`]), so they act only if the first node could not. Entries of partitions that this
 //! node does not replicate are skipped; they are dropped with the partition's rows.
 //!
 //! A pass over the queue is split into bounded steps. Between passes the reader sleeps for a fraction of the work's delay. That keeps
@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Entries examined in one step, which takes about 20 ms.
-const VISITS: usize = 20_000;
+const MAX_VISITED: usize = 20_000;
 /// Entries further in the future get a new timestamp. Less is a normal clock correction.
 const MAX_TIME_AHEAD: Duration = Duration::from_mins(1);
 /// Bounds of the wait between two passes.
@@ -33,14 +33,14 @@ const POLL_INTERVAL_BOUNDS: (Duration, Duration) = (Duration::from_millis(500), 
 
 /// When a kind of work is due.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Turn {
+pub(super) struct Schedule {
     /// The delay on the first replica.
     pub(super) delay: Duration,
     /// The additional delay for each further replica.
     pub(super) each: Duration,
 }
 
-impl Turn {
+impl Schedule {
     /// The delay on this node for work of `partition`; `None` if it is not a replica.
     fn of(self, layout: &ActiveLayout, me: NodeId, partition: Partition) -> Option<Duration> {
         Some(self.delay + self.each * rank(layout, me, partition)?)
@@ -55,7 +55,7 @@ impl Turn {
 /// The result of scanning part of the queue.
 #[derive(Debug, Default)]
 struct QueuePage {
-    ripe: Vec<(Bytes, Entry)>,
+    eligible: Vec<(Bytes, Entry)>,
     /// Entries that are not due yet.
     waiting: u64,
     /// Entries with a timestamp in the future.
@@ -68,7 +68,7 @@ struct QueuePage {
 
 /// The limits of one batch.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Most {
+pub(super) struct BatchLimits {
     pub(super) entries: usize,
     pub(super) bytes: usize,
 }
@@ -80,7 +80,7 @@ fn look(
     now_ms: u64,
     ripe_after: &dyn Fn(Partition) -> Option<Duration>,
     manifest_delay: Duration,
-    most: Most,
+    limits: BatchLimits,
 ) -> Result<QueuePage, TablesError> {
     let mut seen = QueuePage::default();
     let mut range = kind.range();
@@ -88,8 +88,8 @@ fn look(
     let (mut visited, mut bytes) = (0, 0);
     let mut known: Option<(u16, Option<Duration>)> = None;
     view.scan(Space::Queue, &range, Direction::Forward, &mut |key, value| {
-        let full = seen.ripe.len() >= most.entries.max(1) || bytes >= most.bytes;
-        if full || visited >= VISITS {
+        let full = seen.eligible.len() >= limits.entries.max(1) || bytes >= limits.bytes;
+        if full || visited >= MAX_VISITED {
             seen.next = Some(key.to_vec());
             return Step::Stop;
         }
@@ -127,7 +127,7 @@ fn look(
             seen.ahead.push((key.clone(), entry));
         } else if u128::from(now_ms.saturating_sub(entry.queued_ms)) >= after.as_millis() {
             bytes += value.len();
-            seen.ripe.push((key.clone(), entry));
+            seen.eligible.push((key.clone(), entry));
         } else {
             seen.waiting += 1;
         }
@@ -164,8 +164,8 @@ impl QueueReader {
         &mut self,
         node: &Arc<Node>,
         report: &Report,
-        turn: Turn,
-        most: Most,
+        turn: Schedule,
+        limits: BatchLimits,
         choose: impl Fn(Partition) -> bool + Send + 'static,
     ) -> Result<DueEntries, WorkerError> {
         let (kind, from, manifest_delay) = (self.kind, self.next.take(), self.manifest_delay);
@@ -176,22 +176,22 @@ impl QueueReader {
                 let mine = node.control.is_member(partition) && choose(partition);
                 mine.then(|| turn.of(&layout, node.id, partition)).flatten()
             };
-            look(&*node.rows.engine.snapshot(), kind, from, now_ms, &after, manifest_delay, most)
+            look(&*node.rows.engine.snapshot(), kind, from, now_ms, &after, manifest_delay, limits)
         })
         .await?;
-        self.seen += seen.waiting + seen.ripe.len() as u64;
+        self.seen += seen.waiting + seen.eligible.len() as u64;
         if seen.next.is_none() {
             report.queue(self.seen);
             self.seen = 0;
         }
         self.next = seen.next;
-        set_right(node, seen.ahead, seen.damaged, now_ms).await?;
-        Ok(DueEntries { entries: seen.ripe, is_last: self.next.is_none() })
+        repair_entries(node, seen.ahead, seen.damaged, now_ms).await?;
+        Ok(DueEntries { entries: seen.eligible, is_last: self.next.is_none() })
     }
 }
 
 /// Resets future timestamps to now, and deletes entries that cannot be decoded.
-async fn set_right(
+async fn repair_entries(
     node: &Arc<Node>,
     ahead: Vec<(Bytes, Entry)>,
     damaged: Vec<Bytes>,
@@ -256,9 +256,9 @@ mod tests {
         };
         let (mut from, mut blocks, mut waiting, mut ahead, mut damaged) = (None, vec![], 0, 0, 0);
         for _ in 0..100 {
-            let most = Most { entries: 1, bytes: 1000 };
-            let seen = look(&engine, Kind::CheckBlock, from, 1000, &after, Duration::ZERO, most).unwrap();
-            blocks.extend(seen.ripe.into_iter().map(|(_, entry)| entry.work));
+            let limits = BatchLimits { entries: 1, bytes: 1000 };
+            let seen = look(&engine, Kind::CheckBlock, from, 1000, &after, Duration::ZERO, limits).unwrap();
+            blocks.extend(seen.eligible.into_iter().map(|(_, entry)| entry.work));
             waiting += seen.waiting;
             ahead += seen.ahead.len();
             damaged += seen.damaged.len();

@@ -34,7 +34,7 @@ const PARALLEL: usize = 16;
 /// Manifest rows read at once, about 36 KiB each.
 const MANIFEST_PAGE: u32 = 8;
 /// The timeout for notifying a replica of finished work.
-const TELL_DEADLINE: Duration = Duration::from_secs(5);
+const NOTIFY_DEADLINE: Duration = Duration::from_secs(5);
 
 /// One write of references in one partition. `of` has the indexes of their versions in the caller's list.
 struct References {
@@ -185,7 +185,7 @@ pub(super) async fn finish(node: &Arc<Node>, finished: Vec<(Bytes, Entry)>) -> R
         node.env.spawn("work done", async move {
             for keys in keys.chunks(MAX_WORK_DONE) {
                 let done = WorkDone { keys: keys.to_vec() };
-                let told = this.control.cluster.call(member, &done, Body::empty(), TELL_DEADLINE).await;
+                let told = this.control.cluster.call(member, &done, Body::empty(), NOTIFY_DEADLINE).await;
                 if let Err(error) = told {
                     // The replica then only repeats the work.
                     tracing::debug!(node = %member.short(), %error, "cannot notify a replica of finished work");

@@ -28,7 +28,7 @@ pub(super) fn members(layout: &ActiveLayout, partition: Partition) -> Vec<NodeId
 
 /// Sends a message to each of `nodes` under the layout of `epoch` and waits for all answers. Fails with the first error, and
 /// adopts a newer layout if a node returns one.
-pub(super) async fn ask_all<M: Message>(
+pub(super) async fn call_all<M: Message>(
     node: &Arc<Node>,
     epoch: u64,
     nodes: &[NodeId],

@@ -31,7 +31,7 @@ pub(crate) async fn merge(node: &Node, told: &BTreeMap<NodeId, u64>, advance: bo
     if node.control.layout_store.merge_rounds(&told, advance).await? {
         return Ok(());
     }
-    node.control.membership.note_rollback();
+    node.control.membership.record_rollback();
     Err(RpcError::remote(RemoteCode::NotReady, "the node's metadata was rolled back, and must be refilled"))
 }
 

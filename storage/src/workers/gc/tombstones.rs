@@ -6,9 +6,9 @@
 //!
 //! First confirmations are kept only in memory, so a restart repeats them.
 
-use super::drop_versions::note;
-use super::queue_reader::{Most, QueueReader, Turn};
-use super::replicas::{ask_all, members};
+use super::drop_versions::record_error;
+use super::queue_reader::{BatchLimits, QueueReader, Schedule};
+use super::replicas::{call_all, members};
 use super::{deleted_buckets, rollback};
 use crate::commit::Job;
 use crate::meta::Space;
@@ -34,7 +34,7 @@ use std::time::Duration;
 pub const NAME: &str = "tombstones";
 
 /// The most tombstones examined in one step.
-const STEP: Most = Most { entries: 2048, bytes: 1 << 20 };
+const STEP: BatchLimits = BatchLimits { entries: 2048, bytes: 1 << 20 };
 /// Bytes of rows in one request.
 const BATCH_BYTES: usize = 1 << 20;
 /// Confirmations or removals in flight at once.
@@ -69,14 +69,14 @@ struct State {
     /// The queue keys of what is in `waiting`.
     known: BTreeSet<Bytes>,
     /// Partitions in backoff: until when, and their consecutive failures.
-    put_off: BTreeMap<Partition, (Duration, u32)>,
+    backoff: BTreeMap<Partition, (Duration, u32)>,
     /// The unreachable nodes that blocked a partition.
     missed: BTreeSet<NodeId>,
 }
 
 impl State {
-    fn put_off(&mut self, partition: Partition, now: Duration) {
-        let (until, failures) = self.put_off.entry(partition).or_default();
+    fn backoff(&mut self, partition: Partition, now: Duration) {
+        let (until, failures) = self.backoff.entry(partition).or_default();
         if *until > now {
             return;
         }
@@ -125,22 +125,22 @@ impl Worker<Background> for Tombstones {
         let node = &background.node;
         let (delay, settle) = (background.settings.tombstone_delay, background.settings.tombstone_settle);
         // Each later replica leaves the earlier ones time for both confirmations.
-        let turn = Turn { delay, each: background.settings.takeover_delay + 2 * settle };
-        let look = turn.look().min(Turn { delay: settle, each: settle }.look());
+        let turn = Schedule { delay, each: background.settings.takeover_delay + 2 * settle };
+        let look = turn.look().min(Schedule { delay: settle, each: settle }.look());
         if node.control.cluster.layout().is_empty() {
             return Ok(Next::After(look));
         }
-        self.ask_again(node, report).await?;
+        self.confirm_again(node, report).await?;
         let mut reader = self.reader.lock().await;
         let is_last = if self.state.lock().known.len() < MAX_WAITING {
-            let put_off = self.put_off(node.env.now());
-            let ripe = reader.next(node, report, turn, STEP, move |p| !put_off.contains(&p)).await?;
-            self.ask_first(background, report, ripe.entries).await?;
-            ripe.is_last
+            let backoff = self.backoff(node.env.now());
+            let eligible = reader.next(node, report, turn, STEP, move |p| !backoff.contains(&p)).await?;
+            self.confirm_first(background, report, eligible.entries).await?;
+            eligible.is_last
         } else {
             true
         };
-        self.tell(report);
+        self.report_status(report);
         if !is_last {
             return Ok(Next::Again);
         }
@@ -154,25 +154,25 @@ impl Worker<Background> for Tombstones {
 
 impl Tombstones {
     /// The partitions that are in backoff now.
-    fn put_off(&self, now: Duration) -> BTreeSet<Partition> {
+    fn backoff(&self, now: Duration) -> BTreeSet<Partition> {
         let state = self.state.lock();
-        state.put_off.iter().filter(|(_, (until, _))| *until > now).map(|(partition, _)| *partition).collect()
+        state.backoff.iter().filter(|(_, (until, _))| *until > now).map(|(partition, _)| *partition).collect()
     }
 
-    fn tell(&self, report: &Report) {
+    fn report_status(&self, report: &Report) {
         let mut state = self.state.lock();
         let missed = std::mem::take(&mut state.missed);
         if !missed.is_empty() {
             let who: Vec<String> = missed.iter().map(NodeId::short).collect();
             report
                 .notes(vec![format!("tombstone collection is waiting: no response from {}", who.join(", "))]);
-        } else if state.put_off.is_empty() {
+        } else if state.backoff.is_empty() {
             report.notes(Vec::new());
         }
     }
 
     /// The first confirmation, for tombstones that are old enough.
-    async fn ask_first(
+    async fn confirm_first(
         &self,
         background: &Arc<Background>,
         report: &Report,
@@ -208,7 +208,7 @@ impl Tombstones {
     }
 
     /// The second confirmation and the removal, for batches that are due.
-    async fn ask_again(&self, node: &Arc<Node>, report: &Report) -> Result<(), WorkerError> {
+    async fn confirm_again(&self, node: &Arc<Node>, report: &Report) -> Result<(), WorkerError> {
         let due: Vec<Batch> = {
             let mut state = self.state.lock();
             let now = node.env.now();
@@ -228,9 +228,9 @@ impl Tombstones {
         let replicas = held.iter().flat_map(|batch| members(&layout, batch.partition)).collect();
         if let Err(error) = rollback::advance(node, &replicas).await {
             for batch in &held {
-                self.state.lock().put_off(batch.partition, node.env.now());
+                self.state.lock().backoff(batch.partition, node.env.now());
             }
-            note(node, report, Some(error.into()));
+            record_error(node, report, Some(error.into()));
             return Ok(());
         }
         let removed = held.into_iter().map(|batch| self.remove(node, report, batch));
@@ -252,7 +252,7 @@ impl Tombstones {
             .collect();
         if layout.epoch != batch.epoch || nodes.is_empty() || !missed.is_empty() {
             let mut state = self.state.lock();
-            state.put_off(batch.partition, now);
+            state.backoff(batch.partition, now);
             state.missed.extend(missed);
             return None;
         }
@@ -260,7 +260,7 @@ impl Tombstones {
         let (batch, rows) = match rows_of(node, batch).await {
             Ok(read) => read,
             Err(error) => {
-                note(node, report, Some(error));
+                record_error(node, report, Some(error));
                 return None;
             }
         };
@@ -268,14 +268,14 @@ impl Tombstones {
             return None;
         }
         let ask = HoldTombstones { table, partition, rows };
-        let replies = ask_all(node, batch.epoch, &nodes, &ask).await;
+        let replies = call_all(node, batch.epoch, &nodes, &ask).await;
         let mut state = self.state.lock();
         let replies = match replies {
             Ok(replies) => replies,
             Err(error) => {
-                state.put_off(partition, now);
+                state.backoff(partition, now);
                 drop(state);
-                note(node, report, Some(error.into()));
+                record_error(node, report, Some(error.into()));
                 return None;
             }
         };
@@ -284,10 +284,10 @@ impl Tombstones {
         let tombstones: Vec<Tombstone> =
             batch.tombstones.into_iter().enumerate().filter(|(i, _)| held(*i)).map(|(_, t)| t).collect();
         if tombstones.len() == all {
-            state.put_off.remove(&partition);
+            state.backoff.remove(&partition);
         } else {
             // A replica has a newer row, which anti-entropy will bring here.
-            state.put_off(partition, now);
+            state.backoff(partition, now);
         }
         (!tombstones.is_empty()).then_some(Batch { tombstones, ..batch })
     }
@@ -307,9 +307,9 @@ impl Tombstones {
         let collect = CollectTombstones { table: batch.table, partition: batch.partition, rows };
         let (own, others): (Vec<NodeId>, Vec<NodeId>) = nodes.into_iter().partition(|id| *id == node.id);
         for nodes in [others, own] {
-            if let Err(error) = ask_all(node, batch.epoch, &nodes, &collect).await {
-                self.state.lock().put_off(batch.partition, node.env.now());
-                note(node, report, Some(error.into()));
+            if let Err(error) = call_all(node, batch.epoch, &nodes, &collect).await {
+                self.state.lock().backoff(batch.partition, node.env.now());
+                record_error(node, report, Some(error.into()));
                 return 0;
             }
         }
@@ -329,14 +329,14 @@ async fn sweep_buckets(
         match deleted_buckets::sweep(node, epoch, bucket.key.clone()).await {
             Ok(is_empty) => empty.extend(is_empty.then_some(bucket)),
             Err(error) => {
-                note(node, report, Some(error));
+                record_error(node, report, Some(error));
                 break;
             }
         }
     }
     if is_permanent(TableId::Bucket, node.control.cluster.key_state()) {
         let done = Job::done(empty.drain(..).map(|bucket| bucket.queued).collect());
-        note(node, report, node.rows.submit_at(epoch, done).await.err().map(WorkerError::from));
+        record_error(node, report, node.rows.submit_at(epoch, done).await.err().map(WorkerError::from));
     }
     empty
 }
@@ -367,7 +367,7 @@ async fn look_up(
                 continue;
             }
             // A node that does not know this table cannot confirm, and may hold a newer row.
-            if !node.control.cluster.all_know(table) {
+            if !node.control.cluster.all_support(table) {
                 continue;
             }
             // K2V pollers that were offline must still see the deletion.

@@ -4,12 +4,12 @@
 //!
 //! - [`superseded`] is for a version that this node saw replaced. A read quorum and the local row determine the current state. Before
 //!   the version is declared garbage, its replacement is written to a write quorum, so that a late copy of the old row cannot win
-//!   again. The row is read with the protocol of conditional writes (`proto::quorum::cas::look`), because such a write could otherwise find the
+//!   again. The row is read with the protocol of conditional writes (`proto::quorum::cas::read_linearizable`), because such a write could otherwise find the
 //!   old version on some node and rewrite it above its replacement.
 //! - [`committed`] is for a version of which only references were seen. It counts as abandoned only if *every* replica of the deciding
 //!   row replies that it does not have the version. A commit that timed out may have reached a single node, from which it would spread.
 
-use super::replicas::{ask_all, members};
+use super::replicas::{call_all, members};
 use crate::node::Node;
 use crate::workers::WorkerError;
 use crate::workers::support::pull;
@@ -44,7 +44,7 @@ pub(super) struct Subject {
 
 /// The state of a version that some node saw replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Liveness {
     /// It is the current version.
     Wanted,
     /// It can never become current again.
@@ -154,7 +154,7 @@ pub(crate) fn merge_copies<R: Row>(copies: Vec<R>) -> Option<R> {
 type Heads = BTreeMap<RowAddress, Vec<Option<Vec<u8>>>>;
 
 /// Groups row addresses into [`ReadHeads`] requests.
-fn questions(places: impl IntoIterator<Item = RowAddress>) -> Vec<ReadHeads> {
+fn head_requests(places: impl IntoIterator<Item = RowAddress>) -> Vec<ReadHeads> {
     let mut groups: BTreeMap<(TableId, Vec<u8>), Vec<ByteBuf>> = BTreeMap::new();
     for place in places {
         groups.entry((place.table, place.partition_key)).or_default().push(ByteBuf::from(place.sort_key));
@@ -171,7 +171,7 @@ fn questions(places: impl IntoIterator<Item = RowAddress>) -> Vec<ReadHeads> {
 }
 
 /// Groups the replies to one request by row.
-fn by_place(asked: &ReadHeads, replies: Vec<Vec<Option<ByteBuf>>>) -> Heads {
+fn by_row(asked: &ReadHeads, replies: Vec<Vec<Option<ByteBuf>>>) -> Heads {
     let mut heads = Heads::new();
     for (index, sort_key) in asked.sort_keys.iter().enumerate() {
         let place = RowAddress {
@@ -187,7 +187,7 @@ fn by_place(asked: &ReadHeads, replies: Vec<Vec<Option<ByteBuf>>>) -> Heads {
 
 /// Reads the rows from a read quorum. Rows without a quorum are left out; the last error is returned too.
 async fn quorum_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads, Option<WorkerError>) {
-    let asked = questions(places).into_iter().map(|question| async move {
+    let asked = head_requests(places).into_iter().map(|question| async move {
         let place = Hash::of(&question.partition_key);
         let replies = quorum::read(&node.control.cluster, place, question.clone()).await;
         (question, replies)
@@ -198,7 +198,7 @@ async fn quorum_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads,
         match replies {
             Ok(replies) => {
                 let rows = replies.into_iter().map(|(_, reply)| reply.rows).collect();
-                heads.extend(by_place(&question, rows));
+                heads.extend(by_row(&question, rows));
             }
             Err(error) => failed = Some(WorkerError::other(error)),
         }
@@ -209,11 +209,11 @@ async fn quorum_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads,
 /// Reads the rows from every node that takes their writes. A row is left out if any of them did not answer.
 async fn all_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads, Option<WorkerError>) {
     let layout = node.control.cluster.layout();
-    let asked = questions(places).into_iter().map(|question| {
+    let asked = head_requests(places).into_iter().map(|question| {
         let layout = layout.clone();
         async move {
             let nodes = members(&layout, layout.partition_of_key(&question.partition_key));
-            let replies = ask_all(node, layout.epoch, &nodes, &question).await;
+            let replies = call_all(node, layout.epoch, &nodes, &question).await;
             (question, replies)
         }
     });
@@ -222,7 +222,7 @@ async fn all_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads, Op
     for (question, replies) in answers {
         match replies {
             Ok(replies) => {
-                heads.extend(by_place(&question, replies.into_iter().map(|reply| reply.rows).collect()));
+                heads.extend(by_row(&question, replies.into_iter().map(|reply| reply.rows).collect()));
             }
             Err(error) => failed = Some(error.into()),
         }
@@ -249,18 +249,18 @@ async fn with_own(node: &Arc<Node>, mut heads: Heads) -> Result<Heads, WorkerErr
 pub(super) async fn superseded(
     node: &Arc<Node>,
     subjects: &[Subject],
-) -> Result<(Vec<Fate>, Option<WorkerError>), WorkerError> {
+) -> Result<(Vec<Liveness>, Option<WorkerError>), WorkerError> {
     let places: BTreeSet<RowAddress> = subjects.iter().map(RowAddress::of).collect();
     let (heads, mut failed) = quorum_heads(node, places).await;
     let heads = with_own(node, heads).await?;
-    let mut fates = vec![Fate::Unknown; subjects.len()];
+    let mut fates = vec![Liveness::Unknown; subjects.len()];
     let mut unsettled: BTreeMap<(RowAddress, bool), Vec<usize>> = BTreeMap::new();
     for (index, subject) in subjects.iter().enumerate() {
         let place = RowAddress::of(subject);
         let Some(rows) = heads.get(&place) else { continue };
         match summarize(place.table, rows) {
-            Ok(summary) if summary.version == Some(subject.version) => fates[index] = Fate::Wanted,
-            Ok(summary) if !summary.differ && !supports_cas(place.table) => fates[index] = Fate::Gone,
+            Ok(summary) if summary.version == Some(subject.version) => fates[index] = Liveness::Wanted,
+            Ok(summary) if !summary.differ && !supports_cas(place.table) => fates[index] = Liveness::Gone,
             Ok(summary) => unsettled.entry((place, summary.differ)).or_default().push(index),
             Err(error) => failed = Some(WorkerError::other(error)),
         }
@@ -275,7 +275,7 @@ pub(super) async fn superseded(
             Ok(version) => {
                 for index in indexes {
                     let wanted = version == Some(subjects[index].version);
-                    fates[index] = if wanted { Fate::Wanted } else { Fate::Gone };
+                    fates[index] = if wanted { Liveness::Wanted } else { Liveness::Gone };
                 }
             }
             Err(error) => failed = Some(error),
@@ -300,7 +300,7 @@ async fn settle(
         return Ok(version);
     }
     let clock = HybridClock::new(node.env.clone());
-    let row = cas::look(&node.control.cluster, &clock, place.read()).await;
+    let row = cas::read_linearizable(&node.control.cluster, &clock, place.read()).await;
     match row.map_err(WorkerError::other)? {
         Some(CasRow::Object(row)) => Ok(row.version()),
         _ => Ok(None),
@@ -314,7 +314,7 @@ pub(super) async fn read_and_write_back(
     partition_key: &[u8],
     sort_key: &[u8],
 ) -> Result<Option<Vec<u8>>, WorkerError> {
-    let began = Began::now(&node.env);
+    let began = StartTime::now(&node.env);
     let ask = ReadRow { table, partition_key: partition_key.to_vec(), sort_key: sort_key.to_vec() };
     let place = Hash::of(partition_key);
     let replies =
@@ -404,12 +404,12 @@ pub(crate) async fn write_merge(
 
 /// A start time on both the monotonic and the wall clock, because a suspend may advance only one.
 #[derive(Clone, Copy)]
-pub(super) struct Began {
+pub(super) struct StartTime {
     now: Duration,
     wall_ms: u64,
 }
 
-impl Began {
+impl StartTime {
     pub(super) fn now(env: &Env) -> Self {
         Self { now: env.now(), wall_ms: env.wall_millis() }
     }
@@ -471,10 +471,10 @@ mod tests {
             owner: BlockOwner::Object { bucket: BucketId([1; 16]), shard, key: format!("{key:05}") },
         };
         let places: Vec<RowAddress> = (0..501).map(|key| RowAddress::of(&owner(0, key))).collect();
-        let asked = questions(places.iter().cloned().chain([RowAddress::of(&owner(1, 0))]));
+        let asked = head_requests(places.iter().cloned().chain([RowAddress::of(&owner(1, 0))]));
         assert_eq!(asked.iter().map(|ask| ask.sort_keys.len()).collect::<Vec<_>>(), [500, 1, 1]);
         let theirs = vec![Some(ByteBuf::from(vec![7]))];
-        let heads = by_place(&asked[1], vec![theirs, vec![]]);
+        let heads = by_row(&asked[1], vec![theirs, vec![]]);
         assert_eq!(heads.get(&places[500]), Some(&vec![Some(vec![7]), None]));
     }
 }

@@ -33,11 +33,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const DRIVERS: usize = 3;
 const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
 /// The poll interval otherwise. Every change wakes the worker.
-const IDLE: Duration = Duration::from_hours(1);
+const IDLE_INTERVAL: Duration = Duration::from_hours(1);
 /// The waits of [`LayoutDriver::yield_to_clone`].
 const CLONE_WAITS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(40), Duration::from_mins(10)];
 /// Nodes named in the report.
-const NAMED: usize = 10;
+const MAX_LISTED: usize = 10;
 
 #[derive(Default)]
 pub struct LayoutDriver {
@@ -61,7 +61,7 @@ pub fn start(background: &Arc<Background>) {
     env.spawn("layout news", async move {
         let control = &background.node.control;
         let mut epochs = control.cluster.epochs();
-        let mut news = control.membership.news();
+        let mut progress_changes = control.membership.progress_changes();
         let mut newer_incarnations = control.membership.newer_incarnations();
         loop {
             // Biased, because all three branches do the same. The senders live as long as the node.
@@ -69,7 +69,7 @@ pub fn start(background: &Arc<Background>) {
                 _ = newer_incarnations.changed() => {}
                 _ = epochs.changed() => {}
                 // Gossip matters only during a change. A large cluster has too much of it, so there the driver polls.
-                _ = news.changed(), if control.cluster.layout().is_changing() && !control.membership.is_sparse() => {}
+                _ = progress_changes.changed(), if control.cluster.layout().is_changing() && !control.membership.is_sparse() => {}
             }
             background.workers.wake(NAME);
         }
@@ -89,14 +89,14 @@ impl Worker<Background> for LayoutDriver {
             if let Some(wait) = self.yield_to_clone(node, incarnation) {
                 return Ok(Next::After(wait));
             }
-            missing_disk::trust_nothing(node, incarnation.saturating_add(1)).await?;
+            missing_disk::mark_all_lost(node, incarnation.saturating_add(1)).await?;
         }
-        say_what_is_synced(node);
+        publish_synced(node);
         let layout = node.control.cluster.layout();
         describe(node, &layout, report);
         if !layout.is_changing() {
             *self.ready.lock() = None;
-            return Ok(Next::After(IDLE));
+            return Ok(Next::After(IDLE_INTERVAL));
         }
         let poll = watch_nodes(node, &layout);
         let Some(wait) = self.wait(background, &layout) else { return Ok(Next::After(poll)) };
@@ -204,7 +204,7 @@ fn watch_nodes(node: &Node, layout: &ActiveLayout) -> Duration {
 }
 
 /// Publishes the stored synced version by gossip. The layout sync worker publishes the remaining work.
-fn say_what_is_synced(node: &Node) {
+fn publish_synced(node: &Node) {
     let synced = node.control.synced();
     let said = node.control.membership.progress().get(&node.id).copied().unwrap_or_default();
     if said.synced != synced {
@@ -222,7 +222,7 @@ fn describe(node: &Node, layout: &ActiveLayout, report: &Report) {
         layout.epoch,
         layout.queued.len()
     )];
-    notes.extend(waits.iter().take(NAMED).map(|wait| match wait.reason {
+    notes.extend(waits.iter().take(MAX_LISTED).map(|wait| match wait.reason {
         WaitReason::Epoch { at } => format!("node {} is at epoch {at}", wait.node.short()),
         WaitReason::Copies { partitions_left, blocks_left } => {
             let id = wait.node.short();

@@ -92,7 +92,7 @@ struct Blocks {
     lost: u64,
     /// The blocks that the previous pass found missing.
     left: u64,
-    again_at: Duration,
+    recheck_at: Duration,
     done: bool,
 }
 
@@ -103,7 +103,7 @@ impl State {
         task.sources.iter().filter(from).count() >= task.needed
     }
 
-    fn may_ask(&self, node: NodeId, partition: Partition, now: Duration) -> bool {
+    fn can_retry(&self, node: NodeId, partition: Partition, now: Duration) -> bool {
         let pause = |key| self.pauses.get(&key).is_some_and(|until| *until > now);
         !pause((node, None)) && !pause((node, Some(partition)))
     }
@@ -152,7 +152,7 @@ impl Worker<Background> for LayoutSync {
         let done = tasks.iter().filter(is_done).count();
         report.progress(done as u64, (tasks.len() + waiting.len()) as u64);
         report.queue(blocks_left);
-        say_lost(&state, report);
+        report_lost(&state, report);
         if done == tasks.len() && waiting.is_empty() {
             match node.control.layout_store.set_synced(version).await {
                 Ok(()) => tracing::info!(
@@ -177,7 +177,7 @@ impl Worker<Background> for LayoutSync {
     }
 }
 
-fn say_lost(state: &State, report: &Report) {
+fn report_lost(state: &State, report: &Report) {
     let lost: u64 = state.blocks.values().map(|blocks| blocks.lost).sum();
     let note = format!("{lost} blocks are lost: no replica has a readable copy");
     report.notes(if lost > 0 { vec![note] } else { Vec::new() });
@@ -200,7 +200,7 @@ async fn pull_some(
         let mut sources = task.sources.clone();
         sources.retain(|peer| {
             pulled.is_none_or(|nodes| !nodes.contains(peer))
-                && state.may_ask(*peer, task.partition, now)
+                && state.can_retry(*peer, task.partition, now)
                 && node.control.cluster.pool().peer_stats(*peer).connected
         });
         node.control.cluster.order(&mut sources);
@@ -235,19 +235,19 @@ async fn find_blocks(
         .iter()
         .filter(|task| state.is_pulled(task))
         .map(|task| task.partition)
-        .filter(|p| state.blocks.get(p).is_none_or(|blocks| !blocks.done && blocks.again_at <= now))
+        .filter(|p| state.blocks.get(p).is_none_or(|blocks| !blocks.done && blocks.recheck_at <= now))
         .take(BLOCK_PARTITIONS)
         .collect();
     for partition in &ready {
         let mut blocks = state.blocks.get(partition).cloned().unwrap_or_default();
-        look(background, layout, *partition, &mut blocks).await?;
+        check_page(background, layout, *partition, &mut blocks).await?;
         state.blocks.insert(*partition, blocks);
     }
     Ok(!ready.is_empty())
 }
 
 /// Checks one page of a partition's references.
-async fn look(
+async fn check_page(
     background: &Arc<Background>,
     layout: &ActiveLayout,
     partition: Partition,
@@ -280,7 +280,7 @@ async fn look(
         blocks.done = blocks.left == 0;
         let (few, many) = RECHECK_DELAY_BOUNDS;
         let wait = Duration::from_millis(blocks.left.saturating_mul(10)).clamp(few, many);
-        blocks.again_at = node.env.now() + wait;
+        blocks.recheck_at = node.env.now() + wait;
         if blocks.done && blocks.lost > 0 {
             let lost = blocks.lost;
             tracing::error!(partition = partition.0, lost, "blocks are lost: no replica has a readable copy");
@@ -381,9 +381,9 @@ mod tests {
         assert!(state.is_pulled(one));
         let now = Duration::from_secs(10);
         state.pause(node(1), Some(Partition(0)), now);
-        assert!(!state.may_ask(node(1), Partition(0), now) && state.may_ask(node(1), Partition(1), now));
+        assert!(!state.can_retry(node(1), Partition(0), now) && state.can_retry(node(1), Partition(1), now));
         state.pause(node(1), None, now);
-        assert!(!state.may_ask(node(1), Partition(1), now));
-        assert!(state.may_ask(node(1), Partition(1), now + RETRY));
+        assert!(!state.can_retry(node(1), Partition(1), now));
+        assert!(state.can_retry(node(1), Partition(1), now + RETRY));
     }
 }

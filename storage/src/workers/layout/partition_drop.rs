@@ -65,7 +65,7 @@ impl Worker<Background> for PartitionDrop {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         let layout = node.control.cluster.layout();
-        if let Some(wait) = missing_disk::look(background, &layout).await? {
+        if let Some(wait) = missing_disk::check_timeout(background, &layout).await? {
             return Ok(Next::After(wait));
         }
         let (mut leftovers, lost) = (node.control.layout_store.leftovers(), node.control.layout_store.lost());

@@ -36,8 +36,8 @@ pub fn to_fetch(
         if !has_shares(block) {
             return Ok(!is_indexed(view, block)?);
         }
-        let lack = lack_of(node, &layout, view, block)?;
-        if lack == Some(Lack::Unreadable) {
+        let lack = missing_reason(node, &layout, view, block)?;
+        if lack == Some(MissingReason::Unreadable) {
             stuck.borrow_mut().insert(*block);
         }
         Ok(lack.is_some())
@@ -46,12 +46,12 @@ pub fn to_fetch(
         return Ok(left);
     }
     let mut stuck = stuck.into_inner();
-    for (block, trouble) in work.troubles().into_iter().take(MAX_EXAMINED) {
+    for (block, trouble) in work.resync_errors().into_iter().take(MAX_EXAMINED) {
         if trouble.lost {
             stuck.remove(&block);
         } else if trouble.errors >= STUCK_AFTER
             && has_shares(&block)
-            && lack_of(node, &layout, view, &block)?.is_some()
+            && missing_reason(node, &layout, view, &block)?.is_some()
         {
             stuck.insert(block);
         }
@@ -71,7 +71,7 @@ pub fn incomplete_partitions(node: &Node, view: &dyn View) -> Result<BTreeSet<Pa
     try_scan(view, Space::Queue, &Kind::CheckBlock.range(), Direction::Forward, |key, _| {
         let Some(block) = key.last_chunk::<32>().copied().map(Hash) else { return Ok(Step::Next) };
         let partition = layout.partition_of(&place_of_block(&block));
-        if !incomplete.contains(&partition) && lack_of(node, &layout, view, &block)?.is_some() {
+        if !incomplete.contains(&partition) && missing_reason(node, &layout, view, &block)?.is_some() {
             incomplete.insert(partition);
         }
         Ok(Step::Next)
@@ -81,23 +81,23 @@ pub fn incomplete_partitions(node: &Node, view: &dyn View) -> Result<BTreeSet<Pa
 
 /// Why a node has less than its share of a referenced block.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Lack {
+enum MissingReason {
     /// It has an index entry on a disk that cannot be read.
     Unreadable,
     Unfetched,
 }
 
 /// The index alone cannot tell: it keeps the entries of a failed disk, and has none for blocks that a witness need not hold.
-fn lack_of(
+fn missing_reason(
     node: &Node,
     layout: &ActiveLayout,
     view: &dyn View,
     block: &Hash,
-) -> Result<Option<Lack>, TablesError> {
+) -> Result<Option<MissingReason>, TablesError> {
     let holding = node.holding(layout, view, block)?;
     // A damaged reference may be a live one.
     let is_needed = holding.is_lacking()
-        && Tables::new(layout.current.bits).is_referred(&Overlay::new(view), block).unwrap_or(true);
+        && Tables::new(layout.current.bits).is_referenced(&Overlay::new(view), block).unwrap_or(true);
     let is_unreadable = holding.location.is_some() && holding.held == Share::Nothing;
-    Ok(is_needed.then_some(if is_unreadable { Lack::Unreadable } else { Lack::Unfetched }))
+    Ok(is_needed.then_some(if is_unreadable { MissingReason::Unreadable } else { MissingReason::Unfetched }))
 }

@@ -14,7 +14,7 @@ use crate::node::{Node, indexed_location};
 use crate::rounds::{BLOCK_SCAN, Round};
 use crate::tables::stored::Stored;
 use crate::tables::{Overlay, TablesError, key};
-use crate::workers::support::block_copies::{queue_for_resync, remove_unnamed};
+use crate::workers::support::block_copies::{queue_for_resync, remove_unindexed};
 use crate::workers::support::pull::reading;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::hash::Hash;
@@ -27,7 +27,7 @@ use std::time::Duration;
 pub const NAME: &str = BLOCK_SCAN;
 /// References or index entries examined in one step.
 const PAGE: usize = 4096;
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// The most block directories examined in one step.
 const DIRECTORIES: u8 = 16;
 /// How long a disk may take to list one directory.
@@ -40,7 +40,7 @@ pub struct BlockScan {
 }
 
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
-    background.ask_for_round(NAME).await
+    background.request_round(NAME).await
 }
 
 /// The first byte of a round's cursor is the pass.
@@ -62,21 +62,21 @@ impl Worker<Background> for BlockScan {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         if node.rows.plane().is_err() {
-            return Ok(Next::After(IDLE));
+            return Ok(Next::After(IDLE_INTERVAL));
         }
         let mut round = background.block_work.round(node, NAME).await?;
-        let disks_moved = self.disks_moved(node, &round);
-        if round.began_ms.is_none() || disks_moved {
+        let disks_changed = self.disks_changed(node, &round);
+        if round.began_ms.is_none() || disks_changed {
             // A disk that is lost during a round restarts the round.
             let (now, disks) = (node.env.wall_millis(), present(node));
             let first = round.number == 0 && round.wanted.is_none();
             // A scan is deferred only while this node does not know which blocks are needed.
             let due = round.is_due(now) || (round.wanted.is_some() && knows_references(node));
-            if !disks_moved && !first && !due {
+            if !disks_changed && !first && !due {
                 if disks.keys().any(|disk| !round.disks.contains_key(disk)) {
                     background.block_work.change_round(node, NAME, |round| round.disks.extend(disks)).await?;
                 }
-                return Ok(Next::After(IDLE));
+                return Ok(Next::After(IDLE_INTERVAL));
             }
             let all = estimate(node);
             let init = |round: &mut Round| {
@@ -110,7 +110,7 @@ fn estimate(node: &Node) -> u64 {
 
 impl BlockScan {
     /// Whether a disk was lost or reopened, so that blocks found by the last or current round may be missing.
-    fn disks_moved(&self, node: &Node, round: &Round) -> bool {
+    fn disks_changed(&self, node: &Node, round: &Round) -> bool {
         let now = present(node);
         let lost = round.disks.keys().any(|disk| !now.contains_key(disk));
         lost || node.blocks.store.reopened() != *self.reopened.lock()
@@ -124,7 +124,7 @@ impl BlockScan {
     ) -> Result<Next, WorkerError> {
         let node = &background.node;
         let (pass, at) = round.cursor.split_first().map_or((REFERENCES, &[][..]), |(pass, at)| (*pass, at));
-        let (cursor, looked, found) = match pass {
+        let (cursor, examined, found) = match pass {
             REFERENCES => self.references(background, at.to_vec()).await?,
             INDEX => self.index(background, at.to_vec()).await?,
             _ => self.files(node, at, report).await?,
@@ -135,7 +135,7 @@ impl BlockScan {
         background
             .block_work
             .advance_round(node, NAME, round.number, |round| {
-                round.done += looked;
+                round.done += examined;
                 round.faults += found;
                 if let Some(cursor) = cursor {
                     round.cursor = cursor;
@@ -146,8 +146,8 @@ impl BlockScan {
                 }
             })
             .await?;
-        report.count(looked, 0);
-        report.progress(round.done + looked, round.all.max(round.done + looked));
+        report.count(examined, 0);
+        report.progress(round.done + examined, round.all.max(round.done + examined));
         report.notes(vec![format!("problems found so far: {}", round.faults + found)]);
         if ended {
             let found = round.faults + found;
@@ -166,7 +166,7 @@ impl BlockScan {
         let (page, missing, excess) = reading(node, move |node| read_references(node, from)).await?;
         background.trim_blocks(&excess).await?;
         let found = queue_for_resync(background, missing).await?;
-        Ok((Some(page.next(REFERENCES, INDEX)), page.looked, found))
+        Ok((Some(page.next(REFERENCES, INDEX)), page.examined, found))
     }
 
     /// Queues index entries that have no live reference or cannot be decoded.
@@ -187,7 +187,7 @@ impl BlockScan {
                     page.more = Some(key.to_vec());
                     return Step::Stop;
                 }
-                page.looked += 1;
+                page.examined += 1;
                 if let Ok(block) = <[u8; 32]>::try_from(&key[..]) {
                     blocks.push((Hash(block), Location::decode(value).is_ok()));
                 }
@@ -195,7 +195,7 @@ impl BlockScan {
             })?;
             let mut unneeded = Vec::new();
             for (block, readable) in blocks {
-                if !readable || !tables.is_referred(&overlay, &block)? {
+                if !readable || !tables.is_referenced(&overlay, &block)? {
                     unneeded.push(block);
                 }
             }
@@ -203,7 +203,7 @@ impl BlockScan {
         });
         let (page, unneeded) = read.await?;
         let found = queue_for_resync(background, unneeded).await?;
-        Ok((Some(page.next(INDEX, FILES)), page.looked, found))
+        Ok((Some(page.next(INDEX, FILES)), page.examined, found))
     }
 
     /// Removes block files without an index entry, a few directories of each disk at a time.
@@ -218,16 +218,16 @@ impl BlockScan {
         for directory in first..=first.saturating_add(DIRECTORIES - 1) {
             last = directory;
             for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
-                let list = unnamed(node, disk.disk, directory);
+                let list = unindexed(node, disk.disk, directory);
                 let Ok(list) = tokio::time::timeout(LIST_TIMEOUT, list).await else {
                     let error = format!("disk {} timed out listing a directory and was skipped", disk.disk);
                     report.error(node.env.now(), &error);
                     continue;
                 };
-                let (files, unnamed) = list?;
+                let (files, unindexed) = list?;
                 listed += files;
-                for block in unnamed {
-                    found += u64::from(remove_unnamed(node, block, disk.disk).await?);
+                for block in unindexed {
+                    found += u64::from(remove_unindexed(node, block, disk.disk).await?);
                 }
             }
             if listed >= PAGE {
@@ -243,7 +243,7 @@ impl BlockScan {
 struct Page {
     /// Where the pass continues.
     more: Option<Vec<u8>>,
-    looked: u64,
+    examined: u64,
 }
 
 impl Page {
@@ -262,7 +262,7 @@ fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>, Vec<H
     let (mut page, mut blocks) = (Page::default(), Vec::new());
     let range = KeyRange { from, to: None };
     page.more = view.scan_page(Space::Table(TableId::BlockRef), &range, PAGE, &mut |key, value| {
-        page.looked += 1;
+        page.examined += 1;
         // A damaged reference may be live.
         let live = Stored::parse(TableId::BlockRef, key, value).map_or(true, |stored| stored.live);
         if let Some(block) = key::referenced_block(key)
@@ -290,20 +290,20 @@ fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>, Vec<H
 }
 
 /// The number of files in one directory of a disk, and the blocks among them without an index entry.
-async fn unnamed(node: &Arc<Node>, disk: DiskId, first: u8) -> Result<(usize, Vec<Hash>), WorkerError> {
+async fn unindexed(node: &Arc<Node>, disk: DiskId, first: u8) -> Result<(usize, Vec<Hash>), WorkerError> {
     reading(node, move |node| {
         let Ok(files) = node.blocks.store.scan_files(disk, first, ScanDepth::Names) else {
             return Ok((0, Vec::new()));
         };
-        let (mut listed, mut unnamed) = (0, Vec::new());
+        let (mut listed, mut unindexed) = (0, Vec::new());
         for item in files {
             listed += 1;
             let ScanItem::Block { hash, .. } = item else { continue };
             if !indexed_location(&*node.rows.engine, &hash)?.is_some_and(|at| at.is_file_on(disk)) {
-                unnamed.push(hash);
+                unindexed.push(hash);
             }
         }
-        Ok((listed, unnamed))
+        Ok((listed, unindexed))
     })
     .await
 }

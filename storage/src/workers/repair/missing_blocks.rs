@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// References examined per page.
-const VISITS: usize = 20_000;
+const MAX_VISITED: usize = 20_000;
 /// The most blocks in one request.
-const MAX_ASKED: usize = 4096;
+const MAX_QUERY_BLOCKS: usize = 4096;
 
 /// Missing blocks among some references.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub fn missing(node: &Node, partition: Partition, from: Option<&[u8]>) -> Result
     let mut wanted: BTreeSet<Hash> = BTreeSet::new();
     let (mut visited, mut next) = (0, None);
     try_scan(&*view, Space::Table(TableId::BlockRef), &range, Direction::Forward, |key, value| {
-        if visited >= VISITS {
+        if visited >= MAX_VISITED {
             next = Some(key.to_vec());
             return Ok(Step::Stop);
         }
@@ -78,7 +78,7 @@ pub async fn lost(
     for peer in holders {
         let source = Source { peer, epoch: layout.epoch };
         let question: Vec<Hash> = lost.keys().copied().collect();
-        for some in question.chunks(MAX_ASKED) {
+        for some in question.chunks(MAX_QUERY_BLOCKS) {
             let answer = pull::ask(node, source, &HaveBlocks { blocks: some.to_vec() }).await;
             let Ok(answer) = answer else {
                 if layout.newest().roles.contains_key(&peer) {
@@ -105,8 +105,8 @@ async fn given_up(node: &Arc<Node>, layout: &ActiveLayout, blocks: Vec<Hash>) ->
     let read = pull::reading(node, move |node| {
         let view = node.rows.engine.snapshot();
         let overlay = Overlay::new(&*view);
-        let is_given_up = |block: &Hash| tables.is_given_up(&overlay, block).unwrap_or(false);
-        Ok(blocks.into_iter().filter(is_given_up).collect::<BTreeSet<_>>())
+        let is_written_off = |block: &Hash| tables.is_written_off(&overlay, block).unwrap_or(false);
+        Ok(blocks.into_iter().filter(is_written_off).collect::<BTreeSet<_>>())
     });
     read.await.unwrap_or_default()
 }

@@ -5,7 +5,7 @@
 //! outage. A disk is read only while that is faster than the seeks that it saves. This is purely an optimization: any block that it
 //! misses remains in the resync queue.
 
-use super::resync_queue::{Action, Task, judge};
+use super::resync_queue::{Action, Task, evaluate};
 use crate::meta::Space;
 use crate::node::Node;
 use crate::tables::Overlay;
@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The minimum number of missing blocks for which read-ahead is used.
-const MANY: usize = 256;
+const MIN_MISSING: usize = 256;
 /// The bytes read per request.
 const BATCH_BYTES: u64 = 32 << 20;
 /// The bytes read per request while clients use the node.
@@ -35,16 +35,16 @@ const BATCH_BYTES_IN_USE: u64 = 4 << 20;
 /// While clients use the node, they get the disk half of the time.
 const THROTTLE: DutyCycle = DutyCycle::new(1, 1).at_most(Duration::from_secs(1));
 /// The bytes that a hard disk reads sequentially in the time that it needs to seek to one block and read it.
-const BLOCK_WORTH: u64 = 3 << 20;
+const SEEK_COST_BYTES: u64 = 3 << 20;
 /// The bytes that may be read from a disk without finding a missing block.
-const CREDIT: u64 = MANY as u64 * BLOCK_WORTH;
+const CREDIT: u64 = MIN_MISSING as u64 * SEEK_COST_BYTES;
 /// A source that takes longer for a batch is abandoned.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Handles [`ReadAhead`], throttled while clients are active. Blocks at risk are fetched without read-ahead, so they are not delayed.
 pub async fn answer(node: &Arc<Node>, from: DiskPosition) -> Result<ReadAheadReply, RpcError> {
     let began = node.env.now();
-    let is_throttled = node.asked_by_client.is_recent(began);
+    let is_throttled = node.last_client_use.is_recent(began);
     let bytes = if is_throttled { BATCH_BYTES_IN_USE } else { BATCH_BYTES };
     let reply = node.blocking(move |node| next_batch(node, from, bytes)).await?;
     if is_throttled {
@@ -83,14 +83,14 @@ pub(super) struct Source {
 }
 
 fn asked_for(node: &Node, block: &Hash) -> Option<NodeId> {
-    fetch::first_other(&node.control.cluster, place_of_block(block))
+    fetch::preferred_peer(&node.control.cluster, place_of_block(block))
 }
 
 impl Source {
     /// The nodes that these tasks would fetch from, if enough blocks are missing for read-ahead.
     pub(super) fn of(node: &Node, tasks: &[Task]) -> Vec<Self> {
         let fetches = || tasks.iter().filter(|task| matches!(task.action, Action::Fetch(_)));
-        if fetches().count() < MANY {
+        if fetches().count() < MIN_MISSING {
             return Vec::new();
         }
         let nodes: BTreeSet<NodeId> = fetches().filter_map(|task| asked_for(node, &task.block)).collect();
@@ -105,7 +105,7 @@ impl Source {
     }
 
     /// Asks the source to read its next batch, and returns the blocks to fetch from it.
-    pub(super) async fn read_on(&mut self, node: &Arc<Node>) -> Vec<Task> {
+    pub(super) async fn read_next(&mut self, node: &Arc<Node>) -> Vec<Task> {
         let Some(from) = self.next.take() else { return Vec::new() };
         self.read(node, from).await.unwrap_or_else(|error| {
             tracing::info!(from = %self.node.short(), %error, "read-ahead failed; fetching blocks without it");
@@ -132,7 +132,7 @@ impl Source {
         lacking: usize,
     ) -> Option<DiskPosition> {
         let credit = if next.disk == from.disk { self.credit } else { CREDIT };
-        let left = (credit + lacking as u64 * BLOCK_WORTH).checked_sub(bytes);
+        let left = (credit + lacking as u64 * SEEK_COST_BYTES).checked_sub(bytes);
         self.credit = left.unwrap_or(CREDIT).min(4 * CREDIT);
         if left.is_some() { Some(next) } else { next.disk.checked_add(1).map(DiskPosition::before) }
     }
@@ -145,7 +145,7 @@ async fn lacking(node: &Arc<Node>, blocks: Vec<Hash>) -> Result<Vec<Task>, Worke
         let view = node.rows.engine.snapshot();
         let (overlay, mut tasks) = (Overlay::new(&*view), Vec::new());
         for block in blocks {
-            let Some(action @ Action::Fetch(_)) = judge(node, tables, &overlay, &block, false)? else {
+            let Some(action @ Action::Fetch(_)) = evaluate(node, tables, &overlay, &block, false)? else {
                 continue;
             };
             let work = Work::CheckBlock { block };

@@ -16,11 +16,11 @@ use std::time::Duration;
 pub const NAME: &str = RECOUNT;
 
 /// The poll interval while idle. New work wakes the worker.
-const IDLE: Duration = Duration::from_hours(1);
+const IDLE_INTERVAL: Duration = Duration::from_hours(1);
 
 /// Starts a full recount, restarting one that is running.
 pub fn start(background: &Arc<Background>) {
-    background.sync.ask_to_recount();
+    background.sync.request_recount();
     background.workers.wake(NAME);
 }
 
@@ -38,7 +38,7 @@ impl Recount {
         let under_way = self.rebuild.lock().take();
         let begin =
             || background.sync.next_rebuild().map(|(partition, table)| Rebuild::new(table, partition.0));
-        let Some(rebuild) = under_way.or_else(begin) else { return Ok(Next::After(IDLE)) };
+        let Some(rebuild) = under_way.or_else(begin) else { return Ok(Next::After(IDLE_INTERVAL)) };
         let (partition, table) = (Partition(rebuild.partition), rebuild.table);
         match rebuild_page(&background.node, rebuild).await {
             Ok(rebuild) if rebuild.is_done() => {
@@ -84,7 +84,7 @@ impl Worker<Background> for Recount {
         let node = &background.node;
         let layout = node.control.cluster.layout();
         let all = layout.current.partitions();
-        if background.sync.was_asked_to_recount() && !layout.is_empty() {
+        if background.sync.take_recount_request() && !layout.is_empty() {
             report.begin(node.env.now(), all as u64);
             report.notes(Vec::new());
             *self.next.lock() = Some((0, 0));

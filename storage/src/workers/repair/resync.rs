@@ -14,7 +14,7 @@
 
 use super::former_members;
 use super::read_ahead::Source;
-use super::resync_order::{ASK_DEADLINE, Ranked, holders, rank};
+use super::resync_order::{QUERY_DEADLINE, Ranked, holders, rank};
 use super::resync_queue::{Action, Page, Task, forget_purged, read_page};
 use super::resync_window::{FetchWindow, Slot, UNIT_BYTES};
 use crate::blocks::{BlockError, Location};
@@ -25,7 +25,7 @@ use crate::node::Node;
 use crate::tables::queue::{self, Entry};
 use crate::tables::stored::Stored;
 use crate::workers::background::BLOCK_RESYNC;
-use crate::workers::support::block_copies::{self, give_up, release, store, tidy};
+use crate::workers::support::block_copies::{self, discard_copy, release, store, tidy};
 use crate::workers::support::pull::reading;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use bytes::Bytes;
@@ -53,7 +53,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 /// The name by which the worker is woken when a block is queued.
 pub const NAME: &str = BLOCK_RESYNC;
 /// The longest and the shortest pause between passes over the queue. The shortest applies even after a wake-up.
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 /// Blocks released concurrently, so that one sync covers many.
 const RELEASES: usize = 256;
@@ -62,9 +62,9 @@ const MAX_WAITING: usize = 300_000;
 /// Fetches are weighted in units of this many bytes. A block of unknown size counts as an average one.
 const FETCH_UNIT_BYTES: u64 = UNIT_BYTES as u64;
 /// How long blocks are fetched in disk order before the worker returns to the queue.
-const IN_ORDER: Duration = Duration::from_secs(10);
+const ORDERED_FETCH_TIME: Duration = Duration::from_secs(10);
 /// Memory for blocks in flight or waiting for a common sync, in multiples of the minimum window.
-const STORING: usize = 8;
+const STORE_BUDGET: usize = 8;
 /// An abandoned put has ended after this long.
 const STRAY_AGE: Duration = Duration::from_mins(1);
 
@@ -82,7 +82,7 @@ struct State {
     waiting: BTreeMap<Hash, u64>,
     bandwidth: BandwidthLimiter,
     /// The moving average of block lengths, for blocks of unknown length.
-    usual: Option<u64>,
+    average_len: Option<u64>,
     /// The nodes that read ahead for this one.
     sources: Vec<Source>,
     /// Whether the others were asked to read ahead in this pass over the queue.
@@ -103,21 +103,21 @@ impl Worker<Background> for Resync {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         if node.rows.plane().is_err() {
-            return Ok(Next::After(IDLE));
+            return Ok(Next::After(IDLE_INTERVAL));
         }
         let mut page = self.read_page(background).await?;
         former_members::keep_offered(node, &mut page.tasks).await;
-        self.tidy_queue(background, &page).await?;
-        let (next, ended) = self.take_in(&page, report);
+        self.repair_queue(background, &page).await?;
+        let (next, ended) = self.record_progress(&page, report);
         let reads_ahead = self.reads_ahead(node, &page);
-        self.work_off(background, page.tasks, reads_ahead, report).await?;
+        self.run_tasks(background, page.tasks, reads_ahead, report).await?;
         if reads_ahead {
             self.fetch_in_order(background, report).await?;
             return Ok(Next::Again);
         }
         if ended {
             self.0.lock().has_read_ahead = false;
-            self.tidy_strays(background, report).await;
+            self.free_strays(background, report).await;
             tokio::time::sleep(MIN_PAUSE).await;
         }
         Ok(next)
@@ -132,7 +132,7 @@ impl Resync {
             let mut state = self.0.lock();
             let is_review_due = now >= state.next_review;
             if is_review_due {
-                state.next_review = now + IDLE;
+                state.next_review = now + IDLE_INTERVAL;
             }
             (state.from.clone(), std::mem::take(&mut state.waiting), is_review_due)
         };
@@ -159,7 +159,7 @@ impl Resync {
     }
 
     /// Handles queue entries that are corrupt or dated in the future.
-    async fn tidy_queue(&self, background: &Arc<Background>, page: &Page) -> Result<(), WorkerError> {
+    async fn repair_queue(&self, background: &Arc<Background>, page: &Page) -> Result<(), WorkerError> {
         let node = &background.node;
         if !page.damaged.is_empty() {
             let entries = page.damaged.len();
@@ -171,7 +171,7 @@ impl Resync {
     }
 
     /// Records the progress of the pass. Returns when to continue, and whether the pass has ended.
-    fn take_in(&self, page: &Page, report: &Report) -> (Next, bool) {
+    fn record_progress(&self, page: &Page, report: &Report) -> (Next, bool) {
         let mut state = self.0.lock();
         state.seen += page.seen;
         state.soonest = [state.soonest, page.soonest].into_iter().flatten().min();
@@ -181,7 +181,7 @@ impl Resync {
         }
         report.queue(state.seen);
         state.seen = 0;
-        let soonest = state.soonest.take().unwrap_or(IDLE).clamp(MIN_PAUSE, IDLE);
+        let soonest = state.soonest.take().unwrap_or(IDLE_INTERVAL).clamp(MIN_PAUSE, IDLE_INTERVAL);
         (if page.tasks.is_empty() { Next::After(soonest) } else { Next::Again }, true)
     }
 
@@ -198,24 +198,24 @@ impl Resync {
     /// For a limited time, fetches the blocks that the sources have read ahead, while they read the next batch.
     async fn fetch_in_order(&self, background: &Arc<Background>, report: &Report) -> Result<(), WorkerError> {
         let node = &background.node;
-        let until = node.env.now() + IN_ORDER;
+        let until = node.env.now() + ORDERED_FETCH_TIME;
         let mut sources = std::mem::take(&mut self.0.lock().sources);
         // One stream over all batches, so that the local disk is not idle between them.
         let (read, mut batches) = mpsc::channel::<Vec<Task>>(1);
-        let read_on = async move {
+        let read_next = async move {
             while !sources.is_empty()
                 && let Ok(place) = read.reserve().await
                 && node.env.now() < until
             {
                 let tasks =
-                    futures::future::join_all(sources.iter_mut().map(|source| source.read_on(node))).await;
+                    futures::future::join_all(sources.iter_mut().map(|source| source.read_next(node))).await;
                 place.send(tasks.into_iter().flatten().collect());
                 sources.retain(|source| !source.is_over());
             }
             sources
         };
         let tasks = stream::poll_fn(move |cx| batches.poll_recv(cx)).flat_map(stream::iter).boxed();
-        let (sources, finished) = tokio::join!(read_on, self.fetch_all(background, tasks, report));
+        let (sources, finished) = tokio::join!(read_next, self.fetch_all(background, tasks, report));
         finish(node, &finished).await?;
         let mut state = self.0.lock();
         if sources.is_empty() {
@@ -228,7 +228,7 @@ impl Resync {
     }
 
     /// With `at_risk_only`, blocks that all others have stay queued.
-    async fn work_off(
+    async fn run_tasks(
         &self,
         background: &Arc<Background>,
         tasks: Vec<Task>,
@@ -305,7 +305,7 @@ impl Resync {
             // The disk failed just now: the next pass fetches the block.
             Err(_) if !node.blocks.store.is_readable(&location) => Ok(false),
             Err(error) if error.is_lost_copy() => {
-                give_up(background, block, &location, &error).await?;
+                discard_copy(background, block, &location, &error).await?;
                 Ok(false)
             }
             Err(BlockError::Io { .. }) => self.fetch(background, block, Some(location), None, report).await,
@@ -324,12 +324,13 @@ impl Resync {
         let room = (background.settings.resync_parallel.max(1) as u64 * (1 << 20)) / FETCH_UNIT_BYTES;
         let most = room as usize;
         let window = FetchWindow::new(most);
-        let (window, memory) = (&window, &Semaphore::new(STORING * most));
+        let (window, memory) = (&window, &Semaphore::new(STORE_BUDGET * most));
         // Backpressure: a task is taken only once it has memory, so read-ahead cannot outrun the fetches.
         let admitted = tasks.filter_map(|task| async move {
             let Action::Fetch(had) = task.action else { return None };
-            let expected =
-                had.map_or_else(|| self.usual(), |had| u64::from(had.len)).clamp(FETCH_UNIT_BYTES, 1 << 20);
+            let expected = had
+                .map_or_else(|| self.average_len(), |had| u64::from(had.len))
+                .clamp(FETCH_UNIT_BYTES, 1 << 20);
             let units = (expected / FETCH_UNIT_BYTES) as u32;
             Some((task, units, memory.acquire_many(units).await.ok()?))
         });
@@ -364,7 +365,7 @@ impl Resync {
         let expected = permits.as_ref().map_or(DEFAULT_BLOCK_SIZE, |(slot, _)| slot.bytes());
         let also = self.0.lock().offers.get(&wanted).cloned().unwrap_or_default();
         let length = Length { expected, max: MAX_STORED_BLOCK };
-        let found = fetch::block_also_from(cluster, (wanted, &also), length, own, open).await;
+        let found = fetch::block_with_fallback(cluster, (wanted, &also), length, own, open).await;
         let found = found.map_err(|error| fetch_error(node, wanted, &error))?;
         let len = found.value.len() as u64;
         self.use_bandwidth(background, len);
@@ -374,7 +375,7 @@ impl Resync {
             slot.delivered(cluster.pool().flow().window(Download).allowance(round_trip));
         }
         if !found.bad.is_empty() {
-            tell_of_bad_copies(node, wanted, found.bad);
+            report_bad_copies(node, wanted, found.bad);
         }
         let envelope = compress_rebuilt(node, wanted, found.value).await?;
         let stored = store(background, wanted, envelope, unreadable, memory).await?;
@@ -384,8 +385,8 @@ impl Resync {
         Ok(true)
     }
 
-    fn usual(&self) -> u64 {
-        self.0.lock().usual.unwrap_or(DEFAULT_BLOCK_SIZE as u64)
+    fn average_len(&self) -> u64 {
+        self.0.lock().average_len.unwrap_or(DEFAULT_BLOCK_SIZE as u64)
     }
 
     async fn wait_for_bandwidth(&self, background: &Arc<Background>) {
@@ -406,14 +407,15 @@ impl Resync {
     fn use_bandwidth(&self, background: &Arc<Background>, bytes: u64) {
         let node = &background.node;
         let mut state = self.0.lock();
-        state.usual = Some(state.usual.map_or(bytes, |usual| (usual * 7 + bytes) / 8));
+        state.average_len =
+            Some(state.average_len.map_or(bytes, |average_len| (average_len * 7 + bytes) / 8));
         if let Some(rate) = background.settings.resync_bandwidth {
             state.bandwidth.record(node.env.now(), bytes, rate);
         }
     }
 
     /// Frees the bytes that failed or abandoned puts left behind.
-    async fn tidy_strays(&self, background: &Arc<Background>, report: &Report) {
+    async fn free_strays(&self, background: &Arc<Background>, report: &Report) {
         let node = &background.node;
         let Some(until) = node.env.now().checked_sub(STRAY_AGE) else { return };
         for stray in background.block_work.take_strays(until) {
@@ -482,8 +484,8 @@ fn note(
     done: Result<bool, WorkerError>,
 ) -> Option<(Bytes, Entry)> {
     let node = &background.node;
-    let is_given_up = task.is_loss_acknowledged && matches!(done, Err(WorkerError::NoCopyElsewhere));
-    let done = if is_given_up { Ok(true) } else { done };
+    let is_written_off = task.is_loss_acknowledged && matches!(done, Err(WorkerError::NoCopyElsewhere));
+    let done = if is_written_off { Ok(true) } else { done };
     match done {
         Ok(done) => {
             background.block_work.clear(&task.block);
@@ -511,11 +513,11 @@ fn fetch_error(node: &Arc<Node>, wanted: Hash, error: &QuorumError) -> WorkerErr
     WorkerError::other(error)
 }
 
-fn tell_of_bad_copies(node: &Arc<Node>, block: Hash, bad: Vec<NodeId>) {
+fn report_bad_copies(node: &Arc<Node>, block: Hash, bad: Vec<NodeId>) {
     let cluster = node.control.cluster.clone();
     node.env.spawn("report bad copies", async move {
         for holder in bad {
-            let told = cluster.call(holder, &ReportBlock { block }, Body::empty(), ASK_DEADLINE).await;
+            let told = cluster.call(holder, &ReportBlock { block }, Body::empty(), QUERY_DEADLINE).await;
             if let Err(error) = told {
                 tracing::debug!(%block, %error, "cannot report a corrupt copy to its node");
             }
@@ -526,11 +528,11 @@ fn tell_of_bad_copies(node: &Arc<Node>, block: Hash, bad: Vec<NodeId>) {
 /// The blocks whose last attempt failed.
 pub async fn errors(background: &Arc<Background>) -> Result<Vec<BlockErrorInfo>, WorkerError> {
     let node = &background.node;
-    let (troubles, now) = (background.block_work.troubles(), node.env.now());
+    let (resync_errors, now) = (background.block_work.resync_errors(), node.env.now());
     let tables = node.rows.plane()?.tables;
     reading(node, move |node| {
         let view = node.rows.engine.snapshot();
-        let info = |(block, trouble): (Hash, crate::workers::state::block_state::Trouble)| {
+        let info = |(block, trouble): (Hash, crate::workers::state::block_state::ResyncError)| {
             let mut references = 0;
             let range = KeyRange::prefix(tables.key(block.as_bytes(), &[]).base());
             view.for_each(Space::Table(TableId::BlockRef), &range, &mut |key, value| {
@@ -546,7 +548,7 @@ pub async fn errors(background: &Arc<Background>) -> Result<Vec<BlockErrorInfo>,
                 next_try_in_secs: trouble.next_try.saturating_sub(now).as_secs(),
             })
         };
-        troubles.into_iter().map(info).collect()
+        resync_errors.into_iter().map(info).collect()
     })
     .await
 }

@@ -12,7 +12,7 @@ use hayloft_proto::transport::body::Body;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-pub(super) const ASK_DEADLINE: Duration = Duration::from_secs(10);
+pub(super) const QUERY_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The other nodes that should hold a block.
 pub(super) fn holders(node: &Node, block: &Hash) -> BTreeSet<NodeId> {
@@ -45,7 +45,7 @@ pub(super) async fn rank(node: &Node, tasks: Vec<Task>, at_risk_only: bool) -> R
     let calls = asked.into_iter().map(async |(holder, which)| {
         let blocks = which.iter().map(|i| tasks[*i].block).collect();
         let answer =
-            node.control.cluster.call(holder, &HaveBlocks { blocks }, Body::empty(), ASK_DEADLINE).await;
+            node.control.cluster.call(holder, &HaveBlocks { blocks }, Body::empty(), QUERY_DEADLINE).await;
         if let Err(RpcError::StaleEpoch { layout }) = &answer {
             node.control.cluster.learn_encoded(layout).await;
         }

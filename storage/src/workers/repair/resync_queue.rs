@@ -115,9 +115,9 @@ pub(super) fn read_page(
     let overlay = Overlay::new(&*view);
     for (key, entry, block) in entries {
         let age = now_ms.saturating_sub(entry.queued_ms);
-        if let Some(action) = judge(&background.node, tables, &overlay, &block, age >= grace_ms)? {
-            let is_referred = matches!(action, Action::Fetch(_) | Action::Check(_));
-            let is_loss_acknowledged = is_referred && tables.is_given_up(&overlay, &block)?;
+        if let Some(action) = evaluate(&background.node, tables, &overlay, &block, age >= grace_ms)? {
+            let is_referenced = matches!(action, Action::Fetch(_) | Action::Check(_));
+            let is_loss_acknowledged = is_referenced && tables.is_written_off(&overlay, &block)?;
             page.tasks.push(Task { key, entry, block, action, is_loss_acknowledged });
         } else {
             page.wait(Duration::from_millis(grace_ms.saturating_sub(age)).max(Duration::from_secs(1)));
@@ -132,7 +132,7 @@ pub(super) fn forget_purged(background: &Background, tables: Tables) -> Result<(
     let view = background.node.rows.engine.snapshot();
     let overlay = Overlay::new(&*view);
     for block in background.block_work.lost() {
-        if tables.is_given_up(&overlay, &block)? {
+        if tables.is_written_off(&overlay, &block)? {
             background.block_work.clear(&block);
         }
     }
@@ -140,7 +140,7 @@ pub(super) fn forget_purged(background: &Background, tables: Tables) -> Result<(
 }
 
 /// The action for a block; `None` if it must wait.
-pub(super) fn judge(
+pub(super) fn evaluate(
     node: &Node,
     tables: Tables,
     overlay: &Overlay<'_>,
@@ -155,7 +155,7 @@ pub(super) fn judge(
     let layout = node.control.cluster.layout();
     let partition = layout.partition_of(&place_of_block(block));
     let held = layout.holds(node.id, partition);
-    if !tables.is_referred(overlay, block)? {
+    if !tables.is_referenced(overlay, block)? {
         // References that are still being fetched may name it.
         let is_unsynced = layout.has_shares(partition)
             && node.control.synced() < layout.current.version

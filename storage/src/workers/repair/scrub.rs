@@ -13,7 +13,7 @@ use crate::blocks::{DiskId, ScanItem, SegmentUsage};
 use crate::node::{Node, indexed_location};
 use crate::rounds::Round;
 use crate::tables::TablesError;
-use crate::workers::support::block_copies::{entries_in_segment, remove_unnamed, verify};
+use crate::workers::support::block_copies::{entries_in_segment, remove_unindexed, verify};
 use crate::workers::support::pull::reading;
 use crate::workers::support::scan_batch::ScanBatch;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const NAME: &str = "scrub";
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Bytes read in one step.
 const STEP_BYTES: u64 = 32 << 20;
 /// How long a disk may take for one step.
@@ -156,20 +156,20 @@ impl Worker<Background> for Scrub {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         if node.rows.plane().is_err() {
-            return Ok(Next::After(IDLE));
+            return Ok(Next::After(IDLE_INTERVAL));
         }
         let now = node.env.wall_millis();
         let mut round = background.block_work.round(node, NAME).await?;
         if round.paused {
             report.notes(vec!["paused: run `hayloft repair scrub resume` to continue".into()]);
-            return Ok(Next::After(IDLE));
+            return Ok(Next::After(IDLE_INTERVAL));
         }
         let interval = background.settings.scrub_interval.as_millis() as u64;
         if round.began_ms.is_none() {
             // A date in the future was set by a clock that was wrong.
             let due = round.last.is_none_or(|(began, _)| began + interval <= now || began > now + DAY_MS);
             if !due && !round.is_due(now) {
-                return Ok(Next::After(IDLE));
+                return Ok(Next::After(IDLE_INTERVAL));
             }
             let all = bytes_on_disks(node).await?;
             let init = |round: &mut Round| (round.all, round.faults) = (all, 0);
@@ -183,7 +183,7 @@ impl Worker<Background> for Scrub {
         report.progress(round.done, round.all);
         report.notes(vec![format!("corrupt copies found: {}", round.faults)]);
         if let Some(pause) = ahead(&round, now, interval) {
-            return Ok(Next::After(pause.min(IDLE)));
+            return Ok(Next::After(pause.min(IDLE_INTERVAL)));
         }
         self.advance(background, &round, report).await?;
         Ok(Next::Again)
@@ -219,7 +219,7 @@ struct StepResult {
     damaged: BTreeSet<u32>,
     /// Block files that are damaged, and those without an index entry.
     suspects: Vec<Hash>,
-    unnamed: Vec<Hash>,
+    unindexed: Vec<Hash>,
 }
 
 impl Scrub {
@@ -243,7 +243,7 @@ impl Scrub {
             positions.filter(|(_, position)| !position.done).min_by_key(|(_, position)| position.bytes)
         };
         let Some((disk, position)) = next else { return self.finish(background, round).await };
-        let read = reading(node, move |node| read_on(node, disk, position));
+        let read = reading(node, move |node| read_next(node, disk, position));
         let Ok(read) = tokio::time::timeout(STEP_TIMEOUT, read).await else {
             self.0.lock().skipped.insert(disk, node.env.now() + SKIP_TIME);
             return Err(WorkerError::Other(format!("disk {disk} timed out on a read and was skipped")));
@@ -297,12 +297,12 @@ impl Scrub {
                 Some(at) if at.is_file_on(disk) => {
                     faults += u64::from(verify(background, *block, &at).await?);
                 }
-                _ => drop(remove_unnamed(node, *block, disk).await),
+                _ => drop(remove_unindexed(node, *block, disk).await),
             }
         }
-        for block in &found.unnamed {
+        for block in &found.unindexed {
             // This fails on a disk that refuses deletions.
-            if let Err(error) = remove_unnamed(node, *block, disk).await {
+            if let Err(error) = remove_unindexed(node, *block, disk).await {
                 tracing::debug!(%block, %error, "cannot remove an unindexed block file yet");
             }
         }
@@ -328,7 +328,7 @@ impl Scrub {
 }
 
 /// Reads a disk from a position on. Blocks its thread.
-fn read_on(node: &Node, disk: DiskId, position: Position) -> Result<StepResult, TablesError> {
+fn read_next(node: &Node, disk: DiskId, position: Position) -> Result<StepResult, TablesError> {
     if position.files { read_files(node, disk, position) } else { read_segment(node, disk, position) }
 }
 
@@ -383,7 +383,7 @@ impl StepResult {
                 self.bytes += u64::from(location.len);
                 self.blocks += 1;
                 if !indexed_location(&*node.rows.engine, &hash)?.is_some_and(|at| at.is_file_on(disk)) {
-                    self.unnamed.push(hash);
+                    self.unindexed.push(hash);
                 }
                 self.position.after = Some(hash);
             }

@@ -34,7 +34,7 @@ const PULLS: usize = 8;
 
 /// Compares all rows with all replicas now.
 pub fn compare_now(background: &Arc<Background>) {
-    background.sync.ask_to_compare();
+    background.sync.request_compare();
     background.workers.wake(NAME);
 }
 
@@ -82,7 +82,7 @@ impl Round {
 
 impl Peers {
     /// Updates the peers' connection state and the epoch. With `all`, every peer becomes due. `nodes` are sorted.
-    fn look(&mut self, now: Duration, epoch: u64, nodes: &[(NodeId, bool)], all: bool) {
+    fn refresh_peers(&mut self, now: Duration, epoch: u64, nodes: &[(NodeId, bool)], all: bool) {
         let moved = std::mem::replace(&mut self.epoch, epoch) != epoch;
         self.peers.retain(|id, _| nodes.binary_search_by_key(id, |(node, _)| *node).is_ok());
         for (node, connected) in nodes {
@@ -172,7 +172,12 @@ impl Worker<Background> for TableSync {
                 peers.partners.iter().map(|id| (*id, pool.peer_stats(*id).connected)).collect();
             let interruptions = if is_sparse { membership.interruptions(&peers.partners) } else { 0 };
             let was_interrupted = std::mem::replace(&mut peers.interruptions, interruptions) != interruptions;
-            peers.look(now, layout.epoch, &nodes, background.sync.was_asked_to_compare() || was_interrupted);
+            peers.refresh_peers(
+                now,
+                layout.epoch,
+                &nodes,
+                background.sync.take_compare_request() || was_interrupted,
+            );
             background.sync.set_catching_up(peers.is_catching_up());
             peers.choose(now)
         };
@@ -241,7 +246,7 @@ async fn slice(
         match pull::compare(node, source, &some).await {
             Ok(compared) => round.differing.extend(compared.differing),
             Err(error) => {
-                say(node, peer, &error, report);
+                report_error(node, peer, &error, report);
                 return Err(());
             }
         }
@@ -254,7 +259,7 @@ async fn slice(
         match pull::pull_tables(background, source, partition, &tables).await {
             Ok(pulled) => report.count(pulled.rows, pulled.bytes),
             Err(error) => {
-                say(node, peer, &error, report);
+                report_error(node, peer, &error, report);
                 if error.is_transient() {
                     return Err(());
                 }
@@ -266,7 +271,7 @@ async fn slice(
 }
 
 /// Logs an error, and reports it to the operator unless it is transient.
-fn say(node: &Node, peer: NodeId, error: &WorkerError, report: &Report) {
+fn report_error(node: &Node, peer: NodeId, error: &WorkerError, report: &Report) {
     if error.is_transient() {
         tracing::debug!(peer = %peer.short(), %error, "table sync was interrupted; retrying");
     } else {
@@ -307,27 +312,27 @@ mod tests {
     fn a_peer_is_due_at_start_after_the_interval_on_return_and_at_a_new_epoch() {
         let mut peers = Peers::default();
         let up = [(node(1), true)];
-        peers.look(secs(1), 1, &up, false);
+        peers.refresh_peers(secs(1), 1, &up, false);
         assert_eq!(chosen(&mut peers, secs(1)), [node(1)]);
         peers.put_back(node(1), secs(2), Ok(round(0)), INTERVAL);
-        peers.look(secs(3), 1, &up, false);
+        peers.refresh_peers(secs(3), 1, &up, false);
         assert!(chosen(&mut peers, secs(3)).is_empty());
         assert_eq!(chosen(&mut peers, secs(602)), [node(1)]);
 
-        peers.look(secs(4), 1, &[(node(1), false)], false);
+        peers.refresh_peers(secs(4), 1, &[(node(1), false)], false);
         assert!(chosen(&mut peers, secs(700)).is_empty(), "nobody there");
-        peers.look(secs(5), 1, &up, false);
+        peers.refresh_peers(secs(5), 1, &up, false);
         assert_eq!(chosen(&mut peers, secs(5)), [node(1)], "it is back");
         assert!(peers.is_catching_up());
         peers.put_back(node(1), secs(6), Ok(round(0)), INTERVAL);
         assert!(!peers.is_catching_up());
-        peers.look(secs(7), 2, &up, false);
+        peers.refresh_peers(secs(7), 2, &up, false);
         assert_eq!(chosen(&mut peers, secs(7)), [node(1)], "a new epoch");
         peers.put_back(node(1), secs(8), Ok(round(0)), INTERVAL);
-        peers.look(secs(9), 2, &up, true);
+        peers.refresh_peers(secs(9), 2, &up, true);
         assert_eq!(chosen(&mut peers, secs(9)), [node(1)], "asked for");
         peers.put_back(node(1), secs(10), Ok(round(1)), INTERVAL);
-        peers.look(secs(11), 2, &up, true);
+        peers.refresh_peers(secs(11), 2, &up, true);
         assert_eq!(chosen(&mut peers, secs(11)), [node(1)]);
         peers.put_back(node(1), secs(12), Ok(round(0)), INTERVAL);
         assert_eq!(chosen(&mut peers, secs(12)), [node(1)], "asked for during a round");
@@ -337,7 +342,7 @@ mod tests {
     fn failures_are_tried_again_later_and_later_and_begun_rounds_go_first() {
         let mut peers = Peers::default();
         let up = [(node(1), true), (node(2), true), (node(3), true)];
-        peers.look(secs(1), 1, &up, false);
+        peers.refresh_peers(secs(1), 1, &up, false);
         assert_eq!(chosen(&mut peers, secs(1)), [node(1), node(2)]);
         peers.put_back(node(1), secs(2), Err(()), INTERVAL);
         peers.put_back(node(2), secs(2), Ok(round(9)), INTERVAL);

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The most blocks whose resync errors are tracked. Further ones show only in the worker's last error.
-const MAX_TROUBLES: usize = 100_000;
+const MAX_RESYNC_ERRORS: usize = 100_000;
 /// The most failed puts that are remembered for cleanup. The next disk scan finds the bytes of further ones.
 const MAX_STRAYS: usize = 10_000;
 /// The retry backoff of a block. Jitter shortens it by up to half.
@@ -29,7 +29,7 @@ const BACK_OFF: BackOff = BackOff { first: Duration::from_secs(2), longest: Dura
 #[derive(Default)]
 pub struct BlockWork {
     rounds: tokio::sync::Mutex<BTreeMap<&'static str, Round>>,
-    troubles: Mutex<HashMap<Hash, Trouble>>,
+    resync_errors: Mutex<HashMap<Hash, ResyncError>>,
     strays: Mutex<Vec<StrayBytes>>,
     pub fetched: Fetched,
     /// What the last pass over the trim queue left. Only the fields about trimming are set.
@@ -117,7 +117,7 @@ impl BlockWork {
 
 /// A block that could not be fetched, checked or released.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
+pub struct ResyncError {
     /// Failures in a row.
     pub errors: u32,
     pub last_error: String,
@@ -131,39 +131,45 @@ pub struct Trouble {
 impl BlockWork {
     /// Records a failure. `random` adds jitter to the backoff.
     pub fn fail(&self, block: Hash, error: &impl ToString, lost: bool, now: Duration, random: u64) {
-        let mut troubles = self.troubles.lock();
-        if troubles.len() >= MAX_TROUBLES && !troubles.contains_key(&block) {
+        let mut resync_errors = self.resync_errors.lock();
+        if resync_errors.len() >= MAX_RESYNC_ERRORS && !resync_errors.contains_key(&block) {
             return;
         }
-        let errors = troubles.get(&block).map_or(0, |trouble| trouble.errors).saturating_add(1);
+        let errors = resync_errors.get(&block).map_or(0, |trouble| trouble.errors).saturating_add(1);
         let wait = BACK_OFF.wait(errors);
         let wait = wait / 2 + wait.mul_f64((random % 1000) as f64 / 1000.0) / 2;
         let last_error = error.to_string();
-        troubles.insert(block, Trouble { errors, last_error, last_try: now, next_try: now + wait, lost });
+        resync_errors
+            .insert(block, ResyncError { errors, last_error, last_try: now, next_try: now + wait, lost });
     }
 
     pub fn clear(&self, block: &Hash) {
-        self.troubles.lock().remove(block);
+        self.resync_errors.lock().remove(block);
     }
 
     /// When a block may be tried again, if it failed before.
     pub fn not_before(&self, block: &Hash) -> Option<Duration> {
-        self.troubles.lock().get(block).map(|trouble| trouble.next_try)
+        self.resync_errors.lock().get(block).map(|trouble| trouble.next_try)
     }
 
     /// The blocks whose last attempt failed, in order.
-    pub fn troubles(&self) -> BTreeMap<Hash, Trouble> {
-        self.troubles.lock().iter().map(|(block, trouble)| (*block, trouble.clone())).collect()
+    pub fn resync_errors(&self) -> BTreeMap<Hash, ResyncError> {
+        self.resync_errors.lock().iter().map(|(block, trouble)| (*block, trouble.clone())).collect()
     }
 
     /// The blocks of which no other node had an intact copy at the last attempt.
     pub fn lost(&self) -> BTreeSet<Hash> {
-        self.troubles.lock().iter().filter(|(_, trouble)| trouble.lost).map(|(block, _)| *block).collect()
+        self.resync_errors
+            .lock()
+            .iter()
+            .filter(|(_, trouble)| trouble.lost)
+            .map(|(block, _)| *block)
+            .collect()
     }
 
     /// Ends the backoff of these blocks.
     pub fn retry(&self, blocks: &BTreeSet<Hash>) {
-        for (block, trouble) in self.troubles.lock().iter_mut() {
+        for (block, trouble) in self.resync_errors.lock().iter_mut() {
             if blocks.contains(block) {
                 trouble.next_try = Duration::ZERO;
             }
@@ -213,7 +219,7 @@ impl BlockWork {
 }
 
 impl Stray<'_> {
-    pub fn lies_at(&mut self, location: Location) {
+    pub fn set_location(&mut self, location: Location) {
         if let Some(bytes) = &mut self.bytes {
             bytes.location = Some(location);
         }

@@ -12,19 +12,19 @@ use std::time::Duration;
 const TOLERANCE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub struct ClockWatch(Mutex<Option<Watched>>);
+pub struct ClockMonitor(Mutex<Option<Reading>>);
 
 #[derive(Clone, Copy)]
-struct Watched {
+struct Reading {
     now: Duration,
     wall_ms: u64,
-    even_since: Duration,
+    steady_since: Duration,
 }
 
-impl ClockWatch {
+impl ClockMonitor {
     /// Reads both clocks, and returns for how long no jump has been seen.
     pub fn time_since_jump(&self, env: &Env) -> Duration {
-        self.look(env.now(), env.wall_millis())
+        self.sample(env.now(), env.wall_millis())
     }
 
     /// The age of a date by the wall clock, as far as it can be trusted.
@@ -33,16 +33,16 @@ impl ClockWatch {
         Duration::from_millis(env.wall_millis().saturating_sub(date_ms)).min(even)
     }
 
-    fn look(&self, now: Duration, wall_ms: u64) -> Duration {
+    fn sample(&self, now: Duration, wall_ms: u64) -> Duration {
         let mut seen = self.0.lock();
-        let before = seen.unwrap_or(Watched { now, wall_ms, even_since: now });
+        let before = seen.unwrap_or(Reading { now, wall_ms, steady_since: now });
         let passed = now.saturating_sub(before.now);
         let by_wall = i128::from(wall_ms) - i128::from(before.wall_ms);
         let off = (by_wall - passed.as_millis() as i128).unsigned_abs();
         let even = off <= (TOLERANCE + passed / 100).as_millis();
-        let even_since = if even { before.even_since } else { now };
-        *seen = Some(Watched { now, wall_ms, even_since });
-        now.saturating_sub(even_since)
+        let steady_since = if even { before.steady_since } else { now };
+        *seen = Some(Reading { now, wall_ms, steady_since });
+        now.saturating_sub(steady_since)
     }
 }
 
@@ -52,8 +52,8 @@ mod tests {
 
     #[test]
     fn a_jump_either_way_starts_the_count_anew_and_slow_clocks_do_not() {
-        let watch = ClockWatch::default();
-        let at = |seconds: u64, wall_ms: u64| watch.look(Duration::from_secs(seconds), wall_ms).as_secs();
+        let watch = ClockMonitor::default();
+        let at = |seconds: u64, wall_ms: u64| watch.sample(Duration::from_secs(seconds), wall_ms).as_secs();
         assert_eq!(at(100, 5_000_000), 0);
         assert_eq!(at(160, 5_060_300), 60, "a little fast");
         assert_eq!(at(220, 5_120_000), 120);

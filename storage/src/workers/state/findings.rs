@@ -128,7 +128,7 @@ impl Verification {
     }
 
     /// Restores the result of a verification from before this process started.
-    pub(crate) fn remember(&self, problems: u64, acknowledged_losses: u64) {
+    pub(crate) fn restore_result(&self, problems: u64, acknowledged_losses: u64) {
         let mut state = self.0.lock();
         (state.problems, state.acknowledged_losses) = (problems, acknowledged_losses);
     }

@@ -21,12 +21,12 @@ pub struct SyncState {
 
 impl SyncState {
     /// Requests a comparison of all rows with all peers.
-    pub(crate) fn ask_to_compare(&self) {
+    pub(crate) fn request_compare(&self) {
         self.compare_now.store(true, Ordering::Relaxed);
     }
 
     /// Returns and clears the request.
-    pub(crate) fn was_asked_to_compare(&self) -> bool {
+    pub(crate) fn take_compare_request(&self) -> bool {
         self.compare_now.swap(false, Ordering::Relaxed)
     }
 
@@ -40,12 +40,12 @@ impl SyncState {
     }
 
     /// Requests a full recount.
-    pub(crate) fn ask_to_recount(&self) {
+    pub(crate) fn request_recount(&self) {
         self.recount.store(true, Ordering::Relaxed);
     }
 
     /// Returns and clears the request.
-    pub(crate) fn was_asked_to_recount(&self) -> bool {
+    pub(crate) fn take_recount_request(&self) -> bool {
         self.recount.swap(false, Ordering::Relaxed)
     }
 

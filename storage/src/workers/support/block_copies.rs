@@ -53,7 +53,7 @@ pub(crate) async fn wait_for_puts(node: &Arc<Node>) -> Result<(), WorkerError> {
     Ok(node.rows.plane()?.commit.barrier().await?)
 }
 
-async fn in_time<T>(put: impl Future<Output = Result<T, BlockError>>) -> Result<T, WorkerError> {
+async fn with_timeout<T>(put: impl Future<Output = Result<T, BlockError>>) -> Result<T, WorkerError> {
     match tokio::time::timeout(PUT_TIMEOUT, put).await {
         Ok(done) => Ok(done?),
         Err(_) => Err(WorkerError::Other("timed out writing the block to disk".into())),
@@ -82,15 +82,15 @@ pub(crate) async fn store(
     let mut stray = background.block_work.watch_put(&node.env, block);
     let stored = fragment.clone().unwrap_or_else(|| envelope.clone());
     let whole = fragment.map(|_| envelope);
-    let new = in_time(node.blocks.store.put_verified(Purpose::Keep, block, stored)).await?;
-    stray.lies_at(new);
+    let new = with_timeout(node.blocks.store.put_verified(Purpose::Keep, block, stored)).await?;
+    stray.set_location(new);
     if let Some(whole) = whole {
         block_fragments::verify(node, block, &new, whole).await?;
     }
     drop(memory);
     node.rows.plane()?.commit.submit(Job::entries(index_entry(block, &new))).await?;
     stray.committed();
-    if let Some(old) = old.filter(|old| !old.same_place(&new)) {
+    if let Some(old) = old.filter(|old| !old.same_address(&new)) {
         free(node, &block, &old).await;
     }
     Ok(u64::from(new.len))
@@ -141,15 +141,20 @@ pub(crate) async fn trim(
             return Ok(Trimmed::Freed(0));
         };
         let stray = stray.insert(background.block_work.watch_put(&node.env, block));
-        let location =
-            match in_time(node.blocks.store.put_verified(Purpose::Keep, block, fragment.clone())).await {
-                // Trimming is how a full disk gets space back, so it may use the reserve.
-                Err(WorkerError::Block(BlockError::NoSpace)) => {
-                    in_time(node.blocks.store.put_to(from.disk, Purpose::Upkeep, block, fragment)).await?
-                }
-                written => written?,
-            };
-        stray.lies_at(location);
+        let location = match with_timeout(node.blocks.store.put_verified(
+            Purpose::Keep,
+            block,
+            fragment.clone(),
+        ))
+        .await
+        {
+            // Trimming is how a full disk gets space back, so it may use the reserve.
+            Err(WorkerError::Block(BlockError::NoSpace)) => {
+                with_timeout(node.blocks.store.put_to(from.disk, Purpose::Upkeep, block, fragment)).await?
+            }
+            written => written?,
+        };
+        stray.set_location(location);
         block_fragments::verify(node, block, &location, whole).await?;
         new = Some(location);
     }
@@ -205,7 +210,7 @@ pub(crate) async fn relocate(
             if !node.blocks.store.is_readable(from) {
                 return Err(error.into());
             }
-            give_up_locked(background, block, from, &error).await?;
+            discard_locked(background, block, from, &error).await?;
             return Ok(Moved::Lost);
         }
         read => read?,
@@ -213,12 +218,12 @@ pub(crate) async fn relocate(
     let len = envelope.len() as u64;
     let mut stray = background.block_work.watch_put(&node.env, block);
     let purpose = if to == from.disk { Purpose::Upkeep } else { Purpose::Keep };
-    let new = in_time(node.blocks.store.put_to(to, purpose, block, envelope)).await?;
-    if new.same_place(from) {
+    let new = with_timeout(node.blocks.store.put_to(to, purpose, block, envelope)).await?;
+    if new.same_address(from) {
         stray.committed();
         return Ok(Moved::NotThere);
     }
-    stray.lies_at(new);
+    stray.set_location(new);
     let job = Job::relocate(block, from.encode().into(), Some(new.encode().into()));
     let done = node.rows.plane()?.commit.submit(job).await?;
     if done.done.first() != Some(&true) {
@@ -234,7 +239,7 @@ pub(crate) async fn relocate(
 
 /// Discards a corrupt or missing copy: queues the block for fetching, removes its index entry and frees its bytes. Does nothing if the index
 /// entry has changed meanwhile.
-pub(crate) async fn give_up(
+pub(crate) async fn discard_copy(
     background: &Arc<Background>,
     block: Hash,
     location: &Location,
@@ -255,7 +260,7 @@ pub(crate) async fn give_up(
     if !node.blocks.store.is_readable(location) {
         return Ok(false);
     }
-    give_up_locked(background, block, location, why).await?;
+    discard_locked(background, block, location, why).await?;
     Ok(true)
 }
 
@@ -267,7 +272,7 @@ pub(crate) async fn verify(
 ) -> Result<bool, WorkerError> {
     let node = &background.node;
     match node.blocks.store.get(&block, location).await {
-        Err(error) if error.is_lost_copy() => give_up(background, block, location, &error).await,
+        Err(error) if error.is_lost_copy() => discard_copy(background, block, location, &error).await,
         Err(BlockError::Io { .. }) => {
             queue_for_resync(background, vec![block]).await?;
             Ok(true)
@@ -291,7 +296,7 @@ pub(crate) async fn entries_in_segment(
             let engine = &node.rows.engine;
             let next = engine.scan_page(Space::BlockIndex, &range, INDEX_PAGE, &mut |key, value| {
                 if let (Ok(hash), Ok(location)) = (<[u8; 32]>::try_from(&key[..]), Location::decode(value))
-                    && lies_in(&location, disk, segment)
+                    && is_in_segment(&location, disk, segment)
                 {
                     page.push((Hash(hash), location));
                 }
@@ -305,12 +310,12 @@ pub(crate) async fn entries_in_segment(
     Ok(found)
 }
 
-pub(crate) fn lies_in(location: &Location, disk: DiskId, segment: u32) -> bool {
+pub(crate) fn is_in_segment(location: &Location, disk: DiskId, segment: u32) -> bool {
     location.disk == disk
         && matches!(location.place, DiskAddress::Packed { segment: at, .. } if at == segment)
 }
 
-async fn give_up_locked(
+async fn discard_locked(
     background: &Arc<Background>,
     block: Hash,
     location: &Location,
@@ -354,7 +359,7 @@ pub(crate) async fn tidy(node: &Arc<Node>, stray: &StrayBytes) -> Result<(), Wor
     node.rows.plane()?.commit.barrier().await?;
     let entry = node.blocks.locate(block).await?;
     match stray.location {
-        Some(location) if entry.is_some_and(|entry| entry.same_place(&location)) => {}
+        Some(location) if entry.is_some_and(|entry| entry.same_address(&location)) => {}
         Some(location) => free(node, &block, &location).await,
         None => {
             for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
@@ -368,7 +373,11 @@ pub(crate) async fn tidy(node: &Arc<Node>, stray: &StrayBytes) -> Result<(), Wor
 }
 
 /// Removes a block file found on a disk, unless an index entry points to it. Returns whether it was removed.
-pub(crate) async fn remove_unnamed(node: &Arc<Node>, block: Hash, disk: DiskId) -> Result<bool, WorkerError> {
+pub(crate) async fn remove_unindexed(
+    node: &Arc<Node>,
+    block: Hash,
+    disk: DiskId,
+) -> Result<bool, WorkerError> {
     let _alone = lock(node, &block).await?;
     node.rows.plane()?.commit.barrier().await?;
     let entry = node.blocks.locate(block).await?;

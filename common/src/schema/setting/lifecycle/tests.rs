@@ -6,8 +6,8 @@ fn lifecycle(rules: &str) -> Lifecycle {
     serde_json::from_str(&format!(r#"{{"Rule": [{rules}]}}"#)).unwrap()
 }
 
-fn aged(key: &str, size: u64, since_ms: u64) -> Aged<'_> {
-    Aged { key, size, tags: Some(&[]), since_ms }
+fn aged(key: &str, size: u64, since_ms: u64) -> LifecycleItem<'_> {
+    LifecycleItem { key, size, tags: Some(&[]), since_ms }
 }
 
 #[test]
@@ -38,11 +38,11 @@ fn old_versions_and_markers() {
     );
     assert_eq!(rules.check(), Ok(()));
     let (old, later) = (aged("a", 1, 0), 2 * DAY_MS);
-    assert!(rules.drops_old(&old, 2, later) && !rules.drops_old(&old, 1, later));
-    assert!(!rules.drops_old(&old, 2, DAY_MS - 1));
-    assert!(rules.drops_marker(&aged("m/a", 0, 0), 0) && !rules.drops_marker(&old, later));
+    assert!(rules.expires_noncurrent(&old, 2, later) && !rules.expires_noncurrent(&old, 1, later));
+    assert!(!rules.expires_noncurrent(&old, 2, DAY_MS - 1));
+    assert!(rules.expires_marker(&aged("m/a", 0, 0), 0) && !rules.expires_marker(&old, later));
     let mut named = rules;
-    named.name_rules();
+    named.assign_rule_ids();
     assert_eq!(named.rules[0].id.as_deref(), Some("rule-2"));
 }
 
@@ -56,7 +56,7 @@ fn filters() {
     };
     let tag = |key: &str, value: &str| Tag { key: key.into(), value: value.into() };
     let tags = [tag("a", "1"), tag("b", "2")];
-    let object = Aged { key: "p/a", size: 10, tags: Some(&tags), since_ms: 0 };
+    let object = LifecycleItem { key: "p/a", size: 10, tags: Some(&tags), since_ms: 0 };
     for (filter, wanted) in [
         (r#"{"Tag": [{"Key": "a", "Value": "1"}]}"#, true),
         (r#"{"Tag": [{"Key": "a", "Value": "2"}]}"#, false),
@@ -68,7 +68,7 @@ fn filters() {
         ),
         (r#"{"And": {"Prefix": "q/", "ObjectSizeLessThan": 11}}"#, false),
     ] {
-        assert_eq!(rule(filter).is_about(&object), wanted, "{filter}");
+        assert_eq!(rule(filter).applies_to(&object), wanted, "{filter}");
     }
 }
 
@@ -86,7 +86,10 @@ fn rules_that_s3_refuses_are_refused() {
         assert!(matches!(with(part), Refusal::Argument(_)), "{part}");
     }
     assert!(matches!(with(r#""Expiration": {"Days": 1, "Date": "2026-12-18"}"#), Refusal::Malformed(_)));
-    assert!(matches!(with(r#""Transition": [{"Days": 1, "StorageClass": "GLACIER"}]"#), Refusal::Lacking(_)));
+    assert!(matches!(
+        with(r#""Transition": [{"Days": 1, "StorageClass": "GLACIER"}]"#),
+        Refusal::NotSupported(_)
+    ));
     assert!(matches!(refused(r#"{"Filter": {}, "Status": "Enabled"}"#), Refusal::Argument(_)));
     assert!(matches!(refused(r#"{"Status": "Enabled", "Expiration": {"Days": 1}}"#), Refusal::Malformed(_)));
     let twice = r#"{"ID": "a", "Filter": {}, "Status": "Enabled", "Expiration": {"Days": 1}}"#;
@@ -107,7 +110,7 @@ fn transitions_are_due_by_age_or_date() {
         let rules = to(when);
         assert_eq!(rules.check(), Ok(()));
         assert_eq!([due_ms - 1, due_ms].map(|now| rules.transitions(&object, now)), [false, true], "{when}");
-        assert!(!rules.transitions_old(&object, 0, due_ms));
+        assert!(!rules.transitions_noncurrent(&object, 0, due_ms));
     }
     let at_once = to(r#""Days": 0"#);
     assert!(at_once.transitions(&object, 5));
@@ -122,8 +125,10 @@ fn small_versions_transition_only_with_a_size_filter() {
     let (unfiltered, filtered) =
         (rule_with("{}", action), rule_with(r#"{"ObjectSizeGreaterThan": 0}"#, action));
     let small = aged("a", MIN_TRANSITION_SIZE - 1, 0);
-    assert!(!unfiltered.transitions_old(&small, 1, 0) && filtered.transitions_old(&small, 1, 0));
-    assert!(!filtered.transitions_old(&small, 0, 0) && !filtered.transitions(&small, 0));
+    assert!(
+        !unfiltered.transitions_noncurrent(&small, 1, 0) && filtered.transitions_noncurrent(&small, 1, 0)
+    );
+    assert!(!filtered.transitions_noncurrent(&small, 0, 0) && !filtered.transitions(&small, 0));
 }
 
 #[test]

@@ -35,7 +35,7 @@ const SETTINGS: [(&str, &str); 4] = [
     ("tagging.xml", "tagging"),
 ];
 /// What there is nothing for here: files, an element that says that it is in use, and what it is.
-const LEFT: [(&str, &str, &str); 3] = [
+const UNSUPPORTED: [(&str, &str, &str); 3] = [
     ("notification.xml", "Configuration><", "notifications"),
     ("replication.xml", "<Rule>", "replication to other stores"),
     ("bucket-encryption.xml", "aws:kms", "encryption with keys"),
@@ -334,7 +334,7 @@ fn buckets(dir: &Path, left: &mut Vec<String>) -> anyhow::Result<Vec<Bucket>> {
                 bucket.settings.insert(setting.into(), without(&text, "ExpiryUpdatedAt").into());
             }
         }
-        for (file, element, what) in LEFT {
+        for (file, element, what) in UNSUPPORTED {
             if read_text(&path.join(file))?.is_some_and(|text| text.contains(element)) {
                 left.push(format!("bucket {name}: {what} ({file})"));
             }

@@ -236,5 +236,5 @@ fn is_equivalent(conditions: &Conditions) -> bool {
             && !values.iter().any(|value| value.contains("${"))
     });
     let statement = json!({"Effect": "Allow", "Action": "s3:*", "Resource": "*", "Condition": condition_json(conditions)});
-    is_plain && Policy::of_caller(json!({"Statement": statement}).to_string().as_bytes()).is_ok()
+    is_plain && Policy::parse_session(json!({"Statement": statement}).to_string().as_bytes()).is_ok()
 }

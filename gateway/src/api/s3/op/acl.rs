@@ -46,13 +46,13 @@ fn of_request(headers: &HeaderMap, owner: &str) -> S3Result<Option<AccessList>> 
     };
     let mut grants = Vec::new();
     let mut is_granted = false;
-    for (name, gives) in GRANTS {
+    for (name, allows) in GRANTS {
         let Some(grantees) = text_of(headers, name)? else { continue };
         is_granted = true;
         for grantee in grantees.split(',').map(str::trim) {
             let (kind, value) = grantee.split_once('=').unwrap_or((grantee, ""));
             let to = grantee_of(kind.trim(), value.trim().trim_matches('"'))?;
-            grants.push(Grant { to, gives });
+            grants.push(Grant { to, allows });
         }
     }
     match (canned, is_granted) {
@@ -69,7 +69,7 @@ fn grantee_of(kind: &str, value: &str) -> S3Result<Grantee> {
     match (kind.to_ascii_lowercase().as_str(), value) {
         ("id", id) if is_id(id) => Ok(Grantee::Key(id.to_owned())),
         ("id", id) => Err(no_such_id(id)),
-        ("uri", EVERYBODY) => Ok(Grantee::Everybody),
+        ("uri", EVERYBODY) => Ok(Grantee::AllUsers),
         ("uri", KEYS) => Ok(Grantee::Keys),
         ("uri", uri) => Err(S3Error::argument("uri", uri, "Invalid group uri")),
         ("emailaddress", address) => {
@@ -109,15 +109,15 @@ fn of_document(bytes: &[u8], owner: &str) -> S3Result<AccessList> {
     for entry in &list.children {
         let grantee = entry.children.iter().find(|child| child.name == "Grantee");
         let text = |name: &str| grantee.and_then(|grantee: &Element| grantee.child_text(name)).map(str::trim);
-        let gives = entry.child_text("Permission").map(str::trim).and_then(Permission::named);
-        let gives = gives.ok_or_else(|| malformed("A Grant has a missing or unknown Permission."))?;
+        let allows = entry.child_text("Permission").map(str::trim).and_then(Permission::named);
+        let allows = allows.ok_or_else(|| malformed("A Grant has a missing or unknown Permission."))?;
         let to = match (text("ID"), text("URI"), text("EmailAddress")) {
             (Some(id), None, None) => grantee_of("id", id)?,
             (None, Some(uri), None) => grantee_of("uri", uri)?,
             (None, None, Some(address)) => grantee_of("emailaddress", address)?,
             _ => return Err(malformed("Each Grant must have exactly one Grantee.")),
         };
-        grants.push(Grant { to, gives });
+        grants.push(Grant { to, allows });
     }
     of_grants(owner, grants)
 }
@@ -129,8 +129,8 @@ pub(super) async fn add(cx: &Context, metadata: &mut ObjectMetadata) -> S3Result
     let canned = text_of(&cx.request.headers, HEADER)?;
     // The one ACL that S3 accepts in an upload where ACLs are disabled, by its name or as a grant.
     let is_owners = acl == AccessList::PRIVATE && matches!(canned, None | Some(OWNER_FULL_CONTROL));
-    let refusal = cx.access.as_ref().and_then(|access| access.rules.takes_acl(&acl).err());
-    if is_owners && refusal == Some(AclRefusal::SwitchedOff) {
+    let refusal = cx.access.as_ref().and_then(|access| access.rules.check_acl(&acl).err());
+    if is_owners && refusal == Some(AclRefusal::Disabled) {
         return Ok(());
     }
     check(cx, &acl).await?;
@@ -153,13 +153,13 @@ fn guest(cx: &Context) -> Option<(&str, &Bucket)> {
 ///
 /// The guest keeps control of the object only where the bucket's ACL admitted it. A policy that allows uploads alone must not
 /// let it read them too.
-async fn of_guest(cx: &Context, (id, bucket): (&str, &Bucket), gives: Permission) -> S3Result<AccessList> {
+async fn of_guest(cx: &Context, (id, bucket): (&str, &Bucket), allows: Permission) -> S3Result<AccessList> {
     let of_bucket = cx.gateway.control.settings(bucket.id()).await?.get::<Acl>()?;
     let mut grants = Vec::new();
-    if of_bucket.is_some_and(|acl| acl.canned.gives(Permission::Write, Some(id))) {
-        grants.push(Grant { to: Grantee::Key(id.to_owned()), gives: Permission::FullControl });
+    if of_bucket.is_some_and(|acl| acl.canned.allows(Permission::Write, Some(id))) {
+        grants.push(Grant { to: Grantee::Key(id.to_owned()), allows: Permission::FullControl });
     }
-    grants.push(Grant { to: Grantee::BucketOwner, gives });
+    grants.push(Grant { to: Grantee::BucketOwner, allows });
     Ok(AccessList::Grants(grants))
 }
 
@@ -197,7 +197,7 @@ async fn ownership(cx: &Context, bucket: &Bucket) -> S3Result<Option<ObjectOwner
 
 /// Whether an object with this ACL belongs to the bucket's owner, whoever wrote it.
 fn is_bucket_owners(ownership: Option<ObjectOwnership>, acl: &AccessList) -> bool {
-    let handed_over = Grant { to: Grantee::BucketOwner, gives: Permission::FullControl };
+    let handed_over = Grant { to: Grantee::BucketOwner, allows: Permission::FullControl };
     match (ownership, acl) {
         (Some(ObjectOwnership::BucketOwnerEnforced), _) => true,
         (Some(ObjectOwnership::BucketOwnerPreferred), AccessList::Grants(grants)) => {
@@ -233,8 +233,8 @@ pub(super) fn check_ownership(controls: &OwnershipControls, acl: &AccessList) ->
 /// Rejects an ACL that the bucket does not allow, or that names unknown keys.
 async fn check(cx: &Context, acl: &AccessList) -> S3Result<()> {
     if let Some(access) = &cx.access {
-        access.rules.takes_acl(acl).map_err(|refusal| match refusal {
-            AclRefusal::SwitchedOff => {
+        access.rules.check_acl(acl).map_err(|refusal| match refusal {
+            AclRefusal::Disabled => {
                 S3Error::new(Code::AccessControlListNotSupported, "The bucket does not allow ACLs")
             }
             AclRefusal::Public => {
@@ -267,10 +267,10 @@ async fn response(
     let mut grants = acl.grants(&owner.id);
     // S3 promises no order; some clients expect groups first.
     grants.sort_by_key(|grant| !grant.to.is_group());
-    for Grant { to, gives } in grants {
+    for Grant { to, allows } in grants {
         xml.open("Grant");
         match &to {
-            Grantee::Everybody => xml.raw_open(GROUP).text("URI", EVERYBODY),
+            Grantee::AllUsers => xml.raw_open(GROUP).text("URI", EVERYBODY),
             Grantee::Keys => xml.raw_open(GROUP).text("URI", KEYS),
             Grantee::BucketOwner => {
                 xml.raw_open(USER).text("ID", &bucket_owner.id).text("DisplayName", &bucket_owner.name)
@@ -284,7 +284,7 @@ async fn response(
                 xml.raw_open(USER).text("ID", id).optional("DisplayName", name)
             }
         };
-        xml.close("Grantee").text("Permission", gives.name()).close("Grant");
+        xml.close("Grantee").text("Permission", allows.name()).close("Grant");
     }
     xml.close("AccessControlList").close(Acl::ELEMENT);
     Ok(xml_response(xml))

@@ -10,7 +10,7 @@ use crate::api::s3::cause::REPLICA;
 use crate::api::s3::copy_source::CopySource;
 use crate::api::s3::encryption::Requested;
 use crate::api::s3::error::{Code, S3Error, S3Result};
-use crate::api::s3::operation::{DELETE_OBJECT, GET_OBJECT, Level, Operation, Who};
+use crate::api::s3::operation::{DELETE_OBJECT, GET_OBJECT, Level, Operation, RequiredAuth};
 use crate::api::s3::request::S3Request;
 use crate::api::s3::xml::{self, DeletedObject};
 use crate::api::s3::{S3Config, conceal, object_lock};
@@ -81,7 +81,7 @@ impl Context {
         };
         let operation = cx.request.operation;
         match operation.name {
-            _ if operation.caller == Who::Key => Box::pin(cx.authorize_without_bucket()).await?,
+            _ if operation.caller == RequiredAuth::Key => Box::pin(cx.authorize_without_bucket()).await?,
             "DeleteObjects" => Box::pin(cx.authorize_batch()).await?,
             name => {
                 if matches!(name, "PutObjectTagging" | "PutObjectRetention" | "PutObjectLegalHold") {

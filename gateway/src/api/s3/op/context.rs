@@ -9,7 +9,7 @@ use crate::api::s3::xml::XmlWriter;
 use crate::api::s3::{S3Response, checksum};
 use crate::data::{Bucket, Checksum, DomainError, ObjectHead, VersionName, VersioningMode};
 use crate::http::body::ResponseBody;
-use crate::limits::CONTROL_TOLD;
+use crate::limits::CONTROL_PROPAGATION;
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_OBJECT_KEY;
 use hayloft_common::policy::ACCOUNT;
@@ -120,14 +120,16 @@ pub(super) fn set_expiry(headers: &mut HeaderMap, expiry: Option<&str>) {
 }
 
 /// Reports a failed precondition as a denial, for a create-only caller.
-pub(super) fn only_new(running: Running) -> Running {
+pub(super) fn deny_overwrite(running: Running) -> Running {
     Box::pin(async move {
-        running.await.map_err(|error| if error.code == Code::PreconditionFailed { not_new() } else { error })
+        running
+            .await
+            .map_err(|error| if error.code == Code::PreconditionFailed { overwrite_denied() } else { error })
     })
 }
 
 /// The error for a create-only caller.
-fn not_new() -> S3Error {
+fn overwrite_denied() -> S3Error {
     let text = "Access Denied: you may only create new objects, and this key already exists.";
     S3Error::new(Code::AccessDenied, text)
 }
@@ -150,7 +152,7 @@ pub(super) fn check_owner(request: &S3Request, header: &'static str) -> S3Result
 
 /// Delays the response until a setting that writes depend on has reached the other gateways.
 pub(super) async fn after_propagation(response: S3Response) -> S3Result<S3Response> {
-    tokio::time::sleep(CONTROL_TOLD).await;
+    tokio::time::sleep(CONTROL_PROPAGATION).await;
     Ok(response)
 }
 

@@ -40,7 +40,7 @@ async fn open_source(cx: &Context) -> S3Result<(Permit, CopySource, ObjectHead)>
     permit.check_object(head.metadata()).map_err(|error| cx.refusal(error))?;
     head.unlock(cx.encryption.source_key())?;
     let verdict = conditions(&request.headers, "x-amz-copy-source-")?
-        .judge(&head.version.etag, head.version.modified_ms / 1000);
+        .evaluate(&head.version.etag, head.version.modified_ms / 1000);
     match verdict {
         Verdict::Proceed => Ok((permit, source, head)),
         Verdict::NotModified => {

@@ -2,7 +2,7 @@
 
 use super::{Context, empty, lifecycle, set, set_checksum, set_etag, set_expiry, wait};
 use crate::api::s3::error::{Code, S3Error, S3Result, precondition_failed};
-use crate::api::s3::headers::{date_of, has, text_of, to_answer};
+use crate::api::s3::headers::{date_of, has, set_on_response, text_of};
 use crate::api::s3::{S3Response, checksum, storage_class};
 use crate::data::{Bucket, ObjectHead, OpenObject, PartView};
 use crate::http::body::ResponseBody;
@@ -46,7 +46,7 @@ async fn get_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
     open.head.unlock(cx.encryption.customer_key())?;
     let encryption = open.head.encryption();
     let (version, expiry) = (open.head.version.id, expiry(cx, bucket, &open.head).await?);
-    let mut response = answer_read(&Method::GET, &cx.request.headers, &cx.request.query, open).await?;
+    let mut response = read_response(&Method::GET, &cx.request.headers, &cx.request.query, open).await?;
     cx.report_encryption(&mut response, &encryption);
     cx.report_version(response.headers_mut(), bucket, version).await?;
     set_expiry(response.headers_mut(), expiry.as_deref());
@@ -57,13 +57,13 @@ async fn get_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
 ///
 /// It waits for the first block, so that a client gets an error if that cannot be read. Once the status is sent, a failure can only
 /// close the connection.
-pub async fn answer_read(
+pub async fn read_response(
     method: &Method,
     headers: &HeaderMap,
     query: &Query,
     open: OpenObject,
 ) -> S3Result<S3Response> {
-    let (mut response, bytes) = answer_head(headers, query, &open.head)?;
+    let (mut response, bytes) = response_head(headers, query, &open.head)?;
     if let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty() && *method != Method::HEAD) {
         let len = bytes.end - bytes.start;
         let mut rest = open.read(bytes).fuse();
@@ -84,7 +84,7 @@ pub(in crate::api::s3) async fn head(cx: Context, bucket: Arc<Bucket>) -> S3Resu
 async fn head_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
     let part = prepare(cx)?;
     let head = cx.unlocked_head(bucket, part).await?;
-    let mut response = answer_head(&cx.request.headers, &cx.request.query, &head)?.0;
+    let mut response = response_head(&cx.request.headers, &cx.request.query, &head)?.0;
     cx.report_encryption(&mut response, &head.encryption());
     cx.report_version(response.headers_mut(), bucket, head.version.id).await?;
     set_expiry(response.headers_mut(), expiry(cx, bucket, &head).await?.as_deref());
@@ -126,7 +126,7 @@ pub(super) fn conditions(headers: &HeaderMap, prefix: &str) -> S3Result<Conditio
 }
 
 /// The response without its body, and the byte range to send, if any.
-fn answer_head(
+fn response_head(
     asked: &HeaderMap,
     query: &Query,
     head: &ObjectHead,
@@ -137,7 +137,7 @@ fn answer_head(
     set_etag(&mut headers, &version.etag);
     set(&mut headers, "last-modified", &date::http(version.modified_ms));
     let modified_secs = version.modified_ms / 1000;
-    match conditions(asked, "")?.judge(&version.etag, modified_secs) {
+    match conditions(asked, "")?.evaluate(&version.etag, modified_secs) {
         Verdict::Proceed => {}
         Verdict::Failed(name) => return Err(precondition_failed(name)),
         Verdict::NotModified => {
@@ -153,7 +153,7 @@ fn answer_head(
             return Ok((response, None));
         }
     }
-    to_answer(head.metadata(), query, &mut headers)?;
+    set_on_response(head.metadata(), query, &mut headers)?;
     set(&mut headers, "accept-ranges", "bytes");
     storage_class::report(&mut headers, version.class());
     let chosen = choose(asked, head, modified_secs)?;

@@ -7,7 +7,7 @@ use crate::data::{Bucket, Gateway};
 use crate::http::{date, percent};
 use hayloft_common::schema::ObjectMetadata;
 use hayloft_common::schema::setting::number::TRANSITION_MINIMUM;
-use hayloft_common::schema::setting::{Aged, Lifecycle};
+use hayloft_common::schema::setting::{Lifecycle, LifecycleItem};
 use std::sync::Arc;
 
 /// Both values mean 128 KiB for `STANDARD_IA`, but Terraform's AWS provider waits until it reads back the value that it sent.
@@ -38,7 +38,7 @@ pub(in crate::api::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Resul
         }
     };
     let (gateway, id) = (cx.gateway.clone(), bucket.id());
-    let mut response = setting::put_completed(cx, bucket, Lifecycle::name_rules).await?;
+    let mut response = setting::put_completed(cx, bucket, Lifecycle::assign_rule_ids).await?;
     gateway.control.set_setting(id, TRANSITION_MINIMUM, note).await?;
     set(response.headers_mut(), MINIMUM, minimum);
     Ok(response)
@@ -62,7 +62,7 @@ pub(super) fn expiry(
     metadata: &ObjectMetadata,
 ) -> Option<String> {
     let tags = metadata.tags().tags;
-    let object = Aged { key, size: written.0, tags: Some(&tags), since_ms: written.1 };
+    let object = LifecycleItem { key, size: written.0, tags: Some(&tags), since_ms: written.1 };
     let (when, rule) = rules.first_to_expire(&object)?;
     let id = percent::encode(rule.id.as_deref().unwrap_or_default(), true);
     Some(format!("expiry-date=\"{}\", rule-id=\"{id}\"", date::http(when)))

@@ -23,10 +23,10 @@ mod wait;
 
 use authorized::Context;
 use context::{
-    after_propagation, check_owner, only_new, owner, set, set_checksum, set_etag, set_expiry,
+    after_propagation, check_owner, deny_overwrite, owner, set, set_checksum, set_etag, set_expiry,
     set_new_version, write_checksum, write_owner, xml_response,
 };
-pub use get::answer_read;
+pub use get::read_response;
 
 use super::answer::{Running, S3Response};
 use super::config::S3Config;
@@ -45,7 +45,7 @@ use std::sync::Arc;
 /// An operation's handler.
 pub(super) enum Function {
     /// For operations that need no existing bucket.
-    Alone(fn(Context) -> Running),
+    NoBucket(fn(Context) -> Running),
     OnBucket(fn(Context, Arc<Bucket>) -> Running),
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn run(
     let permit = cx.permit().ok().cloned();
     let cause = sent.changes_objects().then(|| cause::of(sent.name, &cx.request)).transpose()?;
     let mut running = match (function, cx.access.as_ref().map(|access| access.bucket.clone())) {
-        (Function::Alone(function), _) => function(cx),
+        (Function::NoBucket(function), _) => function(cx),
         (Function::OnBucket(function), Some(bucket)) => {
             check_owner(&cx.request, "x-amz-expected-bucket-owner")?;
             function(cx, bucket)
@@ -87,7 +87,7 @@ pub(super) async fn run(
         (Function::OnBucket(_), None) => return Err(AuthError::Anonymous.into()),
     };
     if permit.as_ref().is_some_and(|permit| permit.is_create_only()) {
-        running = only_new(running);
+        running = deny_overwrite(running);
     }
     if let Some(cause) = cause {
         // The cause belongs to the boxed future, so it still applies when a keep-alive body continues the operation.

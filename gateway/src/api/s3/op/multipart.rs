@@ -15,7 +15,7 @@ use crate::data::{
 };
 use crate::http::{date, percent};
 use hayloft_common::limits::MAX_PARTS;
-use hayloft_common::schema::setting::{Aged, Lifecycle};
+use hayloft_common::schema::setting::{Lifecycle, LifecycleItem};
 use hayloft_common::schema::{ChecksumKind, Initiator, ObjectMetadata};
 use http::{HeaderMap, StatusCode};
 use std::sync::Arc;
@@ -62,7 +62,7 @@ pub(in crate::api::s3) async fn create(cx: Context, bucket: Arc<Bucket>) -> S3Re
 
 /// Reports which lifecycle rule will abort the upload, and when.
 fn set_abort_rule(headers: &mut HeaderMap, rules: Option<&Lifecycle>, upload: &UploadRef) {
-    let aged = Aged { key: &upload.key, size: 0, tags: None, since_ms: upload.created_ms() };
+    let aged = LifecycleItem { key: &upload.key, size: 0, tags: None, since_ms: upload.created_ms() };
     if let Some((when, rule)) = rules.and_then(|rules| rules.first_to_abort(&aged)) {
         super::set(headers, "x-amz-abort-date", &date::http(when));
         super::set(headers, "x-amz-abort-rule-id", rule.id.as_deref().unwrap_or_default());

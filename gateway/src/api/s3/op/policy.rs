@@ -44,7 +44,7 @@ pub(in crate::api::s3) async fn put(mut cx: Context, bucket: Arc<Bucket>) -> S3R
             found => found?,
         };
     }
-    if cx.access.as_ref().is_some_and(|access| !access.rules.takes_policy(&policy)) {
+    if cx.access.as_ref().is_some_and(|access| !access.rules.permits_policy(&policy)) {
         return Err(S3Error::new(
             Code::AccessDenied,
             "The bucket's public access block refuses public policies",

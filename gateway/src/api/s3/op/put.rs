@@ -13,8 +13,8 @@ use crate::api::s3::error::{S3Error, S3Result};
 use crate::api::s3::request::S3Request;
 use crate::api::s3::{S3Response, headers, storage_class};
 use crate::data::{
-    Body, BodyError, BodyFault, Bucket, ChecksumAlgorithm, ChecksumRequest, DomainError, Expected, Gateway,
-    PutObject, USUAL_CHECKSUM,
+    Body, BodyError, BodyFault, Bucket, ChecksumAlgorithm, ChecksumRequest, DEFAULT_CHECKSUM, DomainError,
+    Expected, Gateway, PutObject,
 };
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt as _};
@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// The largest body that is drained after a refusal.
-const MAX_DROPPED: u64 = 8 << 20;
+const MAX_DRAINED: u64 = 8 << 20;
 
 pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let key = cx.object_key()?.to_owned();
@@ -38,7 +38,7 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     // Forms name the algorithm in this field, with or without a checksum.
     let named = cx.request.header("x-amz-checksum-algorithm")?.and_then(ChecksumAlgorithm::by_name);
     // An SSE-C object gets no default checksum: the customer's key does not cover it.
-    if let Some(algorithm) = named.or(checks.customer_key.is_none().then_some(USUAL_CHECKSUM)) {
+    if let Some(algorithm) = named.or(checks.customer_key.is_none().then_some(DEFAULT_CHECKSUM)) {
         checks.checksum.get_or_insert(ChecksumRequest { algorithm, expected: Expected::Unknown });
     }
     // The body is still unread, so refusals up to here precede it.
@@ -71,7 +71,7 @@ pub(super) async fn with_body<T, F: Future<Output = Result<T, DomainError>>>(
     let (waits, permit) = (is_waiting(&cx.request), cx.permit()?.clone());
     let (body, rest) = shared(cx.request.into_body(length, trailer));
     let done = store(confirmed(body, cx.gateway, permit)).await;
-    if done.as_ref().is_err_and(is_refusal) && !waits && length <= MAX_DROPPED {
+    if done.as_ref().is_err_and(is_refusal) && !waits && length <= MAX_DRAINED {
         while let Some(Ok(_)) = stream::poll_fn(|task| rest.lock().poll_next_unpin(task)).next().await {}
     }
     done.map_err(to_s3_error)

@@ -24,7 +24,7 @@ pub fn read_setting<S: Setting>(bytes: &[u8]) -> S3Result<S> {
 /// Converts the XML of any bucket setting to its stored encoding.
 pub fn encode_setting(bytes: &[u8], kind: &Kind) -> S3Result<Vec<u8>> {
     let root = root(bytes, kind.element)?;
-    let document = kind.encode(&mut <dyn erased_serde::Deserializer<'_>>::erase(Same(vec![&root])));
+    let document = kind.encode(&mut <dyn erased_serde::Deserializer<'_>>::erase(Siblings(vec![&root])));
     document.map_err(|error| S3Error::malformed_xml(error.to_string()))
 }
 
@@ -65,7 +65,7 @@ pub fn write_setting<S: Setting>(setting: &S) -> Result<XmlWriter, serde_json::E
 
 /// Deserializes the children of `root`.
 fn read<T: DeserializeOwned>(root: &Element) -> Result<T, String> {
-    T::deserialize(Same(vec![root])).map_err(|error| error.to_string())
+    T::deserialize(Siblings(vec![root])).map_err(|error| error.to_string())
 }
 
 /// Writes an element `name`, or one for each item of a list.
@@ -95,9 +95,9 @@ fn write_fields(xml: &mut XmlWriter, object: &Value) {
 }
 
 /// Elements of one parent that have the same name.
-struct Same<'a>(Vec<&'a Element>);
+struct Siblings<'a>(Vec<&'a Element>);
 
-impl<'a> Same<'a> {
+impl<'a> Siblings<'a> {
     fn one(&self) -> Result<&'a Element, Error> {
         match self.0[..] {
             [element] => Ok(element),
@@ -125,7 +125,7 @@ macro_rules! parsed {
     )*};
 }
 
-impl<'de> Deserializer<'de> for Same<'de> {
+impl<'de> Deserializer<'de> for Siblings<'de> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -153,7 +153,7 @@ impl<'de> Deserializer<'de> for Same<'de> {
         if !element.text.trim().is_empty() {
             return Err(Error::custom(format_args!("unexpected text in {}", element.name)));
         }
-        visitor.visit_map(Fields { left: element.children.iter().collect(), value: Same(Vec::new()) })
+        visitor.visit_map(Fields { left: element.children.iter().collect(), value: Siblings(Vec::new()) })
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -196,14 +196,14 @@ impl<'de> SeqAccess<'de> for Items<'de> {
     type Error = Error;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Error> {
-        self.0.next().map(|element| seed.deserialize(Same(vec![element]))).transpose()
+        self.0.next().map(|element| seed.deserialize(Siblings(vec![element]))).transpose()
     }
 }
 
 struct Fields<'a> {
     left: Vec<&'a Element>,
     /// The elements for the last key returned.
-    value: Same<'a>,
+    value: Siblings<'a>,
 }
 
 impl<'de> MapAccess<'de> for Fields<'de> {
@@ -212,13 +212,13 @@ impl<'de> MapAccess<'de> for Fields<'de> {
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
         let Some(first) = self.left.first().copied() else { return Ok(None) };
         let (same, left) = std::mem::take(&mut self.left).into_iter().partition(|e| e.name == first.name);
-        (self.value, self.left) = (Same(same), left);
+        (self.value, self.left) = (Siblings(same), left);
         let name: StrDeserializer<'_, Error> = first.name.as_str().into_deserializer();
         seed.deserialize(name).map(Some)
     }
 
     fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value, Error> {
-        seed.deserialize(Same(std::mem::take(&mut self.value.0)))
+        seed.deserialize(Siblings(std::mem::take(&mut self.value.0)))
     }
 }
 

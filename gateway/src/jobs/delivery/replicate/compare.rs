@@ -5,7 +5,7 @@
 use super::position::{PAGE, Position};
 use super::queue::Job;
 use super::state::{Comparison, Reason};
-use super::worker::{Activity, DRAIN_INTERVAL, Worker};
+use super::worker::{Activity, DRAIN_INTERVAL, Replicator};
 use crate::data::DomainError;
 use crate::data::overlay::remote::Tokens;
 use hayloft_common::schema::setting::Replicated;
@@ -31,7 +31,7 @@ struct Pass {
     failures: u32,
 }
 
-impl Worker<'_> {
+impl Replicator<'_> {
     pub(super) async fn compare(&self) {
         let mut page_number = 0;
         loop {
@@ -58,7 +58,7 @@ impl Worker<'_> {
             Pass { progress, next, checkpoints: VecDeque::new(), tokens: Tokens::new(), failures: 0 };
         let mut saved_at = env.now();
         loop {
-            let has_room = {
+            let has_capacity = {
                 let shared = &mut *self.shared.lock();
                 if shared.state.run != run {
                     return;
@@ -75,7 +75,7 @@ impl Worker<'_> {
                 }
                 shared.queue.page_job_count() < PAGE
             };
-            let Some(position) = pass.next.clone().filter(|_| has_room) else {
+            let Some(position) = pass.next.clone().filter(|_| has_capacity) else {
                 sleep(DRAIN_INTERVAL).await;
                 continue;
             };

@@ -28,7 +28,7 @@ use probe::{Found, probe};
 use send::Replica;
 use state::{Reason, State, rules_id};
 use std::time::Duration;
-use worker::Worker;
+use worker::Replicator;
 
 /// The delay before a worker restarts because the rules or the record have changed.
 const RESTART_DELAY: Duration = Duration::from_secs(2);
@@ -67,7 +67,7 @@ pub async fn test(
 }
 
 /// Loads the cursors and the state. `None` if the rules no longer name this subscriber.
-async fn start(subscription: &Subscription) -> Result<Option<Worker<'_>>, Stop> {
+async fn start(subscription: &Subscription) -> Result<Option<Replicator<'_>>, Stop> {
     let Subscription { gateway, bucket, subscriber, .. } = subscription;
     let Some(store) = subscription.store() else {
         return Err(Stop::Failed("the target is a webhook, and replication needs an S3 store".into()));
@@ -112,5 +112,5 @@ async fn start(subscription: &Subscription) -> Result<Option<Worker<'_>>, Stop> 
     };
     let copier = Copier::new(gateway, bucket.clone(), to, other);
     let replica = Replica { copier, rules, planted: subscription.options.planted };
-    Ok(Some(Worker::new(subscription, replica, state, cursors)))
+    Ok(Some(Replicator::new(subscription, replica, state, cursors)))
 }

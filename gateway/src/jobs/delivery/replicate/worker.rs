@@ -51,7 +51,7 @@ pub(super) struct Shared {
     outdated: BTreeMap<String, oneshot::Sender<()>>,
 }
 
-pub(super) struct Worker<'a> {
+pub(super) struct Replicator<'a> {
     pub(super) subscription: &'a Subscription,
     pub(super) replica: Arc<Replica>,
     pub(super) shared: Arc<Mutex<Shared>>,
@@ -78,7 +78,7 @@ struct Saved {
 
 /// Whether the worker still follows the stored rules and state.
 #[derive(PartialEq, Eq)]
-enum Standing {
+enum Freshness {
     Current,
     Outdated,
 }
@@ -113,7 +113,7 @@ fn job_for(rules: &Replication, event: &Event) -> Option<Job> {
     }
 }
 
-impl<'a> Worker<'a> {
+impl<'a> Replicator<'a> {
     pub(super) fn new(
         subscription: &'a Subscription,
         replica: Replica,
@@ -148,8 +148,8 @@ impl<'a> Worker<'a> {
         let work =
             async { futures::join!(join_all(readers), self.run_jobs(), self.compare(), self.retry_failed()) };
         tokio::select! { biased;
-            () = self.keep_saving(saved) => Ok(()),
-            ended = self.keep_checking() => ended,
+            () = self.save_loop(saved) => Ok(()),
+            ended = self.check_loop() => ended,
             _ = Box::pin(work) => Ok(()),
         }
     }
@@ -321,7 +321,7 @@ impl<'a> Worker<'a> {
     }
 
     /// Ends when the rules have changed. Fails when the store cannot be reached, so that another gateway can try.
-    async fn keep_checking(&self) -> Result<(), Stop> {
+    async fn check_loop(&self) -> Result<(), Stop> {
         let Subscription { gateway, bucket, .. } = self.subscription;
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -348,19 +348,19 @@ impl<'a> Worker<'a> {
     }
 
     /// Ends when the worker is outdated.
-    async fn keep_saving(&self, mut saved: Saved) {
+    async fn save_loop(&self, mut saved: Saved) {
         loop {
             sleep(SAVE_INTERVAL).await;
             self.subscription.set_error(self.error());
             let standing = self.save(&mut saved).await;
-            if self.or_back_off(Activity::Save, standing).await == Some(Standing::Outdated) {
+            if self.or_back_off(Activity::Save, standing).await == Some(Freshness::Outdated) {
                 return;
             }
         }
     }
 
     /// Writes only what has changed.
-    async fn save(&self, saved: &mut Saved) -> Result<Standing, DomainError> {
+    async fn save(&self, saved: &mut Saved) -> Result<Freshness, DomainError> {
         let Subscription { gateway, bucket, shards, .. } = self.subscription;
         let (state, cursors) = {
             let shared = self.shared.lock();
@@ -374,7 +374,7 @@ impl<'a> Worker<'a> {
             let is_ours = State::stored(&settings)
                 .is_some_and(|stored| stored == saved.state || saved.attempted.as_ref() == Some(&stored));
             if !is_ours || rules_id(&settings) != state.rules {
-                return Ok(Standing::Outdated);
+                return Ok(Freshness::Outdated);
             }
             saved.attempted = Some(state.clone());
             gateway.control.set_record(bucket.id(), REPLICATION_STATE, &state).await?;
@@ -386,7 +386,7 @@ impl<'a> Worker<'a> {
                 *stored = cursor;
             }
         }
-        Ok(Standing::Current)
+        Ok(Freshness::Current)
     }
 }
 

@@ -93,7 +93,7 @@ impl Window {
     }
 
     /// Whether a block of `bytes` would be admitted at once.
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub fn has_capacity(&self, bytes: usize) -> bool {
         let (queue, permits) = queue_and_permits(bytes);
         self.queues[queue].available_permits() >= permits
     }
@@ -172,7 +172,7 @@ impl Transfer {
     }
 
     /// Records the round trip of a block that starts, as [`crate::quorum::distance::round_trip`] gives it.
-    pub fn note_round_trip(&mut self, round_trip: Option<Duration>) {
+    pub fn record_round_trip(&mut self, round_trip: Option<Duration>) {
         self.round_trip = self.round_trip.max(round_trip);
     }
 
@@ -181,7 +181,7 @@ impl Transfer {
         let Some(round_trip) = self.round_trip.filter(|_| held > 0) else { return held < self.min_blocks };
         let size = (self.min_blocks * bytes + self.window.allowance(round_trip)).min(MAX_TRANSFER_BYTES);
         let fits = held < MAX_TRANSFER_BLOCKS && (held + 1) * bytes <= size;
-        (held < self.min_blocks || fits) && self.window.has_room(bytes)
+        (held < self.min_blocks || fits) && self.window.has_capacity(bytes)
     }
 }
 

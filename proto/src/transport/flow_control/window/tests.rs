@@ -52,7 +52,7 @@ impl Link {
         let (mut flying, mut outcome) = (FuturesUnordered::new(), Outcome::default());
         loop {
             let arrived = if blocks > 0 && transfer.admits(flying.len(), BLOCK) {
-                transfer.note_round_trip(Some(self.round_trip));
+                transfer.record_round_trip(Some(self.round_trip));
                 flying.push(self.carry(BLOCK));
                 blocks -= 1;
                 outcome.most_held = outcome.most_held.max(flying.len());
@@ -160,7 +160,7 @@ async fn a_full_window_leaves_each_transfer_one_block_and_admits_small_ones() {
     let mut transfer = Transfer::new(&window, MIN_BLOCKS);
     let held = join_all((0..4).map(|_| window.admit(BLOCK, ms(30)))).await;
     assert!(transfer.admits(1, BLOCK), "its nodes are in this zone");
-    transfer.note_round_trip(Some(ms(30)));
+    transfer.record_round_trip(Some(ms(30)));
     assert!(transfer.admits(0, BLOCK) && !transfer.admits(1, BLOCK));
     assert!(window.admit(BLOCK, ms(30)).now_or_never().is_none());
     assert!(window.admit(SMALL_BYTES, ms(30)).now_or_never().is_some());
@@ -174,7 +174,7 @@ async fn small_blocks_are_limited_by_their_number() {
     let link = Link::new(GIGABIT, ms(100));
     link.transfer(64).await;
     let mut transfer = Transfer::new(&link.window, MIN_BLOCKS);
-    transfer.note_round_trip(Some(link.round_trip));
+    transfer.record_round_trip(Some(link.round_trip));
     assert_eq!((0..1000).find(|held| !transfer.admits(*held, 100)), Some(MAX_TRANSFER_BLOCKS));
 }
 
@@ -192,7 +192,7 @@ fn read_ahead_grows_with_a_fast_reader_and_ends_with_a_slow_one() {
     let (mut transfer, mut ahead) = (Transfer::new(&Arc::default(), MIN_BLOCKS), ReadAhead::default());
     ahead.consumed(&transfer, BLOCK, ms(0));
     assert_eq!(ahead.bytes(), 0, "the nodes are near");
-    transfer.note_round_trip(Some(ms(100)));
+    transfer.record_round_trip(Some(ms(100)));
     for blocks in 1..=30 {
         ahead.consumed(&transfer, BLOCK, ms(1));
         assert_eq!(ahead.bytes(), (blocks * BLOCK).min(MAX_TRANSFER_BYTES));

@@ -27,17 +27,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Requests in flight at once.
-const AT_ONCE: usize = 64;
+const PARALLEL: usize = 64;
 const MISSING_BLOCK: &str = "missing block";
 /// How often a replica is asked before it counts as different or unreachable, and the pause between attempts.
 pub(super) const ATTEMPTS: usize = 6;
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
 pub(super) const DEADLINE: Duration = Duration::from_secs(20);
 
-type Wrong = Option<(&'static str, String, Verdict)>;
+type Problem = Option<(&'static str, String, Verdict)>;
 
 enum Verdict {
-    Wrong,
+    Problem,
     Pending,
 }
 
@@ -60,14 +60,14 @@ pub(super) async fn claims(
     found.references += page.claims.iter().filter_map(Claim::reference).count() as u64;
     let judged = page.claims.into_iter().map(|claim| {
         let node = node.clone();
-        async move { judge(&node, claim, first, lost).await }
+        async move { evaluate(&node, claim, first, lost).await }
     });
-    let mut judged = stream::iter(judged).buffered(AT_ONCE);
+    let mut judged = stream::iter(judged).buffered(PARALLEL);
     while let Some(result) = judged.next().await {
         for (kind, what, verdict) in result? {
             match verdict {
-                Verdict::Wrong if has_checked_shares && kind == LOST_BLOCK => {}
-                Verdict::Wrong => found.wrong(kind, what),
+                Verdict::Problem if has_checked_shares && kind == LOST_BLOCK => {}
+                Verdict::Problem => found.wrong(kind, what),
                 Verdict::Pending => found.pending(kind),
             }
         }
@@ -94,7 +94,7 @@ pub(super) fn is_first_connected(node: &Node, partition: Partition) -> bool {
     set.into_iter().filter(|id| *id == node.id || !is_down(id)).min() == Some(node.id)
 }
 
-async fn judge(
+async fn evaluate(
     node: &Arc<Node>,
     claim: Claim,
     first: bool,
@@ -109,7 +109,7 @@ async fn judge(
         Claim::Manifest { version, chunk, block: Some(block) } if first => {
             let referred = has_reference(node, block, version).await?;
             let what = || format!("manifest row {chunk} of version {version}");
-            wrong.extend((!referred).then(|| ("manifest without reference", what(), Verdict::Wrong)));
+            wrong.extend((!referred).then(|| ("manifest without reference", what(), Verdict::Problem)));
         }
         Claim::Reference(reference) => {
             wrong.extend(reference_has_block(node, &reference, lost).await?);
@@ -195,7 +195,7 @@ async fn version_has_references(
     version: VersionId,
     blocks: &[Hash],
     manifests: u32,
-) -> Result<Wrong, WorkerError> {
+) -> Result<Problem, WorkerError> {
     let (mut blocks, mut lost_manifest) = (blocks.to_vec(), None);
     for chunk in 0..manifests {
         let row: Option<ManifestRow> = read(node, version.0.to_vec(), chunk.to_be_bytes().to_vec()).await?;
@@ -228,10 +228,10 @@ async fn version_has_references(
         let row = RowBytes { table: TableId::BlockRef, bytes: codec::encode(&reference) };
         write_merge(node, place_of_block(&block), vec![row]).await?;
     }
-    Ok(Some((LOST_REFERENCE, format!("{missing}, of {}", describe_object(owner, version)), Verdict::Wrong)))
+    Ok(Some((LOST_REFERENCE, format!("{missing}, of {}", describe_object(owner, version)), Verdict::Problem)))
 }
 
-async fn part_has_upload(node: &Arc<Node>, part: &PartRow) -> Result<Wrong, WorkerError> {
+async fn part_has_upload(node: &Arc<Node>, part: &PartRow) -> Result<Problem, WorkerError> {
     let base = index_partition_key(&part.bucket, part.shard);
     let upload: Option<UploadRow> =
         read(node, base.clone(), UploadRow::sort_key_of(&part.key, &part.upload)).await?;
@@ -240,7 +240,7 @@ async fn part_has_upload(node: &Arc<Node>, part: &PartRow) -> Result<Wrong, Work
     }
     let (bucket, shard, key) = (part.bucket, part.shard, part.key.clone());
     let work = Work::DropParts { bucket, shard, key, upload: part.upload };
-    let verdict = if is_queued(node, &base, &[work]).await? { Verdict::Pending } else { Verdict::Wrong };
+    let verdict = if is_queued(node, &base, &[work]).await? { Verdict::Pending } else { Verdict::Problem };
     let what = format!("part {} of upload {} of {:?}", part.number, part.upload, part.key);
     Ok(Some(("part of a closed upload", what, verdict)))
 }
@@ -270,7 +270,7 @@ async fn reference_has_block(
     node: &Arc<Node>,
     reference: &BlockRefRow,
     lost: &BTreeSet<Hash>,
-) -> Result<Wrong, WorkerError> {
+) -> Result<Problem, WorkerError> {
     let block = reference.block;
     let held = node.blocks.held(node.blocks.locate(block).await?);
     // An acknowledged loss is reported by the node that adds up the shares.
@@ -282,10 +282,10 @@ async fn reference_has_block(
         return Ok(None);
     }
     if lost.contains(&block) {
-        return Ok(Some((LOST_BLOCK, describe(reference), Verdict::Wrong)));
+        return Ok(Some((LOST_BLOCK, describe(reference), Verdict::Problem)));
     }
     let queued = is_queued_here(node, &Work::CheckBlock { block }, &block.0).await?;
-    let verdict = if queued { Verdict::Pending } else { Verdict::Wrong };
+    let verdict = if queued { Verdict::Pending } else { Verdict::Problem };
     Ok(Some((MISSING_BLOCK, format!("{block}"), verdict)))
 }
 
@@ -295,7 +295,7 @@ async fn is_queued_here(node: &Arc<Node>, work: &Work, partition_key: &[u8]) -> 
     Ok(found.await?.is_some())
 }
 
-async fn reference_has_version(node: &Arc<Node>, reference: &BlockRefRow) -> Result<Wrong, WorkerError> {
+async fn reference_has_version(node: &Arc<Node>, reference: &BlockRefRow) -> Result<Problem, WorkerError> {
     let BlockRefRow { block, version, owner, .. } = reference;
     if is_wanted(node, owner, *version).await? {
         return Ok(None);
@@ -322,7 +322,7 @@ async fn reference_has_version(node: &Arc<Node>, reference: &BlockRefRow) -> Res
     if !has_reference(node, *block, *version).await? || is_wanted(node, owner, *version).await? {
         return Ok(None);
     }
-    Ok(Some(("reference without a version", what, Verdict::Wrong)))
+    Ok(Some(("reference without a version", what, Verdict::Problem)))
 }
 
 /// Compares the fingerprints of a partition with the other replicas'.
@@ -385,7 +385,7 @@ async fn differing_tables(
     let theirs: BTreeMap<TableId, RowSum> =
         theirs.totals.into_iter().map(|(table, _, sum)| (table, sum)).collect();
     let of = |sums: &BTreeMap<TableId, RowSum>, table| sums.get(&table).copied().unwrap_or_default();
-    let compared = |table: &TableId| node.control.cluster.all_know(*table);
+    let compared = |table: &TableId| node.control.cluster.all_support(*table);
     let differs = |table: &TableId| of(&ours, *table) != of(&theirs, *table);
     Ok(TableId::ALL.into_iter().filter(|table| compared(table) && differs(table)).collect())
 }

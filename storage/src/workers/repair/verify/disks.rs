@@ -37,7 +37,7 @@ pub(super) async fn index(node: &Arc<Node>, found: &mut StepFindings) -> Result<
                 let overlay = Overlay::new(&*view);
                 let mut page = Vec::new();
                 for (hash, location) in entries {
-                    let referred = tables.is_referred(&overlay, &hash)?;
+                    let referred = tables.is_referenced(&overlay, &hash)?;
                     let key = Work::CheckBlock { block: hash }.key(tables.partition(&hash.0));
                     let queued = view.get(Space::Queue, &key)?.is_some();
                     page.push((hash, location, referred, queued));
@@ -71,7 +71,7 @@ pub(super) async fn files(node: &Arc<Node>, found: &mut StepFindings) -> Result<
                 match item {
                     ScanItem::Block { hash, location } => {
                         let entry = indexed_location(&*node.rows.engine, &hash)?;
-                        let known = entry.is_some_and(|entry| entry.same_place(&location));
+                        let known = entry.is_some_and(|entry| entry.same_address(&location));
                         match location.place {
                             _ if known => {}
                             DiskAddress::Packed { .. } => dead += u64::from(location.len),

@@ -61,7 +61,7 @@ impl Worker<Background> for Verify {
         let node = &background.node;
         let Some(cursor) = background.verification.cursor() else {
             let round = background.block_work.round(node, NAME).await?;
-            background.verification.remember(round.faults, round.all.saturating_sub(round.faults));
+            background.verification.restore_result(round.faults, round.all.saturating_sub(round.faults));
             background.verification.set_required(round.wanted.is_some());
             if round.wanted.is_some() {
                 // What the node still has to copy would count as problems.
