@@ -78,10 +78,12 @@ impl Judge<'_> {
         })
     }
 
-    /// Whether somebody may have deleted the version before that moment.
-    fn may_be_gone(&self, version: VersionId, before: Duration) -> bool {
+    /// Whether `read` may miss the version. A plain read can see a deletion that is still in progress and is later refused
+    /// (`common/docs/conditional-writes.md`), unless the version was under a hold from the start.
+    fn may_be_gone(&self, version: VersionId, read: &Event) -> bool {
         self.0.iter().any(|event| {
-            let removes = event.did == Did::Removed(version) && event.may_act() && event.start <= before;
+            let is_visible = event.start <= read.end && (event.may_act() || read.start < event.end);
+            let removes = event.did == Did::Removed(version) && is_visible;
             removes && !self.is_held(version, event)
         })
     }
@@ -105,7 +107,7 @@ impl Judge<'_> {
             Did::Made { version: Some(version), is_marker } => Some((version, is_marker)),
             _ => None,
         });
-        made.filter(|(version, _)| !self.may_be_gone(*version, read.end)).collect()
+        made.filter(|(version, _)| !self.may_be_gone(*version, read)).collect()
     }
 
     /// Whether a delete marker above `version` may be there.
@@ -226,6 +228,20 @@ mod tests {
         assert_eq!(wrong(&[(made(3, true), Acked), object(Some(2))]), 1);
         let marker = Did::Made { version: None, is_marker: true };
         assert_eq!(wrong(&[(marker, Unknown), object(None)]), 0);
+    }
+
+    #[test]
+    fn a_refused_deletion_may_be_seen_only_while_it_runs_and_never_under_a_hold() {
+        for (is_held, read_at, violations) in [(false, 20, 0), (false, 10, 1), (false, 21, 1), (true, 20, 1)]
+        {
+            let events = [
+                at(0, made(1, false), Outcome::Acked),
+                at(5, Did::Held(id(1), is_held), Outcome::Acked),
+                at(20, Did::Removed(id(1)), Outcome::Refused),
+                at(read_at, Did::Listed(Vec::new()), Outcome::Acked),
+            ];
+            assert_eq!(versions(&events).len(), violations, "{is_held}, {read_at}");
+        }
     }
 
     #[test]
