@@ -269,3 +269,22 @@ async fn a_version_from_a_slow_clock_is_the_newest_after_the_tombstone_was_colle
         race.assert_listed(&[done.version, deleted.marker.unwrap(), current, old]).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_retried_put_whose_blocks_were_collected_reports_an_unknown_outcome() {
+    let race = Race { store: Arc::new(Replicas::new(3, 1)), bucket: bucket(1), clock: Watch::new() };
+    put(&race.gateway(), &race.bucket, KEY, CONTENT).await.unwrap();
+    let unchanged = || Some(Precondition::Etag(md5_hex(CONTENT)));
+    race.finish(race.put(unchanged()), &ALL).await.unwrap();
+    let mut large: Request<'_, _> = Box::pin(async {
+        let body = body_of(&vec![7; 2 * config().block_size], 1000);
+        race.gateway().objects.put_if(put_of(&race.bucket, KEY, None), unchanged(), true, body).await
+    });
+    race.partial_attempt(&mut large, [0, 1]).await;
+    race.finish(race.put(unchanged()), &[1, 2]).await.unwrap();
+    for replica in ALL {
+        race.store.spoil_blocks(replica, true);
+    }
+    let result = race.finish(large, &ALL).await;
+    assert!(matches!(result, Err(DomainError::Overtaken)), "{result:?}");
+}

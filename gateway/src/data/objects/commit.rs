@@ -264,8 +264,12 @@ impl Objects {
         if is_spent || prepared.referred.as_ref().is_some_and(|r| !r.is_fresh(&self.rows.env)) {
             prepared.version.id = fresh();
             if let Some(referred) = &mut prepared.referred {
-                Box::pin(self.blocks.adopt_again(referrer(&prepared.version, &prepared.owner), referred))
-                    .await?;
+                let adopt = self.blocks.adopt_again(referrer(&prepared.version, &prepared.owner), referred);
+                match Box::pin(adopt).await {
+                    // An earlier attempt was replaced, and its blocks have been collected. Nothing is damaged.
+                    Err(DomainError::Damaged { .. }) if is_spent => return Err(DomainError::Overtaken),
+                    result => result?,
+                }
             }
         }
         if let Some(referred) = &mut prepared.referred
