@@ -64,6 +64,8 @@ pub enum PlantedBug {
     CursorBeforeDelivery,
     /// Replication does not read an object again after sending it.
     NoSecondRead,
+    /// Replication makes the replica equal to the bucket, whether or not a client caused the difference.
+    ReplicaFollowsLoss,
     /// A node trims a block when one other node has confirmed its share.
     TrimOnQuorum,
     /// A node confirms its share without comparing references.

@@ -185,8 +185,20 @@ function eventText({ name, key, time }) {
   return `${name.replace(/^s3:/, "")} "${key}" at ${time}`;
 }
 
+/** @param {Api.ReplicationProgress} replication */
+function replicationNotes({ failures, warnings, deferredExpirations, vanishedObjects, extraObjects }) {
+  /** @type {[number | undefined, string][]} */
+  const counts = [
+    [deferredExpirations, "will expire once replicated"],
+    [vanishedObjects, "deleted or lost here before being sent"],
+    [extraObjects, "only in the replica, and kept because no client's deletion is on record"],
+  ];
+  const counted = counts.flatMap(([number, text]) => (number ? [`${count(number, "object")} ${text}`] : []));
+  return [...(failures ?? []), ...(warnings ?? []), ...counted];
+}
+
 /** @param {Api.FeedSubscriber} subscriber */
-function stateCell({ failingSecs, failingEvent, lastError, lostEvents, backlog, replication }) {
+function stateCell({ failingSecs, failingEvent, lastError, lostEvents, rejectedEvents, backlog, replication }) {
   const state =
     typeof failingSecs === "number"
       ? badge(`Failing for ${duration(failingSecs)}`, "bad")
@@ -200,7 +212,8 @@ function stateCell({ failingSecs, failingEvent, lastError, lostEvents, backlog, 
     : null;
   return [
     h("span", { class: "chips" }, state, lostEvents && badge("Events were dropped", "bad"), failed),
-    ...[lastError, ...(replication?.failures ?? [])].map((error) => error && h("small", {}, error)),
+    ...[lastError, ...(replication ? replicationNotes(replication) : [])].map((note) => note && h("small", {}, note)),
+    rejectedEvents ? h("small", {}, `${count(rejectedEvents, "event")} rejected by the webhook and dropped`) : null,
     failingEvent && h("small", {}, `Failing event: ${eventText(failingEvent)}`),
     replication?.comparedAt && h("small", {}, "Last compared in full: ", moment(replication.comparedAt)),
   ];

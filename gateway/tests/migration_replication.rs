@@ -7,11 +7,16 @@ use hayloft_common::schema::ObjectMetadata;
 use hayloft_common::schema::setting::{
     self, Destination, RemoteStore, Replication, Setting as _, TagSet, Target,
 };
-use hayloft_gateway::data::{BodyChecks, CompleteUpload, CreateUpload, NamedPart, UploadRef};
+use hayloft_common::worker::{Report, Worker as _};
+use hayloft_gateway::data::{
+    BodyChecks, CompleteUpload, CreateUpload, Deletion, NamedPart, UploadRef, VersionName,
+};
 use hayloft_gateway::jobs::delivery::replicate;
 use hayloft_gateway::jobs::delivery::{self, Delivery, Options};
+use hayloft_gateway::jobs::lifecycle::LifecycleRules;
 use hayloft_gateway::remote::migration::export;
 use hayloft_proto::admin::{ExportObjects, ReplicaComparison, ReplicationProgress};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -366,4 +371,82 @@ async fn an_export_that_follows_sends_the_changes_that_the_feed_names() {
     }
     assert_eq!((copied, deleted), (1, 1));
     assert_eq!(world.other.objects(), [("a".to_owned(), b"new!".to_vec())].into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_that_come_back_with_restored_metadata_spare_newer_copies() {
+    for is_versioned in [false, true] {
+        let world = World::new(11, is_versioned).await;
+        world.write("deleted", b"old").await;
+        world.replicate(true).await.stop().await;
+        world.write("written", b"old").await;
+        world.remove("deleted").await;
+        sleep(SETTLE).await;
+        let newer = ["deleted", "later", "written"].map(|key| (key.to_owned(), b"newer".to_vec()));
+        for (key, content) in newer.clone() {
+            world.other.state.lock().keys.insert(key, vec![Stored::of(content, world.env.wall_millis())]);
+        }
+        world.deliver(0);
+        sleep(4 * SETTLE).await;
+        assert_eq!(world.other.objects(), newer.clone().into());
+        assert!(
+            world.replication_status().await.failures[0].contains("written: the replica's copy is newer")
+        );
+        for (key, _) in &newer {
+            replicate::repair(&world.gateways[0], world.bucket.clone(), key, None).await.unwrap();
+        }
+        sleep(SETTLE).await;
+        assert_eq!(world.other.objects(), newer.into());
+        assert_eq!(
+            (world.verify_replica(true).await, world.replication_status().await.failed_objects),
+            (all_equal(3), 0)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn expiry_waits_for_the_replica_and_what_vanishes_unsent_is_counted() {
+    for is_versioned in [false, true] {
+        let world = World::new(12, is_versioned).await;
+        let gateway = &world.gateways[0];
+        world.replicate(false).await;
+        world.other.state.lock().is_down = true;
+        world.write("log", b"1").await;
+        let brief = put(gateway, &world.bucket, "brief", b"2").await.unwrap();
+        let deletion = Deletion { key: "brief".into(), version: Some(brief.version), ..Deletion::default() };
+        gateway.objects.remove(&world.bucket, deletion).await.unwrap();
+        let rules =
+            br#"{"Rule":[{"Prefix":"","Status":"Enabled","Expiration":{"Date":"2000-01-01T00:00:00Z"}}]}"#;
+        gateway
+            .control
+            .set_setting(world.bucket.id(), setting::Lifecycle::NUMBER, Some(rules.into()))
+            .await
+            .unwrap();
+        let apply_rules = async || {
+            LifecycleRules(Arc::new(|| 0)).step(gateway, &Report::default()).await.unwrap();
+            let exists = gateway.objects.head(&world.bucket, "log", None).await.is_ok();
+            (exists, world.replication_status().await.deferred_expirations)
+        };
+        assert_eq!(apply_rules().await, (true, 1));
+        world.other.state.lock().is_down = false;
+        sleep(Duration::from_mins(3)).await;
+        assert_eq!(apply_rules().await, (false, 0));
+        assert_eq!(
+            (world.replica_keys(), world.replication_status().await.vanished_objects),
+            (vec!["log".to_owned()], 1)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_refuses_a_corrupt_copy() {
+    let world = World::new(13, false).await;
+    world.write("k", &noise(5000, 1)).await;
+    world.replicate(false).await;
+    let repair = || replicate::repair(&world.gateways[0], world.bucket.clone(), "k", Some(VersionName::Null));
+    assert_eq!(repair().await.unwrap(), 5000);
+    assert_eq!(world.verify_replica(true).await, all_equal(1));
+    world.other.state.lock().keys.get_mut("k").unwrap()[0].body.as_mut().unwrap()[7] ^= 1;
+    assert!(repair().await.unwrap_err().to_string().contains("does not match"));
+    assert_eq!(world.verify_replica(true).await.different, ["k: the contents differ"]);
 }

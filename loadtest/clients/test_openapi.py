@@ -169,6 +169,8 @@ def use_targets(api: Api, cluster: Cluster) -> None:
         wait_for(lambda: "lastError" in api("GetBucketFeed", id=bucket)["subscribers"][0])
         wait_for(lambda: "comparedAt" in api("GetBucketFeed", id=bucket)["subscribers"][1]["replication"])
         api("VerifyReplica", {"bucketId": bucket, "after": api("VerifyReplica", {"bucketId": bucket})["next"]})
+        s3.put_object(Bucket="replica", Key="only there", Body=b"text")
+        api("RepairObject", {"bucketId": bucket, "key": "only there"})
         api("UpdateBucketFeed", {"keepSecs": 3600, "maxEvents": 1000}, id=bucket)
         api("ListBucketFeeds")
         api("ListTargets")

@@ -21,6 +21,7 @@ const SCRIPTED: [Bug; 14] = [
     Bug::ChangesUnseen,
     Bug::FenceOldSetOnly,
     Bug::NoSecondRead,
+    Bug::ReplicaFollowsLoss,
     Bug::NeighboursNotReplaced,
 ];
 

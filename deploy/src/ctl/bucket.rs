@@ -6,6 +6,7 @@ use super::feed::{self, FeedOptions, NotifyOptions};
 use super::find::{bucket_label, confirm, find_bucket_access, find_exact_bucket, find_exact_key, key_label};
 use super::origin::{self, ExportOptions, OriginCommand};
 use super::protect::{self, RestoreOptions};
+use super::replica;
 use super::replicate::{self, ReplicateOptions};
 use super::report::{Report, warn};
 use super::setting::{self, Switch, VersioningOptions, WebsiteOptions};
@@ -62,7 +63,9 @@ pub enum BucketCommand {
     /// Show the backlog and errors of notifications and replication, or set how long their events are kept
     Feed(FeedOptions),
     /// Compare a bucket with its replica; exits with 1 if any object is missing or differs
-    Verify(origin::VerifyOptions),
+    Verify(replica::VerifyOptions),
+    /// Fetch unreadable objects back from their replicas; exits with 1 if any cannot be fetched
+    Repair(replica::RepairOptions),
     /// Delete an empty bucket
     Delete {
         /// Name or id of the bucket
@@ -294,7 +297,8 @@ pub(super) async fn run(client: &Client, command: &BucketCommand) -> anyhow::Res
         BucketCommand::Notify(options) => feed::notify(client, options).await,
         BucketCommand::Replicate(options) => replicate::run(client, options).await,
         BucketCommand::Feed(options) => feed::feed(client, options).await,
-        BucketCommand::Verify(options) => origin::verify_replica(client, options).await,
+        BucketCommand::Verify(options) => replica::verify(client, options).await,
+        BucketCommand::Repair(options) => replica::repair(client, options).await,
         BucketCommand::Create(options) => create(client, options).await,
         BucketCommand::Delete { bucket, yes } => {
             let (_, info) = find_exact_bucket(client, bucket).await?;

@@ -106,11 +106,7 @@ pub(super) async fn notify(client: &Client, options: &NotifyOptions) -> anyhow::
     }
     let (json, after) = result?;
     let [notifications, _] = deliveries(&after);
-    let mut text = fields(&[notifications]);
-    if options.prefix.iter().chain(&options.suffix).any(|filter| filter.contains('*')) {
-        text += "Warning: filters have no wildcards, so * matches only an asterisk. For JPEG files, write --suffix .jpg\n";
-    }
-    Ok(Report::new(json, text))
+    Ok(Report::new(json, fields(&[notifications])))
 }
 
 pub(super) async fn feed(client: &Client, options: &FeedOptions) -> anyhow::Result<Report> {
@@ -144,6 +140,9 @@ fn state(subscriber: &FeedSubscriber) -> String {
     if let Some(replication) = &subscriber.replication {
         let failed = replication.failed_objects;
         parts.extend((failed > 0).then(|| format!("objects NOT SENT: {failed}")));
+        let (deferred, extra) = (replication.deferred_expirations, replication.extra_objects);
+        parts.extend((deferred > 0).then(|| format!("expiry waits for {deferred}")));
+        parts.extend((extra > 0).then(|| format!("only in the replica: {extra}")));
         match (&replication.compared_at, replication.comparing) {
             (None, _) => parts.push("first copy not complete".into()),
             (Some(_), true) => parts.push("comparing".into()),
@@ -209,6 +208,16 @@ fn show(feed: &BucketFeed) -> String {
         );
         let event = subscriber.failing_event.as_ref().map(event_text);
         pairs.extend(event.map(|event| ("Failing event", format!("{}: {event}", subscriber.target))));
+        pairs.extend(subscriber.rejected_secs.map(|secs| {
+            let (target, count) = (&subscriber.target, subscriber.rejected_events);
+            (
+                "Rejected and dropped",
+                format!(
+                    "{target}: {count} events, the last {} ago; the gateways' logs name them",
+                    span(secs)
+                ),
+            )
+        }));
         pairs.extend(subscriber.replication.iter().flat_map(replication_fields));
     }
     format!("{text}\n{}", fields(&pairs))
@@ -218,16 +227,24 @@ fn replication_fields(replication: &ReplicationProgress) -> Vec<(&'static str, S
     let mut pairs =
         vec![("Last full comparison", replication.compared_at.clone().unwrap_or_else(|| "none yet".into()))];
     pairs.extend(replication.compared_objects.map(|count| ("Objects compared so far", count.to_string())));
-    let skipped = replication.skipped_versions;
-    pairs.extend((skipped > 0).then(|| ("Old versions not sent", skipped.to_string())));
-    let encrypted = replication.skipped_encrypted;
-    pairs.extend((encrypted > 0).then(|| ("SSE-C objects skipped", encrypted.to_string())));
-    let extra = replication.extra_objects;
-    pairs.extend(
-        (extra > 0).then(|| {
-            ("Only in the replica", format!("{extra} (not deleted, because they were there before)"))
-        }),
-    );
+    for (label, count, note) in [
+        ("Old versions not sent", replication.skipped_versions, ""),
+        ("SSE-C objects skipped", replication.skipped_encrypted, ""),
+        (
+            "Vanished unsent",
+            replication.vanished_objects,
+            " (deleted or lost here before they could be sent)",
+        ),
+        ("Expiry waits for", replication.deferred_expirations, " (kept until the replica has them)"),
+        (
+            "Only in the replica",
+            replication.extra_objects,
+            " (kept, because no client's deletion is on record)",
+        ),
+    ] {
+        pairs.extend((count > 0).then(|| (label, format!("{count}{note}"))));
+    }
+    pairs.extend(replication.warnings.iter().map(|warning| ("Warning", warning.clone())));
     pairs.extend(replication.failures.iter().map(|failure| ("Not sent", failure.clone())));
     pairs
 }

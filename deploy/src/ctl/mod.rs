@@ -23,6 +23,7 @@ mod origin;
 pub mod plan;
 mod progress;
 mod protect;
+mod replica;
 mod replicate;
 mod report;
 mod setting;

@@ -11,7 +11,7 @@ use hayloft_common::id::NodeId;
 use hayloft_common::layout::Share;
 use hayloft_common::schema::BlockOwner;
 use hayloft_proto::admin::{
-    BlockDetails, BlockError, BucketListItem, Endpoint, GetBlockInfo, GetWorkerVariable,
+    BlockDetails, BlockError, BucketFeed, BucketListItem, Endpoint, GetBlockInfo, GetWorkerVariable,
     LaunchRepairOperation, ListWorkersRequest, MetadataTrustPreview, NodeState, PerNode, PurgedBlocks,
     RepairType, Retried, RetryBlockResync, ScrubCommand, SetWorkerVariable, Snapshot, Worker, WorkerList,
     WorkerState,
@@ -27,7 +27,7 @@ mod verify;
 pub(super) use verify::verify;
 
 /// Which nodes a command is about.
-#[derive(Args, Debug, Clone)]
+#[derive(Args, Debug, Default, Clone)]
 pub struct OnNodes {
     /// Only this storage node: its machine name, host name, id, or id prefix (8 digits or more for a change) [default: all nodes]
     #[arg(long, value_name = "NODE")]
@@ -184,7 +184,7 @@ pub enum MetaCommand {
 }
 
 /// Checks all stored data for missing or orphaned entries. Deletes nothing.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub struct Verify {
     #[command(flatten)]
     on: OnNodes,
@@ -439,6 +439,7 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
 async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<String> {
     let buckets = bucket_names(client).await;
     let (mut keys, mut silent) = (BTreeSet::new(), absent_nodes(client).await);
+    let mut affected = BTreeSet::new();
     for hash in hashes {
         let request = GetBlockInfo { block_hash: *hash };
         let answers: PerNode<BlockDetails> = client.post_as(Endpoint::GetBlockInfo, &[], &request).await?.1;
@@ -451,8 +452,10 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
             | BlockOwner::Part { bucket, key, .. }) = version.owner;
             let id = bucket.to_string();
             keys.insert(format!("`{}` in {}", shown(&key), shown(buckets.get(&id).unwrap_or(&id))));
+            affected.insert(id);
         }
     }
+    eprint!("{}", replica_advice(client, |id| affected.contains(id)).await);
     let list = |names: BTreeSet<String>| {
         if names.is_empty() { "none".to_owned() } else { Vec::from_iter(names).join(", ") }
     };
@@ -466,6 +469,18 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
         hashes.len(),
         list(keys)
     ))
+}
+
+/// A line that points to the replica, if an affected bucket has one. A token that may not list the feeds gets none.
+async fn replica_advice(client: &Client, is_affected: impl Fn(&str) -> bool) -> &'static str {
+    let (_, feeds) =
+        client.get_as::<Vec<BucketFeed>>(Endpoint::ListBucketFeeds, &[]).await.unwrap_or_default();
+    let affected = feeds.iter().filter(|feed| is_affected(&feed.bucket_id.to_string()));
+    if affected.flat_map(|feed| &feed.subscribers).any(|subscriber| subscriber.replication.is_some()) {
+        "A replica may have these objects: first run `hayloft bucket repair`, which fetches them back. A purge never changes the replica.\n"
+    } else {
+        ""
+    }
 }
 
 /// The nodes that cannot be asked for a block. They include former replicas, which `GetBlockInfo` leaves out. A token that may not read the

@@ -1,4 +1,4 @@
-//! `hayloft bucket origin`, `export` and `verify`: migration from another S3 store, export to one, and the check of a replica.
+//! `hayloft bucket origin` and `export`: migration from another S3 store, and export to one.
 
 use super::find::{confirm, find_bucket, find_exact_bucket};
 use super::report::{Report, fields};
@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use hayloft_common::config::{read_secret_file, size::human_size};
 use hayloft_proto::admin::{
     BucketOrigin, Comparison, Endpoint, ExportObjects, ExportedObjects, OtherStore, RemoveBucketOrigin,
-    ReplicaComparison, SetBucketOrigin, VerifyBucketOrigin, VerifyReplica,
+    SetBucketOrigin, VerifyBucketOrigin,
 };
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Differences that are printed; `--json` has all.
-const MAX_LISTED: usize = 50;
+pub(super) const MAX_LISTED: usize = 50;
 /// Rounds that may send the same version of an object before the export gives up.
 const MAX_RESENDS: usize = 3;
 /// Between two rounds of `export --follow` that found nothing to do, in a cluster that has no change feed yet.
@@ -150,16 +150,6 @@ pub struct ExportOptions {
     yes: bool,
 }
 
-/// Compare a bucket with its replica.
-#[derive(Args, Debug)]
-pub struct VerifyOptions {
-    /// Name or id of the bucket
-    bucket: String,
-    /// Also download every object from both sides and compare the contents
-    #[arg(long)]
-    deep: bool,
-}
-
 pub(super) async fn run(client: &Client, command: &OriginCommand) -> anyhow::Result<Report> {
     match command {
         OriginCommand::Set { bucket, store, dry_run } => {
@@ -230,14 +220,14 @@ fn show(origin: &BucketOrigin) -> String {
 }
 
 /// Passes on the cursor of the next page, unless it was seen before.
-fn advance(seen: &mut BTreeSet<String>, next: Option<String>) -> anyhow::Result<Option<String>> {
+pub(super) fn advance(seen: &mut BTreeSet<String>, next: Option<String>) -> anyhow::Result<Option<String>> {
     let is_new = next.as_ref().is_none_or(|next| seen.insert(next.clone()));
     anyhow::ensure!(is_new, "the other store's listing repeats a continuation token and would never end");
     Ok(next)
 }
 
 /// A section with the first lines of a list that may be long.
-fn abridged(heading: &str, mut all: impl Iterator<Item = String>) -> String {
+pub(super) fn abridged(heading: &str, mut all: impl Iterator<Item = String>) -> String {
     let mut lines: Vec<String> = all.by_ref().take(MAX_LISTED).collect();
     let more = all.count();
     lines.extend((more > 0).then(|| format!("and {more} more: --json lists them all")));
@@ -245,7 +235,7 @@ fn abridged(heading: &str, mut all: impl Iterator<Item = String>) -> String {
 }
 
 /// The section that lists differences, and their number.
-fn differences(missing: &[String], place: &str, different: &[String]) -> (String, usize) {
+pub(super) fn differences(missing: &[String], place: &str, different: &[String]) -> (String, usize) {
     let lines =
         missing.iter().map(|key| format!("{key}: is missing {place}")).chain(different.iter().cloned());
     (abridged("Differences", lines), missing.len() + different.len())
@@ -283,45 +273,6 @@ async fn verify(client: &Client, bucket: &str, deep: bool) -> anyhow::Result<Rep
     );
     let refusal = (count > 0).then(|| format!("{count} objects or versions are missing or differ"));
     Ok(Report { json: serde_json::to_value(&all)?, text, refusal })
-}
-
-pub(super) async fn verify_replica(client: &Client, options: &VerifyOptions) -> anyhow::Result<Report> {
-    let (_, info) = find_bucket(client, &options.bucket).await?;
-    let mut request = VerifyReplica { bucket_id: info.id, deep: options.deep, after: None };
-    let (client, mut all, mut cursors) =
-        (client.without_timeout(), ReplicaComparison::default(), BTreeSet::new());
-    loop {
-        all.add(client.post_as(Endpoint::VerifyReplica, &[], &request).await?.1);
-        request.after = advance(&mut cursors, all.next.take())?;
-        if request.after.is_none() {
-            break;
-        }
-    }
-    let (text, count) = show_replica(&all, &options.bucket);
-    let refusal = (count > 0).then(|| format!("{count} objects are missing or differ"));
-    Ok(Report { json: serde_json::to_value(&all)?, text, refusal })
-}
-
-/// The report of a verification, and the number of differences.
-fn show_replica(all: &ReplicaComparison, bucket: &str) -> (String, usize) {
-    let (differences, count) = differences(&all.missing, "in the replica", &all.different);
-    let mut text = format!(
-        "{} objects are equal on both sides, {} changed during the check, {} are in the replica only.\n",
-        all.same, all.changed, all.extra,
-    );
-    if all.extra > 0 {
-        text += "`hayloft bucket export --delete` removes objects that only the replica has, under all prefixes.\n";
-    }
-    text += &differences;
-    text += &abridged("Warnings", all.warnings.iter().cloned());
-    let verdict = match (count, all.warnings.is_empty()) {
-        (0, true) => "PASSED.".to_owned(),
-        (0, false) => "PASSED, except for what the warnings name.".to_owned(),
-        _ => format!(
-            "FAILED. Check with `hayloft bucket feed {bucket}` whether changes are waiting or were refused."
-        ),
-    };
-    (format!("{text}\nVerdict: {verdict}\n"), count)
 }
 
 /// The calls of one `bucket export`.
@@ -444,21 +395,6 @@ fn line(done: &ExportedObjects, is_done: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn extra_objects_and_warnings_do_not_fail_a_replica() {
-        let all = ReplicaComparison {
-            extra: 1,
-            warnings: vec!["k: SSE-C".into(); MAX_LISTED + 2],
-            ..ReplicaComparison::default()
-        };
-        let (text, count) = show_replica(&all, "photos");
-        assert_eq!(count, 0);
-        for part in ["1 are in the replica only", "export --delete", "and 2 more", "Verdict: PASSED, except"]
-        {
-            assert!(text.contains(part), "{text}");
-        }
-    }
 
     #[test]
     fn status_shows_progress_and_escapes_failures() {

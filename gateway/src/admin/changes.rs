@@ -341,6 +341,7 @@ impl Admin {
                 ];
                 format!("restored {bucket} to {}{}", text(&body["at"]), details(only))
             }
+            E::RepairObject => format!("repaired an object of {bucket} from its replica"),
             E::CreateBucketSnapshot => format!("took a snapshot{name} of {bucket}"),
             E::DeleteBucketSnapshot => format!("deleted the snapshot{name} of {bucket}"),
             E::ScheduleBucketSnapshots if body["everyHours"] == 0 => {

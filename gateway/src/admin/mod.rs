@@ -414,6 +414,7 @@ impl Admin {
             Endpoint::VerifyBucketOrigin => json(&self.verify_origin(call.json()?).await?),
             Endpoint::RemoveBucketOrigin => json(&self.remove_bucket_origin(call.json()?).await?),
             Endpoint::ExportObjects => json(&self.export(call.json()?).await?),
+            Endpoint::RepairObject => json(&self.repair_object(call.json()?).await?),
             Endpoint::VerifyReplica => json(&self.verify_replica(call.json()?).await?),
             Endpoint::ListTargets => json(&self.list_targets().await?),
             Endpoint::GetTargetInfo => json(&self.target_info(call.need("name")?).await?),

@@ -7,8 +7,8 @@ use crate::jobs::delivery::replicate;
 use crate::remote::migration::{Depth, MigrationError, export, origin, verify};
 use hayloft_common::id::BucketId;
 use hayloft_proto::admin::{
-    BucketOrigin, Comparison, ExportObjects, ExportedObjects, RemoveBucketOrigin, ReplicaComparison,
-    SetBucketOrigin, VerifyBucketOrigin, VerifyReplica,
+    BucketOrigin, Comparison, ExportObjects, ExportedObjects, RemoveBucketOrigin, RepairObject,
+    RepairedObject, ReplicaComparison, SetBucketOrigin, VerifyBucketOrigin, VerifyReplica,
 };
 use std::sync::Arc;
 
@@ -62,6 +62,14 @@ impl Admin {
     ) -> Result<ReplicaComparison, AdminError> {
         let bucket = self.bucket(request.bucket_id).await?;
         Ok(replicate::verify(&self.gateway, bucket, request.deep, request.after).await?)
+    }
+
+    pub(super) async fn repair_object(&self, request: RepairObject) -> Result<RepairedObject, AdminError> {
+        let bucket = self.bucket(request.bucket_id).await?;
+        let version = request.version.map(|name| name.parse()).transpose();
+        let version = version.ok().ok_or_else(|| AdminError::bad("`version` is not a version id"))?;
+        let bytes = Box::pin(replicate::repair(&self.gateway, bucket, &request.key, version)).await?;
+        Ok(RepairedObject { bytes })
     }
 
     pub(super) async fn export(&self, request: ExportObjects) -> Result<ExportedObjects, AdminError> {

@@ -141,7 +141,7 @@ pub(super) struct Version {
 }
 
 pub(super) struct Archive {
-    client: BucketClient,
+    pub(super) client: BucketClient,
     retention: Duration,
     unversioned: Version,
     /// The version in the snapshot, and then those under retention.

@@ -64,6 +64,8 @@ pub enum Bug {
     NotWithdrawn,
     /// Replication does not read an object again after sending it.
     NoSecondRead,
+    /// Replication copies a loss of data to the replica.
+    ReplicaFollowsLoss,
     /// A node trims a block when a majority has confirmed its shares.
     TrimOnQuorum,
     /// A node confirms its share without comparing references.
@@ -240,6 +242,7 @@ impl Bug {
             Self::EarlierTryNoEvent => (&[PlantedBug::EarlierTryNoEvent], Conditional, Needs::Feed),
             Self::NotWithdrawn => (&[PlantedBug::NotWithdrawn], Conditional, Needs::Feed),
             Self::NoSecondRead => (&[PlantedBug::NoSecondRead], Objects, Needs::Feed),
+            Self::ReplicaFollowsLoss => (&[PlantedBug::ReplicaFollowsLoss], Objects, Needs::Feed),
             Self::TrimOnQuorum => (&[PlantedBug::TrimOnQuorum], Objects, Needs::Shares),
             Self::TrimIgnoresReferences => (&[PlantedBug::TrimIgnoresReferences], Objects, Needs::Shares),
             Self::TrimStaleAnswer => (&[PlantedBug::TrimStaleAnswer], Objects, Needs::Shares),

@@ -99,14 +99,16 @@ async fn with_copies(site: &Site, contest: &Contest, options: &Options) {
         };
         anyhow::Ok((Consumers::start(site).await?, archive))
     };
-    match Box::pin(ready).await {
+    let ready = Box::pin(ready).await;
+    let replica = ready.as_ref().ok().and_then(|(feed, _)| feed.as_ref()?.store());
+    match ready {
         Ok((feed, archive)) => Box::pin(rounds(site, contest, options, feed, archive)).await,
         Err(error) => site.world.fault(format!("set-up failed: {error:#}")),
     }
     members::check_roles(site).await;
     encryption::judge(site, crypt::ledger::finish());
     if options.accidents {
-        Box::pin(accidents::check(site)).await;
+        Box::pin(accidents::check(site, replica)).await;
     } else {
         health::check(site).await;
     }

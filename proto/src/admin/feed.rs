@@ -51,6 +51,12 @@ pub struct FeedSubscriber {
     pub failing_event: Option<FeedEvent>,
     /// Events were dropped at the feed's limits before it had processed them.
     pub lost_events: bool,
+    /// Notifications that were dropped because the webhook kept rejecting them while it accepted others.
+    #[serde(default)]
+    pub rejected_events: u64,
+    /// How long ago the last of them was dropped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejected_secs: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<ReplicationProgress>,
 }
@@ -80,7 +86,7 @@ pub struct ReplicationProgress {
     /// When the last full comparison ended. Absent until the first copy is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared_at: Option<String>,
-    /// Objects that could not be sent. They are retried.
+    /// Objects that could not be sent, or whose copy is newer and was kept. They are retried.
     pub failed_objects: u64,
     /// The keys of some of them, each with the reason. Left out of GetClusterHealth.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -90,8 +96,17 @@ pub struct ReplicationProgress {
     pub skipped_encrypted: u64,
     /// Noncurrent versions that could not be sent.
     pub skipped_versions: u64,
-    /// Objects that exist only in the other store, and are not deleted because they were there before.
+    /// Objects that exist only in the other store, and are not deleted because no client's deletion is on record.
     pub extra_objects: u64,
+    /// Objects and versions that were deleted or lost here before they could be sent.
+    #[serde(default)]
+    pub vanished_objects: u64,
+    /// Objects and versions that lifecycle rules will expire once they are replicated.
+    #[serde(default)]
+    pub deferred_expirations: u64,
+    /// What the store does not keep, such as tags.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Request of UpdateBucketFeed, which takes `?id=`; omitted fields stay unchanged.

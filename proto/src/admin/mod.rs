@@ -142,6 +142,7 @@ endpoints! {
     RemoveBucketOrigin POST,
     ExportObjects POST,
     VerifyReplica POST,
+    RepairObject POST,
     ListTargets GET,
     GetTargetInfo GET,
     CreateTarget POST,

@@ -151,16 +151,37 @@ pub struct ReplicaComparison {
     pub extra: u64,
     /// Keys that the replica lacks.
     pub missing: Vec<String>,
-    /// Objects that differ, could not be compared, or should have been deleted in the replica.
+    /// Objects that differ, could not be compared, would be missed by a restore, or should have been deleted in the replica.
     pub different: Vec<String>,
+    /// The keys of this page whose object may have been lost here: it is newer in the replica, or only there with no deletion on record.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub restorable: Vec<String>,
     /// SSE-C objects, and objects whose website redirect the store does not keep. They do not fail the verification.
     pub warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
 
+/// Request of RepairObject: downloads one object from the bucket's replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RepairObject {
+    pub bucket_id: BucketId,
+    pub key: String,
+    /// The id of a version whose blocks are lost, or `"null"`. It gets its content back, and nothing else changes. If omitted, the
+    /// replica's object becomes the current one here, provided that VerifyReplica would list it as `restorable`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+}
+
+/// Response of RepairObject.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RepairedObject {
+    pub bytes: u64,
+}
+
 impl ReplicaComparison {
-    /// Adds the next page.
+    /// Adds the next page, without `restorable`: that can name most of an archive.
     pub fn add(&mut self, page: Self) {
         self.same += page.same;
         self.changed += page.changed;

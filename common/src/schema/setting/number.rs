@@ -11,7 +11,7 @@ macro_rules! numbers {
         $($(#[$doc])* pub const $name: u16 = $number;)*
 
         const _: () = {
-            let all = [$($name,)* MIGRATION_LEASES.start];
+            let all = [$($name,)* PURGES.start, PURGES.end, MIGRATION_LEASES.start];
             let mut i = 1;
             while i < all.len() {
                 assert!(all[i - 1] < all[i], "setting numbers must be unique and listed in ascending order");
@@ -66,6 +66,9 @@ numbers! {
     /// The lease and the progress of the gateway that converts existing objects to the coded class.
     CLASS_CONVERSION = 10_040,
 }
+
+/// A lost object was purged. The hash of its key chooses the number, and only the document's stamp counts.
+pub const PURGES: Range<u16> = 11_000..11_064;
 
 /// One lease for each gateway that takes part in a migration.
 pub const MIGRATION_LEASES: Range<u16> = 20_000..30_000;

@@ -1,6 +1,6 @@
 //! `hayloft verify`: starts a verification on the nodes, waits for it, and adds up their findings.
 
-use super::{Verify, bucket_names, get, post, report};
+use super::{Verify, bucket_names, get, post, replica_advice, report};
 use crate::client::Client;
 use crate::ctl::report::Report;
 use crate::ctl::table::{Table, shown};
@@ -106,7 +106,9 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
         let buckets = if has_losses { bucket_names(client).await } else { BTreeMap::new() };
         let listed: String = lists.iter().map(|(lost, list)| show_lost(list, lost, &buckets)).collect();
         let wrong = count_problems(&answers);
-        let text = format!("{}{listed}\n{}", found(&answers), verdict(&answers, wrong));
+        let is_affected = |id: &str| lists[0].0.keys().any(|object| object.contains(id));
+        let repair = if has_losses { replica_advice(client, is_affected).await } else { "" };
+        let text = format!("{}{listed}\n{repair}{}", found(&answers), verdict(&answers, wrong));
         if let Some(json) = json.as_object_mut() {
             json.insert("error".into(), json!(answers.error));
             if let Some(Value::Object(success)) = json.get_mut("success") {
@@ -248,7 +250,7 @@ fn verdict(answers: &PerNode<Verification>, wrong: u64) -> String {
             .filter(|(kind, _)| has(kind))
             .fold(String::new(), |all, (_, text)| all + text + "\n");
         let next = if has(LOST_BLOCK) {
-            "Unless `hayloft status` names a node or disk that may have them, no repair can restore the lost blocks; `hayloft block purge` gives them up."
+            "Unless `hayloft status` names a node or disk that may have them, the cluster cannot rebuild the lost blocks; `hayloft block purge` gives them up."
         } else if has(NEEDS_ABSENT) {
             "Bring the node back, then verify again."
         } else {

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 /// A receiver that fails for less is probably being restarted.
 const GRACE_SECS: u64 = 300;
+const DAY_SECS: u64 = 86_400;
 const MANUAL: &str = "monitoring.md#notification-and-replication-lag";
 
 pub(crate) fn feed_problems(feeds: &[BucketFeed]) -> Vec<Problem> {
     let subscribers = feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |one| (feed, one)));
-    let checks = [lost, failing, refused, far_behind];
+    let checks = [lost, failing, refused, rejected, expiry_waits, far_behind];
     subscribers.flat_map(|(feed, one)| checks.map(|check| check(feed, one))).flatten().collect()
 }
 
@@ -87,6 +88,34 @@ fn refused(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
         what,
         format!("They are retried. `hayloft bucket feed {}` names them, with the reasons.", feed.bucket),
     ))
+}
+
+fn rejected(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
+    subscriber.rejected_secs.filter(|secs| *secs < DAY_SECS)?;
+    let what = format!(
+        "{} has dropped {} events that the webhook rejected.",
+        subject(feed, subscriber),
+        subscriber.rejected_events
+    );
+    Some(problem(MANUAL, what, "The gateways' logs name them. This warning ends a day after the last one."))
+}
+
+fn expiry_waits(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
+    let count = Some(subscriber.replication.as_ref()?.deferred_expirations).filter(|count| *count > 0)?;
+    let what = format!("{} delays the expiry of {count} objects or versions.", subject(feed, subscriber));
+    let advice =
+        format!("They use space until the replica has them. See `hayloft bucket feed {}`.", feed.bucket);
+    Some(problem("replication.md#lifecycle-rules", what, advice))
+}
+
+/// The sentence that precedes any advice to purge. Empty if no bucket is known to have a replica.
+pub(super) fn repair_advice(feeds: Option<&[BucketFeed]>) -> &'static str {
+    let mut subscribers = feeds.into_iter().flatten().flat_map(|feed| &feed.subscribers);
+    if subscribers.any(|subscriber| subscriber.kind == SubscriberKind::Replication) {
+        "`hayloft bucket repair` fetches lost objects of replicated buckets back. "
+    } else {
+        ""
+    }
 }
 
 fn far_behind(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {

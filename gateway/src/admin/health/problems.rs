@@ -4,6 +4,7 @@
 //! gateways or over time, such as a dial error, belongs in the advice.
 
 use super::facts::{Facts, Split, is_writable, stuck_blocks, withholds_only_keys};
+use super::feeds::repair_advice;
 use super::next_steps::has_live_majority;
 use super::routes::lost_bridges;
 use super::shares::is_needed;
@@ -70,7 +71,8 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
             UNREADABLE_OBJECT,
             format!("The last verification on {} found problems.", facts.name(id)),
             format!(
-                "Problems: {count}. Run `hayloft verify` and follow its advice. This ends when it passes."
+                "Problems: {count}. {}Run `hayloft verify` and follow its advice. This ends when it passes.",
+                repair_advice(facts.feeds.as_deref())
             ),
         )
     }));
@@ -98,6 +100,7 @@ fn lost_blocks(facts: &Facts) -> Option<Problem> {
         let named = facts.nodes.keys().filter(|id| is_named(facts, **id));
         named.map(|id| facts.name(*id)).reduce(|all, next| all + " and " + &next)
     };
+    let repair = repair_advice(facts.feeds.as_deref());
     let first = match (names(Facts::may_offer_lost_blocks), names(Facts::may_have_last_copies)) {
         (Some(names), _) => format!(
             "Keep {names} running, and wait while that number falls: blocks found there are being fetched. "
@@ -109,7 +112,7 @@ fn lost_blocks(facts: &Facts) -> Option<Problem> {
         UNREADABLE_OBJECT,
         "Some blocks have no good copy on any node, so their objects cannot be read.".to_owned(),
         format!(
-            "Blocks: at least {count}. {first}Mount any disk that is missing. `hayloft block errors` lists them, `hayloft block \
+            "Blocks: at least {count}. {first}{repair}Mount any disk that is missing. `hayloft block errors` lists them, `hayloft block \
              info` names their objects, and `hayloft block purge` gives them up."
         ),
     ))

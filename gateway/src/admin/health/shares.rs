@@ -3,6 +3,7 @@
 //! A quorum says nothing about them: two of three nodes may serve every row and still hold no spare byte of a block.
 
 use super::facts::{Facts, stuck_blocks};
+use super::feeds::repair_advice;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Layout, Loss, Partition, Share};
 use hayloft_common::schema::StorageClass;
@@ -50,8 +51,9 @@ pub(super) fn unreadable_summary(facts: &Facts, data: &str) -> String {
     let has_removed = facts.layout.read_layout().roles.keys().any(|id| facts.is_removed(*id));
     match needed.as_slice() {
         [] if is_certain && has_removed => format!(
-            "Some {data} cannot be rebuilt without the removed machine, and a layout change waits for it. `hayloft block errors` \
-             lists the blocks, and `hayloft block purge` gives them up."
+            "Some {data} cannot be rebuilt without the removed machine, and a layout change waits for it. {}`hayloft block errors` \
+             lists the blocks, and `hayloft block purge` gives them up.",
+            repair_advice(facts.feeds.as_deref())
         ),
         [] => format!("Some {data} may be unreadable until the nodes that are down or incomplete are back."),
         [node] => format!("Some {data} {verb} until {node} returns. Keep its disks."),

@@ -8,7 +8,7 @@ use crate::jobs::delivery::{replicate, subscriber_state};
 use crate::limits::FAN_OUT;
 use hayloft_common::env::Env;
 use hayloft_common::id::BucketId;
-use hayloft_common::schema::setting::{Replication, Targets};
+use hayloft_common::schema::setting::{Destination, Replication, Targets};
 use hayloft_proto::admin::{BucketFeed, SubscriberKind};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -35,8 +35,15 @@ pub(crate) async fn bucket_feed(
         states.push(subscriber_state(gateway, &row, subscriber, targets, now_ms));
     }
     let mut subscribers = all(states).await?;
-    if let Some(replica) = subscribers.iter_mut().find(|one| one.kind == SubscriberKind::Replication) {
-        replica.replication = rules.map(|rules| replicate::status(&settings, rules.destination()));
+    let replica = subscribers.iter_mut().find(|one| one.kind == SubscriberKind::Replication);
+    if let Some((replica, rules)) = replica.zip(rules) {
+        let status = replica.replication.insert(replicate::status(&settings, rules.destination()));
+        if let Some(Destination::Store(store)) =
+            targets.usable_by(rules.target(), id).map(|target| &target.destination)
+        {
+            status.warnings =
+                gateway.overlay.journal(id, &store.bucket(rules.destination())).warnings().await?;
+        }
     }
     Ok(BucketFeed {
         bucket_id: id,

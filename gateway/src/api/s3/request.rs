@@ -176,7 +176,7 @@ impl S3Request {
         }
         let sum = checksum::of_body(&self.headers, self.has_trailers())?;
         Ok((
-            BodyChecks { length, md5: self.content_md5()?, checksum: sum.request, customer_key: None },
+            BodyChecks { length, md5: self.content_md5()?, checksum: sum.request, ..BodyChecks::default() },
             sum.trailer,
         ))
     }

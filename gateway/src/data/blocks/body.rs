@@ -69,4 +69,6 @@ pub struct BodyChecks {
     pub checksum: Option<ChecksumRequest>,
     /// The key to encrypt the body with (SSE-C). It must be the one of the object's or the upload's metadata.
     pub customer_key: Option<CustomerKey>,
+    /// The gateway itself supplies the body, which may exceed the limit of one PUT.
+    pub is_internal: bool,
 }

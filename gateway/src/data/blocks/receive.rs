@@ -212,7 +212,7 @@ pub(crate) async fn receive(
     checks: &BodyChecks,
     mut body: Body,
 ) -> Result<Received, DomainError> {
-    if let Some(size) = checks.length.filter(|l| *l > MAX_PUT_SIZE) {
+    if let Some(size) = checks.length.filter(|l| *l > MAX_PUT_SIZE && !checks.is_internal) {
         return Err(DomainError::EntityTooLarge { size, max: MAX_PUT_SIZE });
     }
     let mut receiver = Receiver {
@@ -259,7 +259,7 @@ fn check_length(size: u64, announced: Option<u64>) -> Result<(), DomainError> {
         let reason = format!("the body is longer than the declared {} bytes", announced.unwrap_or_default());
         return Err(BodyError { fault: BodyFault::TooLarge, reason }.into());
     }
-    if size > MAX_PUT_SIZE {
+    if announced.is_none() && size > MAX_PUT_SIZE {
         return Err(DomainError::EntityTooLarge { size, max: MAX_PUT_SIZE });
     }
     Ok(())

@@ -1,12 +1,16 @@
-//! Replaces the plain blocks of an existing version by encrypted ones (`common/docs/encryption.md`, "Converting blocks").
+//! Replaces the blocks of an existing version: plain ones by encrypted ones (`common/docs/encryption.md`, "Converting blocks"), or
+//! lost ones from a copy of its content.
 //!
 //! The version keeps its id and everything else that a client can see. The new blocks are referenced under a random `blocks_id`, so
 //! garbage collection treats the swap like an overwrite: it releases the blocks of whichever id the version's row does not have.
 
 use super::Objects;
 use super::version::commit_rewritten;
+use crate::data::blocks::body::{Body, BodyChecks};
 use crate::data::blocks::read::data_of;
+use crate::data::blocks::receive::{Content, Target, receive};
 use crate::data::blocks::references::{ReferencedBlocks, Referrer};
+use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
 use crate::data::feed::Shard;
 use crate::data::rows::all;
@@ -35,7 +39,7 @@ fn has_plain_blocks(version: &ObjectVersion) -> bool {
     version.detail.as_ref().is_some_and(|detail| detail.data.has_plain_blocks())
 }
 
-/// Gives a version its encrypted blocks, if it still has the plain ones that were read.
+/// Gives a version new blocks, if it still has those of `source`.
 struct SwapBlocks<'a> {
     objects: &'a Objects,
     shard: Shard,
@@ -130,6 +134,55 @@ impl Objects {
             Outcome::Committed(_) => Conversion::Encrypted,
             Outcome::Aborted(()) => Conversion::NotNeeded,
         })
+    }
+
+    /// Stores the content of a version again. `body` must fail, or fail `checks`, unless it is that content.
+    pub(crate) async fn replace_blocks(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        source: &ObjectVersion,
+        checks: &BodyChecks,
+        body: Body,
+    ) -> Result<(), DomainError> {
+        let shard = Shard { bucket: bucket.id(), index: bucket.shard_of(key) };
+        let target = Target {
+            version: self.new_version(),
+            owner: BlockOwner::Converted {
+                bucket: shard.bucket,
+                shard: shard.index,
+                key: key.to_owned(),
+                version: source.id,
+            },
+            class: source.class(),
+            inline_max: 0,
+            holds_back_block: false,
+            algorithm: None,
+        };
+        // An empty object has no blocks to lose.
+        let Content::Blocks(referred) = receive(&self.blocks, &target, checks, body).await?.content else {
+            return Ok(());
+        };
+        // The cluster's encryption began during the download.
+        if self.blocks.must_encrypt(&referred.blocks, None) {
+            return Err(DomainError::Conflict);
+        }
+        let Target { version: blocks_id, owner, class, .. } = target;
+        let mut plan = SwapBlocks {
+            objects: self,
+            shard,
+            key,
+            source,
+            owner,
+            blocks_id,
+            class,
+            referred,
+            is_spent: false,
+        };
+        match self.rows.run_write(shard, key, &mut plan).await? {
+            Outcome::Committed(_) => Ok(()),
+            Outcome::Aborted(()) => Err(DomainError::Conflict),
+        }
     }
 
     /// Whether a part was uploaded before the cluster was encrypted.

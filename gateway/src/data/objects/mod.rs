@@ -89,7 +89,7 @@ impl Objects {
     }
 
     /// Reads the object's row, which may be a tombstone. One round trip, or two for a monotonic read that writes back.
-    async fn row(
+    pub(crate) async fn row(
         &self,
         reading: Consistency,
         bucket: &Bucket,

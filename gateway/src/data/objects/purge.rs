@@ -2,11 +2,30 @@
 
 use super::Objects;
 use super::types::{Deletion, VersionName};
+use crate::data::control::known::Settings;
 use crate::data::error::DomainError;
+use crate::data::feed::caused_by;
 use crate::data::rows::read::Consistency;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, VersionId};
+use hayloft_common::schema::feed::Cause;
+use hayloft_common::schema::setting::number::PURGES;
 use hayloft_common::schema::{BlockOwner, BlockRefRow, ObjectRow, PartRow, Row as _, UploadRow, UploadState};
+use hayloft_common::stamp::Stamp;
+
+/// The operation in the events of a purge.
+pub(crate) const PURGE: &str = "PurgeBlocks";
+
+fn purge_record(key: &str) -> u16 {
+    PURGES.start + Hash::of(key.as_bytes()).top16() % (PURGES.end - PURGES.start)
+}
+
+/// When a version of `key` may last have been purged. Keys share a few records, so it can also have been another key.
+///
+/// A purge leaves the same rows as a client's deletion. Replication needs this to tell them apart.
+pub(crate) fn last_purge(settings: &Settings, key: &str) -> Option<Stamp> {
+    settings.row.documents.get(&purge_record(key)).map(|document| document.stamp)
+}
 
 /// The result of purging a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,13 +74,17 @@ impl Objects {
                 if !self.has_blocks(version, owner).await? {
                     return Ok(PurgedVersion::Gone);
                 }
+                self.control.set_record(*bucket, purge_record(key), &self.rows.env.wall_millis()).await?;
                 let version = owner.version(version);
-                if version.slot().is_some() {
-                    return self.purge_versioned(*bucket, key, version).await;
-                }
-                self.check_snapshots_of_current(*bucket, owner, version).await?;
-                let done = self.delete_if_current(*bucket, *shard, key, version).await?;
-                Ok(if done { PurgedVersion::Object } else { PurgedVersion::Gone })
+                let purge = async {
+                    if version.slot().is_some() {
+                        return self.purge_versioned(*bucket, key, version).await;
+                    }
+                    self.check_snapshots_of_current(*bucket, owner, version).await?;
+                    let done = self.delete_if_current(*bucket, *shard, key, version).await?;
+                    Ok(if done { PurgedVersion::Object } else { PurgedVersion::Gone })
+                };
+                caused_by(Cause { operation: PURGE.into(), ..Cause::default() }, Box::pin(purge)).await
             }
             BlockOwner::Part { key, upload, .. } => {
                 let (partition_key, (_, sort_key)) = (owner.partition_key(), owner.row(version));

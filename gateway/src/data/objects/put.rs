@@ -45,7 +45,7 @@ impl Objects {
         self.put_as(put, None, condition.map(Into::into), checks_first, body).await
     }
 
-    pub(super) async fn put_as(
+    pub(crate) async fn put_as(
         &self,
         put: PutObject,
         import: Option<Import>,

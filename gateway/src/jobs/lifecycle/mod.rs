@@ -4,6 +4,8 @@
 //! Once a day, and when the rules change, one gateway scans each bucket that has rules, under a lease (`jobs::lease`).
 //! Concurrent scans only waste effort: every removal is conditional on the version being unchanged, and object locks apply as
 //! for any client. The scan is throttled while clients are active.
+//!
+//! A version that replication has not sent does not expire. The round is then repeated, at growing intervals.
 
 mod ages;
 mod conversion;
@@ -19,6 +21,7 @@ use crate::data::{
     UploadRef, UploadStart, VersionEntry, VersionKind, VersionStart, caused_by,
 };
 use crate::jobs::buckets::{self, JobError, Work};
+use crate::jobs::delivery::replicate::ExpiryGuard;
 use crate::jobs::lease::{Lease, LeaseRecord};
 use ages::{Position, VersionClassifier};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -36,6 +39,9 @@ use transition::{can_transition, transition_all};
 
 /// How often a gateway checks for buckets that are due, unless a settings change wakes it.
 const POLL_INTERVAL: Duration = Duration::from_mins(10);
+/// The pause before a round with deferred expirations is repeated. It doubles each time, up to `MAX_DOUBLINGS` times.
+const FIRST_REPEAT: Duration = Duration::from_secs(15);
+const MAX_DOUBLINGS: u32 = 8;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Removals and transitions between two throttle pauses.
 const BATCH_SIZE: usize = 50;
@@ -49,6 +55,12 @@ struct RoundRecord {
     rules: String,
     seen_ms: u64,
     done: bool,
+    /// The expirations that the last complete round has deferred. Replication shows this number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    deferred: Option<u64>,
+    /// How many rounds in a row have deferred some.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    repeats: Option<u32>,
 }
 
 impl LeaseRecord for RoundRecord {
@@ -71,6 +83,7 @@ struct Totals {
     versions: u64,
     uploads: u64,
     transitions: u64,
+    deferred: u64,
 }
 
 /// Applies the rules of each bucket that is due. Client requests throttle it.
@@ -95,9 +108,11 @@ impl Worker<Gateway> for LifecycleRules {
     }
 
     async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, JobError> {
-        buckets::for_each(gateway, report, Lifecycle::NUMBER, |row| self.run_if_due(gateway, report, row))
-            .await?;
-        Ok(Next::After(POLL_INTERVAL))
+        let work = buckets::for_each(gateway, report, Lifecycle::NUMBER, |row| {
+            self.run_if_due(gateway, report, row)
+        })
+        .await?;
+        Ok(Next::After(if work == Work::Pending { FIRST_REPEAT } else { POLL_INTERVAL }))
     }
 }
 
@@ -117,21 +132,40 @@ impl LifecycleRules {
         };
         let now_ms = env.wall_millis();
         let rules = Hash::of(settings.document(Lifecycle::NUMBER).unwrap_or_default()).to_string();
-        let record = RoundRecord { day: confirmed_ms / DAY_MS, rules, seen_ms: now_ms, done: false };
+        let last = Lease::<RoundRecord>::read(&settings, LIFECYCLE_LEASE);
+        let (mut deferred, repeats) =
+            last.map_or((None, None), |last| (last.record.deferred, last.record.repeats));
+        let record = RoundRecord {
+            day: confirmed_ms / DAY_MS,
+            rules,
+            seen_ms: now_ms,
+            done: false,
+            deferred,
+            repeats,
+        };
         if is_due(&settings, &record, now_ms) {
-            let totals = run(gateway, Throttle::new(env, &self.0), &settings, record).await?;
+            let totals = Box::pin(run(gateway, Throttle::new(env, &self.0), &settings, record)).await?;
+            deferred = Some(totals.deferred);
             report.count(totals.objects + totals.versions + totals.uploads + totals.transitions, 0);
             tracing::info!(bucket = %settings.bucket, ?totals, "lifecycle rules applied");
         }
-        Ok(Work::Done)
+        // The usual poll is often enough for the longer pauses.
+        let is_soon = repeat_pause(repeats.unwrap_or(0)) < POLL_INTERVAL;
+        Ok(if deferred > Some(0) && is_soon { Work::Pending } else { Work::Done })
     }
 }
 
-/// Whether `next` should start: no gateway has finished, or is still running, a round for the same day and rules.
+fn repeat_pause(repeats: u32) -> Duration {
+    FIRST_REPEAT * 2_u32.pow(repeats.saturating_sub(1).min(MAX_DOUBLINGS))
+}
+
+/// Whether `next` should start: no gateway has finished, or is still running, a round for the same day and rules, or it must be repeated.
 fn is_due(settings: &SettingsRow, next: &RoundRecord, now_ms: u64) -> bool {
     Lease::<RoundRecord>::read(settings, LIFECYCLE_LEASE).is_none_or(|last| {
         let is_same = (last.record.day, &last.record.rules) == (next.day, &next.rules);
-        !(is_same && (last.record.done || last.is_live(now_ms)))
+        let age = Duration::from_millis(now_ms.abs_diff(last.record.seen_ms));
+        let must_repeat = last.record.repeats.is_some_and(|repeats| age >= repeat_pause(repeats));
+        !is_same || if last.record.done { must_repeat } else { !last.is_live(now_ms) }
     })
 }
 
@@ -143,6 +177,8 @@ type Candidate = (VersionEntry, Position);
 struct Due {
     expiration: bool,
     transition: bool,
+    /// It would expire, but waits for replication.
+    is_deferred: bool,
 }
 
 /// One round over a bucket.
@@ -151,6 +187,7 @@ struct Round<'a> {
     env: &'a Env,
     bucket: Arc<Bucket>,
     rules: Lifecycle,
+    replication: Option<ExpiryGuard>,
     lease: Lease<RoundRecord>,
     pace: Throttle,
     totals: Totals,
@@ -171,7 +208,9 @@ async fn run(
     }
     let bucket = Arc::new(Bucket { name: row.id.to_string(), row });
     let lease = Lease::new(bucket.id(), LIFECYCLE_LEASE, record);
-    let mut round = Round { gateway, env, bucket, rules, lease, pace, totals: Totals::default() };
+    let replication = ExpiryGuard::new(gateway, &bucket).await?;
+    let mut round =
+        Round { gateway, env, bucket, rules, replication, lease, pace, totals: Totals::default() };
     let result = round.run().await;
     if result.is_err()
         && let Err(error) = round.lease.release(gateway).await
@@ -188,7 +227,10 @@ impl Round<'_> {
         if self.rules.aborts_uploads() {
             self.uploads().await?;
         }
-        self.lease.record.done = true;
+        let record = &mut self.lease.record;
+        record.done = true;
+        record.deferred = Some(self.totals.deferred).filter(|count| *count > 0);
+        record.repeats = record.deferred.map(|_| record.repeats.unwrap_or(0).saturating_add(1));
         self.lease.renew(self.gateway).await
     }
 
@@ -240,9 +282,10 @@ impl Round<'_> {
     /// Applies the actions that are still due once the tags are known.
     async fn apply(&mut self, batch: Vec<Candidate>, now_ms: u64) -> Result<(), DomainError> {
         let (round, concurrency) = (&*self, self.pace.concurrency());
-        let confirmed = batch.into_iter().map(|seen| round.with_tags(seen, now_ms));
+        let confirmed = batch.into_iter().map(|seen| round.confirm(seen, now_ms));
         let batch: Vec<(Candidate, Due)> =
             stream::iter(confirmed).buffered(concurrency).try_collect().await?;
+        let deferred = batch.iter().filter(|(_, due)| due.is_deferred).count() as u64;
         let (mut latest, mut old, mut to_code) = (Vec::new(), Vec::new(), Vec::new());
         for ((entry, position), due) in batch {
             match due {
@@ -256,6 +299,7 @@ impl Round<'_> {
         let removals: Vec<_> = old.iter().map(|(seen, _)| round.remove_old(seen.clone())).collect();
         let removed: Vec<bool> = stream::iter(removals).buffered(concurrency).try_collect().await?;
         self.totals.objects += objects;
+        self.totals.deferred += deferred;
         for (((entry, _), due), is_removed) in old.into_iter().zip(removed) {
             self.totals.versions += u64::from(is_removed);
             to_code.extend((due.transition && !is_removed).then_some(entry));
@@ -279,8 +323,8 @@ impl Round<'_> {
         }
     }
 
-    /// What is due for a version, given its tags if the rules ask for any.
-    async fn with_tags(
+    /// What is due for a version, given its tags if the rules ask for any, and the state of its replication.
+    async fn confirm(
         &self,
         (entry, position): Candidate,
         now_ms: u64,
@@ -294,7 +338,11 @@ impl Round<'_> {
                 Err(error) => return Err(error),
             }
         }
-        let due = self.due(&entry, position, Some(&tags), now_ms);
+        let mut due = self.due(&entry, position, Some(&tags), now_ms);
+        if let Some(guard) = self.replication.as_ref().filter(|_| due.expiration) {
+            due.expiration = guard.allows(&entry).await;
+            due.is_deferred = !due.expiration;
+        }
         Ok(((entry, position), due))
     }
 
@@ -315,6 +363,7 @@ impl Round<'_> {
         Due {
             expiration,
             transition: transition && can_transition(entry) && self.gateway.control.has_coding(),
+            is_deferred: false,
         }
     }
 

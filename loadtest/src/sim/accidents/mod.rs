@@ -5,11 +5,14 @@
 //! - What could be recovered from the disks before still can be, apart from what the accident itself has physically destroyed.
 //! - If the status says "healthy", every version is listed and can be read. Only a purge excuses one that is listed but unreadable.
 //! - A deleted object stays deleted.
+//!
+//! In a run with targets, the off-site replica must keep all its objects, whatever the operator has confirmed.
 
 mod catalog;
 mod draw;
 mod inventory;
 mod recovery;
+mod replica;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -17,16 +20,20 @@ mod writer;
 use super::archive::{Archive, BucketClient, YEAR};
 use super::clients::Site;
 use super::commands::Command;
+use super::feed::OtherStore;
 use super::log::FAULT;
 use super::net::HostId;
 use super::operator;
 use super::world::{Image, World};
 use catalog::Catalog;
 use draw::Accident;
+use futures::future::OptionFuture;
 use hayloft_proto::admin::{HealthStatus, RepairType, ScrubCommand};
 use inventory::Inventory;
 use recovery::{Confirmed, Operator, force_new_cluster};
+use replica::Replica;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 use writer::Writer;
@@ -39,19 +46,20 @@ const RECONNECT: Duration = Duration::from_secs(20);
 const READ_INTERVAL: Duration = Duration::from_millis(50);
 const YEARS_AHEAD: i64 = 3 * YEAR.as_micros() as i64;
 const DELETED: &str = "deleted";
+const REPLACED: &str = "replaced";
 
 /// Draws accidents for a cluster at rest, and checks them.
-pub(super) async fn check(site: &Site) {
+pub(super) async fn check(site: &Site, store: Option<Arc<OtherStore>>) {
     let world = &site.world;
     if world.faults().is_empty()
-        && let Err(error) = run(site, &draw::draw(world)).await
+        && let Err(error) = run(site, store, &draw::draw(world)).await
     {
         world.fault(format!("{error:#}"));
     }
 }
 
 /// Fails at the first violation.
-async fn run(site: &Site, accidents: &[Accident]) -> anyhow::Result<()> {
+async fn run(site: &Site, store: Option<Arc<OtherStore>>, accidents: &[Accident]) -> anyhow::Result<()> {
     let world = &site.world;
     // Only a minority of the clocks may be wrong.
     world.hosts().for_each(|host| restart_with_clock(world, host, 0));
@@ -63,6 +71,8 @@ async fn run(site: &Site, accidents: &[Accident]) -> anyhow::Result<()> {
     }
     let archive = Archive::create(site, "vault", YEAR).await?;
     let plain = BucketClient::create(site, 0, "plain".into()).await?;
+    let replica = store.map(|store| Replica::start(site, store, [&plain, &archive.client]));
+    let mut replica = OptionFuture::from(replica).await.transpose()?;
     let images = images_before_deletion(world, &plain, accidents).await?;
     let catalog = catalog::read(site, |_| false)
         .await
@@ -72,12 +82,20 @@ async fn run(site: &Site, accidents: &[Accident]) -> anyhow::Result<()> {
     let operator = Operator { site, wanted: &wanted, confirmed: Confirmed::default() };
     let mut writer = Writer::new(plain.clone());
     let mut scene = Scene { site, operator, archive, plain, images, catalog };
+    replica.as_mut().map(Replica::check).transpose()?;
     for accident in accidents {
         world.log.event(FAULT, format!("accident: {accident:?}"));
         site.tally(&format!("accident: {}", accident.name()));
         Box::pin(scene.step(*accident, &mut writer))
             .await
             .map_err(|error| error.context(format!("{accident:?}")))?;
+        replica.as_mut().map(Replica::check).transpose()?;
+    }
+    if let Some(mut replica) = replica {
+        // This fails if the accidents have left no quorum.
+        drop(replica.compare().await);
+        sleep(2 * REACTION).await;
+        replica.check()?;
     }
     Ok(())
 }
@@ -94,9 +112,11 @@ async fn images_before_deletion(
         return Ok(BTreeMap::new());
     }
     plain.put(DELETED, None).await?;
+    plain.put(REPLACED, None).await?;
     sleep(REACTION).await;
     let images = hosts.into_iter().map(|host| (host, world.image(host))).collect();
     plain.delete(DELETED, None).await?;
+    plain.put(REPLACED, None).await?;
     plain.put("written", None).await?;
     let workers = &world.knobs.workers;
     sleep(workers.tombstone_delay.min(workers.tombstone_settle) + workers.tombstone_settle + REACTION).await;

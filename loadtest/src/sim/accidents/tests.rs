@@ -4,8 +4,9 @@ use super::{Accident, run};
 use crate::sim::admin::AdminClient;
 use crate::sim::clients::{BUCKET, Site};
 use crate::sim::commands::Command;
+use crate::sim::feed::Consumers;
 use crate::sim::inspect;
-use crate::sim::knobs::Knobs;
+use crate::sim::knobs::{FeedKnobs, Knobs};
 use crate::sim::net::{HostId, Inbound};
 use crate::sim::options::{Bug, Redundancy};
 use crate::sim::quiet::{BLOCK, GATEWAY, MINUTE, QuietCluster, put};
@@ -170,6 +171,7 @@ fn one_clock_that_is_ahead_confirms_no_future_time_while_another_node_is_down() 
 fn violation(bug: Option<Bug>, change: impl FnOnce(&mut Knobs), accidents: &[Accident]) -> Option<String> {
     let change = |knobs: &mut Knobs| {
         (knobs.victims, knobs.versions, knobs.keys, knobs.partition_bits) = (None, false, 12, 3);
+        knobs.feed = None;
         change(knobs);
     };
     QuietCluster::with(change).bug(bug).run(|site| async move {
@@ -177,7 +179,8 @@ fn violation(bug: Option<Bug>, change: impl FnOnce(&mut Knobs), accidents: &[Acc
             assert!(site.put("t", 0, &key, BLOCK as u64, 0).await);
         }
         sleep(MINUTE).await;
-        Box::pin(run(&site, accidents)).await.err().map(|error| format!("{error:#}"))
+        let store = Consumers::start(&site).await.unwrap().and_then(|consumers| consumers.store());
+        Box::pin(run(&site, store, accidents)).await.err().map(|error| format!("{error:#}"))
     })
 }
 
@@ -246,6 +249,23 @@ fn a_forced_survivor_with_only_fragments_is_not_healthy() {
 #[test]
 fn a_client_that_reads_while_a_rolled_back_node_starts_brings_nothing_back() {
     is_found(Bug::NoCollectionRounds, |_| {}, &[Accident::RollBack(0), Accident::StartAll], "has come back");
+}
+
+fn replicated(knobs: &mut Knobs) {
+    knobs.feed = Some(FeedKnobs { has_replication: true, ..FeedKnobs::default() });
+}
+
+#[test]
+fn the_replica_keeps_what_a_rolled_back_and_forced_survivor_lacks() {
+    let accidents = [Accident::StopOthers(0), Accident::RollBack(0), Accident::ForceNewCluster(0)];
+    is_found(Bug::ReplicaFollowsLoss, replicated, &accidents, "the replica has lost");
+}
+
+#[test]
+fn the_replica_keeps_what_the_operator_purges() {
+    use Accident::{FollowAdvice, LoseDisks, StopOthers};
+    let accidents = [StopOthers(0), LoseDisks(0), LoseDisks(1), LoseDisks(2), FollowAdvice, FollowAdvice];
+    is_found(Bug::ReplicaFollowsLoss, replicated, &accidents, "the replica has lost");
 }
 
 #[test]

@@ -8,6 +8,7 @@ use futures::future::{BoxFuture, Either};
 use hayloft_common::schema::feed::{Cause, ChangeKind};
 use hayloft_gateway::data::{Deleted, DomainError, PutDone, VersionName, caused_by};
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -182,6 +183,11 @@ impl Journal {
     pub(super) fn last_activity(&self) -> Duration {
         let (in_progress, last_end) = *self.activity.lock();
         if in_progress > 0 { Duration::MAX } else { last_end }
+    }
+
+    /// Every key that was written.
+    pub(in crate::sim) fn keys(&self) -> BTreeSet<String> {
+        self.writes.lock().iter().map(|write| write.key.clone()).collect()
     }
 
     /// Looks at all writes so far, in the order in which they began.

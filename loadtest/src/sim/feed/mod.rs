@@ -17,6 +17,8 @@ mod trimming;
 mod waiters;
 
 pub(super) use journal::{Intent, Journal, Response};
+pub(super) use other_store::OtherStore;
+pub(super) use targets::replicate;
 
 use super::clients::{BUCKET, Failure, Site};
 use super::knobs::{FeedKnobs, Trimming};
@@ -26,7 +28,7 @@ use check::Current;
 use hayloft_gateway::data::{DomainError, Shard};
 use readers::Reader;
 use shared::{Shared, Task};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use targets::Targets;
@@ -85,6 +87,11 @@ impl Consumers {
         self.shared.events().len()
     }
 
+    /// The store that gateways replicate to, if they deliver to any target.
+    pub(super) fn store(&self) -> Option<Arc<OtherStore>> {
+        self.shared.knobs.has_targets().then(|| self.targets.store.clone())
+    }
+
     /// Consumers crash and targets fail until `until`.
     pub(super) fn start_round(&self, until: Duration) {
         self.shared.start_round(until);
@@ -135,7 +142,7 @@ impl Consumers {
             tokio::time::sleep(pause).await;
             let mut behind: Vec<Violation> =
                 self.readers.iter().flat_map(|reader| reader.missing()).collect();
-            behind.extend(self.targets.missing(objects));
+            behind.extend(self.targets.missing(objects).await);
             if behind.is_empty() || self.shared.now() >= deadline {
                 return behind;
             }
@@ -146,10 +153,8 @@ impl Consumers {
     /// The current object of every key that was written.
     async fn objects(&self) -> anyhow::Result<BTreeMap<String, Current>> {
         let site = &self.shared.site;
-        let keys: BTreeSet<String> =
-            site.journal.read(|writes| writes.iter().map(|w| w.key.clone()).collect());
         let mut objects = BTreeMap::new();
-        for key in keys {
+        for key in site.journal.keys() {
             let (bucket, name) = (self.shared.bucket.clone(), key.clone());
             let head =
                 site.call(0, |front| async move { front.gateway.objects.head(&bucket, &name, None).await });

@@ -20,7 +20,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) struct OtherStore {
+pub(in crate::sim) struct OtherStore {
     shared: Arc<Shared>,
     state: Mutex<State>,
 }
@@ -83,8 +83,14 @@ impl OtherStore {
         current(self.state.lock().keys.get(key).and_then(|entry| entry.object.as_ref()))
     }
 
+    /// The size and `ETag` of every object.
+    pub(in crate::sim) fn objects(&self) -> BTreeMap<String, (u64, String)> {
+        let keys = &self.state.lock().keys;
+        keys.iter().filter_map(|(key, entry)| Some((key.clone(), current(entry.object.as_ref())?))).collect()
+    }
+
     /// Whether a key had this state until a late write of another gateway replaced it. If that gateway stops before it has read the
-    /// object again, only the weekly comparison repairs the copy.
+    /// object again, only the weekly comparison notices it.
     pub(super) fn was_overtaken(&self, key: &str, state: &Current) -> bool {
         self.state.lock().keys.get(key).is_some_and(|entry| entry.overtaken.as_ref() == Some(state))
     }
@@ -128,6 +134,9 @@ impl Connection {
                 entry.last_caller.replace(self.number).is_some_and(|last| last != self.number);
             entry.overtaken = follows_another.then(|| current(entry.object.as_ref()));
             entry.object = object;
+            if let Some(head) = &mut entry.object {
+                head.version.modified_ms = shared.site.world.tester.wall_millis();
+            }
         })
         .await
     }

@@ -7,6 +7,7 @@ use super::shared::{RETRY_PAUSE, Shared, Task};
 use crate::check::Violation;
 use crate::history::Outcome;
 use crate::sim::knobs::{FeedKnobs, Trimming};
+use crate::sim::options::Bug;
 use crate::sim::world::Front;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{
@@ -14,6 +15,7 @@ use hayloft_common::schema::setting::{
 };
 use hayloft_gateway::data::DomainError;
 use hayloft_gateway::jobs::delivery::{self, Subscriber, SubscriberKind};
+use hayloft_proto::admin::ReplicationProgress;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,6 +56,22 @@ async fn configure<S: Setting>(
     control.set_setting(bucket, S::NUMBER, Some(document)).await.map(drop)
 }
 
+/// Replicates a bucket with its deletions. All targets lead to the same simulated bucket.
+pub(in crate::sim) async fn replicate(
+    front: &Front,
+    bucket: BucketId,
+    target: &str,
+) -> Result<(), DomainError> {
+    let store = Destination::Store(RemoteStore {
+        endpoint: "http://store.invalid".into(),
+        region: "simulated".into(),
+        access_key_id: "key".into(),
+        secret_access_key: "secret".into(),
+        ..RemoteStore::default()
+    });
+    configure(front, bucket, (target, store), Replication::new(target, "replica", "", true)).await
+}
+
 impl Targets {
     /// Starts the targets and the delivery on every gateway, if the seed has drawn any target.
     pub(super) async fn start(shared: &Arc<Shared>) -> anyhow::Result<(Arc<Self>, Vec<Task>)> {
@@ -65,7 +83,7 @@ impl Targets {
         }
         // The manager closes a feed without subscribers after `keep_read`, which must not happen before the targets are configured.
         let trimming = if knobs.trimming == Trimming::ReadEvents { Trimming::Never } else { knobs.trimming };
-        let (store, planted) = (targets.store.clone(), world.knobs.domain.planted);
+        let (store, planted) = (targets.store.clone(), world.bug.map(Bug::planted).unwrap_or_default());
         world.on_gateway_start(move |front| {
             front.gateway.overlay.set_connector(store.connector());
             let retention = Some(trimming.retention());
@@ -109,20 +127,13 @@ impl Targets {
             configure(&front, bucket, (WEBHOOK, webhook), rules).await?;
         }
         if knobs.has_replication {
-            let store = Destination::Store(RemoteStore {
-                endpoint: "http://store.invalid".into(),
-                region: "simulated".into(),
-                access_key_id: "key".into(),
-                secret_access_key: "secret".into(),
-                ..RemoteStore::default()
-            });
-            configure(&front, bucket, (STORE, store), Replication::new(STORE, "replica", "", true)).await?;
+            replicate(&front, bucket, STORE).await?;
         }
         Ok(())
     }
 
     /// What the targets still lack. `objects` are the bucket's current ones.
-    pub(super) fn missing(&self, objects: &BTreeMap<String, Current>) -> Vec<Violation> {
+    pub(super) async fn missing(&self, objects: &BTreeMap<String, Current>) -> Vec<Violation> {
         let (shared, mut found) = (&self.shared, Vec::new());
         if shared.knobs.has_webhook {
             let received = self.receiver.received.lock();
@@ -130,19 +141,38 @@ impl Targets {
             found.extend(shared.site.journal.read(|writes| check::refused(writes, &received)));
         }
         if shared.knobs.has_replication {
-            found.extend(objects.iter().filter_map(|(key, ours)| self.difference(key, ours)));
+            let bucket = shared.bucket.id();
+            let settings =
+                shared.site.call(0, |front| async move { front.gateway.control.read_settings(bucket).await });
+            let status =
+                settings.await.map(|settings| delivery::replicate::status(&settings, "")).unwrap_or_default();
+            found.extend(objects.iter().filter_map(|(key, ours)| self.difference(key, ours, &status)));
         }
         found
     }
 
-    /// The copy may differ only in the two cases that the design leaves to the weekly comparison.
-    fn difference(&self, key: &str, ours: &Current) -> Option<Violation> {
+    /// The copy may differ only in the two cases that the design leaves to the weekly comparison, or if replication reports that it
+    /// has kept it. After a takeover or a gap, wrong clocks and collected tombstones can leave no evidence of a client's change.
+    fn difference(&self, key: &str, ours: &Current, status: &ReplicationProgress) -> Option<Violation> {
         let theirs = self.store.current(key);
         let may_lack_event = self.shared.site.journal.read(|writes| {
             let unanswered = writes.iter().filter(|write| write.outcome == Outcome::Unknown);
             unanswered.filter(|write| write.key == key).any(|write| write.may_cause(ours))
         });
         let is_wrong = theirs != *ours && !may_lack_event && !self.store.was_overtaken(key, ours);
+        let is_reported =
+            match ours {
+                None => status.extra_objects > 0,
+                Some(_) => {
+                    status.failures.iter().any(|failure| {
+                        failure.starts_with(&format!("{key}: ")) && failure.ends_with("is kept")
+                    }) || status.failed_objects > status.failures.len() as u64
+                }
+            };
+        if is_wrong && is_reported && theirs.is_some() {
+            self.shared.site.tally("replication: kept a copy for lack of evidence");
+            return None;
+        }
         is_wrong.then(|| check::violation(key, format!("the other store has {theirs:?} instead of {ours:?}")))
     }
 }

@@ -360,6 +360,8 @@ impl Operation {
             }
             E::VerifyReplica => Self::new::<api::ReplicaComparison>("Targets and feeds", "Compare a bucket with its replica")
                 .body::<api::VerifyReplica>(),
+            E::RepairObject => Self::new::<api::RepairedObject>("Targets and feeds", "Fetch a lost object from the bucket's replica")
+                .body::<api::RepairObject>(),
             E::ListTargets => Self::new::<Vec<api::TargetInfo>>("Targets and feeds", "List the targets"),
             E::GetTargetInfo => {
                 Self::new::<api::TargetInfo>("Targets and feeds", "Get a target").query(&[TARGET])

@@ -2,13 +2,15 @@
 //!
 //! The feed is being read before a comparison begins, so a write that the listing misses has an event.
 
+use super::evidence::Evidence;
 use super::position::{PAGE, Position};
 use super::queue::Job;
 use super::state::{Comparison, Reason};
 use super::worker::{Activity, DRAIN_INTERVAL, Replicator};
 use crate::data::DomainError;
+use crate::data::PROBE_NAME;
 use crate::data::overlay::remote::Tokens;
-use hayloft_common::schema::setting::Replicated;
+use crate::data::rows::all;
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -92,25 +94,26 @@ impl Replicator<'_> {
     }
 
     async fn queue_page(&self, pass: &mut Pass, position: &Position, number: u64) -> Result<(), DomainError> {
-        let (rules, prefixes) = (&self.replica.rules, self.replica.rules.prefixes());
+        let (replica, prefixes) = (&self.replica, self.replica.rules.prefixes());
         let scan = position.scan(&self.replica.copier, &prefixes)?;
         let (before, mut jobs) = (pass.progress.clone(), Vec::new());
         let next = match position {
             Position::Replica { prefix, token } => {
                 let (mut extra, token) = scan.only_remote(token.clone()).await?;
+                extra.retain(|theirs| {
+                    replica.follows_deletions(&theirs.key) && !theirs.key.ends_with(PROBE_NAME)
+                });
+                let (no_events, mut lookups) = (Evidence::default(), Vec::new());
+                for theirs in &extra {
+                    lookups.push(replica.is_superseded(&theirs.key, None, &theirs.version, &no_events));
+                }
+                let deleted = extra.iter().zip(all(lookups).await?).filter(|(_, is_deleted)| *is_deleted);
+                jobs.extend(deleted.map(|(theirs, _)| (theirs.key.clone(), Job::default())));
                 if let Some(token) = &token {
                     pass.tokens.follow((*prefix, token.clone()))?;
                 }
-                let next = position.advance(token, &prefixes);
-                extra.retain(|theirs| rules.for_key(&theirs.key) == Some(Replicated::WritesAndDeletions));
-                let state = &mut self.shared.lock().state;
-                if state.may_prune {
-                    jobs.extend(extra.into_iter().map(|theirs| (theirs.key, Job::default())));
-                } else {
-                    pass.progress.extra += extra.len() as u64;
-                    state.may_prune = next == Some(Position::LOCAL) && pass.progress.extra == 0;
-                }
-                next
+                pass.progress.extra += (extra.len() - jobs.len()) as u64;
+                position.advance(token, &prefixes)
             }
             Position::Local { after, .. } => {
                 let (objects, last) = scan.local(after.as_deref()).await?;
@@ -123,7 +126,10 @@ impl Replicator<'_> {
                     });
                     // Listings show neither metadata nor tags. Only the weekly check can assume that no event was missed.
                     if !looks_equal || pass.progress.reason != Reason::Weekly {
-                        let is_new = theirs.is_none() && more_there.is_none();
+                        // MinIO leaves some keys out of a listing, so only a first copy relies on it.
+                        let is_first =
+                            matches!(pass.progress.reason, Reason::FirstCopy | Reason::ReplicaLost);
+                        let is_new = is_first && theirs.is_none() && more_there.is_none();
                         jobs.push((ours.key, Job { is_new, ..Job::default() }));
                     }
                 }

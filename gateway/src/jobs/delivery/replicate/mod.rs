@@ -1,31 +1,37 @@
 //! Replicates a bucket to another S3 store.
 //!
 //! An event only says which key to look at. Events and the full comparison (`compare`) add jobs to one `queue`, and `send` makes the
-//! replica equal to what the key holds at that moment. So repeated, late and merged events do no harm.
+//! replica equal to what the key holds at that moment. So repeated, late and merged events do no harm. What the replica
+//! already has is replaced or deleted only with `evidence` that a client superseded it.
 //!
 //! One worker serves all shards of a bucket, so that the record of `state` has one writer.
 
 mod compare;
+mod evidence;
+mod expiry;
 mod position;
 mod probe;
 mod queue;
+mod repair;
+mod replica;
 mod send;
 mod state;
 mod verify;
 mod worker;
 
+pub(crate) use expiry::ExpiryGuard;
+pub use repair::repair;
 pub use state::status;
 pub use verify::verify;
 
 use super::subscription::{Stop, Subscription};
-use crate::data::{DomainError, Gateway, ListStart};
+use crate::data::rows::all;
 use crate::remote::copier::Copier;
 use hayloft_common::hash::Hash;
-use hayloft_common::id::BucketId;
+use hayloft_common::schema::setting::Replication;
 use hayloft_common::schema::setting::number::REPLICATION_STATE;
-use hayloft_common::schema::setting::{RemoteStore, Replication};
 use probe::{Found, probe};
-use send::Replica;
+use replica::Replica;
 use state::{Reason, State, rules_id};
 use std::time::Duration;
 use worker::Replicator;
@@ -47,23 +53,6 @@ pub(super) async fn run(subscription: &Subscription) -> Stop {
         }
         tokio::time::sleep(RESTART_DELAY).await;
     }
-}
-
-/// Checks that a target's key can list a bucket of its store, and that this is not the bucket `source`.
-pub async fn test(
-    gateway: &Gateway,
-    store: &RemoteStore,
-    bucket: &str,
-    source: Option<BucketId>,
-) -> Result<(), DomainError> {
-    let other = gateway.overlay.connect(&store.bucket(bucket))?;
-    other.page("", &ListStart::Beginning, 1).await?;
-    if let Some(source) = source
-        && other.hayloft_bucket_id().await? == Some(source.to_string())
-    {
-        return Err(DomainError::InvalidArgument { reason: ITSELF.into() });
-    }
-    Ok(())
 }
 
 /// Loads the cursors and the state. `None` if the rules no longer name this subscriber.
@@ -90,19 +79,20 @@ async fn start(subscription: &Subscription) -> Result<Option<Replicator<'_>>, St
     }
     let (rules_id, store_id) =
         (rules_id(&settings), hex::encode(&Hash::of(to.endpoint.as_bytes()).as_bytes()[..8]));
+    let copier = Copier::new(gateway, bucket.clone(), to, other);
     let state = match State::stored(&settings) {
         Some(mut state) if state.rules == rules_id && state.store == store_id => {
             // The store may have been reinstalled while it was unreachable.
             if found == Found::Empty && state.is_used {
                 state.start_over(subscription.env.wall_millis());
-                state.may_prune = true;
                 gateway.control.set_record(bucket.id(), REPLICATION_STATE, &state).await?;
             }
             state
         }
         previous => {
+            copier.forget_unkept().await?;
             let is_empty = found == Found::Empty;
-            let mut state = State::new(rules_id, store_id, is_empty);
+            let mut state = State::new(rules_id, store_id);
             let reason =
                 if is_empty || previous.is_none() { Reason::FirstCopy } else { Reason::RulesChanged };
             state.begin(reason, subscription.env.wall_millis());
@@ -110,7 +100,7 @@ async fn start(subscription: &Subscription) -> Result<Option<Replicator<'_>>, St
             state
         }
     };
-    let copier = Copier::new(gateway, bucket.clone(), to, other);
-    let replica = Replica { copier, rules, planted: subscription.options.planted };
-    Ok(Some(Replicator::new(subscription, replica, state, cursors)))
+    let replica = Replica { gateway: gateway.clone(), copier, rules, planted: subscription.options.planted };
+    let feed_ends = all(subscription.shards.iter().map(|shard| gateway.feed.open(*shard)).collect()).await?;
+    Ok(Some(Replicator::new(subscription, replica, state, cursors, feed_ends)))
 }

@@ -1,6 +1,7 @@
 //! Probes the destination, and formats its errors for the subscriber's status.
 
 use super::state::State;
+use crate::data::PROBE_NAME;
 use crate::data::{DomainError, ListStart, RemoteBucket};
 use crate::jobs::delivery::subscription::{Stop, Subscription};
 use hayloft_common::schema::setting::Replication;
@@ -27,8 +28,8 @@ pub(super) async fn probe(
             return Ok(Found::Itself);
         }
         for prefix in rules.prefixes() {
-            let page = other.page(prefix, &ListStart::Beginning, 1).await?;
-            if !page.entries.is_empty() || page.next.is_some() {
+            let page = other.page(prefix, &ListStart::Beginning, 2).await?;
+            if page.items().any(|entry| !entry.key.ends_with(PROBE_NAME)) || page.next.is_some() {
                 return Ok(Found::Used);
             }
         }

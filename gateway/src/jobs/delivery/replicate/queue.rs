@@ -3,6 +3,7 @@
 //! A job *holds* the oldest feed position and the oldest page of a comparison that it stands for. Neither is saved past a hold, so
 //! a worker that takes over finds every unfinished job again.
 
+use super::evidence::Evidence;
 use crate::data::VersionName;
 use hayloft_common::schema::feed::Cursor;
 use hayloft_common::stamp::Stamp;
@@ -21,8 +22,9 @@ const MAX_STRIKES: u32 = 3;
 pub(super) struct Job {
     /// The versions that events have named, in the order of their writes.
     pub(super) versions: BTreeMap<Stamp, VersionName>,
-    /// The replica is known to lack the current object, so there is no need to check.
+    /// An event or a listing says that the replica lacks the current object.
     pub(super) is_new: bool,
+    pub(super) evidence: Evidence,
     /// The shard, and the position in its feed before the oldest event.
     pub(super) event: Option<(u16, Cursor)>,
     /// The number of the comparison's page.
@@ -32,6 +34,7 @@ pub(super) struct Job {
 impl Job {
     fn merge(&mut self, other: Self) {
         self.versions.extend(other.versions);
+        self.evidence.merge(other.evidence);
         self.is_new |= other.is_new;
         self.event = self.event.into_iter().chain(other.event).min();
         self.page = self.page.into_iter().chain(other.page).min();
@@ -42,6 +45,8 @@ impl Job {
 struct Entry {
     running: Option<Job>,
     waiting: Option<Job>,
+    /// The hold of the key's previous job. A worker that takes over needs its events to recognize the copy that it wrote.
+    previous: Option<(u16, Cursor)>,
     failures: u32,
     strikes: u32,
     /// [`Queue::writes`] when the key last failed.
@@ -105,8 +110,10 @@ impl Queue {
             self.writes += 1;
             (self.failures_in_a_row, self.paused_until) = (0, Duration::ZERO);
         }
-        if let Some(job) = self.entries.remove(key).and_then(|entry| entry.waiting) {
-            self.add(key.to_owned(), job, now);
+        if let Some(Entry { running, waiting: waiting @ Some(_), .. }) = self.entries.remove(key) {
+            let previous = running.and_then(|job| job.event).filter(|_| has_written);
+            self.due.insert((now, key.to_owned()));
+            self.entries.insert(key.to_owned(), Entry { waiting, previous, ..Entry::default() });
         }
     }
 
@@ -133,6 +140,10 @@ impl Queue {
         Retry::Later
     }
 
+    pub(super) fn has_job(&self, key: &str) -> bool {
+        self.entries.contains_key(key)
+    }
+
     /// Whether another job for a key waits behind its running one.
     pub(super) fn has_successor(&self, key: &str) -> bool {
         self.entries.get(key).is_some_and(|entry| entry.waiting.is_some())
@@ -149,7 +160,10 @@ impl Queue {
 
     /// The jobs and versions that events have added.
     pub(super) fn event_count(&self) -> usize {
-        self.jobs().filter(|job| job.event.is_some()).map(|job| job.versions.len().max(1)).sum()
+        self.jobs()
+            .filter(|job| job.event.is_some())
+            .map(|job| job.versions.len().max(job.evidence.etag_count()).max(1))
+            .sum()
     }
 
     /// The jobs that a comparison has added.
@@ -159,7 +173,9 @@ impl Queue {
 
     /// The position up to which a shard's events are delivered, if they have been read up to `read`.
     pub(super) fn delivered(&self, shard: u16, read: Cursor) -> Cursor {
-        let held = self.jobs().filter_map(|job| job.event).filter(|(index, _)| *index == shard);
+        let previous = self.entries.values().filter_map(|entry| entry.previous);
+        let held =
+            self.jobs().filter_map(|job| job.event).chain(previous).filter(|(index, _)| *index == shard);
         held.map(|(_, cursor)| cursor).fold(read, Cursor::min)
     }
 
@@ -193,7 +209,7 @@ mod tests {
         assert_eq!((queue.delivered(0, cursor(9)), queue.delivered(1, cursor(9))), (cursor(1), cursor(9)));
         queue.finish("a", true, ZERO);
         assert_eq!(queue.start(ZERO), Some(("a".into(), event(2))));
-        assert_eq!(queue.delivered(0, cursor(9)), cursor(2));
+        assert_eq!(queue.delivered(0, cursor(9)), cursor(1), "the previous job's events are still needed");
         queue.finish("a", true, ZERO);
         assert_eq!((queue.delivered(0, cursor(9)), queue.next_due()), (cursor(9), None));
     }

@@ -4,16 +4,18 @@
 //! last; only its sender can notice that, and it may crash first. So a job whose worker has ended only repairs what it has written.
 //! A job may leave that repair to the key's next job, and takes it back if the worker ends before that one is done.
 
+use super::evidence::Evidence;
 use super::queue::Job;
+use super::replica::{NEWER_COPY, Replica, invalid};
 use crate::data::{DomainError, ListStart, ObjectHead, RemoteBucket, VersionName};
-use crate::remote::copier::{Copier, Update, is_unchanged};
-use hayloft_common::planted::{PlantedBug, PlantedBugs};
-use hayloft_common::schema::setting::{Replicated, Replication};
+use crate::remote::copier::{Difference, Update, is_unchanged};
+use futures::TryStreamExt as _;
+use hayloft_common::planted::PlantedBug;
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// Larger objects are always looked up before they are sent, because a repeated event would send them twice.
-const MAX_UNCHECKED: u64 = 1 << 20;
+const MAX_UNCHECKED: u64 = 8 << 20;
 /// A key that has changed again after so many rounds is left to the events of those changes.
 const MAX_ROUNDS: usize = 3;
 /// How often, and at what interval, a job looks for the event of a change that it has noticed.
@@ -24,13 +26,6 @@ const SECOND_READS: u32 = 60;
 const SECOND_READ_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) const LEADING_SLASH: &str =
     "the key begins with a slash, which other stores may drop: rename the object";
-
-/// A bucket, its rules, and the connection to its replica.
-pub(super) struct Replica {
-    pub(super) copier: Copier,
-    pub(super) rules: Replication,
-    pub(super) planted: PlantedBugs,
-}
 
 /// What a job can ask about the worker that started it.
 pub(super) trait WorkerHandle: Sync {
@@ -48,6 +43,14 @@ pub(super) struct Progress {
     pub(super) is_outdated: bool,
     /// Named versions that can never be sent.
     pub(super) skipped: Vec<VersionName>,
+    /// Objects and versions that were gone before they could be sent.
+    pub(super) vanished: u64,
+    /// The key has no object here.
+    pub(super) is_gone: bool,
+    /// The key has no object here, and its copy stays because no client's deletion is on record.
+    pub(super) is_extra: bool,
+    /// The uploads that it has begun.
+    pub(super) sent: Evidence,
 }
 
 /// Whether an error is about one object, so that retrying soon is of no use.
@@ -84,28 +87,61 @@ impl Replica {
             let refusal = DomainError::InvalidArgument { reason: LEADING_SLASH.into() };
             return if self.read(key, false).await?.is_some() { Err(refusal) } else { Ok(()) };
         }
-        let is_new = std::mem::take(&mut job.is_new);
+        let (is_new, has_versions) = (std::mem::take(&mut job.is_new), !job.versions.is_empty());
+        if has_versions && job.evidence.has_replay && self.has_only_copy(key, &job.evidence).await? {
+            progress.skipped.extend(std::mem::take(&mut job.versions).into_values());
+        }
         let last = self.send_versions(key, job, progress, worker).await?;
         let current = self.read(key, last.is_some()).await?;
         if last.is_none() && worker.has_ended() {
             return Ok(());
         }
+        progress.is_gone = current.is_none();
         if let Some(head) = &current {
             // The current object is tried once more below, and reported under its key.
             progress.skipped.retain(|name| *name != VersionName::of(head.version.id));
+        } else if !has_versions && (is_new || job.evidence.last_etag().is_some()) {
+            let theirs = self.copier.other.head(key, None).await?;
+            let was_sent = theirs
+                .is_some_and(|theirs| Some(theirs.head.version.etag.as_str()) == job.evidence.last_etag());
+            progress.vanished += u64::from(!was_sent);
         }
         progress.is_outdated = last.is_some() && current.is_some();
         if progress.is_outdated && is_unchanged(last.as_ref(), current.as_ref()) {
             progress.is_outdated = false;
             return Ok(());
         }
-        self.converge(key, current, is_new, progress, worker).await
+        // An event may be about an object that has been lost since.
+        let etag = current.as_ref().map(|head| head.version.etag.as_str());
+        let is_new = is_new && (job.event.is_none() || job.evidence.explains(etag));
+        self.converge(key, current, is_new, &job.evidence, progress, worker).await
+    }
+
+    /// Whether the replica's object is lost here, so that sending older versions again would destroy it.
+    async fn has_only_copy(&self, key: &str, evidence: &Evidence) -> Result<bool, DomainError> {
+        let Some(theirs) = self.copier.other.head(key, None).await? else { return Ok(false) };
+        let (ours, theirs) = (self.read(key, false).await?, theirs.head.version);
+        if let Some(head) = &ours
+            && self.copier.is_same(key, &head.version, &theirs).await?
+        {
+            // This fails the job if a block is lost.
+            let mut content =
+                self.copier.objects.open(&self.copier.bucket, key, None).await?.read(0..u64::MAX);
+            while content.try_next().await?.is_some() {}
+            return Ok(false);
+        }
+        Ok(!self.is_superseded(key, ours.as_ref(), &theirs, evidence).await?)
     }
 
     /// Replaces an outdated object that a job has written, after its worker has ended.
-    pub(super) async fn repair(&self, key: &str, worker: &impl WorkerHandle) -> Result<(), DomainError> {
+    pub(super) async fn repair(
+        &self,
+        key: &str,
+        sent: &Evidence,
+        worker: &impl WorkerHandle,
+    ) -> Result<(), DomainError> {
         let mut progress = Progress { is_outdated: true, ..Progress::default() };
-        self.converge(key, None, false, &mut progress, worker).await
+        self.converge(key, None, false, sent, &mut progress, worker).await
     }
 
     /// Sends what the key holds until that stays unchanged. `current` is read again first if `progress` is outdated.
@@ -114,6 +150,7 @@ impl Replica {
         key: &str,
         mut current: Option<ObjectHead>,
         mut is_new: bool,
+        events: &Evidence,
         progress: &mut Progress,
         worker: &impl WorkerHandle,
     ) -> Result<(), DomainError> {
@@ -124,7 +161,20 @@ impl Replica {
                 }
                 current = self.read(key, true).await?;
             }
-            let update = self.update(key, current.as_ref(), std::mem::take(&mut is_new)).await;
+            let mut evidence = events.clone();
+            evidence.merge(progress.sent.clone());
+            let update = self.update(key, current.as_ref(), std::mem::take(&mut is_new), &evidence).await;
+            let Some(update) = update.transpose() else {
+                // The event of a change that has just happened may still explain the difference.
+                if event_arrives(worker, key).await {
+                    return Ok(());
+                }
+                (progress.is_outdated, progress.is_extra) = (false, current.is_none());
+                return if progress.is_extra { Ok(()) } else { Err(invalid(NEWER_COPY)) };
+            };
+            if let Some(head) = &current {
+                progress.sent.add_etag(&head.version.etag, head.stamp);
+            }
             if matches!(update, Ok(Update::Nothing)) {
                 progress.is_outdated = false;
                 return Ok(());
@@ -157,12 +207,13 @@ impl Replica {
                 if worker.has_ended() {
                     return Ok(None);
                 }
+                progress.sent.add_etag(&head.version.etag, head.stamp);
                 self.copier.send(key, &head).await.map(|_| Some(head))
             };
             match send.await {
                 Ok(Some(head)) => (last, progress.has_written) = (Some(head), true),
                 Ok(None) => break,
-                Err(DomainError::NoSuchVersion { .. }) => {}
+                Err(DomainError::NoSuchVersion { .. }) => progress.vanished += 1,
                 Err(error) if is_about_object(&error) => {
                     tracing::warn!(bucket = self.copier.bucket.name, key, version = %name, %error, "cannot replicate a version");
                     progress.skipped.push(name);
@@ -174,27 +225,53 @@ impl Replica {
         Ok(last)
     }
 
-    /// Makes the replica hold `current`, as far as the rules ask for it.
+    /// Makes the replica hold `current`, as far as the rules ask for it. `None`: its copy differs, but no client has superseded it.
     async fn update(
         &self,
         key: &str,
         current: Option<&ObjectHead>,
         is_new: bool,
-    ) -> Result<Update, DomainError> {
-        match current {
+        evidence: &Evidence,
+    ) -> Result<Option<Update>, DomainError> {
+        let copier = &self.copier;
+        let is_explained = evidence.explains(current.map(|head| head.version.etag.as_str()));
+        let may_replace = || async {
+            let Some(theirs) = copier.other.head(key, None).await? else { return Ok(true) };
+            self.is_superseded(key, current, &theirs.head.version, evidence).await
+        };
+        let update = match current {
+            None if !self.follows_deletions(key) => Update::Nothing,
+            None if is_explained || may_replace().await? => copier.delete(key).await?,
+            None => return Ok(None),
             Some(head)
                 if is_new
                     && head.version.size <= MAX_UNCHECKED
                     && head.metadata().import_mark().is_none() =>
             {
-                self.copier.send(key, head).await
+                copier.send(key, head).await?
             }
-            Some(head) => self.copier.update(key, head).await,
-            None if self.rules.for_key(key) == Some(Replicated::WritesAndDeletions) => {
-                self.copier.delete(key).await
-            }
-            None => Ok(Update::Nothing),
-        }
+            Some(head) if is_explained || head.verified_key().is_err() => copier.update(key, head).await?,
+            Some(head) => match copier.difference(key, head).await? {
+                None => Update::Nothing,
+                Some(Difference::Missing) => copier.send(key, head).await?,
+                Some(Difference::Content | Difference::Header(_)) if !may_replace().await? => {
+                    return Ok(None);
+                }
+                Some(Difference::Tags)
+                    if !evidence.has_new_tags && !self.has_later_row(key, head).await? =>
+                {
+                    return Ok(None);
+                }
+                Some(_) => copier.update(key, head).await?,
+            },
+        };
+        Ok(Some(update))
+    }
+
+    /// Whether the object's row has changed since its copy was uploaded. Tags have no date of their own.
+    async fn has_later_row(&self, key: &str, ours: &ObjectHead) -> Result<bool, DomainError> {
+        let theirs = self.copier.other.head(key, None).await?;
+        Ok(theirs.is_none_or(|theirs| theirs.head.version.modified_ms <= ours.stamp.micros / 1000))
     }
 
     /// Reads the current object by quorum.

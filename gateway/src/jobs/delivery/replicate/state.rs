@@ -3,7 +3,7 @@
 use super::position::Position;
 use crate::data::control::known::{Settings, read_record};
 use hayloft_common::date::write_iso;
-use hayloft_common::schema::setting::number::{REPLICATION, REPLICATION_STATE};
+use hayloft_common::schema::setting::number::{LIFECYCLE, LIFECYCLE_LEASE, REPLICATION, REPLICATION_STATE};
 use hayloft_proto::admin::ReplicationProgress;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -55,11 +55,8 @@ pub(super) struct State {
     pub(super) is_written: bool,
     /// A job has succeeded, so an empty replica may have lost its objects.
     pub(super) is_used: bool,
-    /// The replica has been seen without objects that the bucket lacks, so those that turn up later were deleted here. Until then
-    /// a comparison deletes nothing: rules on an empty bucket must not wipe an existing backup.
-    pub(super) may_prune: bool,
-    /// Objects that the last comparison left in the replica for that reason.
-    extra: u64,
+    /// Objects that only the replica has although deletions are replicated, because no client's deletion is on record.
+    pub(super) extra: u64,
     /// The reason for each key.
     failed: BTreeMap<String, String>,
     /// Failures that did not fit into `failed`. An object may be counted more than once.
@@ -68,6 +65,7 @@ pub(super) struct State {
     failed_runs: u32,
     pub(super) skipped_versions: u64,
     pub(super) skipped_encrypted: u64,
+    pub(super) vanished: u64,
 }
 
 /// Identifies one write of the replication rules. Events may have been missed between two writes, even of equal rules.
@@ -77,8 +75,8 @@ pub(super) fn rules_id(settings: &Settings) -> (u64, u64) {
 }
 
 impl State {
-    pub(super) fn new(rules: (u64, u64), store: String, is_replica_empty: bool) -> Self {
-        Self { rules, store, may_prune: is_replica_empty, ..Self::default() }
+    pub(super) fn new(rules: (u64, u64), store: String) -> Self {
+        Self { rules, store, ..Self::default() }
     }
 
     /// The stored state. An unreadable record counts as none, which leads to a full comparison.
@@ -93,7 +91,7 @@ impl State {
 
     /// Forgets what is known about the replica, and starts the first copy again.
     pub(super) fn start_over(&mut self, now_ms: u64) {
-        (self.compared_ms, self.may_prune, self.is_used, self.extra) = (None, false, false, 0);
+        (self.compared_ms, self.is_used, self.extra) = (None, false, 0);
         self.begin(Reason::ReplicaLost, now_ms);
     }
 
@@ -144,6 +142,13 @@ impl State {
         self.failed.contains_key(key)
     }
 
+    /// Whether the key may be unsent, although no event waits for it.
+    pub(super) fn may_lack(&self, key: &str) -> bool {
+        let is_catching_up =
+            self.comparison.as_ref().is_some_and(|comparison| comparison.reason != Reason::Weekly);
+        self.compared_ms.is_none() || is_catching_up || self.unnamed > 0 || self.has_failure(key)
+    }
+
     pub(super) fn clear_failure(&mut self, key: &str) {
         self.failed.remove(key);
     }
@@ -163,13 +168,26 @@ impl State {
             skipped_versions: self.skipped_versions,
             skipped_encrypted: self.skipped_encrypted,
             extra_objects: self.extra,
+            vanished_objects: self.vanished,
+            ..ReplicationProgress::default()
         }
     }
 }
 
 /// The status of a bucket's replication under its present rules.
 pub fn status(settings: &Settings, remote_bucket: &str) -> ReplicationProgress {
-    State::current(settings).unwrap_or_default().status(remote_bucket)
+    let status = State::current(settings).unwrap_or_default().status(remote_bucket);
+    ReplicationProgress { deferred_expirations: deferred_expirations(settings), ..status }
+}
+
+/// How many versions the last lifecycle round has left, because the replica may lack them.
+pub(super) fn deferred_expirations(settings: &Settings) -> u64 {
+    #[derive(Deserialize)]
+    struct Round {
+        deferred: u64,
+    }
+    let round = settings.row.document(LIFECYCLE).and(read_record::<Round>(&settings.row, LIFECYCLE_LEASE));
+    round.map_or(0, |round| round.deferred)
 }
 
 #[cfg(test)]

@@ -1,91 +1,98 @@
 //! Verifies a bucket against its replica, one page for each call. It reads both sides anew, and changes nothing.
+//!
+//! A restore lists the replica, and downloads what it finds. So an object passes only if the replica also lists it.
 
+use super::evidence::Evidence;
 use super::position::Position;
 use super::probe::is_bucket_missing;
+use super::replica::{NEWER_COPY, Replica, invalid};
 use super::send::{LEADING_SLASH, is_ambiguous};
-use super::state::State;
+use crate::data::PROBE_NAME;
+use crate::data::overlay::remote::Tokens;
 use crate::data::rows::all;
-use crate::data::{Bucket, DomainError, Gateway, ObjectEntry};
-use crate::remote::copier::{CONTENTS_DIFFER, Copier, Difference, is_unchanged};
-use hayloft_common::schema::setting::{Destination, Replicated, Replication};
+use crate::data::{Bucket, DomainError, Gateway, ListStart, ObjectEntry, ObjectHead};
+use crate::remote::copier::{CONTENTS_DIFFER, Difference, is_unchanged};
+use crate::remote::scan::Scan;
+use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_proto::admin::ReplicaComparison;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+
+const UNLISTED: &str = "a restore would miss it, because the store does not list it. MinIO hides `a/b` while an object `a` exists";
 
 enum Verdict {
     Same,
     /// A client has changed the key since it was listed.
     Changed,
+    /// Only in the replica, because deletions are not replicated.
+    Deleted,
+    /// Only in the replica, with no deletion on record.
     Extra,
+    /// The copy differs in this way, and no client has superseded it.
+    Newer(String),
     /// Only in the replica, although replication should have deleted it.
     NotDeleted,
     /// A difference that replication cannot avoid.
-    Warning(&'static str),
+    Warning(String),
+    CustomerKey,
     Missing,
     Different(String),
 }
 
-fn invalid(reason: impl Into<String>) -> DomainError {
-    DomainError::InvalidArgument { reason: reason.into() }
-}
-
 /// Compares one page. `after` is the `next` of the previous page.
 pub async fn verify(
-    gateway: &Gateway,
+    gateway: &Arc<Gateway>,
     bucket: Arc<Bucket>,
     is_deep: bool,
     after: Option<String>,
 ) -> Result<ReplicaComparison, DomainError> {
-    let rules = gateway.control.setting::<Replication>(&bucket).await?;
-    let Some(rules) = rules.filter(Replication::is_enabled) else {
-        return Err(invalid(
-            "the bucket has no enabled replication rule. To check a migration, use `hayloft bucket origin verify`",
-        ));
-    };
-    let (targets, name) = (gateway.control.targets().await?, rules.target());
-    let Some(Destination::Store(store)) =
-        targets.usable_by(name, bucket.id()).map(|target| &target.destination)
-    else {
-        return Err(invalid(format!("the target `{name}` is not an S3 store that the bucket may use")));
-    };
-    let to = store.bucket(rules.destination());
-    let other = gateway.overlay.connect_replica(&to)?;
-    let settings = gateway.control.read_settings(bucket.id()).await?;
-    let may_prune = State::current(&settings).is_some_and(|state| state.may_prune);
-    let verifier = Verifier { copier: Copier::new(gateway, bucket, to, other), rules, is_deep, may_prune };
+    let verifier = Verifier { replica: Replica::open(gateway, bucket).await?, is_deep };
     let position = after.as_deref().map_or(Ok(Position::REPLICA), serde_json::from_str);
     let position = position.map_err(|_| invalid("`after` must be the `next` of the previous response"))?;
     match verifier.page(&position).await {
         Err(error) if is_bucket_missing(&error) => Err(invalid(format!(
             "the destination bucket `{}` does not exist in the other store. Create it, and all objects are copied again",
-            verifier.rules.destination()
+            verifier.replica.rules.destination()
         ))),
         result => result,
     }
 }
 
 struct Verifier {
-    copier: Copier,
-    rules: Replication,
+    replica: Replica,
     is_deep: bool,
-    /// See [`State::may_prune`].
-    may_prune: bool,
 }
 
 impl Verifier {
     async fn page(&self, position: &Position) -> Result<ReplicaComparison, DomainError> {
-        let prefixes = self.rules.prefixes();
-        let scan = position.scan(&self.copier, &prefixes)?;
-        let ((objects, next), is_local) = match position {
+        let prefixes = self.replica.rules.prefixes();
+        let scan = position.scan(&self.replica.copier, &prefixes)?;
+        let ((mut objects, next), is_local) = match position {
             Position::Replica { token, .. } => (scan.only_remote(token.clone()).await?, false),
             Position::Local { after, .. } => (scan.local(after.as_deref()).await?, true),
         };
+        objects.retain(|entry| is_local || !entry.key.ends_with(PROBE_NAME));
         let mut work = Vec::new();
-        for ObjectEntry { key, .. } in &objects {
+        for entry in &objects {
             work.push(async move {
-                if is_local { self.object(key).await } else { self.only_in_replica(key).await }
+                if is_local { self.object(&entry.key).await } else { self.only_in_replica(entry).await }
             });
         }
-        let verdicts = all(work).await?;
+        let mut verdicts = all(work).await?;
+        if let Position::Local { after, .. } = position {
+            let copied = objects
+                .iter()
+                .zip(&verdicts)
+                .filter(|(_, verdict)| matches!(verdict, Verdict::Same | Verdict::Warning(_)));
+            let unlisted =
+                unlisted(&scan, after.clone(), copied.map(|(entry, _)| entry.key.clone()).collect()).await?;
+            for (ObjectEntry { key, .. }, verdict) in objects.iter().zip(&mut verdicts) {
+                // The copy may have been deleted since it was compared.
+                if unlisted.contains(key) && scan.other.head(key, None).await?.is_some() {
+                    *verdict = Verdict::Different(UNLISTED.into());
+                }
+            }
+        }
         let next = position.advance(next, &prefixes).as_ref().map(serde_json::to_string).transpose();
         let next = next.map_err(|error| DomainError::Internal(error.to_string()))?;
         let mut found = ReplicaComparison { next, ..ReplicaComparison::default() };
@@ -93,7 +100,18 @@ impl Verifier {
             match verdict {
                 Verdict::Same => found.same += 1,
                 Verdict::Changed => found.changed += 1,
-                Verdict::Extra => found.extra += 1,
+                Verdict::Deleted => found.extra += 1,
+                Verdict::Extra => {
+                    found.extra += 1;
+                    found.restorable.push(key);
+                }
+                Verdict::Newer(how) => {
+                    found.different.push(format!("{key}: {how}; {NEWER_COPY}"));
+                    found.restorable.push(key);
+                }
+                Verdict::CustomerKey => {
+                    found.warnings.push(format!("{key}: SSE-C objects are not replicated"))
+                }
                 Verdict::NotDeleted => {
                     found.extra += 1;
                     found.different.push(format!("{key}: it should have been deleted in the replica"));
@@ -106,46 +124,86 @@ impl Verifier {
         Ok(found)
     }
 
-    async fn only_in_replica(&self, key: &str) -> Result<Verdict, DomainError> {
-        if !self.may_prune || self.rules.for_key(key) != Some(Replicated::WritesAndDeletions) {
-            return Ok(Verdict::Extra);
-        }
-        Ok(match self.copier.head(key).await? {
-            Some(_) => Verdict::Changed,
-            None => Verdict::NotDeleted,
+    async fn only_in_replica(
+        &self,
+        ObjectEntry { key, version }: &ObjectEntry,
+    ) -> Result<Verdict, DomainError> {
+        let is_deleted = self.replica.is_superseded(key, None, version, &Evidence::default()).await?;
+        Ok(match is_deleted {
+            false => Verdict::Extra,
+            true if self.replica.copier.head(key).await?.is_some() => Verdict::Changed,
+            true if self.replica.follows_deletions(key) => Verdict::NotDeleted,
+            true => Verdict::Deleted,
         })
     }
 
+    async fn different(&self, key: &str, ours: &ObjectHead, how: String) -> Result<Verdict, DomainError> {
+        let Some(theirs) = self.replica.copier.other.head(key, None).await? else {
+            return Ok(Verdict::Missing);
+        };
+        let is_older =
+            self.replica.is_superseded(key, Some(ours), &theirs.head.version, &Evidence::default()).await?;
+        Ok(if is_older { Verdict::Different(how) } else { Verdict::Newer(how) })
+    }
+
     async fn object(&self, key: &str) -> Result<Verdict, DomainError> {
-        let Some(head) = self.copier.head(key).await? else { return Ok(Verdict::Changed) };
+        let Some(head) = self.replica.copier.head(key).await? else { return Ok(Verdict::Changed) };
         if matches!(head.verified_key(), Err(DomainError::CustomerKeyMissing)) {
-            return Ok(Verdict::Warning("SSE-C objects are not replicated"));
+            return Ok(Verdict::CustomerKey);
         }
-        if is_ambiguous(&*self.copier.other, key).await? {
+        if is_ambiguous(&*self.replica.copier.other, key).await? {
             return Ok(Verdict::Different(format!("it is not sent, because {LEADING_SLASH}")));
         }
         let compare = async {
-            Ok::<_, DomainError>(match self.copier.difference(key, &head).await? {
-                None | Some(Difference::NoRedirect)
-                    if self.is_deep && !self.copier.has_same_bytes(key, &head.version).await? =>
+            Ok::<_, DomainError>(match self.replica.copier.difference(key, &head).await? {
+                None | Some(Difference::NotKept(_))
+                    if self.is_deep && !self.replica.copier.has_same_bytes(key, &head.version).await? =>
                 {
                     Verdict::Different(CONTENTS_DIFFER.into())
                 }
                 None => Verdict::Same,
-                Some(Difference::NoRedirect) => {
-                    Verdict::Warning("the copy is equal, but the store has not kept its website redirect")
-                }
+                Some(Difference::NotKept(what)) => Verdict::Warning(what),
                 Some(Difference::Missing) => Verdict::Missing,
-                Some(Difference::Content) => Verdict::Different("the size or the ETag differs".into()),
-                Some(Difference::Header(name)) => Verdict::Different(format!("the header {name} differs")),
+                Some(Difference::Content) => {
+                    self.different(key, &head, "the size or the ETag differs".into()).await?
+                }
+                Some(Difference::Header(name)) => {
+                    self.different(key, &head, format!("the header {name} differs")).await?
+                }
                 Some(Difference::Tags) => Verdict::Different("the tags differ".into()),
             })
         };
         match compare.await {
             Ok(Verdict::Same) => Ok(Verdict::Same),
-            _ if !is_unchanged(Some(&head), self.copier.head(key).await?.as_ref()) => Ok(Verdict::Changed),
+            _ if !is_unchanged(Some(&head), self.replica.copier.head(key).await?.as_ref()) => {
+                Ok(Verdict::Changed)
+            }
             Err(error) => Ok(Verdict::Different(format!("it could not be compared: {error}"))),
             verdict => verdict,
         }
     }
+}
+
+/// Those of `keys` that the store's listing omits. They all sort after `after`.
+///
+/// The pages around them usually show all. Otherwise the whole listing is read, because a store may have its own order.
+async fn unlisted(
+    scan: &Scan<'_>,
+    after: Option<String>,
+    mut keys: BTreeSet<String>,
+) -> Result<BTreeSet<String>, DomainError> {
+    for first in after.map(ListStart::After).into_iter().chain([ListStart::Beginning]) {
+        let is_whole = matches!(first, ListStart::Beginning);
+        let (mut start, mut tokens) = (first, Tokens::new());
+        while let Some(last) = keys.last().cloned() {
+            let page = scan.other.page(scan.prefix, &start, MAX_LIST_PAGE).await?;
+            let is_past = !is_whole && page.items().next().is_some_and(|entry| entry.key > last);
+            for entry in page.items() {
+                keys.remove(&entry.key);
+            }
+            let Some(token) = page.next.filter(|_| !is_past) else { break };
+            start = ListStart::Token(tokens.follow(token)?);
+        }
+    }
+    Ok(keys)
 }

@@ -2,10 +2,13 @@
 //!
 //! A cursor is advanced only up to the oldest unfinished event, and only after the state that records the gaps and failures before it.
 
+use super::evidence::Evidence;
 use super::probe::{describe, is_bucket_missing, probe};
 use super::queue::{Job, Queue, Retry, backoff};
-use super::send::{Progress, Replica, WorkerHandle, is_about_object};
-use super::state::{Reason, State, rules_id};
+use super::replica::Replica;
+use super::send::{Progress, WorkerHandle, is_about_object};
+use super::state::{Reason, State, deferred_expirations, rules_id};
+use crate::data::objects::purge::PURGE;
 use crate::data::{DomainError, Shard, VersionName};
 use crate::jobs::delivery::subscription::{Stop, Subscription};
 use futures::future::join_all;
@@ -27,6 +30,7 @@ pub(super) const DRAIN_INTERVAL: Duration = Duration::from_millis(200);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the rules are read again and, while jobs fail, the store is probed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause before failed objects are retried doubles from the first of these to the second.
 const FIRST_RETRY: Duration = Duration::from_mins(1);
 const LAST_RETRY: Duration = Duration::from_hours(1);
@@ -56,6 +60,8 @@ pub(super) struct Replicator<'a> {
     pub(super) replica: Arc<Replica>,
     pub(super) shared: Arc<Mutex<Shared>>,
     pub(super) job_added: Notify,
+    /// For each shard, where its feed ended when the worker started.
+    feed_ends: Vec<Cursor>,
 }
 
 impl WorkerHandle for Weak<Mutex<Shared>> {
@@ -119,6 +125,7 @@ impl<'a> Replicator<'a> {
         replica: Replica,
         state: State,
         read: Vec<Cursor>,
+        feed_ends: Vec<Cursor>,
     ) -> Self {
         let shared = Shared {
             queue: Queue::default(),
@@ -132,6 +139,7 @@ impl<'a> Replicator<'a> {
             replica: Arc::new(replica),
             shared: Arc::new(Mutex::new(shared)),
             job_added: Notify::new(),
+            feed_ends,
         }
     }
 
@@ -145,8 +153,15 @@ impl<'a> Replicator<'a> {
         for (shard, cursor) in self.subscription.shards.iter().zip(&saved.cursors) {
             readers.push(self.read_feed(*shard, *cursor));
         }
-        let work =
-            async { futures::join!(join_all(readers), self.run_jobs(), self.compare(), self.retry_failed()) };
+        let work = async {
+            futures::join!(
+                join_all(readers),
+                self.run_jobs(),
+                self.compare(),
+                self.retry_failed(),
+                self.clean_up()
+            )
+        };
         tokio::select! { biased;
             () = self.save_loop(saved) => Ok(()),
             ended = self.check_loop() => ended,
@@ -200,7 +215,11 @@ impl<'a> Replicator<'a> {
             for event in batch.events {
                 // Deleting an object that could not be sent clears its failure, also where deletions are not replicated.
                 let retry = || shared.state.has_failure(&event.change.key).then(Job::default);
-                let Some(job) = job_for(&self.replica.rules, &event).or_else(retry) else { continue };
+                let Some(mut job) = job_for(&self.replica.rules, &event).or_else(retry) else { continue };
+                if event.cause.operation != PURGE {
+                    job.evidence =
+                        Evidence::of(&event, event.date <= self.feed_ends[usize::from(shard.index)].date);
+                }
                 let before = Cursor { date: event.date.saturating_sub(1), ..batch.cursor };
                 shared.queue.add(
                     event.change.key,
@@ -249,26 +268,34 @@ impl<'a> Replicator<'a> {
             let mut progress = Progress::default();
             let result = replica.run(&key, &mut job, &mut progress, &worker).await;
             let (release, released) = oneshot::channel();
-            let is_outdated = progress.is_outdated;
+            let (is_outdated, sent) = (progress.is_outdated, progress.sent.clone());
             let release = is_outdated.then_some(release);
             // If the worker is gone, its successor repeats the job.
             drop(sender.send(Finished { rest: job, progress, result, release }));
             // That successor may be done with the key already, and would never see what this job wrote after it.
             if is_outdated
                 && released.await.is_err()
-                && let Err(error) = replica.repair(&key, &worker).await
+                && let Err(error) = replica.repair(&key, &sent, &worker).await
             {
                 let bucket = &replica.copier.bucket.name;
-                tracing::warn!(bucket, key, %error, "cannot replace an outdated object in the replica; the next comparison will");
+                tracing::warn!(bucket, key, %error, "cannot replace an outdated object in the replica; `hayloft bucket verify` shows it");
             }
         });
         receiver
     }
 
-    fn finish_job(&self, key: &str, Finished { rest, progress, result, release }: Finished) {
+    fn finish_job(&self, key: &str, Finished { mut rest, progress, result, release }: Finished) {
         let (now, bucket) = (self.subscription.env.now(), &self.subscription.bucket.name);
         let Shared { queue, state, outdated, .. } = &mut *self.shared.lock();
         state.skipped_versions += progress.skipped.len() as u64;
+        // A failed object counts as vanished when its retry finds nothing to send.
+        state.vanished +=
+            progress.vanished.max(u64::from(progress.is_gone && result.is_ok() && state.has_failure(key)));
+        state.extra += u64::from(progress.is_extra);
+        if queue.has_successor(key) {
+            queue.add(key.to_owned(), Job { evidence: progress.sent.clone(), ..Job::default() }, now);
+        }
+        rest.evidence.merge(progress.sent);
         let replaced = match release {
             Some(release) => outdated.insert(key.to_owned(), release),
             None if result.is_ok() => outdated.remove(key),
@@ -320,15 +347,30 @@ impl<'a> Replicator<'a> {
         }
     }
 
+    /// Aborts the multipart uploads that no job will resume.
+    async fn clean_up(&self) {
+        loop {
+            sleep(CLEANUP_INTERVAL).await;
+            let has_job = |key: &str| self.shared.lock().queue.has_job(key);
+            if let Err(error) = self.replica.copier.abort_stale_uploads(&has_job).await {
+                tracing::debug!(%error, "cannot abort an unfinished upload in the replica; will retry");
+            }
+        }
+    }
+
     /// Ends when the rules have changed. Fails when the store cannot be reached, so that another gateway can try.
     async fn check_loop(&self) -> Result<(), Stop> {
         let Subscription { gateway, bucket, .. } = self.subscription;
         loop {
             sleep(CHECK_INTERVAL).await;
             // If the cluster is unavailable, the readers report it.
-            let settings = gateway.control.read_settings(bucket.id()).await;
-            if settings.is_ok_and(|settings| rules_id(&settings) != self.shared.lock().state.rules) {
-                return Ok(());
+            if let Ok(settings) = gateway.control.read_settings(bucket.id()).await {
+                let state = &mut self.shared.lock().state;
+                if rules_id(&settings) != state.rules {
+                    return Ok(());
+                }
+                // Only a comparison sends an object that the replica has lost, and its expiry waits for that.
+                state.is_written |= deferred_expirations(&settings) > 0;
             }
             if self.error().is_some() {
                 probe(self.subscription, &*self.replica.copier.other, &self.replica.rules).await?;

@@ -1,0 +1,211 @@
+//! `hayloft bucket verify` and `bucket repair`: checks a bucket's replica, and fetches lost objects back from it.
+
+use super::find::{confirm, find_bucket, find_exact_bucket};
+use super::operate::{self, Verify};
+use super::origin::{abridged, advance, differences};
+use super::report::Report;
+use super::table::shown;
+use crate::client::Client;
+use clap::Args;
+use hayloft_common::config::size::human_size;
+use hayloft_common::id::BucketId;
+use hayloft_proto::admin::{Endpoint, RepairObject, RepairedObject, ReplicaComparison, VerifyReplica};
+use serde::Deserialize;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+/// Nodes release the lost blocks of repaired objects in the background. Until then a verification still counts them.
+const RECHECKS: u32 = 3;
+const RECHECK_PAUSE: Duration = Duration::from_secs(2);
+
+/// Compare a bucket with its replica.
+#[derive(Args, Debug)]
+pub struct VerifyOptions {
+    /// Name or id of the bucket
+    bucket: String,
+    /// Also download every object from both sides and compare the contents
+    #[arg(long)]
+    deep: bool,
+}
+
+/// Fetch lost objects back from their replicas.
+#[derive(Args, Debug)]
+pub struct RepairOptions {
+    /// Name or id of the bucket [default: all buckets]
+    bucket: Option<String>,
+    /// After a restore or a purge: fetch the objects that only the replica has, or that are newer there
+    #[arg(long, requires = "bucket")]
+    missing: bool,
+    /// Confirm --missing, which replaces objects and can bring deleted ones back
+    #[arg(long)]
+    yes: bool,
+}
+
+/// An entry of `lostObjects` in the report of `hayloft verify`.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct LostObject {
+    bucket_id: BucketId,
+    bucket: Option<String>,
+    key: String,
+    version: Option<String>,
+    upload: Option<String>,
+}
+
+/// Compares all pages, and passes the restorable keys of each to `restorable`.
+async fn compare(
+    client: &Client,
+    bucket_id: BucketId,
+    deep: bool,
+    mut restorable: impl FnMut(Vec<String>),
+) -> anyhow::Result<ReplicaComparison> {
+    let mut request = VerifyReplica { bucket_id, deep, after: None };
+    let (client, mut all, mut cursors) =
+        (client.without_timeout(), ReplicaComparison::default(), BTreeSet::new());
+    loop {
+        let mut page: ReplicaComparison = client.post_as(Endpoint::VerifyReplica, &[], &request).await?.1;
+        restorable(std::mem::take(&mut page.restorable));
+        all.add(page);
+        request.after = advance(&mut cursors, all.next.take())?;
+        if request.after.is_none() {
+            return Ok(all);
+        }
+    }
+}
+
+pub(super) async fn verify(client: &Client, options: &VerifyOptions) -> anyhow::Result<Report> {
+    let ((_, info), mut restorable) = (find_bucket(client, &options.bucket).await?, 0);
+    let all = compare(client, info.id, options.deep, |keys| restorable += keys.len()).await?;
+    let (text, count) = show_replica(&all, restorable, &options.bucket);
+    let refusal = (count > 0).then(|| format!("{count} objects are missing or differ"));
+    Ok(Report { json: serde_json::to_value(&all)?, text, refusal })
+}
+
+/// The report of a verification, and the number of differences.
+fn show_replica(all: &ReplicaComparison, restorable: usize, bucket: &str) -> (String, usize) {
+    let (differences, count) = differences(&all.missing, "in the replica", &all.different);
+    let mut text = format!(
+        "{} objects are equal on both sides, {} changed during the check, {} are in the replica only.\n",
+        all.same, all.changed, all.extra,
+    );
+    if restorable > 0 {
+        let _ = writeln!(
+            text,
+            "{restorable} objects are newer in the replica, or only there with no deletion on record. If this cluster has lost \
+             data, `hayloft bucket repair {bucket} --missing` fetches them. If not, `hayloft bucket export --delete` discards them, under all prefixes."
+        );
+    }
+    text += "A restore brings back current objects under the replicated prefixes, without ACLs, locks or bucket settings.\n";
+    text += &differences;
+    text += &abridged("Warnings", all.warnings.iter().cloned());
+    let verdict = match (count, all.warnings.is_empty()) {
+        (0, true) => "PASSED.".to_owned(),
+        (0, false) => "PASSED, except for what the warnings name.".to_owned(),
+        _ => format!(
+            "FAILED. Check with `hayloft bucket feed {bucket}` whether changes are waiting or were refused."
+        ),
+    };
+    (format!("{text}\nVerdict: {verdict}\n"), count)
+}
+
+pub(super) async fn repair(client: &Client, options: &RepairOptions) -> anyhow::Result<Report> {
+    let Some(name) = &options.bucket else { return repair_damaged(client, None).await };
+    let bucket_id = find_exact_bucket(client, name).await?.1.id;
+    if !options.missing {
+        return repair_damaged(client, Some(bucket_id)).await;
+    }
+    let mut keys = Vec::new();
+    compare(client, bucket_id, false, |page| keys.extend(page)).await?;
+    if !options.yes && !keys.is_empty() {
+        eprint!("{}", abridged("Newer in the replica, or only there", keys.iter().cloned()));
+        let effect =
+            "replacing older objects here. Objects that were deleted here but kept there can come back too";
+        confirm(false, &format!("fetch {} objects, {effect}", keys.len()))?;
+    }
+    let requests = keys.into_iter().map(|key| (name.clone(), RepairObject { bucket_id, key, version: None }));
+    Ok(fetch(client, requests.collect()).await)
+}
+
+/// Repairs the versions that a verification of the cluster finds unreadable.
+async fn repair_damaged(client: &Client, only: Option<BucketId>) -> anyhow::Result<Report> {
+    eprintln!("Verifying the cluster to find the lost objects.");
+    let mut verified = operate::verify(client, &Verify::default()).await?;
+    let mut requests = Vec::new();
+    for entry in ["lostObjects", "acknowledgedLosses"]
+        .iter()
+        .filter_map(|list| verified.json[list].as_array())
+        .flatten()
+    {
+        let LostObject { bucket_id, bucket, key, version, upload } = LostObject::deserialize(entry)?;
+        if upload.is_none() && only.is_none_or(|id| id == bucket_id) {
+            let version = Some(version.unwrap_or_else(|| "null".into()));
+            requests.push((
+                bucket.unwrap_or_else(|| bucket_id.to_string()),
+                RepairObject { bucket_id, key, version },
+            ));
+        }
+    }
+    let has_losses = !requests.is_empty();
+    let mut report = fetch(client, requests).await;
+    // Only a verification that passes makes the cluster healthy again.
+    for _ in 0..RECHECKS {
+        if has_losses && report.refusal.is_none() && verified.refusal.is_some() {
+            tokio::time::sleep(RECHECK_PAUSE).await;
+            verified = operate::verify(client, &Verify::default()).await?;
+        }
+    }
+    report.text += match (has_losses, &verified.refusal) {
+        (_, Some(_)) => {
+            "The cluster's verification does not pass yet. `hayloft verify` shows what is left.\n"
+        }
+        (true, None) => "The cluster's verification passes.\n",
+        (false, None) => {
+            "No object is unreadable. For objects that are gone or outdated, name the bucket and add --missing.\n"
+        }
+    };
+    Ok(report)
+}
+
+/// Makes each request, which comes with its bucket's name. One failure does not stop the others.
+async fn fetch(client: &Client, requests: Vec<(String, RepairObject)>) -> Report {
+    let (client, total, mut bytes, mut failures) = (client.without_timeout(), requests.len(), 0, Vec::new());
+    for (number, (bucket, request)) in (1_usize..).zip(requests) {
+        let name = format!("{bucket}/{}", request.key);
+        eprintln!("Fetching {number} of {total}: {}", shown(&name));
+        match client.post_as::<RepairedObject>(Endpoint::RepairObject, &[], &request).await {
+            Ok((_, repaired)) => bytes += repaired.bytes,
+            Err(error) => failures.push(format!("{name}: {error:#}")),
+        }
+    }
+    let repaired = total - failures.len();
+    let text = format!(
+        "{repaired} objects fetched from the replica, {}.\n{}",
+        human_size(bytes),
+        abridged("Not repaired", failures.iter().cloned())
+    );
+    let refusal = (!failures.is_empty()).then(|| format!("{} objects were not repaired", failures.len()));
+    Report { json: json!({ "repaired": repaired, "bytes": bytes, "failures": failures }), text, refusal }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ctl::origin::MAX_LISTED;
+
+    #[test]
+    fn extra_objects_and_warnings_do_not_fail_a_replica() {
+        let all = ReplicaComparison {
+            extra: 1,
+            warnings: vec!["k: SSE-C".into(); MAX_LISTED + 2],
+            ..ReplicaComparison::default()
+        };
+        let (text, count) = show_replica(&all, 1, "photos");
+        assert_eq!(count, 0);
+        for part in ["1 are in the replica only", "export --delete", "and 2 more", "Verdict: PASSED, except"]
+        {
+            assert!(text.contains(part), "{text}");
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Decides whether replication may replace or delete what the replica has. Pure.
+//!
+//! A difference has two possible causes: a client changed the key, or this cluster lost data. Losses cannot all be detected, since a
+//! restored machine does not know that it was restored. So the copy stays unless there is evidence that a client superseded it:
+//!
+//! 1. An event that happened while this worker ran, and whose result is what the key holds now.
+//! 2. The copy is the content of a write that the key's row has replaced.
+//! 3. A client's change is dated after the copy's upload. Only this depends on clocks.
+//!
+//! An event from before the worker started is a *replay*. It may have come back with restored metadata, so only its date counts.
+
+use crate::data::VersionName;
+use hayloft_common::schema::feed::{Cause, ChangeKind, Event};
+use hayloft_common::stamp::Stamp;
+use std::collections::BTreeMap;
+
+/// A date further in the future comes from a wrong clock, and proves nothing.
+const CLOCK_TOLERANCE_MS: u64 = 60_000;
+
+/// When an event happened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct When {
+    time_ms: u64,
+    is_replay: bool,
+}
+
+/// What the events of one key say that clients did.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Evidence {
+    /// The last write with its `ETag`, or the last deletion.
+    last: Option<(Stamp, Option<String>, When)>,
+    /// The newest version that was deleted by its id, as its creation time in microseconds. The version `null` has 0.
+    removed: Option<(u64, When)>,
+    /// `ETag`s that the key has had.
+    etags: BTreeMap<String, Stamp>,
+    pub(super) has_new_tags: bool,
+    pub(super) has_replay: bool,
+}
+
+/// What the bucket knows about a key.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LocalKey<'a> {
+    /// Of the current object.
+    pub(super) etag: Option<&'a str>,
+    /// Of the current row, which may be a tombstone.
+    pub(super) stamp: Option<Stamp>,
+    /// When a client wrote the current object, or deleted the key.
+    pub(super) changed_ms: Option<u64>,
+    /// When the newest remaining version or delete marker was created, in microseconds.
+    pub(super) newest_version: Option<u64>,
+    pub(super) last_purge: Option<Stamp>,
+}
+
+impl Evidence {
+    pub(super) fn of(event: &Event, is_replay: bool) -> Self {
+        let (change, when) = (&event.change, When { time_ms: event.time_ms, is_replay });
+        let mut evidence = Self { has_replay: is_replay, ..Self::default() };
+        match (change.kind, change.version.as_deref().and_then(|name| name.parse().ok())) {
+            (ChangeKind::Put | ChangeKind::Copy | ChangeKind::CompleteUpload, _) => {
+                evidence.last = Some((event.stamp, Some(change.etag.clone()), when));
+                evidence.add_etag(&change.etag, event.stamp);
+            }
+            (ChangeKind::Import, _) => {}
+            (ChangeKind::Metadata, _) => evidence.has_new_tags = true,
+            (ChangeKind::Delete, None) | (ChangeKind::DeleteMarker, _) => {
+                evidence.last = Some((event.stamp, None, when))
+            }
+            // A rule deletes only versions that are not the current object.
+            (ChangeKind::Delete, _) if event.cause.operation == Cause::LIFECYCLE => {}
+            (ChangeKind::Delete, Some(VersionName::Null)) => evidence.removed = Some((0, when)),
+            (ChangeKind::Delete, Some(VersionName::Kept(id))) => {
+                evidence.removed = id.created_micros().zip(Some(when))
+            }
+        }
+        evidence
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        self.last = self.last.take().max(other.last);
+        self.removed = self.removed.max(other.removed);
+        self.etags.extend(other.etags);
+        self.has_new_tags |= other.has_new_tags;
+        self.has_replay |= other.has_replay;
+    }
+
+    pub(super) fn add_etag(&mut self, etag: &str, stamp: Stamp) {
+        self.etags.insert(etag.to_owned(), stamp);
+    }
+
+    pub(super) fn etag_count(&self) -> usize {
+        self.etags.len()
+    }
+
+    /// The `ETag` of the newest write.
+    pub(super) fn last_etag(&self) -> Option<&str> {
+        self.etags.iter().max_by_key(|(_, stamp)| **stamp).map(|(etag, _)| etag.as_str())
+    }
+
+    /// The last write or deletion, if it leaves the key with this `ETag`.
+    fn cause_of(&self, etag: Option<&str>) -> Option<When> {
+        self.last.as_ref().filter(|(_, last, _)| last.as_deref() == etag).map(|(.., when)| *when)
+    }
+
+    /// Rule 1 for a write or a deletion, which needs no lookup.
+    pub(super) fn explains(&self, etag: Option<&str>) -> bool {
+        self.cause_of(etag).is_some_and(|when| !when.is_replay)
+    }
+
+    /// Whether a client has superseded the copy with this `ETag` and date.
+    pub(super) fn supersedes(
+        &self,
+        ours: &LocalKey<'_>,
+        (etag, uploaded_ms): (&str, u64),
+        now_ms: u64,
+    ) -> bool {
+        // A purge may have removed a later version, so nothing from before it explains the present state.
+        let is_after_purge = |micros: u64| ours.last_purge.is_none_or(|purge| purge.micros < micros);
+        let removal = self
+            .removed
+            .filter(|(created, _)| Some(*created) > ours.newest_version && is_after_purge(*created));
+        let events = [self.cause_of(ours.etag), removal.map(|(_, when)| when)].into_iter().flatten();
+        let is_replaced = |written: &Stamp| Some(*written) < ours.stamp && is_after_purge(written.micros);
+        // HEAD gives dates in seconds, and listings must lead to the same decision.
+        let after_upload = uploaded_ms / 1000 * 1000..=now_ms + CLOCK_TOLERANCE_MS;
+        let mut dates = events.clone().map(|when| when.time_ms).chain(ours.changed_ms);
+        events.clone().any(|when| !when.is_replay)
+            || self.etags.get(etag).is_some_and(is_replaced)
+            || dates.any(|ms| after_upload.contains(&ms) && is_after_purge(ms * 1000))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_MS: u64 = 100_000;
+    const COPY: (&str, u64) = ("theirs", 50_000);
+
+    fn stamp(ms: u64) -> Stamp {
+        Stamp { micros: ms * 1000, writer: 1 }
+    }
+
+    fn written(ms: u64) -> LocalKey<'static> {
+        LocalKey {
+            etag: Some("ours"),
+            stamp: Some(stamp(ms)),
+            changed_ms: Some(ms),
+            newest_version: Some(ms * 1000),
+            last_purge: None,
+        }
+    }
+
+    fn event(etag: Option<&str>, time_ms: u64, is_replay: bool) -> Evidence {
+        Evidence {
+            last: Some((stamp(time_ms), etag.map(str::to_owned), When { time_ms, is_replay })),
+            ..Evidence::default()
+        }
+    }
+
+    #[test]
+    fn without_events_only_a_plausible_later_date_supersedes_a_copy() {
+        for (ours, expected) in [
+            (written(60_000), true),
+            (written(40_000), false),
+            (written(NOW_MS + 2 * CLOCK_TOLERANCE_MS), false),
+            (LocalKey::default(), false),
+            (LocalKey { last_purge: Some(stamp(70_000)), ..written(60_000) }, false),
+            (LocalKey { last_purge: Some(stamp(55_000)), ..written(60_000) }, true),
+        ] {
+            assert_eq!(Evidence::default().supersedes(&ours, COPY, NOW_MS), expected, "{ours:?}");
+        }
+    }
+
+    #[test]
+    fn an_event_counts_only_for_its_own_result_and_a_replay_only_by_its_date() {
+        for ours in [written(40_000), LocalKey::default()] {
+            let supersedes = |evidence: Evidence| evidence.supersedes(&ours, COPY, NOW_MS);
+            assert!(supersedes(event(ours.etag, 40_000, false)));
+            assert!(!supersedes(event(Some("lost"), 60_000, false)));
+            assert!(!supersedes(event(ours.etag, 40_000, true)));
+            assert!(supersedes(event(ours.etag, 60_000, true)));
+        }
+    }
+
+    #[test]
+    fn a_slow_upload_of_an_earlier_write_is_replaced_whatever_its_date() {
+        for (written_ms, expected) in [(30_000, true), (45_000, false)] {
+            let mut evidence = Evidence::default();
+            evidence.add_etag(COPY.0, stamp(written_ms));
+            assert_eq!(evidence.supersedes(&written(40_000), COPY, NOW_MS), expected);
+        }
+    }
+
+    #[test]
+    fn deleting_a_version_counts_only_if_it_was_the_current_one() {
+        let removed = |ms: u64| Evidence {
+            removed: Some((ms * 1000, When { time_ms: NOW_MS, is_replay: false })),
+            ..Evidence::default()
+        };
+        assert!(removed(45_000).supersedes(&written(40_000), COPY, NOW_MS));
+        assert!(!removed(30_000).supersedes(&written(40_000), COPY, NOW_MS));
+        let purged = LocalKey { last_purge: Some(stamp(70_000)), ..written(40_000) };
+        assert!(!removed(45_000).supersedes(&purged, COPY, NOW_MS));
+    }
+}

@@ -1,0 +1,174 @@
+//! Fetches objects back from the replica (`hayloft bucket repair`).
+
+use super::evidence::Evidence;
+use super::replica::{Replica, invalid};
+use crate::data::blocks::body::{Body, BodyError, BodyFault};
+use crate::data::objects::import::{Import, ImportGuard};
+use crate::data::overlay::history::history_of;
+use crate::data::rows::precondition::Precondition;
+use crate::data::{
+    BodyChecks, Bucket, Content, DomainError, Download, Gateway, ObjectHead, PutObject, VersionName,
+};
+use crate::remote::copier::Copier;
+use crate::remote::s3_client::SOURCE;
+use async_trait::async_trait;
+use futures::StreamExt as _;
+use hayloft_common::schema::Lock;
+use hayloft_common::schema::setting::ObjectLock;
+use hayloft_common::worker::Host as _;
+use md5::{Digest as _, Md5};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+const NO_COPY: &str = "the replica has no copy of it";
+const CORRUPT: &str = "the replica's copy does not match the object's ETag";
+
+/// Gives a damaged `version` its content back. Without one, restores the replica's current object. Returns the size.
+pub async fn repair(
+    gateway: &Arc<Gateway>,
+    bucket: Arc<Bucket>,
+    key: &str,
+    version: Option<VersionName>,
+) -> Result<u64, DomainError> {
+    let replica = Replica::open(gateway, bucket).await?;
+    let result = match version {
+        Some(name) => Box::pin(restore_content(&replica.copier, key, name)).await,
+        None => Box::pin(restore_object(&replica, key)).await,
+    };
+    result.map_err(|error| if matches!(error, DomainError::BadDigest) { invalid(CORRUPT) } else { error })
+}
+
+async fn restore_content(copier: &Copier, key: &str, name: VersionName) -> Result<u64, DomainError> {
+    let head = copier.objects.head_version(&copier.bucket, key, Some(name), None).await?;
+    if head.verified_key().is_err() {
+        return Err(invalid("SSE-C objects are not replicated"));
+    }
+    let Download { about, body, .. } = open_copy(copier, key, &head).await?;
+    // The `ETag` of a migrated object is the old store's, and need not be a digest of the content.
+    let has_own_etag = head.metadata().import_mark().is_none();
+    let own_md5 =
+        hex::decode(&head.version.etag).ok().and_then(|md5| md5.try_into().ok()).filter(|_| has_own_etag);
+    let checks = body_checks(head.version.size, own_md5.or(about.md5));
+    let body = checked(body, MultipartEtag::of(&head).filter(|_| has_own_etag));
+    copier.objects.replace_blocks(&copier.bucket, key, &head.version, &checks, body).await?;
+    Ok(head.version.size)
+}
+
+/// Opens the replica's current object if it is a copy of `ours`, and otherwise an older version that is.
+async fn open_copy(copier: &Copier, key: &str, ours: &ObjectHead) -> Result<Download, DomainError> {
+    let source = format!(":{}", ours.version.etag);
+    let is_copy = |Download { about, .. }: &Download| {
+        about.head.version.etag == ours.version.etag
+            || about.head.metadata().header(SOURCE).is_some_and(|mark| mark.ends_with(&source))
+    };
+    if let Some(current) = copier.other.open(key, None, None).await?
+        && (is_copy(&current) || copier.other.is_copy_of(key, &ours.version.etag).await?)
+    {
+        return Ok(current);
+    }
+    for theirs in history_of(&*copier.other, key).await? {
+        if !theirs.is_latest
+            && theirs.version.size == ours.version.size
+            && let Some(old) = copier.other.open(key, theirs.id.as_deref(), None).await?.filter(is_copy)
+        {
+            return Ok(old);
+        }
+    }
+    Err(invalid(NO_COPY))
+}
+
+/// The write's condition is guard enough.
+struct Unguarded;
+
+#[async_trait]
+impl ImportGuard for Unguarded {
+    async fn allows(&self) -> Result<bool, DomainError> {
+        Ok(true)
+    }
+}
+
+/// The object gets its former `ETag`, so replication does not upload it again.
+async fn restore_object(replica: &Replica, key: &str) -> Result<u64, DomainError> {
+    let Replica { gateway, copier, .. } = replica;
+    let ours = copier.head(key).await?;
+    let Download { about, body, .. } =
+        copier.other.open(key, None, None).await?.ok_or_else(|| invalid(NO_COPY))?;
+    let theirs = &about.head.version;
+    if replica.rules.for_key(key).is_none() {
+        return Err(invalid("the bucket's rules do not replicate this key"));
+    }
+    if replica.is_superseded(key, ours.as_ref(), theirs, &Evidence::default()).await? {
+        return Err(invalid("a client has replaced or deleted it since it was copied"));
+    }
+    let mut metadata = about.head.metadata().clone();
+    let original = metadata.header(SOURCE).and_then(|mark| mark.split_once(':'));
+    let etag = original.map_or(theirs.etag.as_str(), |(_, etag)| etag).to_owned();
+    metadata.set_header(SOURCE, None);
+    if about.has_tags {
+        metadata.set_tags(&copier.other.tags(key, None).await?);
+    }
+    let object_lock = gateway.control.setting::<ObjectLock>(&copier.bucket).await?;
+    let retention = object_lock.and_then(|setting| setting.retention(gateway.env().wall_millis()));
+    metadata.set_lock(Lock { retention, legal_hold: None });
+    let checks = body_checks(theirs.size, about.md5);
+    let put = PutObject { bucket: copier.bucket.clone(), key: key.to_owned(), metadata, checks, class: None };
+    let import = Import { etag, modified_ms: theirs.modified_ms, guard: Arc::new(Unguarded) };
+    let unchanged = ours.map_or(Precondition::Absent, |head| Precondition::Etag(head.version.etag));
+    copier.objects.put_as(put, Some(import), Some(unchanged.into()), false, checked(body, None)).await?;
+    Ok(theirs.size)
+}
+
+fn body_checks(size: u64, md5: Option<[u8; 16]>) -> BodyChecks {
+    BodyChecks { length: Some(size), md5, is_internal: true, ..BodyChecks::default() }
+}
+
+/// The body fails at its last piece if it does not have the expected `ETag`.
+fn checked(content: Content, mut etag: Option<MultipartEtag>) -> Body {
+    let failure = |reason| BodyError { fault: BodyFault::Incomplete, reason };
+    let pieces = content.map(move |piece| {
+        let piece = piece.map_err(|error| failure(error.to_string()))?;
+        if etag.as_mut().is_none_or(|etag| etag.update(&piece)) {
+            Ok(piece)
+        } else {
+            Err(failure(CORRUPT.into()))
+        }
+    });
+    pieces.boxed()
+}
+
+/// Recomputes the `ETag` of a multipart object.
+struct MultipartEtag {
+    expected: String,
+    /// The bytes that each unfinished part still lacks.
+    remaining: VecDeque<u64>,
+    part: Md5,
+    whole: Md5,
+}
+
+impl MultipartEtag {
+    fn of(head: &ObjectHead) -> Option<Self> {
+        let parts = &head.version.detail.as_ref()?.parts;
+        let expected = head.version.etag.strip_suffix(&format!("-{}", parts.len()))?.to_owned();
+        Some(Self {
+            expected,
+            remaining: parts.iter().map(|part| part.size).collect(),
+            part: Md5::new(),
+            whole: Md5::new(),
+        })
+    }
+
+    /// Returns false if the content is now complete, and wrong.
+    fn update(&mut self, mut bytes: &[u8]) -> bool {
+        while let Some(remaining) = self.remaining.front_mut() {
+            let (within, rest) = bytes.split_at((*remaining).min(bytes.len() as u64) as usize);
+            self.part.update(within);
+            (*remaining, bytes) = (*remaining - within.len() as u64, rest);
+            if *remaining > 0 {
+                return true;
+            }
+            self.whole.update(std::mem::take(&mut self.part).finalize());
+            self.remaining.pop_front();
+        }
+        hex::encode(self.whole.clone().finalize()) == self.expected
+    }
+}

@@ -1,0 +1,95 @@
+//! A bucket with its rules and the connection to its replica, as the worker, verification, repair and expiry all use them.
+
+use super::evidence::{Evidence, LocalKey};
+use super::state::rules_id;
+use crate::data::control::types::VersioningMode;
+use crate::data::objects::purge::last_purge;
+use crate::data::overlay::local::versions_of;
+use crate::data::rows::read::Consistency;
+use crate::data::{Bucket, DomainError, Gateway, ObjectHead};
+use crate::remote::copier::Copier;
+use hayloft_common::planted::{PlantedBug, PlantedBugs};
+use hayloft_common::schema::ObjectVersion;
+use hayloft_common::schema::setting::{Destination, Replicated, Replication};
+use hayloft_common::worker::Host as _;
+use std::sync::Arc;
+
+pub(super) const NEWER_COPY: &str = "the replica's copy is newer, and is kept";
+
+pub(super) struct Replica {
+    pub(super) gateway: Arc<Gateway>,
+    pub(super) copier: Copier,
+    pub(super) rules: Replication,
+    pub(super) planted: PlantedBugs,
+}
+
+pub(super) fn invalid(reason: impl Into<String>) -> DomainError {
+    DomainError::InvalidArgument { reason: reason.into() }
+}
+
+impl Replica {
+    /// Connects to the destination of the bucket's present rules.
+    pub(super) async fn open(gateway: &Arc<Gateway>, bucket: Arc<Bucket>) -> Result<Self, DomainError> {
+        let rules = gateway.control.setting::<Replication>(&bucket).await?;
+        let Some(rules) = rules.filter(Replication::is_enabled) else {
+            return Err(invalid(
+                "the bucket has no enabled replication rule. To check a migration, use `hayloft bucket origin verify`",
+            ));
+        };
+        let (targets, name) = (gateway.control.targets().await?, rules.target());
+        let Some(Destination::Store(store)) =
+            targets.usable_by(name, bucket.id()).map(|target| &target.destination)
+        else {
+            return Err(invalid(format!("the target `{name}` is not an S3 store that the bucket may use")));
+        };
+        let to = store.bucket(rules.destination());
+        let other = gateway.overlay.connect_replica(&to)?;
+        let copier = Copier::new(gateway, bucket, to, other);
+        Ok(Self { gateway: gateway.clone(), copier, rules, planted: PlantedBugs::default() })
+    }
+
+    pub(super) fn follows_deletions(&self, key: &str) -> bool {
+        self.rules.for_key(key) == Some(Replicated::WritesAndDeletions)
+    }
+
+    /// Whether a client has replaced the copy `theirs` by `ours`, or has deleted it under the present rules.
+    pub(super) async fn is_superseded(
+        &self,
+        key: &str,
+        ours: Option<&ObjectHead>,
+        theirs: &ObjectVersion,
+        evidence: &Evidence,
+    ) -> Result<bool, DomainError> {
+        let Copier { objects, bucket, .. } = &self.copier;
+        let (stamp, newest) = if let Some(head) = ours {
+            (Some(head.stamp), Some(head.version.clone()))
+        } else {
+            let row = objects.row(Consistency::Plain, bucket, key).await?;
+            let versions = versions_of(objects, bucket, [key.to_owned()].into()).await?;
+            (row.map(|row| row.stamp), versions.into_values().flatten().next().map(|entry| entry.version))
+        };
+        // Read after the rows, because a purge writes its record first.
+        let settings = self.gateway.control.read_settings(bucket.id()).await?;
+        let (last_purge, versioning) = (last_purge(&settings, key), settings.versioning_mode()?);
+        // With versioning, deleting any old version renews the tombstone. Only a delete marker dates a deletion then.
+        let tombstone = stamp.filter(|_| versioning == VersioningMode::Unversioned && last_purge.is_none());
+        let changed_ms =
+            newest.as_ref().map(|version| version.modified_ms).or(tombstone.map(|stamp| stamp.micros / 1000));
+        let local = LocalKey {
+            etag: ours.map(|head| head.version.etag.as_str()),
+            stamp,
+            changed_ms: changed_ms.filter(|ms| ours.is_some() || *ms >= rules_id(&settings).0 / 1000),
+            // While versioning is suspended, the version `null` is the newest, and its name has no date.
+            newest_version: newest
+                .and_then(|version| version.id.created_micros())
+                .filter(|_| versioning == VersioningMode::Enabled),
+            last_purge,
+        };
+        Ok(self.planted.has(PlantedBug::ReplicaFollowsLoss)
+            || evidence.supersedes(
+                &local,
+                (&theirs.etag, theirs.modified_ms),
+                self.gateway.env().wall_millis(),
+            ))
+    }
+}

@@ -1,0 +1,55 @@
+//! Replicates the buckets of the accidents with their deletions. Clients only add objects during accidents, so no copy may change.
+
+use crate::sim::archive::BucketClient;
+use crate::sim::clients::{Failure, Site};
+use crate::sim::feed::{OtherStore, replicate};
+use hayloft_common::id::BucketId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+pub(super) struct Replica {
+    site: Site,
+    store: Arc<OtherStore>,
+    buckets: Vec<BucketId>,
+    /// The keys of the workload's bucket, which has checks of its own.
+    ignored: BTreeSet<String>,
+    /// The size and `ETag` of each copy that a check has seen.
+    copies: BTreeMap<String, (u64, String)>,
+}
+
+impl Replica {
+    pub(super) async fn start(
+        site: &Site,
+        store: Arc<OtherStore>,
+        clients: [&BucketClient; 2],
+    ) -> Result<Self, Failure> {
+        let (buckets, ignored) = (clients.map(|client| client.bucket.id()).into(), site.journal.keys());
+        let replica = Self { site: site.clone(), store, buckets, ignored, copies: BTreeMap::new() };
+        replica.compare().await.map(|()| replica)
+    }
+
+    /// Starts a comparison of each bucket, by giving it rules with a new target.
+    pub(super) async fn compare(&self) -> Result<(), Failure> {
+        for &bucket in &self.buckets {
+            let target = format!("offsite{}", self.site.history.generation());
+            self.site.call(0, |front| async move { replicate(&front, bucket, &target).await }).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a copy has changed or vanished since the last call.
+    pub(super) fn check(&mut self) -> anyhow::Result<()> {
+        let mut copies = self.store.objects();
+        copies.retain(|key, _| !self.ignored.contains(key));
+        anyhow::ensure!(!copies.is_empty(), "the replica is empty");
+        for (key, before) in &self.copies {
+            let now = copies.get(key);
+            anyhow::ensure!(
+                now == Some(before),
+                "the replica has lost [{key}]: it was {before:?}, and is {now:?}"
+            );
+        }
+        self.copies = copies;
+        Ok(())
+    }
+}
