@@ -75,6 +75,8 @@ capabilities! {
     Shares since Release(0, 3), AllMembers, "erasure coding and witnesses";
     PartitionCount since Release(0, 3), AllMembers, "a number of partitions other than 256";
     StagedRows since Release(0, 3), StorageNodes, "uploads of small files with one disk sync";
+    TargetOptions since Release(0, 4), AllMembers,
+        "targets with server-side encryption, a storage class or the Gotify format";
 }
 
 /// One use of a capability.

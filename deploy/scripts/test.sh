@@ -17,7 +17,7 @@
 #   deploy/scripts/test.sh upgrade    builds releases 0.1 to 0.3; upgrades a cluster under load from each, and back
 #   deploy/scripts/test.sh charts     the Helm chart, the Nomad job and the alerts; needs promtool, and helm or micromamba
 #   deploy/scripts/test.sh apps       OpenTofu with the AWS provider, Ansible and Iceberg; needs micromamba for the first two
-#   deploy/scripts/test.sh moving     migration from the real Garage and MinIO, and replication to MinIO; needs them and mc on PATH, or micromamba
+#   deploy/scripts/test.sh moving     migration, export and replication with the real Garage, MinIO and SeaweedFS; needs them and mc on PATH, or micromamba
 #   deploy/scripts/test.sh dependencies   their licences and known vulnerabilities, by cargo-deny; fetches the list of these
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -300,10 +300,10 @@ apps)
     HAYLOFT_APPS=$apps client_tests -k test_apps "$@"
     ;;
 moving)
-    loadtest/stores.sh target/stores garage minio mc
+    loadtest/stores.sh target/stores garage minio seaweedfs mc
     client_tools
     build
-    HAYLOFT_STORES=$PWD/target/stores client_tests -k "test_import or test_origin or test_replication or test_feed_faults" "$@"
+    HAYLOFT_STORES=$PWD/target/stores client_tests -k "test_import or test_origin or test_replication or test_providers or test_event_records or test_feed_faults" "$@"
     ;;
 charts)
     step "Helm chart and Nomad job"

@@ -1,6 +1,7 @@
 // A bucket whose settings are being edited. All changes pass the same checks here, whichever form they come from.
 
-import { act, read } from "./api.js";
+import { act, mayCall, read } from "./api.js";
+import { h } from "./dom.js";
 import { count } from "./format.js";
 import { keepsDenials } from "./policy.js";
 import { isSameDocument, retentionDays, unfilteredExpirations } from "./rules.js";
@@ -17,6 +18,8 @@ import { confirmSave, say } from "./ui.js";
  * @property {{RedirectAllRequestsTo?: {HostName: string}}} [website]
  * @property {{Snapshot?: {Name: string, At: string}[], Schedule?: {EveryHours: number, Keep: number}}} [snapshots]
  */
+
+/** @typedef {import("./bucket-feed.js").ReplicationRule} ReplicationRule */
 
 export class Bucket {
   #redraw;
@@ -68,6 +71,7 @@ export class Bucket {
       await this.#confirmRetention(retentionDays(document));
     }
     if (name === "policy" && typeof document === "string") await this.#confirmPolicy(document);
+    if (name === "replication" && document && typeof document === "object") await this.#testDestination(document);
     const current = await read("GetBucketInfo", { id: this.info.id });
     if (!isSameDocument(current.settings?.[name], this.settings[name])) {
       throw new Error("Not saved, because this setting was changed elsewhere. Reload the page to see that change.");
@@ -91,6 +95,31 @@ export class Bucket {
       text: `A rule has no filter. Objects that are already old enough are deleted now. ${outcome}`,
       action: "Expire objects",
       kind: "danger",
+    });
+  }
+
+  /**
+   * Writes a probe to the destination, and asks before saving if it fails or something is not kept.
+   * @param {{Role?: string, Rule?: ReplicationRule[], Rules?: ReplicationRule[]}} replication
+   */
+  async #testDestination({ Role, Rule, Rules }) {
+    const rules = [Rule ?? Rules ?? []].flat().filter((rule) => rule?.Status === "Enabled");
+    const destination = rules[0]?.Destination?.Bucket;
+    // Saving explains what is wrong with a malformed document.
+    if (typeof Role !== "string" || typeof destination !== "string" || !mayCall(this.session, "TestTarget")) return;
+    const request = {
+      sourceBucketId: this.info.id,
+      remoteBucket: destination.split(":").at(-1),
+      prefixes: rules.map(({ Prefix, Filter }) => Prefix || Filter?.Prefix || Filter?.And?.Prefix || ""),
+      deletes: rules.some((rule) => rule.DeleteMarkerReplication?.Status === "Enabled"),
+    };
+    const { success, message, warnings = [] } = await act("TestTarget", request, { name: Role.split(/[:/]/).at(-1) });
+    if (success && warnings.length === 0) return say(message);
+    await confirmSave({
+      title: success ? "Replicate with these limits?" : "The destination failed its test",
+      text: [message, ...warnings].map((text) => h("p", {}, text)),
+      action: success ? "Replicate" : "Save anyway",
+      kind: success ? "main" : "danger",
     });
   }
 

@@ -3,7 +3,20 @@
 import { act, mayCall, read } from "./api.js";
 import { h, replace } from "./dom.js";
 import { settingsLink } from "./links.js";
-import { ask, badge, button, choices, empty, iconButton, input, manualLink, pageHeader, say, table } from "./ui.js";
+import {
+  ask,
+  badge,
+  button,
+  choices,
+  empty,
+  iconButton,
+  input,
+  manualLink,
+  pageHeader,
+  say,
+  show,
+  table,
+} from "./ui.js";
 
 /** @type {Parameters<typeof choices>[2]} */
 const KINDS = [
@@ -12,7 +25,15 @@ const KINDS = [
 ];
 
 /** @type {Record<Api.WebhookFormat, string>} */
-const FORMATS = { s3: "S3 event records", text: "Plain text (ntfy)", slack: "Slack, Mattermost", discord: "Discord" };
+const FORMATS = {
+  s3: "S3 event records",
+  text: "Plain text (ntfy)",
+  slack: "Slack, Mattermost",
+  discord: "Discord",
+  gotify: "Gotify",
+};
+
+const ENCRYPTIONS = { "": "The bucket's default", AES256: "SSE-S3", "aws:kms": "SSE-KMS", "aws:kms:dsse": "DSSE-KMS" };
 
 /** @type {import("./ui.js").Field[]} */
 const WEBHOOK_FIELDS = [
@@ -28,6 +49,9 @@ const STORE_FIELDS = [
   { name: "region", label: "Region", value: "us-east-1", required: true },
   { name: "accessKeyId", label: "Access key ID", required: true },
   { name: "secretAccessKey", label: "Secret access key", type: "secret", required: true },
+  { name: "encryption", label: "Server-side encryption", options: Object.entries(ENCRYPTIONS) },
+  { name: "kmsKeyId", label: "KMS key", placeholder: "Optional" },
+  { name: "storageClass", label: "Storage class", placeholder: "The bucket's default" },
   { name: "virtualHost", label: "Address buckets as BUCKET.HOST", type: "checkbox" },
 ];
 
@@ -55,7 +79,9 @@ async function settingsOf({ kind, buckets: listed = "", ...values }) {
   const users = { allBuckets, buckets: found.map((bucket) => bucket.id) };
   if (kind === "s3") {
     const { endpoint, region, accessKeyId, secretAccessKey, virtualHost } = values;
-    return { ...users, endpoint, region, accessKeyId, secretAccessKey, virtualHost: Boolean(virtualHost) };
+    const { encryption, kmsKeyId, storageClass } = values;
+    const uploads = { encryption, kmsKeyId: kmsKeyId?.trim(), storageClass: storageClass?.trim() };
+    return { ...users, ...uploads, endpoint, region, accessKeyId, secretAccessKey, virtualHost: Boolean(virtualHost) };
   }
   const format = /** @type {Api.WebhookFormat} */ (values.format);
   return {
@@ -87,9 +113,10 @@ function addTarget(reload) {
 function testTarget({ name, kind, usedBy }) {
   /** @param {Api.TestTarget} request */
   const test = async (request) => {
-    const { success, message } = await act("TestTarget", request, { name });
+    const { success, message, warnings = [] } = await act("TestTarget", request, { name });
     if (!success) throw new Error(message);
-    say(message);
+    if (warnings.length === 0) say(message);
+    else show(`Test of ${name}`, ...[message, ...warnings].map((text) => h("p", {}, text)));
   };
   if (kind === "webhook" || usedBy.length > 0) return test({});
   const fields = [{ name: "remoteBucket", label: "Bucket in that store", required: true }];
@@ -116,11 +143,13 @@ function removeTarget({ name }, reload) {
  */
 function row(target, session, reload) {
   const { name, address, format, alerts, allBuckets, buckets, usedBy } = target;
+  const uploads = [target.encryption, target.storageClass].map((text) => text && badge(text));
+  const kind = badge(format ? FORMATS[format] : "S3 store");
   const none = () => h("span", { class: "soft" }, "None");
   const users = usedBy.map((bucket) => h("a", { href: settingsLink(bucket.name, "feed") }, bucket.name));
   return [
     [h("span", { class: "token-name" }, name), h("small", {}, h("code", {}, address))],
-    h("span", { class: "chips" }, badge(format ? FORMATS[format] : "S3 store"), alerts && badge("Alerts", "info")),
+    h("span", { class: "chips" }, kind, uploads, alerts && badge("Alerts", "info")),
     allBuckets ? "All buckets" : buckets.map((bucket) => bucket.name).join(", ") || none(),
     users.length > 0 ? h("span", { class: "chips" }, users) : none(),
     h(

@@ -27,6 +27,8 @@ class Request:
     query: dict[str, str]
     headers: dict[str, str]
     body: bytes
+    # The path and the query as they were sent.
+    target: str = ""
 
     @property
     def is_list(self) -> bool:
@@ -55,7 +57,7 @@ class HostileStore(http.server.ThreadingHTTPServer):
         self.has_opaque_etags = False
         self.modified = time.time() + 3600
         self.options = ["--url", f"http://127.0.0.1:{self.server_port}", "--key", "key"]
-        threading.Thread(target=self.serve_forever, daemon=True).start()
+        threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
     def get_request(self) -> tuple[socket.socket, Any]:
         connection, address = super().get_request()
@@ -125,6 +127,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             dict(urllib.parse.parse_qsl(url.query, keep_blank_values=True)),
             {name.lower(): value for name, value in self.headers.items()},
             self.rfile.read(int(self.headers.get("Content-Length", 0))),
+            self.path,
         )
         self.server.requests.append(request)
         reply = self.server.intercept(request) or self.server.answer(request)
@@ -135,4 +138,4 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.command != "HEAD":
             self.wfile.write(reply.body)
 
-    do_HEAD = do_PUT = do_DELETE = do_GET
+    do_HEAD = do_PUT = do_POST = do_DELETE = do_GET

@@ -129,6 +129,31 @@ class Minio:
         self.process.wait()
 
 
+class SeaweedFS:
+    """All of its services in one process."""
+
+    def __init__(self, directory: pathlib.Path) -> None:
+        ports = {f"{part}.port{kind}": free_port() for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")}
+        self.s3 = {"endpoints": [f"http://127.0.0.1:{ports['s3.port']}"], "region": "us-east-1"}
+        self.s3 |= {"access_key": "seaweed", "secret_key": secrets.token_hex(16)}
+        key = {"accessKey": self.s3["access_key"], "secretKey": self.s3["secret_key"]}
+        directory.mkdir()
+        identity = {"name": "app", "credentials": [key], "actions": ["Admin"]}
+        (directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        options = "-ip=127.0.0.1 -volume.max=0 -master.volumeSizeLimitMB=64 -master.telemetry=false -s3 -s3.port.iceberg=0"
+        command = [f"{STORES}/seaweedfs", "server", f"-dir={directory}", "-s3.config=s3.json", *options.split()]
+        command += [f"-{name}={port}" for name, port in ports.items()]
+        self.process = subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        wait_for(lambda: is_open(self.s3["endpoints"][0]), 120)
+
+    def client(self) -> Any:
+        return client(self.s3)
+
+    def stop(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+
 class Garage:
     """One node with a key `app` that may do all with the bucket `photos`."""
 

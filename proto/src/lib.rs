@@ -12,7 +12,7 @@
 /// The oldest protocol version that this release speaks. The crate's README lists the versions.
 pub const PROTOCOL_MIN: u16 = 1;
 /// The newest one. Two peers use the newest that both know.
-pub const PROTOCOL_MAX: u16 = 2;
+pub const PROTOCOL_MAX: u16 = 3;
 
 pub mod admin;
 pub mod cluster;

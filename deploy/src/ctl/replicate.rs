@@ -5,11 +5,11 @@ use super::find::find_exact_bucket;
 use super::report::{Report, fields};
 use super::setting;
 use super::table::shown;
-use super::target::explain_refusal;
+use super::target::{self, explain_refusal};
 use crate::client::{Client, read};
 use clap::Args;
 use hayloft_common::schema::setting::{Replicated, Replication, Setting as _};
-use hayloft_proto::admin::{BucketInfo, Endpoint, TargetInfo, TargetTest, TestTarget};
+use hayloft_proto::admin::{BucketInfo, Endpoint, TargetInfo, TestTarget};
 use serde_json::json;
 use std::fmt::Write as _;
 
@@ -26,7 +26,7 @@ pub struct ReplicateOptions {
     /// Also delete there what is deleted here
     #[arg(long)]
     deletes: bool,
-    /// Skip the checks that the key can list the destination, and that no other bucket uses it
+    /// Skip the test of the destination with a probe object, and the check that no other bucket uses it
     #[arg(long)]
     force: bool,
     /// Stop the replication. The objects in the other store are kept
@@ -46,9 +46,10 @@ pub(super) async fn run(client: &Client, options: &ReplicateOptions) -> anyhow::
     let prefix = options.prefix.as_deref().unwrap_or_default();
     let setting =
         options.to.as_ref().map(|(target, remote)| Replication::new(target, remote, prefix, options.deletes));
+    let mut tested = None;
     if let Some(rules) = setting.as_ref().filter(|_| !options.force) {
-        check_access(client, &bucket, rules).await?;
         check_other_buckets(client, &bucket, rules).await?;
+        tested = Some(test_destination(client, &bucket, rules).await?);
     }
     let result = setting::put(client, &bucket, Replication::NAME, json!(setting)).await;
     if result.is_err()
@@ -63,6 +64,9 @@ pub(super) async fn run(client: &Client, options: &ReplicateOptions) -> anyhow::
     let mut pairs = vec![replication];
     pairs.extend(is_replaced.then_some(("Replaces", before)));
     let mut text = fields(&pairs);
+    if let Some(message) = tested {
+        let _ = writeln!(text, "{}", shown(&message));
+    }
     if !options.off {
         let _ = writeln!(
             text,
@@ -73,19 +77,25 @@ pub(super) async fn run(client: &Client, options: &ReplicateOptions) -> anyhow::
     Ok(Report::new(json, text))
 }
 
-async fn check_access(client: &Client, bucket: &BucketInfo, rules: &Replication) -> anyhow::Result<()> {
-    let request =
-        TestTarget { remote_bucket: Some(rules.destination().to_owned()), source_bucket_id: Some(bucket.id) };
-    let (_, test) = client
-        .without_timeout()
-        .post_as::<TargetTest>(Endpoint::TestTarget, &[("name", rules.target())], &request)
-        .await?;
+/// Returns the gateway's summary.
+async fn test_destination(
+    client: &Client,
+    bucket: &BucketInfo,
+    rules: &Replication,
+) -> anyhow::Result<String> {
+    let request = TestTarget {
+        remote_bucket: Some(rules.destination().to_owned()),
+        source_bucket_id: Some(bucket.id),
+        prefixes: rules.prefixes().into_iter().map(str::to_owned).collect(),
+        deletes: rules.has_deletions(),
+    };
+    let (_, test) = target::test(client, rules.target(), &request).await?;
     anyhow::ensure!(
         test.success,
         "replication was not changed. {}\nCorrect the destination or the target, or add --force to set the rule anyway",
         shown(&test.message)
     );
-    Ok(())
+    Ok(test.message)
 }
 
 /// Only this command makes the check: an error of the S3 API must not reveal other owners' buckets.

@@ -3,7 +3,7 @@
 use super::document;
 use super::find::{confirm, find_exact_bucket};
 use super::origin::certificates;
-use super::report::{Report, fields};
+use super::report::{Report, fields, warn};
 use super::table::{Table, shown};
 use crate::client::{Client, Parsed};
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
@@ -63,13 +63,16 @@ pub enum TargetCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Send a test message to a webhook, or list a bucket of an S3 store; exits with 1 if that fails
+    /// Send a test message to a webhook, or write, read and delete a probe object in an S3 store; exits with 1 if that fails
     Test {
         /// Name of the target
         name: String,
         /// The bucket in the S3 store; by default, those that are replicated to
         #[arg(long, value_name = "NAME")]
         remote_bucket: Option<String>,
+        /// Write the probe under this prefix
+        #[arg(long, requires = "remote_bucket")]
+        prefix: Option<String>,
     },
     /// Drop the oldest notification that a webhook does not accept
     Skip {
@@ -99,7 +102,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// What the webhook receives: S3's JSON (the default), plain text as for ntfy, or a chat message. Mattermost takes slack
-    #[arg(long, value_parser = PossibleValuesParser::new(["s3", "text", "slack", "discord"])
+    #[arg(long, value_parser = PossibleValuesParser::new(["s3", "text", "slack", "discord", "gotify"])
         .try_map(|name| serde_json::from_value::<WebhookFormat>(Value::String(name))))]
     format: Option<WebhookFormat>,
     /// Send health alerts to the webhook
@@ -120,6 +123,15 @@ pub struct Options {
     /// Address buckets of the S3 store as BUCKET.HOST instead of HOST/BUCKET
     #[arg(long)]
     virtual_host: bool,
+    /// Server-side encryption that uploads to the S3 store ask for: AES256, aws:kms or aws:kms:dsse
+    #[arg(long, alias = "sse", value_name = "ALGORITHM")]
+    encryption: Option<String>,
+    /// Id, alias or ARN of the key for aws:kms; by default, the store chooses
+    #[arg(long, value_name = "KEY")]
+    kms_key_id: Option<String>,
+    /// Storage class of uploads to the S3 store, such as STANDARD_IA
+    #[arg(long, value_name = "CLASS")]
+    storage_class: Option<String>,
     /// PEM file with the target's private CA or self-signed certificate
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
@@ -152,6 +164,12 @@ pub struct Removals {
     /// Address buckets as HOST/BUCKET
     #[arg(long, conflicts_with = "virtual_host")]
     no_virtual_host: bool,
+    /// Leave server-side encryption to the remote bucket's default
+    #[arg(long, conflicts_with_all = ["encryption", "kms_key_id"])]
+    no_encryption: bool,
+    /// Leave the storage class to the remote bucket's default
+    #[arg(long, conflicts_with = "storage_class")]
+    no_storage_class: bool,
 }
 
 /// A secret without its BOM and line end. Windows PowerShell saves UTF-16.
@@ -204,6 +222,9 @@ impl Options {
             secret_access_key,
             virtual_host: self.virtual_host.then_some(true),
             ca_certificates: self.ca_file.as_deref().map(certificates).transpose()?,
+            encryption: self.encryption.clone(),
+            kms_key_id: self.kms_key_id.clone(),
+            storage_class: self.storage_class.clone(),
             buckets: None,
             all_buckets: self.all_buckets.then_some(true),
         })
@@ -218,6 +239,8 @@ impl Removals {
             virtual_host: settings.virtual_host.or(self.no_virtual_host.then_some(false)),
             token: settings.token.or(self.no_token.then(String::new)),
             ca_certificates: settings.ca_certificates.or(self.no_ca_file.then(String::new)),
+            encryption: settings.encryption.or(self.no_encryption.then(String::new)),
+            storage_class: settings.storage_class.or(self.no_storage_class.then(String::new)),
             ..settings
         }
     }
@@ -239,6 +262,7 @@ pub(super) async fn run(client: &Client, command: &TargetCommand) -> anyhow::Res
             let settings =
                 TargetSettings { buckets: Some(bucket_ids(client, &options.buckets).await?), ..settings };
             let (json, target) = client.post_as(Endpoint::CreateTarget, &[("name", name)], &settings).await?;
+            check_applied(&settings, &target)?;
             Ok(Report::new(
                 json,
                 format!("Target {name} added.\n\n{}\n{}\n", show(&target), next_step(&target)),
@@ -253,10 +277,10 @@ pub(super) async fn run(client: &Client, command: &TargetCommand) -> anyhow::Res
             let json = client.post(Endpoint::DeleteTarget, &query, &json!({})).await?;
             Ok(Report::new(json, format!("Target {name} removed.\n")))
         }
-        TargetCommand::Test { name, remote_bucket } => {
-            let body = TestTarget { remote_bucket: remote_bucket.clone(), source_bucket_id: None };
-            let (json, TargetTest { success, message }) =
-                client.without_timeout().post_as(Endpoint::TestTarget, &[("name", name)], &body).await?;
+        TargetCommand::Test { name, remote_bucket, prefix } => {
+            let prefixes = prefix.iter().cloned().collect();
+            let body = TestTarget { remote_bucket: remote_bucket.clone(), prefixes, ..TestTarget::default() };
+            let (json, TargetTest { success, message, .. }) = test(client, name, &body).await?;
             let message = shown(&message).into_owned();
             Ok(if success {
                 Report::new(json, message + "\n")
@@ -275,6 +299,31 @@ pub(super) async fn run(client: &Client, command: &TargetCommand) -> anyhow::Res
             Ok(Report::new(json, show_skipped(&skipped)))
         }
     }
+}
+
+/// Tests a target, and prints the warnings.
+pub(super) async fn test(client: &Client, name: &str, request: &TestTarget) -> Parsed<TargetTest> {
+    let (json, test) = client
+        .without_timeout()
+        .post_as::<TargetTest>(Endpoint::TestTarget, &[("name", name)], request)
+        .await?;
+    for warning in &test.warnings {
+        warn(warning);
+    }
+    Ok((json, test))
+}
+
+/// A gateway of release 0.3 ignores the settings that it does not know.
+fn check_applied(settings: &TargetSettings, target: &TargetInfo) -> anyhow::Result<()> {
+    for (wanted, stored) in
+        [(&settings.encryption, &target.encryption), (&settings.storage_class, &target.storage_class)]
+    {
+        anyhow::ensure!(
+            stored.is_some() || wanted.as_deref().is_none_or(str::is_empty),
+            "the target was saved without encryption and storage class, because the gateway is too old. Upgrade it, then run `hayloft target update`"
+        );
+    }
+    Ok(())
 }
 
 /// Not escaped for a terminal yet.
@@ -363,6 +412,7 @@ async fn update(
     );
     let query = [("name", name), ("force", if force { "true" } else { "false" })];
     let (json, target) = client.post_as(Endpoint::UpdateTarget, &query, &settings).await?;
+    check_applied(&settings, &target)?;
     Ok(Report::new(json, show(&target)))
 }
 
@@ -439,6 +489,12 @@ fn show(target: &TargetInfo) -> String {
             ("Virtual host", yes_or_no(target.virtual_host)),
         ]),
     }
+    let options = [
+        ("Encryption", &target.encryption),
+        ("KMS key", &target.kms_key_id),
+        ("Storage class", &target.storage_class),
+    ];
+    pairs.extend(options.into_iter().filter_map(|(label, value)| Some((label, value.clone()?))));
     pairs.extend([
         ("Private CA", yes_or_no(target.has_ca_certificates)),
         ("Allowed buckets", allowed(target)),

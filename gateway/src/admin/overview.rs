@@ -40,11 +40,13 @@ impl Admin {
             }),
             OldMember::Node { .. } => None,
         });
-        ClusterTopology {
-            gateways: announced.chain(old).collect(),
-            links: zone_links(&facts),
-            routes: bridged_routes(&facts),
+        let mut gateways: Vec<GatewayStatus> = announced.collect();
+        for gateway in old {
+            if gateways.iter().all(|known| known.id != gateway.id) {
+                gateways.push(gateway);
+            }
         }
+        ClusterTopology { gateways, links: zone_links(&facts), routes: bridged_routes(&facts) }
     }
 
     pub(super) async fn cluster_traffic(&self) -> ClusterTraffic {

@@ -19,6 +19,7 @@ pub(crate) mod objects;
 pub(crate) mod overlay;
 pub(crate) mod rows;
 pub mod store;
+pub(crate) mod trial;
 
 pub use blocks::body::{Body, BodyChecks, BodyError, BodyFault, ChecksumRequest, Expected};
 pub use blocks::checksum::{Checksum, ChecksumAlgorithm};
@@ -54,6 +55,7 @@ pub use overlay::remote::{
 };
 pub use overlay::{Fetched, Origin, Overlay};
 pub use rows::precondition::{Compound, Condition, Etags, Precondition};
+pub use trial::PROBE_NAME;
 
 use crate::data::blocks::Blocks;
 use crate::data::blocks::budget::{Claim, Memory};

@@ -28,6 +28,8 @@ pub enum WebhookFormat {
     Slack,
     /// JSON with the message in `content`.
     Discord,
+    /// JSON with the message in `message`.
+    Gotify,
 }
 
 /// A bucket that is named in a target.
@@ -62,6 +64,14 @@ pub struct TargetInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_key_id: Option<String>,
     pub virtual_host: bool,
+    /// The server-side encryption that uploads ask for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kms_key_id: Option<String>,
+    /// The storage class that uploads ask for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage_class: Option<String>,
     pub has_ca_certificates: bool,
     /// Every bucket may use it, whatever `buckets` says.
     pub all_buckets: bool,
@@ -100,6 +110,15 @@ pub struct TargetSettings {
     /// Address buckets as `BUCKET.HOST` instead of `HOST/BUCKET`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub virtual_host: Option<bool>,
+    /// Server-side encryption in the S3 store: `AES256`, `aws:kms` or `aws:kms:dsse`. An empty string removes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<String>,
+    /// The key for encryption with KMS. An empty string removes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kms_key_id: Option<String>,
+    /// A storage class of the S3 store, such as `STANDARD_IA`. An empty string removes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub storage_class: Option<String>,
     /// PEM certificates to trust instead of the gateway machine's authorities. An empty string removes them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_certificates: Option<String>,
@@ -128,6 +147,12 @@ pub struct TestTarget {
     /// The bucket that is to be replicated to `remoteBucket`. The test fails if the two are the same bucket.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source_bucket_id: Option<BucketId>,
+    /// Where in `remoteBucket` to write probe objects. By default, under the prefixes that are replicated to it, or else at its top.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub prefixes: Vec<String>,
+    /// Deletions are to be replicated.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub deletes: bool,
 }
 
 /// Response of TestTarget. A target that fails the test is no error of the call.
@@ -137,4 +162,7 @@ pub struct TargetTest {
     pub success: bool,
     /// What was tried and what happened, for people.
     pub message: String,
+    /// What an S3 store does not keep, and what could not be tested or removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 
 /// The first release that speaks each protocol version. A release that adds a capability for gateways raises the protocol version, because that
 /// is all that a gateway reports about itself.
-const PROTOCOLS: &[(u16, Release)] = &[(1, Release(0, 1)), (2, Release(0, 3))];
+const PROTOCOLS: &[(u16, Release)] = &[(1, Release(0, 1)), (2, Release(0, 3)), (3, Release(0, 4))];
 
 /// Whether every program that speaks this protocol is of `release` or later.
 fn implies(protocol: u16, release: Release) -> bool {
@@ -56,9 +56,9 @@ impl Releases {
         self.0.lock().connected.remove(&connection);
     }
 
-    /// Whether this gateway is connected to this storage node with an older protocol.
-    pub fn is_old_gateway(&self, id: NodeId) -> bool {
-        self.0.lock().connected.values().any(|gateway| gateway.id == id)
+    /// Whether this gateway is connected to this storage node, and is too old for a capability.
+    pub fn gateway_lacks(&self, id: NodeId, capability: Capability) -> bool {
+        self.0.lock().connected.values().any(|old| old.id == id && !implies(old.protocol, capability.since()))
     }
 
     /// The old gateways that are connected to this storage node, each once.
@@ -166,6 +166,16 @@ mod tests {
         assert_eq!(releases.lacking(Capability::ForgetNode, LOCAL, |node| node != id), []);
         node(&releases, 3, "0.3.0");
         assert_eq!(lacking(&releases, Capability::ForgetNode), []);
+    }
+
+    #[test]
+    fn a_gateway_lacks_only_the_capabilities_of_later_releases() {
+        let releases = Releases::default();
+        releases.gateway_connected(0, GATEWAY, 2, "192.0.2.9:1");
+        for (capability, lacks) in [(Capability::ChangeFeed, false), (Capability::TargetOptions, true)] {
+            assert_eq!(releases.gateway_lacks(GATEWAY, capability), lacks);
+            assert_eq!(lacking(&releases, capability).len(), usize::from(lacks));
+        }
     }
 
     #[test]

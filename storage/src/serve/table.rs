@@ -5,6 +5,7 @@ use super::{Answer, Request, Service, reply};
 use crate::commit::{FeedOfWrite, Job};
 use crate::node::Rows;
 use crate::tables::{Tables, with_row};
+use hayloft_common::capability::Capability;
 use hayloft_common::codec;
 use hayloft_common::crypt::Generation;
 use hayloft_common::hash::Hash;
@@ -63,7 +64,7 @@ impl Service {
                 shard = Some(partition_key);
             }
         }
-        let is_sender_old = self.node.control.cluster.releases().is_old_gateway(peer);
+        let is_sender_old = self.node.control.cluster.releases().gateway_lacks(peer, Capability::ChangeFeed);
         Ok(shard.map(|partition_key| FeedOfWrite { partition_key, is_sender_old }))
     }
 

@@ -5,6 +5,7 @@
 //! secrets: show [`Destination::address`], never the serialized form.
 
 use super::{Origin, Refusal};
+use crate::capability::Capability;
 use crate::id::BucketId;
 use crate::limits::MAX_SETTING;
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,8 @@ const MAX_NAME: usize = 64;
 const MAX_FIELD: usize = 4 << 10;
 /// Longest session token and CA bundle.
 const MAX_TEXT: usize = 32 << 10;
+/// The values of `x-amz-server-side-encryption`.
+const ENCRYPTIONS: [&str; 3] = ["AES256", "aws:kms", "aws:kms:dsse"];
 
 /// All targets of the cluster, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +66,7 @@ pub enum WebhookFormat {
     Text,
     Slack,
     Discord,
+    Gotify,
 }
 
 /// Another S3 store. The fields mean the same as those of [`Origin`].
@@ -76,6 +80,13 @@ pub struct RemoteStore {
     pub session_token: Option<String>,
     pub virtual_host: bool,
     pub ca_certificates: Option<String>,
+    // These are stored only when they are set, because a gateway of release 0.3 refuses unknown fields.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kms_key_id: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage_class: Option<String>,
 }
 
 fn invalid<T>(reason: impl Into<String>) -> Result<T, Refusal> {
@@ -122,6 +133,15 @@ impl Target {
         invalid(format!(
             "a target's name must have 1 to {MAX_NAME} letters, digits, dots, hyphens or underscores"
         ))
+    }
+
+    /// What the cluster's gateways need in order to read this target.
+    pub fn capability(&self) -> Capability {
+        let has_options = match &self.destination {
+            Destination::Webhook(webhook) => webhook.format == WebhookFormat::Gotify,
+            Destination::Store(store) => store.encryption.is_some() || store.storage_class.is_some(),
+        };
+        if has_options { Capability::TargetOptions } else { Capability::ChangeFeed }
     }
 
     pub fn allows(&self, bucket: BucketId) -> bool {
@@ -179,7 +199,7 @@ impl Webhook {
 }
 
 impl WebhookFormat {
-    pub const ALL: [Self; 4] = [Self::S3, Self::Text, Self::Slack, Self::Discord];
+    pub const ALL: [Self; 5] = [Self::S3, Self::Text, Self::Slack, Self::Discord, Self::Gotify];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -187,6 +207,7 @@ impl WebhookFormat {
             Self::Text => "text",
             Self::Slack => "slack",
             Self::Discord => "discord",
+            Self::Gotify => "gotify",
         }
     }
 
@@ -207,6 +228,9 @@ impl RemoteStore {
             session_token: self.session_token.clone(),
             virtual_host: self.virtual_host,
             ca_certificates: self.ca_certificates.clone(),
+            encryption: self.encryption.clone(),
+            kms_key_id: self.kms_key_id.clone(),
+            storage_class: self.storage_class.clone(),
             ..Origin::default()
         }
     }
@@ -222,8 +246,33 @@ impl RemoteStore {
         if keys.into_iter().chain([&self.region]).any(|field| field.len() > MAX_FIELD) {
             return invalid(format!("the region and the keys can have at most {MAX_FIELD} bytes each"));
         }
+        self.check_upload_options()?;
         check_text("the session token", self.session_token.as_deref())?;
         check_text("the CA certificates", self.ca_certificates.as_deref())
+    }
+
+    fn check_upload_options(&self) -> Result<(), Refusal> {
+        let is_word = |text: &str, max| {
+            (1..=max).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
+        };
+        if self.encryption.as_deref().is_some_and(|name| !ENCRYPTIONS.contains(&name)) {
+            return invalid(format!("the encryption must be one of {}", ENCRYPTIONS.join(", ")));
+        }
+        if self.kms_key_id.is_some() && !self.uses_kms() {
+            return invalid("a KMS key needs the encryption aws:kms or aws:kms:dsse");
+        }
+        if self.kms_key_id.as_deref().is_some_and(|id| !is_word(id, MAX_FIELD)) {
+            return invalid("the KMS key must be an id, an alias or an ARN, without spaces");
+        }
+        // Each provider has its own names.
+        if self.storage_class.as_deref().is_some_and(|class| !is_word(class, MAX_NAME)) {
+            return invalid("the storage class must be one word, such as STANDARD_IA");
+        }
+        Ok(())
+    }
+
+    pub fn uses_kms(&self) -> bool {
+        self.encryption.as_deref().is_some_and(|name| name.starts_with("aws:kms"))
     }
 }
 
@@ -276,6 +325,20 @@ mod tests {
             secret_access_key: "hidden".into(),
             ..RemoteStore::default()
         }))
+    }
+
+    #[test]
+    fn only_targets_with_new_options_need_new_gateways() {
+        let of_release_0_3 = r#"{"endpoint":"","region":"","access_key_id":"","secret_access_key":"","session_token":null,"virtual_host":false,"ca_certificates":null}"#;
+        assert_eq!(serde_json::to_string(&RemoteStore::default()).unwrap(), of_release_0_3);
+        assert_eq!(store().capability(), Capability::ChangeFeed);
+        for new in [
+            Destination::Store(RemoteStore { encryption: Some("AES256".into()), ..RemoteStore::default() }),
+            Destination::Store(RemoteStore { storage_class: Some("COLD".into()), ..RemoteStore::default() }),
+            Destination::Webhook(Webhook { format: WebhookFormat::Gotify, ..Webhook::default() }),
+        ] {
+            assert_eq!(target(new).capability(), Capability::TargetOptions);
+        }
     }
 
     #[test]

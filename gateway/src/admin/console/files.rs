@@ -36,7 +36,7 @@ pub(super) const MANUAL: &[(&str, &str)] = embed! {
     "console.md" "containers.md" "contributing.md" "disaster-recovery.md" "encryption.md" "erasure-coding.md"
     "getting-started.md" "hardware.md" "installation.md"
     "k2v.md" "layout.md" "limits.md" "locks.md" "migration.md" "monitoring.md" "networking.md"
-    "notifications.md" "offline-reads.md" "planning.md" "recipes.md" "replication.md"
+    "notifications.md" "offline-reads.md" "planning.md" "providers.md" "recipes.md" "replication.md"
     "reference/admin-api.md" "reference/cli.md" "reference/configuration.md" "reference/metrics.md" "s3.md"
     "security.md" "tls.md" "troubleshooting.md" "upgrading.md" "witness.md"
 };

@@ -300,6 +300,6 @@ fn known_daemons(facts: &Facts, gateways: &[GatewayInfo]) -> Vec<SecretUser> {
             OldMember::Gateway { id, host } => Some((*id, (host.clone(), true))),
             OldMember::Node { .. } => None,
         });
-    let all: BTreeMap<NodeId, (String, bool)> = nodes.chain(gateways).chain(old).collect();
+    let all: BTreeMap<NodeId, (String, bool)> = nodes.chain(old).chain(gateways).collect();
     all.into_iter().map(|(id, (hostname, is_gateway))| SecretUser { id, hostname, is_gateway }).collect()
 }

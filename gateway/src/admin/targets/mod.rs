@@ -4,19 +4,16 @@ mod settings;
 
 use super::buckets::no_such_bucket;
 use super::{Admin, AdminError, Call};
+use crate::data::trial::{self, Plan, Warnings};
 use crate::data::{Control, DomainError, bucket_name};
 use crate::http::date;
-use crate::jobs::delivery::{WebhookClient, replicate};
+use crate::jobs::delivery::WebhookClient;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Destination, RemoteStore, Replication, Setting as _, Target, Webhook};
 use hayloft_proto::admin::{TargetBucket, TargetInfo, TargetKind, TargetTest, TestTarget};
 use serde_json::json;
 use settings::{changed_target, format_to_api, new_target};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
-/// The S3 client retries for longer than an operator waits for a test.
-const STORE_TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The existing buckets, and the targets that their settings name.
 struct Usage {
@@ -68,6 +65,9 @@ impl Usage {
             region: store.map(|store| store.region.clone()),
             access_key_id: store.map(|store| store.access_key_id.clone()),
             virtual_host: store.is_some_and(|store| store.virtual_host),
+            encryption: store.and_then(|store| store.encryption.clone()),
+            kms_key_id: store.and_then(|store| store.kms_key_id.clone()),
+            storage_class: store.and_then(|store| store.storage_class.clone()),
             has_ca_certificates: certificates.is_some(),
             all_buckets: target.all_buckets,
             buckets: self.shown(&target.buckets),
@@ -182,20 +182,12 @@ impl Admin {
     pub(super) async fn test_target(&self, call: &Call) -> Result<TargetTest, AdminError> {
         let name = call.need("name")?;
         let request: TestTarget = call.json_or_default()?;
-        match (self.target(name).await?.destination, request.remote_bucket) {
-            (Destination::Webhook(webhook), None) => self.test_webhook(name, &webhook).await,
-            (Destination::Webhook(_), Some(_)) => {
+        match self.target(name).await?.destination {
+            Destination::Webhook(_) if request.remote_bucket.is_some() => {
                 Err(AdminError::bad("this target is a webhook, so it has no buckets"))
             }
-            (Destination::Store(store), Some(bucket)) => {
-                Replication::new(name, &bucket, "", false)
-                    .check()
-                    .map_err(|refusal| AdminError::bad(refusal.to_string()))?;
-                self.test_store(&store, [bucket].into(), request.source_bucket_id).await
-            }
-            (Destination::Store(store), None) => {
-                self.test_store(&store, self.remote_buckets(name).await?, None).await
-            }
+            Destination::Webhook(webhook) => self.test_webhook(name, &webhook).await,
+            Destination::Store(store) => Ok(self.test_store(&store, &self.plans(name, request).await?).await),
         }
     }
 
@@ -212,57 +204,69 @@ impl Admin {
             "EventName": "s3:TestEvent", "Records": [], "text": text, "content": text,
         });
         let client = self.webhook_client(webhook)?;
-        Ok(match client.post(&json, &text).await {
-            Ok(()) => TargetTest { success: true, message: "The webhook accepted a test message.".into() },
-            Err(error) => {
-                TargetTest { success: false, message: format!("The test message was not delivered: {error}") }
+        let (success, message) = match client.post(&json, &text).await {
+            Ok(()) => (true, "The webhook accepted a test message.".into()),
+            Err(error) => (false, format!("The test message was not delivered: {error:#}")),
+        };
+        Ok(TargetTest { success, message, warnings: Vec::new() })
+    }
+
+    /// What a request asks to test. The rules of the buckets that use the target supply what it omits.
+    async fn plans(&self, target: &str, request: TestTarget) -> Result<Vec<Plan>, AdminError> {
+        let TestTarget { remote_bucket, source_bucket_id: source, mut prefixes, deletes } = request;
+        if prefixes.is_empty() {
+            let mut plans = Vec::new();
+            for user in self.usage().await?.users_of(target) {
+                let rules = self.gateway.control.read_settings(user.id).await?.get::<Replication>()?;
+                plans.extend(rules.map(|rules| Plan::of(user.id, &rules)));
             }
-        })
-    }
-
-    /// The buckets in a target's store that are replicated to.
-    async fn remote_buckets(&self, target: &str) -> Result<BTreeSet<String>, DomainError> {
-        let mut buckets = BTreeSet::new();
-        for user in self.usage().await?.users_of(target) {
-            let setting = self.gateway.control.read_settings(user.id).await?.get::<Replication>()?;
-            buckets.extend(setting.map(|setting| setting.destination().to_owned()));
-        }
-        Ok(buckets)
-    }
-
-    /// Only lists, because a test object could not be removed from a store that keeps versions.
-    async fn test_store(
-        &self,
-        store: &RemoteStore,
-        buckets: BTreeSet<String>,
-        source: Option<BucketId>,
-    ) -> Result<TargetTest, AdminError> {
-        if buckets.is_empty() {
-            return Err(AdminError::bad(
-                "no bucket is replicated to this store yet: name the bucket to test with --remote-bucket",
-            ));
-        }
-        for bucket in &buckets {
-            let reason = match tokio::time::timeout(
-                STORE_TEST_TIMEOUT,
-                replicate::test(&self.gateway, store, bucket, source),
-            )
-            .await
-            {
-                Ok(Ok(())) => continue,
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => format!("no answer within {} seconds", STORE_TEST_TIMEOUT.as_secs()),
-            };
-            return Ok(TargetTest {
-                success: false,
-                message: format!("The bucket {bucket} cannot be used: {reason}"),
+            plans.retain(|plan| {
+                remote_bucket.as_ref().is_none_or(|name| {
+                    *name == plan.remote_bucket && (source.is_none() || source == plan.source)
+                })
             });
+            if !plans.is_empty() {
+                return Ok(plans);
+            }
+            prefixes.push(String::new());
+        }
+        let remote_bucket = remote_bucket.ok_or_else(|| {
+            AdminError::bad(
+                "no bucket is replicated to this store yet: name the bucket to test with --remote-bucket",
+            )
+        })?;
+        prefixes.sort_unstable();
+        prefixes.dedup();
+        for prefix in &prefixes {
+            let rules = Replication::new(target, &remote_bucket, prefix, deletes);
+            rules.check().map_err(|refusal| AdminError::bad(refusal.to_string()))?;
+        }
+        Ok(vec![Plan { source, remote_bucket, prefixes, has_deletions: deletes }])
+    }
+
+    async fn test_store(&self, store: &RemoteStore, plans: &[Plan]) -> TargetTest {
+        let buckets: BTreeSet<&str> = plans.iter().map(|plan| plan.remote_bucket.as_str()).collect();
+        let mut warnings = Warnings::new();
+        for plan in plans {
+            let bucket = &plan.remote_bucket;
+            match trial::run(&self.gateway.control, &self.gateway.overlay, store, plan).await {
+                Ok(found) if buckets.len() == 1 => warnings.extend(found),
+                Ok(found) => warnings.extend(found.iter().map(|warning| format!("{bucket}: {warning}"))),
+                Err(error) => {
+                    let message = format!("The bucket {bucket} cannot be used: {error}.");
+                    return TargetTest { success: false, message, warnings: Vec::from_iter(warnings) };
+                }
+            }
         }
         let buckets = Vec::from_iter(buckets).join(", ");
-        Ok(TargetTest {
-            success: true,
-            message: format!("The key can list {buckets}. Writing was not tested."),
-        })
+        let outcome = if warnings.is_empty() {
+            format!("A probe object was written, read and deleted in {buckets}.")
+        } else {
+            format!("The test of {buckets} passed with warnings.")
+        };
+        let message =
+            format!("{outcome} ACLs, retention, legal holds and SSE-C objects are never replicated.");
+        TargetTest { success: true, message, warnings: Vec::from_iter(warnings) }
     }
 }
 

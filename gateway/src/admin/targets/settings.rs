@@ -6,11 +6,12 @@ use hayloft_proto::admin::{TargetSettings, WebhookFormat};
 
 const DEFAULT_REGION: &str = "us-east-1";
 
-const FORMATS: [(WebhookFormat, setting::WebhookFormat); 4] = [
+const FORMATS: [(WebhookFormat, setting::WebhookFormat); 5] = [
     (WebhookFormat::S3, setting::WebhookFormat::S3),
     (WebhookFormat::Text, setting::WebhookFormat::Text),
     (WebhookFormat::Slack, setting::WebhookFormat::Slack),
     (WebhookFormat::Discord, setting::WebhookFormat::Discord),
+    (WebhookFormat::Gotify, setting::WebhookFormat::Gotify),
 ];
 
 pub(super) fn format_to_api(format: setting::WebhookFormat) -> Option<WebhookFormat> {
@@ -78,9 +79,12 @@ fn change_webhook(webhook: &mut Webhook, settings: &TargetSettings) -> Result<()
     let TargetSettings { endpoint, region, access_key_id, secret_access_key, virtual_host, .. } = settings;
     if [endpoint, region, access_key_id, secret_access_key].iter().any(|field| field.is_some())
         || virtual_host.is_some()
+        || [&settings.encryption, &settings.kms_key_id, &settings.storage_class]
+            .iter()
+            .any(|field| field.is_some())
     {
         return Err(AdminError::bad(
-            "this target is a webhook, so it takes no S3 endpoint, region, key or addressing style",
+            "this target is a webhook, so it takes no S3 endpoint, region, key, addressing style, encryption or storage class",
         ));
     }
     set(&mut webhook.url, settings.webhook.as_ref());
@@ -107,6 +111,12 @@ fn change_store(store: &mut RemoteStore, settings: &TargetSettings) -> Result<()
     set(&mut store.access_key_id, settings.access_key_id.as_ref());
     set(&mut store.secret_access_key, settings.secret_access_key.as_ref());
     set(&mut store.virtual_host, settings.virtual_host.as_ref());
+    set_optional(&mut store.encryption, settings.encryption.as_ref());
+    if !store.uses_kms() {
+        store.kms_key_id = None;
+    }
+    set_optional(&mut store.kms_key_id, settings.kms_key_id.as_ref());
+    set_optional(&mut store.storage_class, settings.storage_class.as_ref());
     set_optional(&mut store.ca_certificates, settings.ca_certificates.as_ref());
     Ok(())
 }

@@ -2,7 +2,6 @@
 
 use super::Control;
 use crate::data::error::DomainError;
-use hayloft_common::capability::Capability;
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::TARGETS;
 use hayloft_common::schema::setting::{Target, Targets};
@@ -37,8 +36,8 @@ impl Control {
     /// All targets share one last-writer-wins record. The change is therefore read back, and repeated if another gateway's
     /// concurrent change of a different target has replaced it.
     pub async fn set_target(&self, name: &str, target: Option<Target>) -> Result<(), DomainError> {
-        if target.is_some() {
-            self.require(Capability::ChangeFeed)?;
+        if let Some(target) = &target {
+            self.require(target.capability())?;
         }
         let _turn = self.target_changes.lock().await;
         for _ in 0..MAX_ATTEMPTS {

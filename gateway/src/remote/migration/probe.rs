@@ -51,7 +51,7 @@ pub(super) async fn warnings(
         versions,
         when_denied(
             ObjectPermission::Tags,
-            "Tags cannot be read. Objects known to have tags are not copied, and others arrive without: the key needs s3:GetObjectTagging."
+            "Tags cannot be read, so objects arrive without them: the key needs s3:GetObjectTagging."
         ),
         when_denied(ObjectPermission::Acl, ACL_DENIED),
         locks,
@@ -65,4 +65,4 @@ pub(super) async fn warnings(
     Ok(findings.into_iter().filter_map(sentence).collect())
 }
 
-pub(super) const ACL_DENIED: &str = "Object ACLs, if there are any, are neither copied nor compared, so objects arrive private: the key needs s3:GetObjectAcl.";
+pub(super) const ACL_DENIED: &str = "Object ACLs, if there are any, are neither copied nor compared, so objects arrive private: the store has ACLs disabled, or the key needs s3:GetObjectAcl.";

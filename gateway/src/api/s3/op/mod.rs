@@ -16,6 +16,7 @@ pub(super) mod lock;
 pub(super) mod multipart;
 pub(super) mod policy;
 pub(super) mod put;
+mod replication;
 pub(super) mod setting;
 pub(super) mod tags;
 pub(super) mod versioning;

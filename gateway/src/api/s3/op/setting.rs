@@ -1,12 +1,12 @@
 //! Generic get, put and delete operations for bucket settings, and the responses for settings that are not set.
 
-use super::{Context, acl, empty, xml_response};
+use super::{Context, acl, empty, replication, xml_response};
 use crate::api::s3::S3Response;
 use crate::api::s3::error::{Code, S3Error, S3Result};
 use crate::api::s3::xml::{self, XmlWriter};
 use crate::data::{Bucket, DomainError};
 use hayloft_common::limits::MAX_SETTING;
-use hayloft_common::schema::setting::{self, Acl, OwnershipControls, Setting};
+use hayloft_common::schema::setting::{self, Acl, OwnershipControls, Replication, Setting};
 use http::StatusCode;
 use std::any::Any;
 use std::sync::Arc;
@@ -73,8 +73,17 @@ pub(super) async fn put_completed<S: Setting>(
     {
         acl::check_ownership(controls, &acl.canned)?;
     }
+    let rules = (&setting as &dyn Any).downcast_ref::<Replication>();
+    let warning = match rules {
+        Some(rules) => Box::pin(replication::test_destination(&cx.gateway, &bucket, rules)).await?,
+        None => None,
+    };
     cx.gateway.control.set_setting(bucket.id(), S::NUMBER, Some(document)).await?;
-    Ok(empty(StatusCode::OK))
+    let mut response = empty(StatusCode::OK);
+    if let Some(warning) = warning {
+        response.headers_mut().insert(replication::WARNING, warning);
+    }
+    Ok(response)
 }
 
 pub(in crate::api::s3) async fn delete<S: Setting>(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {

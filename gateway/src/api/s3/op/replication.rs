@@ -1,0 +1,54 @@
+//! The test of the destination in `PutBucketReplication`.
+
+use crate::data::control::subscribers::Subscriber;
+use crate::data::trial::{self, Plan, TrialError};
+use crate::data::{Bucket, DomainError, Gateway, SubscriberKind};
+use hayloft_common::schema::setting::{Destination, Replication};
+use http::HeaderValue;
+
+/// The response has no body, so this header says what the replica will not keep.
+pub(super) const WARNING: &str = "x-hayloft-warning";
+/// Proxies limit the size of response headers.
+const MAX_WARNING: usize = 2000;
+
+/// Fails if the store refuses the probe. An outage is only a warning, because this API has no way to force a configuration.
+pub(super) async fn test_destination(
+    gateway: &Gateway,
+    bucket: &Bucket,
+    rules: &Replication,
+) -> Result<Option<HeaderValue>, DomainError> {
+    let (control, id) = (&gateway.control, bucket.id());
+    // Provisioning tools repeat an unchanged configuration on every run.
+    let stored = control.read_settings(id).await?.get::<Replication>();
+    if !rules.is_enabled() || stored.is_ok_and(|stored| stored.as_ref() == Some(rules)) {
+        return Ok(None);
+    }
+    control.require_for(id, rules).await?;
+    let targets = control.targets().await?;
+    let subscriber = Subscriber { kind: SubscriberKind::Replication, target: rules.target().to_owned() };
+    let destination = &subscriber.resolve(&targets, id)?.destination;
+    let Destination::Store(store) = destination else { return Ok(None) };
+    // Only the operator may know a target's address.
+    let without_address = |text: String| match destination.address().split_once("://") {
+        Some((_, host)) => text.replace(host, "the store"),
+        None => text,
+    };
+    let text = match trial::run(control, &gateway.overlay, store, &Plan::of(id, rules)).await {
+        Ok(warnings) if warnings.is_empty() => return Ok(None),
+        Ok(warnings) => Vec::from_iter(warnings).join(" "),
+        Err(TrialError::Inconclusive(why)) => format!("The destination could not be tested: {why}."),
+        Err(TrialError::Refused(why)) => {
+            let reason =
+                format!("the destination {} cannot be used: {}", rules.destination(), without_address(why));
+            return Err(DomainError::InvalidArgument { reason });
+        }
+    };
+    let printable = |c: char| if c == ' ' || c.is_ascii_graphic() { c } else { '?' };
+    let text: String = without_address(text).chars().take(MAX_WARNING).map(printable).collect();
+    tracing::warn!(
+        bucket = bucket.name,
+        warning = text,
+        "the test of a replication destination gave a warning"
+    );
+    Ok(HeaderValue::try_from(text).ok())
+}

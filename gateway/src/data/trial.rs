@@ -1,0 +1,331 @@
+//! Tests a replication destination before it is used: writes, reads and removes a probe object, and reports what is not kept.
+//!
+//! Only listing and writing must succeed. A key for backups often may not read or delete, which gives a warning.
+
+use crate::data::control::Control;
+use crate::data::control::types::VersioningMode;
+use crate::data::error::DomainError;
+use crate::data::objects::types::{ListStart, ObjectHead};
+use crate::data::overlay::Overlay;
+use crate::data::overlay::remote::{Content, RemoteBucket, Upload};
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, future, stream};
+use hayloft_common::id::{BucketId, VersionId};
+use hayloft_common::schema::setting::{RemoteStore, Replication, Tag, TagSet};
+use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectMetadata, ObjectVersion, VersionExtension};
+use hayloft_common::stamp::Stamp;
+use md5::{Digest as _, Md5};
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
+/// Appended to a rule's prefix, because the key may be allowed to write only there.
+pub const PROBE_NAME: &str = ".hayloft-probe";
+const CONTENT: &[u8] = b"Hayloft wrote this object to test replication. It can be deleted.\n";
+const SIZE: u64 = CONTENT.len() as u64;
+/// The probe's headers: name, value, and what a warning calls them.
+const HEADERS: [(&str, &str, &str); 7] = [
+    ("content-type", "text/x-hayloft-probe", "Content types"),
+    ("cache-control", "no-store", "Cache-Control headers"),
+    ("content-disposition", "attachment", "Content-Disposition headers"),
+    ("content-language", "en", "Content-Language headers"),
+    ("expires", "Thu, 01 Jan 2099 00:00:00 GMT", "Expires headers"),
+    ("x-amz-meta-probe", "hayloft", "User metadata fields"),
+    ("x-amz-website-redirect-location", "/", "Website redirects"),
+];
+/// The S3 client retries for longer than an operator or an SDK waits.
+const TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_PREFIXES: usize = 8;
+/// S3's limit on the length of a key.
+const MAX_KEY: usize = 1024;
+/// The versions of a probe that one test removes.
+const MAX_VERSIONS: usize = 16;
+/// A concurrent test of the same destination may remove the probe before it is read.
+const ATTEMPTS: usize = 3;
+/// The characters of a store's error that are shown.
+const MAX_REASON: usize = 400;
+
+/// What is to be replicated, and where to.
+pub(crate) struct Plan {
+    pub(crate) source: Option<BucketId>,
+    pub(crate) remote_bucket: String,
+    pub(crate) prefixes: Vec<String>,
+    pub(crate) has_deletions: bool,
+}
+
+impl Plan {
+    pub(crate) fn of(source: BucketId, rules: &Replication) -> Self {
+        Self {
+            source: Some(source),
+            remote_bucket: rules.destination().to_owned(),
+            prefixes: rules.prefixes().into_iter().map(str::to_owned).collect(),
+            has_deletions: rules.has_deletions(),
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TrialError {
+    /// Replication cannot work until the destination or the target is corrected.
+    #[error("{0}")]
+    Refused(String),
+    /// The test did not finish, as during an outage.
+    #[error("{0}")]
+    Inconclusive(String),
+}
+
+impl TrialError {
+    fn new(step: &str, error: &DomainError, advice: &str) -> Self {
+        let text = format!("{step} failed: {}", reason(error));
+        if is_refusal(error) { Self::Refused(format!("{text}. {advice}")) } else { Self::Inconclusive(text) }
+    }
+}
+
+/// Sentences for the operator. Several prefixes give the same ones.
+pub(crate) type Warnings = BTreeSet<String>;
+
+fn reason(error: &DomainError) -> String {
+    let text = match error {
+        DomainError::Origin { reason } => reason.clone(),
+        error => error.to_string(),
+    };
+    text.chars().take(MAX_REASON).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+/// The HTTP status in the S3 client's description of a refusal.
+fn status(error: &DomainError) -> Option<u16> {
+    error.to_string().split_once(" answers ")?.1.get(..3)?.parse().ok()
+}
+
+fn is_refusal(error: &DomainError) -> bool {
+    matches!(error, DomainError::InvalidArgument { .. })
+        || status(error).is_some_and(|status| status < 500 && ![408, 429].contains(&status))
+}
+
+/// Tests a destination. The result says what the replica will not keep, and what could not be tested or removed.
+pub(crate) async fn run(
+    control: &Control,
+    overlay: &Overlay,
+    store: &RemoteStore,
+    plan: &Plan,
+) -> Result<Warnings, TrialError> {
+    let late = |_| TrialError::Inconclusive(format!("no answer within {} seconds", TIMEOUT.as_secs()));
+    tokio::time::timeout(TIMEOUT, Box::pin(test(control, overlay, store, plan))).await.map_err(late)?
+}
+
+async fn test(
+    control: &Control,
+    overlay: &Overlay,
+    store: &RemoteStore,
+    plan: &Plan,
+) -> Result<Warnings, TrialError> {
+    let unreachable = |error| TrialError::new("connecting", &error, "Check the target's address");
+    // As a replica, so that another Hayloft cluster does not replicate the probe further.
+    let other = overlay.connect_replica(&store.bucket(&plan.remote_bucket)).map_err(unreachable)?;
+    if let Some(source) = plan.source
+        && other.hayloft_bucket_id().await.map_err(unreachable)? == Some(source.to_string())
+    {
+        return Err(TrialError::Refused("the destination is this bucket itself: name another bucket".into()));
+    }
+    // The operator may have changed the rights since the last upload.
+    other.forget_support();
+    let mut probes = Vec::new();
+    for prefix in plan.prefixes.iter().take(MAX_PREFIXES) {
+        other.page(prefix, &ListStart::Beginning, 1).await.map_err(|error| {
+            TrialError::new(
+                "listing",
+                &error,
+                "Check the bucket's name and the key, which needs s3:ListBucket",
+            )
+        })?;
+        probes.push(Probe { other: &*other, key: format!("{prefix}{PROBE_NAME}"), plan }.run());
+    }
+    let mut warnings = Warnings::new();
+    // A failure does not cancel the other probes, which would be left behind.
+    for result in future::join_all(probes).await {
+        warnings.extend(result?);
+    }
+    if plan.prefixes.len() > MAX_PREFIXES {
+        warnings.insert(format!("Only the first {MAX_PREFIXES} prefixes were tested."));
+    }
+    match loses_versions(control, &*other, plan).await {
+        Ok(false) => {}
+        Ok(true) => {
+            warnings.extend(["Earlier versions are not kept: the destination has no versioning.".into()])
+        }
+        Err(error) => {
+            warnings.extend([format!("It is unknown whether earlier versions are kept: {}.", reason(&error))])
+        }
+    }
+    Ok(warnings)
+}
+
+async fn loses_versions(
+    control: &Control,
+    other: &dyn RemoteBucket,
+    plan: &Plan,
+) -> Result<bool, DomainError> {
+    let Some(source) = plan.source else { return Ok(false) };
+    let mode = control.read_settings(source).await?.versioning_mode()?;
+    Ok(mode == VersioningMode::Enabled && !other.keeps_versions().await?)
+}
+
+fn tags() -> TagSet {
+    TagSet { tags: vec![Tag { key: "hayloft".into(), value: "probe".into() }] }
+}
+
+fn probe_head() -> ObjectHead {
+    let mut metadata =
+        ObjectMetadata::from_headers(HEADERS.map(|(name, value, _)| (name.into(), value.into())).into());
+    metadata.set_tags(&tags());
+    let data = ObjectData::Inline(Vec::new());
+    let version = ObjectVersion {
+        id: VersionId::default(),
+        modified_ms: 0,
+        size: SIZE,
+        etag: hex::encode(Md5::digest(CONTENT)),
+        checksum: None,
+        detail: Some(Box::new(ObjectDetail {
+            metadata,
+            checksum: None,
+            parts: Vec::new(),
+            data,
+            sealed: None,
+        })),
+        extension: VersionExtension::default(),
+    };
+    ObjectHead::new(version, Stamp::ZERO)
+}
+
+fn content(range: Range<u64>) -> Content {
+    let bytes = CONTENT.get(range.start as usize..range.end as usize).unwrap_or_default();
+    stream::iter([Ok(Bytes::from_static(bytes))]).boxed()
+}
+
+/// The test of one prefix.
+struct Probe<'a> {
+    other: &'a dyn RemoteBucket,
+    key: String,
+    plan: &'a Plan,
+}
+
+impl Probe<'_> {
+    async fn run(self) -> Result<Warnings, TrialError> {
+        let key = &self.key;
+        let untested = |why: &str| Ok([format!("Writing was not tested: {why}.")].into());
+        if key.len() > MAX_KEY {
+            return untested("the prefix leaves no space for the name of a probe");
+        }
+        // The key may lack the right to read, which is reported below.
+        let existing = self.other.head(key, None).await.ok().flatten();
+        if existing.as_ref().is_some_and(|about| about.head.version.size != SIZE) {
+            return untested(&format!("{key} exists and is not a probe"));
+        }
+        let (head, mut read) = (probe_head(), Ok(None));
+        for _ in 0..ATTEMPTS {
+            match self.other.put(key, Upload { head: &head, content: &content }).await {
+                Ok(()) => {}
+                // The upload reads its tags back, and may find the probe missing.
+                Err(error) if status(&error) == Some(404) => continue,
+                // A store that forbids deletions may forbid overwrites too, and still accept new keys.
+                Err(error) if existing.is_some() && matches!(status(&error), Some(403 | 409)) => {
+                    return untested(&format!(
+                        "the earlier probe {key} cannot be replaced: {}",
+                        reason(&error)
+                    ));
+                }
+                Err(error) => {
+                    let advice = "Check that the key has s3:PutObject, and that the target's encryption and storage class suit the bucket";
+                    return Err(TrialError::new(&format!("writing {key}"), &error, advice));
+                }
+            }
+            read = self.read().await;
+            if !matches!(read, Ok(None)) {
+                break;
+            }
+        }
+        let leftover = self.remove().await;
+        let mut warnings = match read {
+            Ok(Some(warnings)) => warnings,
+            Ok(None) => {
+                return Err(TrialError::Refused(format!(
+                    "the store accepted {key} but does not return what was written. Check the store, and any proxy in front of it"
+                )));
+            }
+            Err(DomainError::Archived { .. }) => [
+                "Objects are archived there: restore them in that store before a deep verification, a repair or a migration.".into(),
+            ].into(),
+            Err(error) if is_refusal(&error) => [format!(
+                "The probe cannot be read: {}. Large objects, comparisons and restores fail until the key has s3:GetObject.",
+                reason(&error)
+            )].into(),
+            Err(error) => return Err(TrialError::Inconclusive(format!("reading {key} failed: {}", reason(&error)))),
+        };
+        warnings.extend(leftover);
+        Ok(warnings)
+    }
+
+    /// Names the attributes that were lost. `None` if the content is missing or differs.
+    async fn read(&self) -> Result<Option<Warnings>, DomainError> {
+        let Some(mut download) = self.other.open(&self.key, None, None).await? else { return Ok(None) };
+        let mut rest = CONTENT;
+        while let Some(piece) = download.body.try_next().await? {
+            let Some(after) = rest.strip_prefix(&piece[..]) else { return Ok(None) };
+            rest = after;
+        }
+        let mut warnings = Warnings::new();
+        for (name, value, what) in HEADERS {
+            if download.about.head.metadata().header(name) != Some(value) {
+                warnings.insert(format!("{what} are not kept by this store."));
+            }
+        }
+        // A restore asks for tags only if the object's headers announce some.
+        if !download.about.has_tags
+            || !self.other.tags(&self.key, None).await.is_ok_and(|kept| kept == tags())
+        {
+            warnings.insert(
+                "Object tags are not kept: the store has none, or the key may not write and read them."
+                    .into(),
+            );
+        }
+        for option in self.other.ignored_options(&self.key).await? {
+            warnings.insert(format!("The store does not confirm the target's {option}, and may ignore it."));
+        }
+        Ok(rest.is_empty().then_some(warnings))
+    }
+
+    /// Returns a warning if something remains.
+    async fn remove(&self) -> Option<String> {
+        let key = &self.key;
+        if let Err(error) = self.other.delete(key).await {
+            let effect = if self.plan.has_deletions {
+                "Deletions are not replicated until the key has s3:DeleteObject"
+            } else {
+                "Replication without deletions is not affected"
+            };
+            return Some(format!("The probe {key} was not deleted: {}. {effect}.", reason(&error)));
+        }
+        // Replication itself needs no rights on versions, so their absence is not worth a warning.
+        if !self.other.keeps_versions().await.is_ok_and(|keeps| keeps) {
+            return None;
+        }
+        let error = self.remove_versions().await.err()?;
+        Some(format!("The probe {key} remains as a noncurrent version of {SIZE} bytes: {}.", reason(&error)))
+    }
+
+    async fn remove_versions(&self) -> Result<(), DomainError> {
+        let (mut listed, next) = self.other.versions(&self.key, None, MAX_VERSIONS).await?;
+        listed.retain(|one| one.key == self.key);
+        // Delete markers go last, and only if that uncovers nothing.
+        let is_all_ours =
+            next.is_none() && listed.iter().all(|one| one.version.is_marker() || one.version.size == SIZE);
+        listed.retain(|one| is_all_ours || one.version.size == SIZE);
+        listed.sort_by_key(|one| one.version.is_marker());
+        for one in &listed {
+            if let Some(id) = &one.id {
+                self.other.delete_version(&self.key, id).await?;
+            }
+        }
+        Ok(())
+    }
+}

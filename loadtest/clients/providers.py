@@ -1,0 +1,149 @@
+"""Profiles of cloud providers for the mock store. None has been compared with the provider's real service.
+
+Each rule names its source; `owner/repo#N` is a GitHub issue or pull request. "Assumed" marks what the source leaves open.
+"""
+
+import dataclasses
+import gzip
+import secrets
+
+from hostile_store import Reply, Request, error
+from strict_store import CLASS, CONTENT, REDIRECT, SSE, TAGS, StrictStore, Version, signed_headers, xml
+
+
+def refusal(status: int, code: str, message: str) -> Reply:
+    return Reply(status, xml("Error", Code=code, Message=message).encode())
+
+
+def has_unsigned(request: Request, *prefixes: str) -> bool:
+    return any(name.startswith(prefixes) and name not in signed_headers(request) for name in request.headers)
+
+
+class Aws(StrictStore):
+    region = "eu-west-3"
+
+    def rule(self, request: Request) -> Reply | None:
+        # awslabs/aws-sigv4-proxy#45 and aristidb/aws#243; for x-amz-*, demarche-numerique/ds_proxy#164.
+        if has_unsigned(request, "content-md5", "x-amz-"):
+            return refusal(403, "AccessDenied", "There were headers present in the request which were not signed")
+        # Encryption is named when an upload begins (S3 API reference, UploadPart). Assumed: it is an error elsewhere.
+        if SSE in request.headers and not ("uploads" in request.query or (request.method == "PUT" and not request.query)):
+            return error(400, "InvalidArgument")
+        # S3 API reference, PutObject.
+        classes = "STANDARD REDUCED_REDUNDANCY STANDARD_IA ONEZONE_IA INTELLIGENT_TIERING GLACIER_IR GLACIER DEEP_ARCHIVE"
+        if request.headers.get(CLASS, "STANDARD") not in classes.split():
+            return error(400, "InvalidStorageClass")
+        return None
+
+    def download(self, request: Request, version: Version) -> Reply:
+        # S3 API reference, GetObject.
+        if request.method == "GET" and version.headers.get(CLASS) in ("GLACIER", "DEEP_ARCHIVE"):
+            return error(403, "InvalidObjectState")
+        return super().download(request, version)
+
+
+class B2(StrictStore):
+    region = "eu-central-003"
+    # Backblaze's "Introduction to the S3-Compatible API", known from quotations only.
+    is_versioned = True
+
+    def rule(self, request: Request) -> Reply | None:
+        for name in request.headers:
+            # Tags: Intrinsec/s3proxy#34. Checksums: diced/zipline#746.
+            if name.startswith((TAGS, "x-amz-checksum-")):
+                return refusal(400, "InvalidArgument", f"Unsupported header '{name}' received for this API call.")
+        # saltbo/zpan#126.
+        if request.headers.get("x-amz-acl", "private") != "private":
+            return error(400, "InvalidArgument")
+        # Not among the calls in backblaze.com/b2/docs/s3_compatible_api.html. Assumed: the status, and empty reads.
+        if "tagging" in request.query and request.method != "GET":
+            return error(501, "NotImplemented")
+        return None
+
+
+class R2(StrictStore):
+    """Most rules come from the table at developers.cloudflare.com/r2/api/s3/api/."""
+
+    region = "auto"
+
+    def rule(self, request: Request) -> Reply | None:
+        for name, value in request.headers.items():
+            # The table; the answer is from jhaals/yopass#3657.
+            if name.startswith((TAGS, REDIRECT, SSE, "x-amz-acl", "x-amz-grant-", "x-amz-object-lock-")):
+                return refusal(501, "NotImplemented", f"Header '{name}' with value '{value}' not implemented")
+        # None of these is among the table's implemented operations.
+        if request.query.keys() & {"tagging", "acl", "versioning", "versions", "object-lock", "retention", "legal-hold"}:
+            return error(501, "NotImplemented")
+        # The table. Assumed: the error code.
+        if request.headers.get(CLASS, "STANDARD") not in ("STANDARD", "STANDARD_IA"):
+            return error(400, "InvalidStorageClass")
+        return None
+
+    def check_parts(self, sizes: list[int]) -> Reply | None:
+        # apache/opendal#2904.
+        if len(set(sizes[:-1])) > 1:
+            return refusal(400, "InvalidPart", "All non-trailing parts must have the same length.")
+        return super().check_parts(sizes)
+
+
+class Google(StrictStore):
+    """A bucket with uniform bucket-level access."""
+
+    region = "auto"
+    # cloud.google.com/storage/docs/xml-api/reference-headers has no tags or redirects. Assumed: they are ignored.
+    kept = (*CONTENT, "x-amz-meta-", CLASS)
+
+    def rule(self, request: Request) -> Reply | None:
+        # The front end changes this header before the signature is checked: siderolabs/talos-backup#64.
+        request.headers["accept-encoding"] = request.headers.get("accept-encoding", "") + ",gzip(gfe)"
+        # thumbor/thumbor-aws#82 for objects, googledatastudio/tooling#114 for the bucket.
+        if "acl" in request.query:
+            return refusal(400, "InvalidArgument", "Invalid argument.")
+        # DeleteObjects: nextcloud/server#53658. Assumed: the same answer for tags (taskcluster/taskcluster#4748).
+        if request.query.keys() & {"delete", "tagging"}:
+            return error(400, "NotImplemented")
+        return None
+
+    def download(self, request: Request, version: Version) -> Reply:
+        # Decompressive transcoding, which ignores Range: fsouza/fake-gcs-server#851. Assumed: the weak ETag.
+        if version.headers.get("content-encoding") == "gzip" and "gzip" not in request.headers["accept-encoding"].split(","):
+            headers = {name: value for name, value in version.headers.items() if name != "content-encoding"}
+            version = dataclasses.replace(
+                version, body=gzip.decompress(version.body), etag=f"W/{version.etag}", headers=headers
+            )
+            request.headers.pop("range", None)
+        return super().download(request, version)
+
+    def multipart_hash(self, parts: list[Version]) -> str:
+        # Not based on MD5: cloud.google.com/storage/docs/xml-api/post-object-complete.
+        return secrets.token_hex(16)
+
+
+class Ceph(StrictStore):
+    """Ceph RGW 19.2.6, configured as at Hetzner."""
+
+    region = "fsn1"
+
+    def rule(self, request: Request) -> Reply | None:
+        # async-aws/aws#2140; the empty message is from oven-sh/bun#43045.
+        if has_unsigned(request, "content-type"):
+            return refusal(403, "AccessDenied", "")
+        # ansible-collections/amazon.aws#2775. Assumed: the error code.
+        if SSE in request.headers:
+            return refusal(400, "InvalidArgument", "")
+        return None
+
+
+class Wasabi(StrictStore):
+    region = "eu-central-2"
+    has_throttled = False
+
+    def rule(self, request: Request) -> Reply | None:
+        # Throttling has status 403: docs.wasabi.com/docs/rest-api-introduction. Here it hits the first upload.
+        if request.method == "PUT" and not self.has_throttled:
+            self.has_throttled = True
+            return refusal(403, "RequestRateLimitExceeded", "Your account exceeded the limit for PUT requests.")
+        return None
+
+
+PROFILES = [Aws, B2, R2, Google, Ceph, Wasabi]
