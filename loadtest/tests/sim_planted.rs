@@ -7,7 +7,7 @@ use hayloft_loadtest::sim::{Bug, Options, simulate};
 const SEARCHED_SEEDS: u64 = 100;
 const BRIEF: Option<u64> = Some(5);
 /// The bugs that scripted scenarios in `src/sim` find, because random runs seldom do.
-const SCRIPTED: [Bug; 14] = [
+const SCRIPTED: [Bug; 15] = [
     Bug::NoFsync,
     Bug::DroppedEpochCheck,
     Bug::OnlyRowsCount,
