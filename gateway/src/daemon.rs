@@ -374,20 +374,23 @@ fn start_background_work(
     monitor: Arc<Monitor>,
 ) -> Delivery {
     let (env, gateway, instance) = (&core.env, &core.gateway, instance_name(config));
-    gateway.overlay.set_connector(Arc::new(S3Connector::new(env.clone())));
+    let flow = core.membership.cluster().pool().flow().clone();
+    gateway.overlay.set_connector(Arc::new(S3Connector::new(env.clone()).limited_by(flow)));
     worker::start(gateway, lifecycle::LifecycleRules(answered(&core.traffic)));
     worker::start(gateway, lifecycle::Converter::new(env, &answered(&core.traffic)));
     worker::start(gateway, snapshots::ScheduledSnapshots);
     worker::start(gateway, migration::Migration::new(&instance));
     worker::start(gateway, event_log::EventLog);
-    let alerts = worker::run(gateway.clone(), Alerts::new(gateway.clone(), monitor, instance));
+    let options =
+        delivery::Options { region: config.s3_api.s3_region.clone(), ..delivery::Options::default() };
+    let delivery = delivery::start(gateway, options);
+    let alerts =
+        worker::run(gateway.clone(), Alerts::new(gateway.clone(), monitor, delivery.throttles(), instance));
     let stop = ports.stop.clone();
     env.spawn("health alerts", async move {
         stop.run_until_cancelled(alerts).await;
     });
-    let options =
-        delivery::Options { region: config.s3_api.s3_region.clone(), ..delivery::Options::default() };
-    delivery::start(gateway, options)
+    delivery
 }
 
 fn trust(config: &GatewayConfig, identity: &Identity, env: &Env) -> anyhow::Result<Arc<Trust>> {

@@ -186,6 +186,27 @@ async fn a_policy_must_allow_both_listening_and_listing() {
 }
 
 #[tokio::test]
+async fn only_a_listener_that_may_read_an_object_gets_its_metadata() {
+    let world = world().await;
+    let guest = world.with_rights(Permissions::default()).await;
+    world.allow(&guest.key, &["s3:ListBucket", "s3:ListenBucketNotification"]).await;
+    let listeners = [
+        (Listener::start(&guest, CREATED).await, false),
+        (Listener::start(&world.client, CREATED).await, true),
+    ];
+    world.client.send(ask("PUT", "/bucket/k").body("x")).await.expect(200);
+    for (mut listener, may_read) in listeners {
+        let line = loop {
+            let line = listener.line().await.unwrap();
+            if line["Key"] == "bucket/k" {
+                break line;
+            }
+        };
+        assert_eq!(line["Records"][0]["s3"]["object"].get("userMetadata").is_some(), may_read);
+    }
+}
+
+#[tokio::test]
 async fn a_listener_is_disconnected_when_its_key_or_its_bucket_is_deleted() {
     let world = world().await;
     let skip_to_next_check = async || {

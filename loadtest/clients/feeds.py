@@ -43,8 +43,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
         (self.server.accepted if status < 300 else self.server.refused).append(request)
         self.send_response(status)
         self.send_header("Location", "/moved")
-        self.send_header("Content-Length", "0")
+        headers, body = ({}, b"") if status < 300 else (self.server.error_headers, self.server.error_body)
+        for name, value in {"Content-Length": str(len(body)), **headers}.items():
+            self.send_header(name, value)
         self.end_headers()
+        self.wfile.write(body)
 
     def log_message(self, *_: Any) -> None:
         pass
@@ -59,6 +62,8 @@ class Receiver(http.server.ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.url = f"http://127.0.0.1:{self.server_port}/hook"
         self.respond: Callable[[Request], int | None] = lambda _: 200
+        self.error_headers: dict[str, str] = {}
+        self.error_body = b""
         self.accepted: list[Request] = []
         self.refused: list[Request] = []
 

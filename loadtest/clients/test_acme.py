@@ -5,6 +5,7 @@ Everything runs on loopback. Every gateway is given a local directory URL, so th
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import datetime
 import email.utils
@@ -361,6 +362,38 @@ def test_a_short_lived_certificate_is_renewed_before_it_expires(gateway: Gateway
     second = gateway.certificate(pebble.root)
     assert second.public_key() != first.public_key() and pebble.orders() == 2
     assert (second.not_valid_after_utc - first.not_valid_after_utc).total_seconds() >= 10
+
+
+def test_the_ca_can_ask_for_an_early_renewal(gateway: Gateway, pebble: Pebble, ca_file: pathlib.Path) -> None:
+    """The mock adds renewal information to Pebble's directory, because older releases of Pebble have none."""
+    pebble.start()
+    paths = {"newNonce": "nonce-plz", "newAccount": "sign-me-up", "newOrder": "order-plz"}
+    directory = {name: pebble.url.removesuffix("dir") + path for name, path in paths.items()}
+    replies: dict[str, Reply] = {"/dir": (200, {}, directory)}
+    with mock_ca(ca_file, replies) as (url, requested):
+        directory["renewalInfo"] = url.removesuffix("dir") + "ari"
+        gateway.start(acme_directory=url)
+        gateway.wait_until((gateway.state / "certificate.json").exists)
+        first = gateway.certificate(pebble.root)
+        authority = first.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier or b""
+        serial = first.serial_number.to_bytes(first.serial_number.bit_length() // 8 + 1)
+        path = "/ari/" + ".".join(base64.urlsafe_b64encode(part).decode().rstrip("=") for part in (authority, serial))
+
+        def restart_with_window(start: int, end: int) -> None:
+            window = {"start": f"{start}-01-01T00:00:00Z", "end": f"{end}-01-01T00:00:00Z"}
+            replies[path] = (200, {}, {"suggestedWindow": window})
+            requested.clear()
+            gateway.start()
+            gateway.wait_until(lambda: path in requested)
+
+        restart_with_window(2100, 2101)
+        gateway.wait_until_healthy()
+        restart_with_window(2021, 2020)
+        gateway.wait_for_log("no valid window")
+        assert pebble.orders() == 1
+        restart_with_window(2020, 2021)
+        gateway.wait_for_certificate()
+        assert gateway.certificate(pebble.root) != first
 
 
 def test_rejected_nonces_cause_no_second_order(gateway: Gateway, pebble: Pebble) -> None:

@@ -5,6 +5,7 @@ import json
 import pathlib
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -12,7 +13,7 @@ import pytest
 from botocore.exceptions import ClientError
 from callers import Caller, status
 from conftest import Cluster, wait_for
-from feeds import ODD_KEYS, Json, Receiver, add_store, mc_command, secret_file, subscriber, wait_until_delivered
+from feeds import ODD_KEYS, Json, Receiver, Request, add_store, mc_command, secret_file, subscriber, wait_until_delivered
 from test_commands import refusal, text
 
 CREATED, REMOVED = "s3:ObjectCreated:*", "s3:ObjectRemoved:*"
@@ -277,7 +278,7 @@ def test_a_receiver_that_hangs_does_not_hold_up_writes(cluster: Cluster, s3: Any
     assert len(hook.records()) == 21
 
 
-def test_a_rejected_event_holds_up_only_its_key_until_it_is_skipped(
+def test_a_rejected_event_is_passed_by_the_others_and_kept_until_it_is_skipped(
     cluster: Cluster, s3: Any, bucket: str, hook: Receiver
 ) -> None:
     configure(s3, bucket, queue(bucket))
@@ -286,12 +287,13 @@ def test_a_rejected_event_holds_up_only_its_key_until_it_is_skipped(
     put(s3, bucket, "stuck", "other")
     wait_for(lambda: hook.keys() and len(hook.refused) > 1)
     assert hook.keys() == {"other"}
+    wait_for(lambda: hook.keys() == {"other", "stuck"})
     wait_for(lambda: "400" in subscriber(cluster, bucket).get("lastError", ""))
     wait_for(lambda: "failingEvent" in subscriber(cluster, bucket))
     event = subscriber(cluster, bucket)["failingEvent"]
-    time = hook.refused[0].json()["Records"][0]["eventTime"]
-    assert (event["name"], event["key"], event["time"]) == ("s3:ObjectCreated:Put", "stuck", time)
-    named, skip = f'ObjectCreated:Put "stuck" at {time}', ["target", "skip", bucket, "--bucket", bucket]
+    when = hook.refused[0].json()["Records"][0]["eventTime"]
+    assert (event["name"], event["key"], event["time"]) == ("s3:ObjectCreated:Put", "stuck", when)
+    named, skip = f'ObjectCreated:Put "stuck" at {when}', ["target", "skip", bucket, "--bucket", bucket]
     assert named in text(cluster, "bucket", "feed", bucket)
     assert named in refusal(cluster, *skip)
     assert named in text(cluster, *skip, "--yes")
@@ -332,6 +334,9 @@ def test_a_target_is_tested_and_keeps_its_secrets(
     failed = cluster.ctl("target", "test", bucket, check=False)
     assert failed.returncode == 1 and "Redirects are not followed" in failed.stdout + failed.stderr
     assert len(hook.accepted) == 1
+    hook.respond, hook.error_body = lambda _: 400, b"POST /hook/hidden-path with sesame:\nfield 'message' is required"
+    failed = cluster.ctl("target", "test", bucket, check=False)
+    assert "field 'message' is required" in failed.stdout + failed.stderr
     commands = [["target", "list"], ["target", "show", bucket], ["events"]]
     shown = "".join(text(cluster, *mode, *command) for command in commands for mode in ([], ["--json"]))
     logs = "".join(path.read_text() for path in cluster.dir.rglob("*.log") if path.stat().st_size < 1 << 24)
@@ -349,7 +354,9 @@ def test_a_target_in_use_is_not_removed(cluster: Cluster, bucket: str, hook: Rec
     assert bucket not in [target["name"] for target in cluster.ctl("target", "list")]
 
 
-@pytest.mark.parametrize(("name", "field"), [("text", None), ("slack", "text"), ("discord", "content")])
+@pytest.mark.parametrize(
+    ("name", "field"), [("text", None), ("slack", "text"), ("discord", "content"), ("gotify", "message")]
+)
 def test_chat_formats_carry_one_line(
     cluster: Cluster, s3: Any, bucket: str, hook: Receiver, name: str, field: str | None
 ) -> None:
@@ -361,21 +368,55 @@ def test_chat_formats_carry_one_line(
     assert line.startswith(f"ObjectCreated:Put {bucket}/two") and "\n" not in line
 
 
+@pytest.mark.parametrize("code", [429, 503])
+def test_retry_after_pauses_the_target_and_one_request_follows(
+    cluster: Cluster, s3: Any, bucket: str, hook: Receiver, code: int
+) -> None:
+    times: list[float] = []
+
+    def respond(_: Request) -> int:
+        times.append(time.monotonic())
+        return code if len(times) <= 2 else 200
+
+    hook.respond, hook.error_headers = respond, {"Retry-After": "3"}
+    configure(s3, bucket, queue(bucket))
+    put(s3, bucket, "first")
+    wait_for(lambda: hook.refused)
+    put(s3, bucket, *map(str, range(30)))
+    wait_until_delivered(cluster, bucket)
+    assert min(times[1] - times[0], times[2] - times[1]) >= 3 and len(hook.keys()) == 31
+
+
+def test_a_backlog_becomes_one_chat_message(cluster: Cluster, s3: Any, bucket: str, hook: Receiver) -> None:
+    cluster.ctl("target", "update", bucket, "--format", "text")
+    hook.respond, hook.error_headers = lambda request: 200 if b"Removed" in request.body else 429, {"Retry-After": "1"}
+    configure(s3, bucket, queue(bucket))
+    put(s3, bucket, *map(str, range(60)))
+    s3.delete_object(Bucket=bucket, Key="0")
+    wait_until_delivered(cluster, bucket)
+    heading, *listed, rest = hook.accepted[0].body.decode().splitlines()
+    # A slow write stores its event twice.
+    total = int(heading.split()[0])
+    assert total >= 61 and heading.startswith(f"{total} events in bucket {bucket}: ") and len(hook.accepted) <= 2
+    assert (listed[0], rest) == (f"ObjectCreated:Put {bucket}/0 (1 byte)", f"and {total - len(listed)} more")
+
+
 def test_mc_event(cluster: Cluster, s3: Any, bucket: str, hook: Receiver, tmp_path: pathlib.Path) -> None:
     def mc(*arguments: str) -> subprocess.CompletedProcess[str]:
         command, environment = mc_command(cluster, tmp_path, "event", *arguments)
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
 
     arn = cluster.ctl("target", "show", bucket)["arn"]
-    refused = mc("add", f"h/{bucket}", arn)
+    refused = mc("add", f"h/{bucket}", arn, "--event", "get")
     assert refused.returncode != 0 and "--event put,delete" in refused.stdout
-    mc("add", f"h/{bucket}", arn, "--event", "put,delete", "--suffix", ".jpg").check_returncode()
+    for _ in range(2):
+        mc("add", "--ignore-existing", f"h/{bucket}", arn, "--suffix", "*.jpg").check_returncode()
     listed = json.loads(mc("ls", f"h/{bucket}").stdout)
-    assert (listed["arn"], listed["event"], listed["suffix"]) == (arn, [CREATED, REMOVED], ".jpg")
+    assert (listed["arn"], listed["event"], listed["suffix"]) == (arn, [CREATED, REMOVED], "*.jpg")
     put(s3, bucket, "a.png", "a.jpg")
     s3.delete_object(Bucket=bucket, Key="a.jpg")
     wait_until_delivered(cluster, bucket)
     assert hook.events() == [("s3:ObjectCreated:Put", "a.jpg"), ("s3:ObjectRemoved:Delete", "a.jpg")]
     assert {record["eventSource"] for record in hook.records()} == {"minio:s3"}
-    mc("rm", f"h/{bucket}", arn, "--event", "put,delete", "--suffix", ".jpg").check_returncode()
+    mc("rm", f"h/{bucket}", arn, "--event", "put,delete", "--suffix", "*.jpg").check_returncode()
     assert cluster.ctl("bucket", "feed", bucket)["subscribers"] == []

@@ -6,6 +6,7 @@ pub use hayloft_proto::http::sigv4::amz_date as amz;
 use jiff::Timestamp;
 use jiff::fmt::strtime;
 use jiff::tz::TimeZone;
+use std::time::Duration;
 
 /// `Sun, 06 Nov 1994 08:49:37 GMT`; fractions are truncated. Times after the year 9999 are clamped.
 pub fn http(millis: u64) -> String {
@@ -62,6 +63,14 @@ pub fn parse_http(text: &str) -> Option<u64> {
 fn seconds(date: jiff::civil::DateTime) -> Option<u64> {
     let moment = date.to_zoned(TimeZone::UTC).ok()?.timestamp();
     u64::try_from(moment.as_second()).ok()
+}
+
+/// The wait that a `Retry-After` header asks for: seconds, which some services give with a fraction, or a date.
+pub fn parse_retry_after(value: &str, now_secs: u64) -> Option<Duration> {
+    match value.trim().parse::<f64>() {
+        Ok(secs) => (secs >= 0.0).then(|| Duration::try_from_secs_f64(secs).unwrap_or(Duration::MAX)),
+        Err(_) => Some(Duration::from_secs(parse_http(value)?.saturating_sub(now_secs))),
+    }
 }
 
 #[cfg(test)]

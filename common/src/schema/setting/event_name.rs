@@ -1,5 +1,6 @@
 //! S3's names for events, and filters over them. Bucket notifications and the listen call share both.
 
+use super::Dialect;
 use crate::schema::feed::{Cause, ChangeKind, Event};
 
 /// Families of events that AWS or MinIO have and Hayloft never sends.
@@ -156,17 +157,44 @@ pub struct EventFilter {
     pub events: EventSet,
     pub prefix: String,
     pub suffix: String,
+    /// In MinIO's, `*` in the prefix or suffix matches any text, and an expiry is also a removal.
+    pub dialect: Dialect,
 }
 
 impl EventFilter {
     /// The event's name, if the filter selects the event.
     pub fn select(&self, event: &Event) -> Option<EventName> {
-        EventName::of(event).filter(|name| self.matches(*name, &event.change.key))
+        EventName::of(event)
+            .map(|name| self.subscribed_name(name))
+            .filter(|name| self.matches(*name, &event.change.key))
+    }
+
+    fn subscribed_name(&self, name: EventName) -> EventName {
+        match name {
+            _ if self.dialect == Dialect::Aws || self.events.contains(name) => name,
+            EventName::Expired => EventName::Delete,
+            EventName::ExpiredWithMarker => EventName::DeleteMarker,
+            _ => name,
+        }
     }
 
     pub fn matches(&self, name: EventName, key: &str) -> bool {
-        self.events.contains(name) && key.starts_with(&self.prefix) && key.ends_with(&self.suffix)
+        self.events.contains(name)
+            && match self.dialect {
+                Dialect::Aws => key.starts_with(&self.prefix) && key.ends_with(&self.suffix),
+                Dialect::Minio => {
+                    let (start, after) = self.prefix.split_once('*').unwrap_or((&self.prefix, ""));
+                    let (before, end) = self.suffix.rsplit_once('*').unwrap_or(("", &self.suffix));
+                    key.strip_prefix(start).is_some_and(|rest| contains_pattern(rest, after))
+                        && key.strip_suffix(end).is_some_and(|rest| contains_pattern(rest, before))
+                }
+            }
     }
+}
+
+/// Whether a part of `text` matches `pattern`, in which `*` stands for any text.
+fn contains_pattern(text: &str, pattern: &str) -> bool {
+    pattern.split('*').try_fold(text, |rest, piece| Some(rest.split_once(piece)?.1)).is_some()
 }
 
 #[cfg(test)]
@@ -209,5 +237,38 @@ mod tests {
         ] {
             assert_eq!(EventName::of_change(kind, operation), name);
         }
+    }
+
+    #[test]
+    fn only_minio_has_wildcards() {
+        for (prefix, suffix, is_match) in [
+            ("", "*.jpg", true),
+            ("*", "", true),
+            ("in/*/c", "é*.j*", true),
+            ("n/*", "", false),
+            ("", "*.jp", false),
+            ("*c*é", "", false),
+        ] {
+            let matches = |dialect| {
+                EventFilter { events: EventSet::ALL, prefix: prefix.into(), suffix: suffix.into(), dialect }
+                    .matches(EventName::Put, "in/é/cat.jpg")
+            };
+            assert_eq!(
+                (matches(Dialect::Minio), matches(Dialect::Aws)),
+                (is_match, false),
+                "{prefix} {suffix}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_expiry_is_a_removal_for_minio_unless_it_is_subscribed_by_name() {
+        let removed = EventSet::parse("s3:ObjectRemoved:*").unwrap();
+        let name = |dialect, events| {
+            EventFilter { events, dialect, ..EventFilter::default() }.subscribed_name(EventName::Expired)
+        };
+        assert_eq!(name(Dialect::Minio, removed), EventName::Delete);
+        assert_eq!(name(Dialect::Minio, EventSet::ALL), EventName::Expired);
+        assert_eq!(name(Dialect::Aws, removed), EventName::Expired);
     }
 }

@@ -5,7 +5,7 @@
 use super::{EventFilter, EventSet, Refusal, Setting, Target};
 use crate::capability::{Capability, Requirement};
 use crate::percent;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeSet;
 
 const MAX_CONFIGURATIONS: usize = 100;
@@ -16,6 +16,7 @@ const MAX_FILTER: usize = 1024;
 #[serde(deny_unknown_fields)]
 pub struct Notification {
     #[serde(rename = "QueueConfiguration", default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "normalized_queues")]
     pub queues: Vec<NotificationConfiguration>,
     #[serde(rename = "TopicConfiguration", default, skip_serializing_if = "Vec::is_empty")]
     pub topics: Vec<NotificationConfiguration>,
@@ -67,8 +68,9 @@ struct FilterRule {
 }
 
 /// The event record format that a consumer expects. The form of the configuration's ARN decides it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Dialect {
+    #[default]
     Aws,
     Minio,
 }
@@ -79,7 +81,6 @@ pub struct NotificationRule {
     /// Empty if the configuration has none.
     pub id: String,
     pub target: String,
-    pub dialect: Dialect,
     pub filter: EventFilter,
 }
 
@@ -197,13 +198,34 @@ impl NotificationConfiguration {
         Ok(NotificationRule {
             id,
             target: target.into(),
-            dialect,
-            filter: EventFilter { events, prefix, suffix },
+            filter: EventFilter { events, prefix, suffix, dialect },
         })
     }
 }
 
-/// AWS expects filter values URL-encoded, like the keys in its records. MinIO takes them literally, as does AWS's dialect here if
+/// Accepts what `mc event add` sends: read events among its defaults, and a second copy of a configuration when it is run again.
+/// Neither is stored, so reading the setting back shows what is in force.
+fn normalized_queues<'de, D: Deserializer<'de>>(
+    document: D,
+) -> Result<Vec<NotificationConfiguration>, D::Error> {
+    let is_change = |name: &String| !name.trim().starts_with("s3:ObjectAccessed:");
+    let (mut queues, mut seen) = (Vec::<NotificationConfiguration>::deserialize(document)?, Vec::new());
+    queues.retain_mut(|one| {
+        let is_minio = matches!(one.queue.as_deref().map(parse_arn), Some(Ok((_, Dialect::Minio))));
+        // `check` refuses a configuration with only read events, and a list that is too long.
+        if !is_minio || !one.events.iter().any(is_change) || seen.len() > MAX_CONFIGURATIONS {
+            return true;
+        }
+        one.events.retain(is_change);
+        let Ok(rule) = one.parse("Queue") else { return true };
+        let is_new = !seen.contains(&rule);
+        seen.extend(is_new.then_some(rule));
+        is_new
+    });
+    Ok(queues)
+}
+
+/// AWS expects filter values URL-encoded, like the keys in its records. MinIO does not decode them, nor does AWS's dialect here if
 /// the value is not valid URL encoding.
 fn filter_value(value: Option<&str>, dialect: Dialect) -> String {
     let value = value.unwrap_or_default();
@@ -306,5 +328,16 @@ mod tests {
         assert!(setting.requirement().is_some());
         setting.remove("t");
         assert!(setting.is_empty() && setting.requirement().is_none());
+    }
+
+    #[test]
+    fn read_events_and_repeated_configurations_of_mc_are_not_stored() {
+        let (arn, put, get) = ("arn:minio:sqs::t:webhook", "s3:ObjectCreated:*", "s3:ObjectAccessed:*");
+        let (stored, typed) =
+            (json!({"Queue": arn, "Event": [put]}), json!({"Id": "", "Queue": arn, "Event": [put, get]}));
+        let setting: Notification =
+            serde_json::from_value(json!({"QueueConfiguration": [stored, typed]})).unwrap();
+        assert_eq!(json!(setting), json!({"QueueConfiguration": [stored]}));
+        assert!(parse(queue(arn, get, json!([]))).unwrap_err().to_string().contains("--event put,delete"));
     }
 }

@@ -2,9 +2,8 @@
 
 use super::state::{Alert, Observation, Trouble};
 use crate::admin::health::{Problem, nearly_full_spool};
-use hayloft_common::schema::setting::WebhookFormat;
+use crate::jobs::delivery::Heading;
 use hayloft_proto::admin::{ClusterHealth, HealthStatus};
-use http::{HeaderMap, HeaderValue};
 use serde::Serialize;
 
 /// Discord accepts 2,000 characters, and ntfy turns more than 4,096 bytes into an attachment.
@@ -110,20 +109,13 @@ impl Message {
         }
     }
 
-    /// ntfy's headers. Other receivers get none, because `Priority` has another meaning in HTTP.
-    pub(super) fn headers(&self, format: WebhookFormat) -> HeaderMap {
-        let (priority, tags) = match self.severity {
-            Severity::Resolved => ("default", "white_check_mark"),
-            Severity::Problem => ("high", "warning"),
-            Severity::Outage => ("urgent", "rotating_light"),
+    pub(super) fn heading(&self) -> Heading {
+        let (ntfy_priority, ntfy_tags, gotify_priority) = match self.severity {
+            Severity::Resolved => ("default", "white_check_mark", 4),
+            Severity::Problem => ("high", "warning", 8),
+            Severity::Outage => ("urgent", "rotating_light", 10),
         };
-        let mut headers = HeaderMap::new();
-        if format == WebhookFormat::Text {
-            for (name, value) in [("title", self.title), ("priority", priority), ("tags", tags)] {
-                headers.insert(name, HeaderValue::from_static(value));
-            }
-        }
-        headers
+        Heading { title: self.title, ntfy_priority, ntfy_tags, gotify_priority }
     }
 }
 
@@ -201,8 +193,7 @@ mod tests {
             (&json["text"], &json["content"], &json["Records"]),
             (&json!(text), &json!(text), &json!([]))
         );
-        assert_eq!(message.headers(WebhookFormat::Text)["priority"], "high");
-        assert!(message.headers(WebhookFormat::Slack).is_empty());
+        assert_eq!(message.heading().ntfy_priority, "high");
         let over = Message::new(&Alert { began: vec![], ..alert }, &health("healthy", 256, &[]), "pi");
         assert!(over.text.starts_with("Hayloft: resolved. Summary.\nResolved: Old."), "{}", over.text);
     }

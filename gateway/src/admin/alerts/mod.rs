@@ -11,7 +11,7 @@ mod tests;
 
 use super::health::{Monitor, assess, feed_problems, unrecovered};
 use crate::data::{DomainError, Gateway, Shard};
-use crate::jobs::delivery::WebhookClient;
+use crate::jobs::delivery::{Throttles, WebhookClient, waiting_alerts};
 use crate::jobs::lease::NodeLease;
 use hayloft_common::env::BackOff;
 use hayloft_common::schema::setting::number::ALERTS;
@@ -43,6 +43,7 @@ const RETRY: BackOff = BackOff { first: Duration::from_secs(5), longest: Duratio
 pub struct Alerts {
     gateway: Arc<Gateway>,
     monitor: Arc<Monitor>,
+    throttles: Throttles,
     /// Identifies this gateway in the record, across restarts.
     instance: String,
     hostname: String,
@@ -87,11 +88,12 @@ impl Worker<Gateway> for Alerts {
 }
 
 impl Alerts {
-    pub fn new(gateway: Arc<Gateway>, monitor: Arc<Monitor>, instance: String) -> Self {
+    pub fn new(gateway: Arc<Gateway>, monitor: Arc<Monitor>, throttles: Throttles, instance: String) -> Self {
         let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
         Self {
             gateway,
             monitor,
+            throttles,
             instance,
             hostname,
             duty: Mutex::new(AlertScope::Own),
@@ -170,11 +172,20 @@ impl Alerts {
                     tracker.delivered(name, alert);
                 }
             }
+            self.announce_waiting().await;
             report.failed_retries(self.failed_retries());
             if !due.is_empty() {
                 self.synchronize(&mut tracker).await;
             }
             sleep(INTERVAL).await;
+        }
+    }
+
+    async fn announce_waiting(&self) {
+        let mut waiting = self.receivers();
+        waiting.retain(|_, webhook| self.throttles.of(self.gateway.env(), webhook).is_reserved_for_alert());
+        if !waiting.is_empty() {
+            waiting_alerts::announce(&self.gateway, waiting.into_keys().collect()).await;
         }
     }
 
@@ -192,11 +203,13 @@ impl Alerts {
         health
     }
 
+    /// The alerts to send now. One that must wait for a rate limit reserves the next request.
     fn due(&self, tracker: &Tracker) -> Vec<(String, Webhook, Alert)> {
         let duty = *self.duty.lock();
         let ready = self.receivers().into_iter().filter(|(name, _)| !self.is_paused(name));
         ready
             .filter_map(|(name, webhook)| tracker.due(&name, duty).map(|alert| (name, webhook, alert)))
+            .filter(|(_, webhook, _)| self.throttles.of(self.gateway.env(), webhook).reserve_for_alert())
             .collect()
     }
 
@@ -238,21 +251,33 @@ impl Alerts {
         report: &Report,
     ) -> bool {
         let message = Message::new(alert, health, &self.hostname);
+        let throttle = self.throttles.of(self.gateway.env(), webhook);
         let posted = async {
-            let client = WebhookClient::new(self.gateway.env(), webhook)?;
-            client.post_with(&message, &message.text, message.headers(webhook.format)).await
+            let client = WebhookClient::new(self.gateway.env(), webhook)?.with_throttle(throttle.clone());
+            client.post_with(&message, &message.text, Some(message.heading())).await
         };
-        let Err(error) = posted.await else {
+        let result = posted.await;
+        match &result {
+            Err(error) if error.is_rate_limit() => _ = throttle.reserve_for_alert(),
+            _ => throttle.release_from_alert(),
+        }
+        let Err(error) = result else {
             tracing::info!(receiver = name, title = message.title, "sent a health alert");
             self.retries.lock().remove(name);
             report.count(1, 0);
             return true;
         };
-        tracing::warn!(receiver = name, %error, "cannot send a health alert; will retry");
+        tracing::warn!(
+            receiver = name,
+            error = format!("{error:#}"),
+            "cannot send a health alert; will retry"
+        );
         report.error(self.now(), &format!("target {name}: {error}"));
         let mut retries = self.retries.lock();
         let failures = retries.get(name).map_or(1, |retry| retry.failures.saturating_add(1));
-        retries.insert(name.to_owned(), Retry { at: self.now() + RETRY.wait(failures), failures });
+        // After a rate limit the throttle decides, so that the alert is ready when the pause ends.
+        let wait = if error.is_rate_limit() { Duration::ZERO } else { RETRY.wait(failures) };
+        retries.insert(name.to_owned(), Retry { at: self.now() + wait, failures });
         false
     }
 }

@@ -1,14 +1,19 @@
 //! The JSON of one event: S3's `Records` with a single record, inside MinIO's envelope. Consumers of either can parse it.
 
+use super::headers::DEFAULT_TYPE;
 use crate::data::feed::Gap;
+use crate::data::{Bucket, DomainError, Gateway};
 use hayloft_common::date::write_iso;
 use hayloft_common::percent;
-use hayloft_common::schema::feed::{ChangeKind, Event};
+use hayloft_common::schema::feed::{Cause, ChangeKind, Event};
 use hayloft_common::schema::setting::{Dialect, EventName};
 use serde::Serialize;
+use std::collections::BTreeMap;
 
 /// The name of the record which says that events were dropped before delivery.
 pub const GAP: &str = "hayloft:Gap";
+/// What AWS names as the client of its own actions. Its parsers accept only this or an IP address.
+const AWS_SERVICE: &str = "s3.amazonaws.com";
 
 /// A record's context: the fields that do not come from the event.
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +60,11 @@ struct Identity {
 struct RequestParameters {
     #[serde(rename = "sourceIPAddress")]
     address: String,
+    /// Only for MinIO, like `region`.
+    #[serde(rename = "principalId", skip_serializing_if = "Option::is_none")]
+    principal_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    region: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -79,7 +89,7 @@ struct Entity {
 #[serde(rename_all = "camelCase")]
 struct BucketEntity {
     name: String,
-    /// Always empty: a bucket has no single owner.
+    /// Empty for AWS, because a bucket has no single owner. MinIO names the writer here.
     owner_identity: Identity,
     arn: String,
 }
@@ -92,6 +102,10 @@ struct ObjectEntity {
     size: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     e_tag: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_type: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    user_metadata: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     version_id: Option<String>,
     sequencer: String,
@@ -114,14 +128,22 @@ struct Period {
 }
 
 impl Record {
-    fn new(source: &Source<'_>, event_name: &'static str, time_ms: u64) -> Self {
+    fn new(source: &Source<'_>, event_name: &'static str, time_ms: u64, cause: &Cause) -> Self {
         let (event_version, event_source) = match source.dialect {
             Dialect::Aws => ("2.1", "aws:s3"),
             Dialect::Minio => ("2.0", "minio:s3"),
         };
+        let is_minio = source.dialect == Dialect::Minio;
+        let or_service = |known: &str| {
+            if !is_minio && known.is_empty() && cause.address.is_empty() { AWS_SERVICE } else { known }
+                .to_owned()
+        };
+        let principal_id = is_minio.then(|| cause.access_key.clone());
+        let configuration_id =
+            if is_minio && source.configuration_id.is_empty() { "Config" } else { source.configuration_id };
         let bucket = BucketEntity {
             name: source.bucket.to_owned(),
-            owner_identity: Identity::default(),
+            owner_identity: Identity { principal_id: principal_id.clone().unwrap_or_default() },
             arn: format!("arn:aws:s3:::{}", source.bucket),
         };
         Self {
@@ -132,11 +154,19 @@ impl Record {
             event_name,
             s3: Entity {
                 s3_schema_version: "1.0",
-                configuration_id: source.configuration_id.to_owned(),
+                configuration_id: configuration_id.to_owned(),
                 bucket,
                 object: ObjectEntity::default(),
             },
-            ..Self::default()
+            user_identity: Identity { principal_id: or_service(&cause.access_key) },
+            request_parameters: RequestParameters {
+                address: or_service(&cause.address),
+                principal_id,
+                region: is_minio.then(|| source.region.to_owned()),
+            },
+            response_elements: ResponseElements { request_id: cause.request_id.clone(), host_id: "" },
+            source: Client { host: cause.address.clone(), ..Client::default() },
+            gap: None,
         }
     }
 }
@@ -144,19 +174,16 @@ impl Record {
 pub fn event(source: &Source<'_>, name: EventName, event: &Event) -> Message {
     let (change, cause) = (&event.change, &event.cause);
     let record_name = if source.dialect == Dialect::Aws { name.without_prefix() } else { name.as_str() };
-    let mut record = Record::new(source, record_name, event.time_ms);
-    record.user_identity.principal_id.clone_from(&cause.access_key);
-    record.request_parameters.address.clone_from(&cause.address);
-    record.response_elements.request_id.clone_from(&cause.request_id);
-    record.source.host.clone_from(&cause.address);
+    let mut record = Record::new(source, record_name, event.time_ms, cause);
     let has_content = !matches!(change.kind, ChangeKind::Delete | ChangeKind::DeleteMarker);
     record.s3.object = ObjectEntity {
-        // Form encoding, as at AWS: a space is `+`, and slashes stay.
-        key: percent::encode(&change.key, false).replace("%20", "+"),
+        // Form encoding, so a space is `+`. Only MinIO encodes slashes.
+        key: percent::encode(&change.key, source.dialect == Dialect::Minio).replace("%20", "+"),
         size: has_content.then_some(change.size),
         e_tag: has_content.then(|| change.etag.clone()),
         version_id: change.version.clone(),
         sequencer: event.sequencer(),
+        ..ObjectEntity::default()
     };
     Message { event_name: name.as_str(), key: format!("{}/{}", source.bucket, change.key), records: [record] }
 }
@@ -164,7 +191,8 @@ pub fn event(source: &Source<'_>, name: EventName, event: &Event) -> Message {
 /// It has the shape of an event with an empty key, so that a consumer's parser accepts it.
 pub fn gap(source: &Source<'_>, gap: &Gap, now_ms: u64) -> Message {
     let period = Period { from: write_iso(gap.from / 1000), to: write_iso(gap.to / 1000) };
-    let record = Record { gap: Some(period), ..Record::new(source, GAP, now_ms) };
+    let mut record = Record { gap: Some(period), ..Record::new(source, GAP, now_ms, &Cause::default()) };
+    record.s3.object = ObjectEntity { size: Some(0), e_tag: Some(String::new()), ..ObjectEntity::default() };
     Message { event_name: GAP, key: source.bucket.to_owned(), records: [record] }
 }
 
@@ -175,7 +203,55 @@ pub fn listen_event(source: &Source<'_>, name: EventName, listened: &Event) -> M
     message
 }
 
+/// A stored header's name as MinIO spells it: `X-Amz-Meta-Room`, but `content-type`.
+fn minio_name(name: &str) -> String {
+    if !name.starts_with("x-amz-") {
+        return name.to_owned();
+    }
+    let previous = std::iter::once('-').chain(name.chars());
+    name.chars()
+        .zip(previous)
+        .map(|(c, previous)| if previous == '-' { c.to_ascii_uppercase() } else { c })
+        .collect()
+}
+
 impl Message {
+    /// Adds MinIO's `contentType` and `userMetadata`, unless the event's version no longer exists. They are read from the object,
+    /// so that writes need not store them twice. One round trip. Fails only if a retry may succeed.
+    pub async fn add_metadata(
+        &mut self,
+        gateway: &Gateway,
+        bucket: &Bucket,
+        event: &Event,
+    ) -> Result<(), DomainError> {
+        let (object, change) = (&mut self.records[0].s3.object, &event.change);
+        if object.size.is_none() {
+            return Ok(());
+        }
+        let version = change.version.as_deref().and_then(|name| name.parse().ok());
+        let head = match gateway.objects.head_version(bucket, &change.key, version, None).await {
+            Ok(head) => head,
+            Err(error) if error.is_retryable() => return Err(error),
+            Err(error) => {
+                tracing::debug!(%error, "an event is sent without its object's metadata");
+                return Ok(());
+            }
+        };
+        // New tags change only the stamp. A new upload of the same content also changes the time.
+        let is_same_write = head.stamp == event.stamp || head.version.modified_ms <= event.time_ms;
+        if is_same_write && head.version.etag == change.etag {
+            // HEAD shows the user metadata of an SSE-C object only to the holder of its key.
+            let is_locked = head.verified_key().is_err();
+            let headers = head.metadata().headers().filter(|(name, _)| !is_locked || *name == "content-type");
+            object.user_metadata =
+                headers.map(|(name, value)| (minio_name(name), value.to_owned())).collect();
+            let content_type =
+                object.user_metadata.entry("content-type".into()).or_insert_with(|| DEFAULT_TYPE.into());
+            object.content_type = Some(content_type.clone());
+        }
+        Ok(())
+    }
+
     /// One line for people. Control characters in the key are replaced, so that a key cannot forge further lines.
     pub fn text(&self) -> String {
         let [record] = &self.records;
@@ -197,7 +273,7 @@ impl Message {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hayloft_common::schema::feed::{Cause, Change};
+    use hayloft_common::schema::feed::Change;
     use hayloft_common::stamp::Stamp;
     use serde_json::{Value, json};
 
@@ -254,6 +330,9 @@ mod tests {
         let message = to_json(&gap(&source(Dialect::Aws), &Gap { from: 1_000_000, to: 2_000_000 }, 0));
         let record = &message["Records"][0];
         assert_eq!((&message["EventName"], &record["eventName"]), (&json!(GAP), &json!(GAP)));
+        // AWS Lambda Powertools requires these of every record that is not a deletion.
+        assert_eq!(record["requestParameters"], json!({"sourceIPAddress": AWS_SERVICE}));
+        assert_eq!(record["s3"]["object"], json!({"key": "", "size": 0, "eTag": "", "sequencer": ""}));
         assert_eq!(
             record["gap"],
             json!({"from": "1970-01-01T00:00:01.000Z", "to": "1970-01-01T00:00:02.000Z"})

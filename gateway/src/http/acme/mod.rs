@@ -6,6 +6,7 @@
 mod certificate;
 mod error;
 mod order;
+mod renewal_info;
 mod resolver;
 mod schedule;
 mod state;
@@ -20,6 +21,7 @@ use hayloft_common::config::S3ApiConfig;
 use hayloft_common::config::size::human_duration;
 use hayloft_common::env::Env;
 use order::{Attempt, Setup};
+use renewal_info::RenewalInfo;
 use resolver::Resolver;
 use schedule::{Retries, RetryPace};
 use state::StateDir;
@@ -38,6 +40,8 @@ pub struct Acme {
     tls: Arc<Tls>,
     /// When to order, in seconds since the epoch.
     renew_at: u64,
+    /// It can only bring the renewal forward.
+    renewal_info: Option<RenewalInfo>,
     /// The certificate in use, until it is on disk. A failed write is retried without a new order.
     unsaved: Option<Certificate>,
 }
@@ -74,9 +78,9 @@ impl Acme {
             transport: Transport::open(env, config).await?,
             resolver,
         };
-        let mut acme = Self { setup, state, tls, renew_at: 0, unsaved: None };
+        let mut acme = Self { setup, state, tls, renew_at: 0, renewal_info: None, unsaved: None };
         match acme.state.certificate().await {
-            Ok(Some(certificate)) => acme.install(&certificate),
+            Ok(Some(certificate)) => acme.install(&certificate, 0),
             Ok(None) => {}
             Err(error @ AcmeError::Damaged { .. }) => {
                 tracing::warn!(%error, "ignoring the stored certificate; a new one will be ordered");
@@ -121,9 +125,15 @@ impl Acme {
     }
 
     async fn renew_if_due(&mut self) -> Result<(), Failure> {
-        if self.setup.now_secs() >= self.renew_at {
+        if let Some(info) = &mut self.renewal_info
+            && self.setup.now_secs() < self.renew_at
+        {
+            info.check_if_due(&self.setup).await;
+        }
+        let suggested = self.renewal_info.as_ref().and_then(|info| info.renew_at);
+        if self.setup.now_secs() >= self.renew_at.min(suggested.unwrap_or(u64::MAX)) {
             let certificate = self.order().await?;
-            self.install(&certificate);
+            self.install(&certificate, self.setup.now_secs() + renewal_info::INTERVAL.as_secs());
             let (expires, renewal) = (date::http(certificate.ends * 1000), date::http(self.renew_at * 1000));
             tracing::info!(expires, renewal, "obtained a certificate by ACME");
             self.unsaved = Some(certificate);
@@ -139,7 +149,9 @@ impl Acme {
         let Subject { directory, names } = &self.setup.subject;
         tracing::info!(?names, directory, "ordering a certificate by ACME");
         let account_key = self.state.account_key().await?;
-        let mut attempt = Attempt::new(&self.setup, account_key).map_err(AcmeError::from)?;
+        let replaces =
+            self.renewal_info.as_ref().filter(|info| info.renew_at.is_some()).map(|info| info.id.clone());
+        let mut attempt = Attempt::new(&self.setup, account_key, replaces).map_err(AcmeError::from)?;
         let result = attempt.run().await;
         self.setup.resolver.clear_challenges();
         result.map_err(|error| {
@@ -149,7 +161,9 @@ impl Acme {
         })
     }
 
-    fn install(&mut self, certificate: &Certificate) {
+    /// `check_at` is when to ask for its renewal information first.
+    fn install(&mut self, certificate: &Certificate, check_at: u64) {
+        self.renewal_info = RenewalInfo::new(certificate, check_at, self.setup.env.random_u64());
         self.setup.resolver.set_certificate(certificate.key.clone());
         self.tls.set_expires_secs(certificate.ends);
         let record = &certificate.record;

@@ -9,8 +9,8 @@ use super::resolver::Resolver;
 use super::transport::Transport;
 use hayloft_common::env::{BackOff, Env};
 use instant_acme::{
-    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, Key, NewOrder, Order,
-    OrderStatus,
+    Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Identifier, Key,
+    NewOrder, Order, OrderStatus,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls_pki_types::PrivatePkcs8KeyDer;
@@ -45,6 +45,8 @@ pub(super) struct Attempt<'a> {
     certificate_key: KeyPair,
     account: Option<Account>,
     order: Option<Order>,
+    /// Named to a CA with ARI, which may then exempt the order from its rate limits.
+    replaces: Option<CertificateIdentifier<'static>>,
     /// The names whose validation was requested.
     answered: BTreeSet<String>,
 }
@@ -53,6 +55,7 @@ impl<'a> Attempt<'a> {
     pub(super) fn new(
         setup: &'a Setup,
         account_key: PrivatePkcs8KeyDer<'static>,
+        replaces: Option<CertificateIdentifier<'static>>,
     ) -> Result<Self, rcgen::Error> {
         let certificate_key = KeyPair::generate()?;
         Ok(Self {
@@ -61,6 +64,7 @@ impl<'a> Attempt<'a> {
             certificate_key,
             account: None,
             order: None,
+            replaces,
             answered: BTreeSet::new(),
         })
     }
@@ -141,6 +145,17 @@ impl<'a> Attempt<'a> {
             account.update_contacts(&[&format!("mailto:{email}")]).await?;
         }
         let names: Vec<_> = setup.subject.names.iter().cloned().map(Identifier::Dns).collect();
+        if let Some(id) = self.replaces.clone() {
+            match account.new_order(&NewOrder::new(&names).replaces(id)).await.map_err(AcmeError::from) {
+                result @ (Ok(_)
+                | Err(
+                    AcmeError::BadNonce | AcmeError::Unavailable(_) | AcmeError::RateLimited(_),
+                )) => return result,
+                // An earlier order may have claimed the certificate, or another account may own it.
+                Err(error) => tracing::info!(%error, "cannot order a replacement; placing a regular order"),
+            }
+            self.replaces = None;
+        }
         Ok(account.new_order(&NewOrder::new(&names)).await?)
     }
 }

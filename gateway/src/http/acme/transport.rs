@@ -5,7 +5,7 @@
 use super::error::{AcmeError, printable};
 use crate::http::body::ResponseBody;
 use crate::http::client::{Client, Remote, read_all};
-use crate::http::date;
+use crate::http::date::parse_retry_after;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hayloft_common::config::S3ApiConfig;
@@ -21,6 +21,14 @@ use std::time::Duration;
 
 const MAX_RESPONSE: usize = 1 << 20;
 const TRUST_ADVICE: &str = "For a private CA, set `s3_api.acme_ca_file`";
+
+/// What a request is for, which decides how its response is checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Resource {
+    Directory,
+    RenewalInfo,
+    Other,
+}
 
 #[derive(Clone)]
 pub(super) struct Transport {
@@ -60,21 +68,41 @@ impl Transport {
         self.retry_after.lock().take()
     }
 
+    /// Reads a JSON resource that needs no account.
+    pub(super) async fn get(&self, url: &str, resource: Resource) -> Result<Value, AcmeError> {
+        let invalid = |what| AcmeError::Protocol(format!("{} {what}", printable(url)));
+        let request =
+            Request::get(url).header(header::USER_AGENT, concat!("hayloft/", env!("CARGO_PKG_VERSION")));
+        let request = request.body(ResponseBody::Empty).map_err(|_| invalid("is not a URL"))?;
+        let (_, body) = self.exchange(request, resource).await?;
+        serde_json::from_slice(&body).map_err(|_| invalid("did not return JSON"))
+    }
+
     async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, AcmeError> {
-        *self.retry_after.lock() = None;
-        let (mut head, body) = request.into_parts();
-        let url = printable(&head.uri.to_string());
-        let (remote, path) =
-            locate(&head.uri).ok_or_else(|| AcmeError::Protocol(format!("{url} is not an HTTPS URL")))?;
-        head.uri = path;
-        // Every other resource is read with POST.
-        let is_directory = head.method == Method::GET;
+        let (head, body) = request.into_parts();
+        // The library reads every other resource with POST.
+        let resource = if head.method == Method::GET { Resource::Directory } else { Resource::Other };
         let Ok(body) = body.collect().await;
         let body = if head.method == Method::POST {
             ResponseBody::Full(body.to_bytes())
         } else {
             ResponseBody::Empty
         };
+        let (parts, body) = self.exchange(Request::from_parts(head, body), resource).await?;
+        Ok(BytesResponse { parts, body: Box::new(Bytes::from(body)) })
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<ResponseBody>,
+        resource: Resource,
+    ) -> Result<(http::response::Parts, Vec<u8>), AcmeError> {
+        *self.retry_after.lock() = None;
+        let (mut head, body) = request.into_parts();
+        let url = printable(&head.uri.to_string());
+        let (remote, path) =
+            locate(&head.uri).ok_or_else(|| AcmeError::Protocol(format!("{url} is not an HTTPS URL")))?;
+        head.uri = path;
         let response = self.client.send(&remote, Request::from_parts(head, body)).await;
         let response = response.map_err(|error| AcmeError::Unavailable(printable(&error.to_string())))?;
         let (mut parts, body) = response.into_parts();
@@ -83,8 +111,8 @@ impl Transport {
             .and_then(|value| parse_retry_after(value.to_str().ok()?, self.env.wall_millis() / 1000));
         let body = read_all(body, MAX_RESPONSE).await;
         let body = body.map_err(|error| AcmeError::Unavailable(format!("cannot read {url}: {error}")))?;
-        check_response(&url, is_directory, parts.status, &body)?;
-        Ok(BytesResponse { parts, body: Box::new(Bytes::from(body)) })
+        check_response(&url, resource, parts.status, &body)?;
+        Ok((parts, body))
     }
 }
 
@@ -106,21 +134,18 @@ fn locate(url: &Uri) -> Option<(Remote, Uri)> {
     Some((Remote::parse(&format!("https://{authority}"))?, url.path_and_query()?.clone().into()))
 }
 
-fn parse_retry_after(value: &str, now_secs: u64) -> Option<Duration> {
-    let until_date = || Some(date::parse_http(value)?.saturating_sub(now_secs));
-    value.trim().parse().ok().or_else(until_date).map(Duration::from_secs)
-}
-
 /// Explains the responses that the library would report only as invalid JSON, such as a load balancer's error page.
-fn check_response(url: &str, is_directory: bool, status: StatusCode, body: &[u8]) -> Result<(), AcmeError> {
+fn check_response(url: &str, resource: Resource, status: StatusCode, body: &[u8]) -> Result<(), AcmeError> {
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
     if status.is_success() {
-        if is_directory && json["newNonce"].as_str().is_none_or(|url| url.parse::<Uri>().is_err()) {
+        if resource == Resource::Directory
+            && json["newNonce"].as_str().is_none_or(|url| url.parse::<Uri>().is_err())
+        {
             return Err(AcmeError::Protocol(format!("{url} is not an ACME directory")));
         }
         return Ok(());
     }
-    if status.is_client_error() && !is_directory && json["type"].is_string() {
+    if status.is_client_error() && resource == Resource::Other && json["type"].is_string() {
         return Ok(());
     }
     let detail = json["detail"].as_str().map(|detail| format!(": {}", printable(detail)));

@@ -2,6 +2,7 @@
 
 use super::options::Options;
 use super::subscription::Subscription;
+use super::throttle::Throttles;
 use super::{supervisor, trim};
 use crate::data::control::known::Settings;
 use crate::data::control::subscribers::{Subscriber, SubscriberKind};
@@ -27,11 +28,16 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Delivery {
     stop: CancellationToken,
     tasks: TaskTracker,
+    throttles: Throttles,
 }
 
 /// Starts delivering and trimming. The tasks keep the gateway alive until [`Delivery::stop`].
 pub fn start(gateway: &Arc<Gateway>, options: Options) -> Delivery {
-    let delivery = Delivery { stop: CancellationToken::new(), tasks: TaskTracker::new() };
+    let delivery = Delivery {
+        stop: CancellationToken::new(),
+        tasks: TaskTracker::new(),
+        throttles: Throttles::default(),
+    };
     let options = Arc::new(options);
     delivery.start_worker(
         gateway,
@@ -42,6 +48,11 @@ pub fn start(gateway: &Arc<Gateway>, options: Options) -> Delivery {
 }
 
 impl Delivery {
+    /// For health alerts, which share the rate limits of webhooks with events.
+    pub fn throttles(&self) -> Throttles {
+        self.throttles.clone()
+    }
+
     /// Saves the cursors and releases the leases, so that another gateway continues at once.
     pub async fn stop(self) {
         self.stop.cancel();
@@ -90,7 +101,8 @@ impl Worker<Gateway> for Manager {
 
     /// While settings cannot be read, the known subscriptions continue.
     async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, DomainError> {
-        if let Some(wanted) = unless_unavailable(report, find(gateway, &self.options).await)? {
+        let found = find(gateway, &self.options, &self.delivery.throttles).await;
+        if let Some(wanted) = unless_unavailable(report, found)? {
             reconcile(&self.delivery, &mut self.running.lock(), wanted);
         }
         Ok(Next::After(self.options.poll_interval))
@@ -138,7 +150,11 @@ fn supervise(delivery: &Delivery, subscription: Subscription, replaced: Option<R
 }
 
 /// The subscriptions whose targets allow them.
-async fn find(gateway: &Arc<Gateway>, options: &Arc<Options>) -> Result<Vec<Subscription>, DomainError> {
+async fn find(
+    gateway: &Arc<Gateway>,
+    options: &Arc<Options>,
+    throttles: &Throttles,
+) -> Result<Vec<Subscription>, DomainError> {
     let (control, mut found) = (&gateway.control, Vec::new());
     let targets = control.targets().await?;
     if targets.0.is_empty() {
@@ -170,6 +186,7 @@ async fn find(gateway: &Arc<Gateway>, options: &Arc<Options>) -> Result<Vec<Subs
                 options: options.clone(),
                 bucket: bucket.clone(),
                 shards,
+                throttles: throttles.clone(),
                 subscriber: subscriber.clone(),
                 destination: target.destination.clone(),
                 settings: settings.clone(),

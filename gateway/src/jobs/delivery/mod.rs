@@ -3,22 +3,27 @@
 //! Every gateway finds the subscribers in the buckets' settings (`manager`) and competes for a lease on each (`supervisor`). The
 //! holder runs the subscriber's worker (`notify` or `replicate`), which reads the feed from a stored cursor.
 //!
-//! A cursor only passes events that were delivered, or that an operator skipped. A crash or a second lease holder therefore causes
-//! duplicates, and never a loss. Writers do not wait for any of this.
+//! A cursor only passes events that were delivered, that an operator skipped, or that were counted as `rejected`. A crash or a second
+//! lease holder therefore causes duplicates, and never a loss. Writers do not wait for any of this.
 
+mod digest;
 mod manager;
 mod notify;
 mod options;
 mod queue;
+mod rejected;
 pub mod replicate;
 mod state;
 mod subscription;
 mod supervisor;
+mod throttle;
 mod trim;
+pub mod waiting_alerts;
 mod webhook;
 
 pub use crate::data::control::subscribers::{Subscriber, SubscriberKind};
 pub use manager::{Delivery, start};
 pub use options::Options;
 pub use state::{Skip, Skipped, failing_event, skip, subscriber_state};
-pub use webhook::{WebhookClient, WebhookError};
+pub use throttle::{Throttle, Throttles};
+pub use webhook::{Heading, WebhookClient, WebhookError};

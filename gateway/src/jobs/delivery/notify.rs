@@ -1,8 +1,10 @@
 //! The worker of a webhook: reads one shard's feed, and posts each event that the bucket's notification setting selects.
 
-use super::queue::{CONCURRENCY, Id, Position, Queue};
+use super::queue::{CONCURRENCY, Failure, Id, Position, Queue};
 use super::subscription::{Stop, Subscription};
+use super::throttle::{Throttle, Turn};
 use super::webhook::{WebhookClient, WebhookError};
+use super::{digest, rejected, waiting_alerts};
 use crate::api::s3::event_record::{self, Message, Source};
 use crate::data::DomainError;
 use crate::data::control::known::Settings;
@@ -12,7 +14,9 @@ use futures::stream::FuturesUnordered;
 use hayloft_common::env::BackOff;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::feed::{Cursor, Event};
-use hayloft_common::schema::setting::{Destination, EventName, Notification, NotificationRule, Setting as _};
+use hayloft_common::schema::setting::{
+    Destination, Dialect, EventName, Notification, NotificationRule, Setting as _,
+};
 use hayloft_common::stamp::Stamp;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -24,10 +28,39 @@ const READ_RETRY: BackOff = BackOff { first: Duration::from_millis(200), longest
 const SKIP_INTERVAL: Duration = Duration::from_secs(1);
 /// After connections have failed for this long, another gateway gets to try.
 const UNREACHABLE_LIMIT: Duration = Duration::from_secs(15);
+/// An event that has waited this long is part of a backlog.
+const BACKLOG_AGE_MS: u64 = 30_000;
 
+#[derive(Clone)]
 enum Item<'a> {
     Event(Box<Event>, EventName, &'a NotificationRule),
     Gap(Gap, &'a NotificationRule),
+}
+
+impl Item<'_> {
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Event(_, name, _) => name.without_prefix(),
+            Self::Gap(..) => event_record::GAP,
+        }
+    }
+}
+
+/// One request to the webhook.
+struct Attempt<'a> {
+    id: Id,
+    item: Item<'a>,
+    /// The backlog that is sent instead of `item` alone, and its text.
+    digest: Option<(Vec<Id>, String)>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum SendError {
+    #[error(transparent)]
+    Webhook(#[from] WebhookError),
+    /// Without the cause, which may name the object.
+    #[error("cannot read an object's metadata for its event: check the cluster with `hayloft status`")]
+    Metadata,
 }
 
 pub(super) async fn run(subscription: &Subscription) -> Stop {
@@ -42,6 +75,8 @@ async fn deliver(subscription: &Subscription) -> Result<Infallible, Stop> {
         return Err(Stop::Failed("the target is not a webhook".into()));
     };
     let client = WebhookClient::new(&subscription.env, webhook).map_err(|e| Stop::Failed(e.to_string()))?;
+    let throttle = subscription.throttles.of(&subscription.env, webhook);
+    let client = client.with_throttle(throttle.clone());
     let setting = subscription.settings.get::<Notification>()?.unwrap_or_default();
     let mut rules = setting.rules().map_err(|e| Stop::Failed(e.to_string()))?;
     rules.retain(|rule| rule.target == subscription.subscriber.target);
@@ -56,6 +91,7 @@ async fn deliver(subscription: &Subscription) -> Result<Infallible, Stop> {
             read: start,
             delivered: start,
             unreachable_since: None,
+            was_rejected: false,
         };
         // An earlier run's error stays until a delivery settles it, unless there is nothing left to deliver.
         if subscription.status().error.is_some() {
@@ -69,7 +105,7 @@ async fn deliver(subscription: &Subscription) -> Result<Infallible, Stop> {
         tokio::select! { biased;
             error = read_batches(subscription, shard, start, batches.0) => return Err(error.into()),
             never = read_cursors(subscription, shard, cursors.0) => match never {},
-            skipped = worker.send(&client, batches.1, cursors.1) => skipped?,
+            skipped = worker.send(&client, &throttle, batches.1, cursors.1) => skipped?,
         }
     }
 }
@@ -141,31 +177,30 @@ struct Notifier<'a> {
     read: Cursor,
     delivered: Cursor,
     unreachable_since: Option<Duration>,
+    /// The last request was rejected. The next one is no digest, because one event in it may be the cause.
+    was_rejected: bool,
 }
 
-impl Notifier<'_> {
+impl<'a> Notifier<'a> {
     /// Returns `Ok` when the stored cursor has passed all that was read, so that reading must start again from there.
     async fn send(
         &mut self,
         client: &WebhookClient,
+        throttle: &Throttle,
         mut batches: mpsc::Receiver<Batch>,
         mut cursors: mpsc::Receiver<Cursor>,
     ) -> Result<(), Stop> {
         let subscription = self.subscription;
-        let mut requests = FuturesUnordered::new();
+        // A chat shows messages in the order of their arrival.
+        let concurrency = if client.is_chat() { 1 } else { CONCURRENCY };
+        // `turns` has at most one future, which keeps its place among the target's other senders.
+        let (mut requests, mut turns) = (FuturesUnordered::new(), FuturesUnordered::new());
         loop {
-            let now = subscription.env.now();
-            while requests.len() < CONCURRENCY
-                && let Some((id, item)) = self.queue.take(now)
-            {
-                let message = message(subscription, item);
-                requests.push(async move { (id, client.post(&message, &message.text()).await) });
+            let due = self.queue.next_due().filter(|_| requests.len() < concurrency && turns.is_empty());
+            let mut wait = due.map(|due| due.saturating_sub(subscription.env.now()));
+            if wait.take_if(|wait| wait.is_zero()).is_some() {
+                turns.push(turn(subscription, throttle));
             }
-            let wait = self
-                .queue
-                .next_due()
-                .filter(|_| requests.len() < CONCURRENCY)
-                .map(|due| due.saturating_sub(now));
             tokio::select! { biased;
                 Some(stored) = cursors.recv(), if self.queue.cursor().is_some() => {
                     // Only an operator or another lease holder raises it beyond this worker's own progress.
@@ -178,10 +213,35 @@ impl Notifier<'_> {
                     }
                 }
                 Some(batch) = batches.recv(), if self.queue.has_capacity() => self.add(batch),
-                Some((id, result)) = requests.next() => self.finish(id, result)?,
+                Some((attempt, result)) = requests.next() => self.finish(attempt, result).await?,
+                Some(turn) = turns.next() => {
+                    if let Some(attempt) = self.take(client, &turn) {
+                        requests.push(async move {
+                            let result = post(subscription, client, &attempt).await;
+                            drop(turn);
+                            (attempt, result)
+                        });
+                    }
+                }
                 () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
             }
         }
+    }
+
+    fn take(&mut self, client: &WebhookClient, turn: &Turn) -> Option<Attempt<'a>> {
+        let env = &self.subscription.env;
+        let id = self.queue.take(env.now())?;
+        let item = self.queue.get(id)?.clone();
+        let is_old = matches!(&item, Item::Event(event, ..) if env.wall_millis().saturating_sub(event.time_ms) > BACKLOG_AGE_MS);
+        let is_behind = is_old || turn.is_limited() || self.queue.is_failing();
+        let backlog = (client.is_chat() && is_behind && !self.was_rejected).then(|| self.queue.backlog(id));
+        let digest = backlog.filter(|ids| ids.len() > 1).map(|ids| {
+            let items = ids.iter().filter_map(|id| self.queue.get(*id));
+            let lines = items.clone().map(|item| message(self.subscription, item).text());
+            let text = digest::text(&self.subscription.bucket.name, items.map(Item::name), lines);
+            (ids, text)
+        });
+        Some(Attempt { id, item, digest })
     }
 
     fn add(&mut self, batch: Batch) {
@@ -215,16 +275,30 @@ impl Notifier<'_> {
         }
     }
 
-    fn finish(&mut self, id: Id, result: Result<(), WebhookError>) -> Result<(), Stop> {
+    async fn finish(&mut self, attempt: Attempt<'a>, result: Result<(), SendError>) -> Result<(), Stop> {
         let env = &self.subscription.env;
         let now = env.now();
-        let is_unreachable = matches!(result, Err(WebhookError::Unreachable(_)));
+        let is_unreachable = matches!(result, Err(SendError::Webhook(WebhookError::Unreachable(_))));
         self.unreachable_since = is_unreachable.then(|| self.unreachable_since.unwrap_or(now));
+        self.was_rejected = matches!(&result, Err(SendError::Webhook(error)) if error.is_rejection());
         match result {
-            Ok(()) => self.queue.succeeded(id),
+            Ok(()) => {
+                self.queue.succeeded(attempt.id);
+                for id in attempt.digest.into_iter().flat_map(|(ids, _)| ids) {
+                    self.queue.remove(id);
+                }
+            }
             Err(error) => {
-                self.queue.failed(id, now, env.random_u64());
+                let failure = match &error {
+                    SendError::Webhook(error) if error.is_rate_limit() => Failure::RateLimited,
+                    _ if self.was_rejected && attempt.digest.is_none() => Failure::Rejected,
+                    _ => Failure::Unavailable,
+                };
+                self.queue.failed(attempt.id, failure, now, env.random_u64());
                 self.subscription.set_error(Some(error.to_string()));
+                if failure == Failure::Rejected && self.queue.should_drop(attempt.id, now) {
+                    Box::pin(self.drop_rejected(&attempt, &error)).await;
+                }
             }
         }
         self.report();
@@ -232,6 +306,19 @@ impl Notifier<'_> {
             Some(since) if now.saturating_sub(since) >= UNREACHABLE_LIMIT => Err(Stop::Unreachable),
             _ => Ok(()),
         }
+    }
+
+    /// The event is counted first, so that none disappears unnoticed.
+    async fn drop_rejected(&mut self, attempt: &Attempt<'a>, error: &SendError) {
+        let Subscription { gateway, env, subscriber, .. } = self.subscription;
+        let to = &subscriber.target;
+        if let Err(error) = rejected::count(gateway, self.shard, to, env.wall_millis()).await {
+            tracing::warn!(to, %error, "cannot count a rejected event, so it is kept");
+            return;
+        }
+        let (event, error) = (message(self.subscription, &attempt.item).text(), format!("{error:#}"));
+        tracing::warn!(to, event, error, "dropped an event that the webhook keeps rejecting");
+        self.queue.remove(attempt.id);
     }
 
     /// Gives the supervisor the queue's cursor and status.
@@ -249,12 +336,40 @@ impl Notifier<'_> {
     }
 }
 
+async fn turn(subscription: &Subscription, throttle: &Throttle) -> Turn {
+    let turn = throttle.turn().await;
+    if turn.is_limited() {
+        Box::pin(waiting_alerts::let_pass(&subscription.gateway, &subscription.destination)).await;
+        throttle.until_resumed().await;
+    }
+    turn
+}
+
+async fn post(
+    subscription: &Subscription,
+    client: &WebhookClient,
+    attempt: &Attempt<'_>,
+) -> Result<(), SendError> {
+    if let Some((_, text)) = &attempt.digest {
+        return Ok(client.post(&(), text).await?);
+    }
+    let mut message = message(subscription, &attempt.item);
+    if let Item::Event(event, _, rule) = &attempt.item
+        && rule.filter.dialect == Dialect::Minio
+        && !client.is_chat()
+    {
+        let added = Box::pin(message.add_metadata(&subscription.gateway, &subscription.bucket, event)).await;
+        added.map_err(|_| SendError::Metadata)?;
+    }
+    Ok(client.post(&message, &message.text()).await?)
+}
+
 fn message<'a>(subscription: &'a Subscription, item: &Item<'a>) -> Message {
     let source = |rule: &'a NotificationRule| Source {
         bucket: &subscription.bucket.name,
         region: &subscription.options.region,
         configuration_id: &rule.id,
-        dialect: rule.dialect,
+        dialect: rule.filter.dialect,
     };
     match item {
         Item::Event(event, name, rule) => event_record::event(&source(rule), *name, event),

@@ -1,6 +1,7 @@
 //! The operator's view of subscribers, and skipping events. Both work on any gateway, whichever holds the leases.
 
 use super::manager::leases;
+use super::rejected;
 use super::subscription::Status;
 use crate::data::control::subscribers::{Subscriber, SubscriberKind};
 use crate::data::feed::Shard;
@@ -60,7 +61,9 @@ pub async fn subscriber_state(
             });
         }
     }
-    let (backlogs, statuses) = futures::try_join!(all(backlogs), all(statuses))?;
+    let notified = Shard::all(bucket).filter(|_| subscriber.kind == SubscriberKind::Notification);
+    let dropped = notified.map(|shard| rejected::read(gateway, shard, &subscriber.target)).collect();
+    let (backlogs, statuses, dropped) = futures::try_join!(all(backlogs), all(statuses), all(dropped))?;
     let failing = statuses.iter().filter(|status| status.error.is_some()).min_by_key(|s| s.failing_since_ms);
     // After a skip, the status keeps its error until a worker runs again.
     let has_nothing_to_send = subscriber.kind == SubscriberKind::Notification
@@ -86,6 +89,8 @@ pub async fn subscriber_state(
         last_error: refusal.map(|error| error.to_string()).or_else(|| failing?.error.clone()),
         failing_event: None,
         lost_events: backlogs.iter().any(|backlog| backlog.is_lost),
+        rejected_events: dropped.iter().flatten().map(|dropped| dropped.count).sum(),
+        rejected_secs: dropped.iter().flatten().map(|dropped| dropped.last_ms).max().map(age),
         replication: None,
     })
 }

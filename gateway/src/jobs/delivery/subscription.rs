@@ -1,6 +1,7 @@
 //! What a worker is given: its bucket, target and setting, and the means to report its progress.
 
 use super::options::Options;
+use super::throttle::Throttles;
 use crate::data::control::known::Settings;
 use crate::data::control::subscribers::Subscriber;
 use crate::data::feed::Shard;
@@ -54,6 +55,7 @@ pub(super) struct Subscription {
     pub(super) gateway: Arc<Gateway>,
     pub(super) env: Env,
     pub(super) options: Arc<Options>,
+    pub(super) throttles: Throttles,
     pub(super) bucket: Arc<Bucket>,
     /// The shards to read: one for a webhook, all for replication. Never empty.
     pub(super) shards: Vec<Shard>,

@@ -1,4 +1,4 @@
-//! The webhook's receiver: an HTTP server on the simulated network, which fails and hangs while faults strike.
+//! The webhook's receiver: an HTTP server on the simulated network, which fails, hangs and limits its rate while faults strike.
 
 use super::check::{self, Received, ReportedGap};
 use super::shared::{Shared, Task};
@@ -35,6 +35,7 @@ pub(super) struct Receiver {
 enum Behaviour {
     Accept { after: Duration },
     Fail,
+    LimitRate { retry_after_secs: u16 },
     Disconnect { after: Duration },
 }
 
@@ -78,7 +79,8 @@ impl Receiver {
             return Behaviour::Accept { after: Duration::from_millis(random.random_range(0..20)) };
         }
         match random.random_range(0..10) {
-            0..5 => Behaviour::Fail,
+            0..4 => Behaviour::Fail,
+            4 => Behaviour::LimitRate { retry_after_secs: random.random_range(0..6) },
             5..7 => Behaviour::Accept { after: Duration::from_millis(random.random_range(0..8_000)) },
             7..9 => Behaviour::Disconnect { after: Duration::ZERO },
             _ => Behaviour::Disconnect { after: HANG },
@@ -100,6 +102,10 @@ impl Receiver {
                 }
             }
             Behaviour::Fail => *response.status_mut() = StatusCode::BAD_GATEWAY,
+            Behaviour::LimitRate { retry_after_secs } => {
+                *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+                response.headers_mut().insert(http::header::RETRY_AFTER, retry_after_secs.into());
+            }
             Behaviour::Disconnect { after } => {
                 tokio::time::sleep(after).await;
                 return Err(io::ErrorKind::ConnectionReset.into());

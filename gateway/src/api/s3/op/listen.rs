@@ -6,6 +6,7 @@
 use super::{Context, set};
 use crate::api::auth::SignatureVersion;
 use crate::api::s3::S3Response;
+use crate::api::s3::copy_source::CopySource;
 use crate::api::s3::error::{Code, S3Error, S3Result};
 use crate::api::s3::event_record::{self, Message, Source};
 use crate::api::s3::request::S3Request;
@@ -16,8 +17,8 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream, SelectAll};
 use hayloft_common::id::BucketId;
-use hayloft_common::schema::feed::Cursor;
-use hayloft_common::schema::setting::{Dialect, EventFilter, EventName, EventNameError, EventSet};
+use hayloft_common::schema::feed::{Cursor, Event};
+use hayloft_common::schema::setting::{Dialect, EventFilter, EventNameError, EventSet};
 use http::Response;
 use serde::Serialize;
 use std::sync::Arc;
@@ -28,6 +29,8 @@ use tokio::time::{Instant, sleep_until};
 const AFTER: &str = "hayloft-after";
 const DEFAULT_PING_SECS: u64 = 10;
 const MAX_PING_SECS: u64 = 300;
+/// The objects whose metadata one listener reads at once.
+const METADATA_READS: usize = 16;
 const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(in crate::api::s3) async fn listen(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
@@ -52,7 +55,8 @@ pub(in crate::api::s3) async fn listen(cx: Context, bucket: Arc<Bucket>) -> S3Re
     request.slot.release();
     let now = Instant::now();
     let (next_ping, next_check) = (now + ping_interval, now + REAUTHORIZE_INTERVAL);
-    let mut listener = Listener { cx, batches, position, ping_interval, next_ping, next_check, _poll: poll };
+    let mut listener =
+        Listener { cx, filter, batches, position, ping_interval, next_ping, next_check, _poll: poll };
     let first = stream::iter([Ok(listener.ping())]);
     let lines =
         stream::unfold(listener, |mut listener| async move { Some((listener.next().await?, listener)) });
@@ -74,7 +78,7 @@ fn filter(request: &S3Request) -> S3Result<EventFilter> {
         }
     }
     let text = |name| request.query.get(name).unwrap_or_default().to_owned();
-    Ok(EventFilter { events, prefix: text("prefix"), suffix: text("suffix") })
+    Ok(EventFilter { events, prefix: text("prefix"), suffix: text("suffix"), dialect: Dialect::Minio })
 }
 
 fn ping_interval(request: &S3Request) -> S3Result<Duration> {
@@ -134,6 +138,7 @@ struct Line {
 /// The state of one response. It advances only while the client reads.
 struct Listener {
     cx: Context,
+    filter: Arc<EventFilter>,
     /// Each with the index of its shard.
     batches: SelectAll<BoxStream<'static, (usize, Batch)>>,
     position: Position,
@@ -162,7 +167,10 @@ impl Listener {
             if batch.gap.is_some() || Instant::now() >= self.next_check {
                 self.reauthorize().await?;
             }
-            match self.lines(shard, &batch) {
+            let reads: Vec<_> =
+                batch.events.iter().map(|event| message(&self.cx, &self.filter, event)).collect();
+            let messages = stream::iter(reads).buffered(METADATA_READS).collect().await;
+            match self.lines(shard, &batch, messages) {
                 Ok(lines) if lines.is_empty() => {}
                 lines => return Some(lines.map(Bytes::from)),
             }
@@ -188,10 +196,9 @@ impl Listener {
         format!("{{\"Records\":[],\"Cursor\":\"{}\"}}\n", self.position).into()
     }
 
-    fn lines(&mut self, shard: usize, batch: &Batch) -> io::Result<Vec<u8>> {
+    fn lines(&mut self, shard: usize, batch: &Batch, messages: Vec<Option<Message>>) -> io::Result<Vec<u8>> {
         let Self { cx, position, .. } = self;
-        let (bucket, region) = (&cx.request.bucket, &cx.config.auth.region);
-        let source = Source { bucket, region, configuration_id: "", dialect: Dialect::Minio };
+        let source = source(cx);
         let mut text = Vec::new();
         // A line's cursor resumes at the next event. Events of one date are then repeated, never skipped.
         let mut write = |message: Option<Message>, next: usize| {
@@ -204,14 +211,38 @@ impl Listener {
             Ok::<_, io::Error>(())
         };
         write(batch.gap.map(|gap| event_record::gap(&source, &gap, cx.config.polls.env.wall_millis())), 0)?;
-        for (index, event) in batch.events.iter().enumerate() {
-            write(
-                EventName::of(event).map(|name| event_record::listen_event(&source, name, event)),
-                index + 1,
-            )?;
+        for (index, message) in messages.into_iter().enumerate() {
+            write(message, index + 1)?;
         }
         Ok(text)
     }
+}
+
+fn source(cx: &Context) -> Source<'_> {
+    Source {
+        bucket: &cx.request.bucket,
+        region: &cx.config.auth.region,
+        configuration_id: "",
+        dialect: Dialect::Minio,
+    }
+}
+
+/// The record of an event. It has the object's metadata only if the caller may read the object.
+async fn message(cx: &Context, filter: &EventFilter, event: &Event) -> Option<Message> {
+    let change = &event.change;
+    // The prefix has no wildcards here, because policies authorize it as literal text.
+    let name = filter.select(event).filter(|_| change.key.starts_with(&filter.prefix))?;
+    let mut message = event_record::listen_event(&source(cx), name, event);
+    let version = change.version.as_deref().and_then(|name| name.parse().ok());
+    let object = CopySource { bucket: cx.request.bucket.clone(), key: change.key.clone(), version };
+    if let Ok(permit) = Box::pin(cx.authorize_source(&object)).await
+        && !permit.awaits_object()
+        && let Err(error) = Box::pin(message.add_metadata(&cx.gateway, permit.bucket(), event)).await
+    {
+        // Ending the response would be worse: MinIO's clients cannot resume, and would miss the event.
+        tracing::debug!(%error, "a listener gets an event without its object's metadata");
+    }
+    Some(message)
 }
 
 #[cfg(test)]

@@ -1,0 +1,368 @@
+//! The events that were read for a webhook and are not delivered yet: which to send next, and how far the cursor may move.
+//!
+//! Events of one object key are sent one at a time, in the order of their sequencers. A failing event is retried, and holds back
+//! its key and the cursor while other keys continue. This file does no I/O and reads no clock.
+//!
+//! A status does not tell a bad event from a misconfigured receiver. An event is therefore *singled out* only if the receiver
+//! accepted another one between two rejections of it. Only such an event stops holding back its key, and is dropped in the end.
+
+use hayloft_common::env::BackOff;
+use hayloft_common::schema::feed::Cursor;
+use hayloft_common::stamp::Stamp;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Requests in flight at once.
+pub(super) const CONCURRENCY: usize = 16;
+/// Reading stops this many events after the oldest undelivered one. It bounds memory, and the duplicates after a restart.
+/// If that one is rejected, only undelivered events count.
+const WINDOW: u64 = 10_000;
+const RETRY: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_mins(5) };
+/// All sending pauses after each [`CONCURRENCY`] failures in a row, so that a whole backlog is not sent to a target that is down.
+const PAUSE: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_secs(8) };
+
+/// After this many rejections, an event that is singled out no longer holds back its key.
+const DETACH_REJECTIONS: u32 = 5;
+/// So many that a receiver which fails at random does not cause a drop.
+const DROP_REJECTIONS: u32 = 20;
+/// How long an operator has to fix the receiver before an event that is singled out is dropped.
+const DROP_AFTER: Duration = Duration::from_hours(24);
+/// The same once a [`WINDOW`] of events has followed it, because a restart would repeat them all.
+const DROP_AFTER_IF_BUSY: Duration = Duration::from_hours(1);
+
+/// Why an entry was not delivered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    /// The throttle decides when to retry.
+    RateLimited,
+    /// The event itself may be the cause.
+    Rejected,
+    Unavailable,
+}
+
+/// Numbers the entries in the order of the feed.
+pub(super) type Id = u64;
+
+/// An event's place in the feed and among the writes of its key.
+pub(super) struct Position {
+    pub(super) key: String,
+    pub(super) stamp: Stamp,
+    /// Reading from this cursor gives the event again.
+    pub(super) before: Cursor,
+    /// Reading from this cursor does not.
+    pub(super) after: Cursor,
+}
+
+struct Entry<T> {
+    position: Position,
+    item: T,
+    failures: u32,
+    retry_at: Duration,
+    /// The number of its request that is in flight.
+    request: Option<u64>,
+    /// How often it was sent as a [`Queue::probe`].
+    probes: u32,
+    rejections: Option<Rejections>,
+    /// It has left its key's lane.
+    is_detached: bool,
+}
+
+struct Rejections {
+    count: u32,
+    since: Duration,
+    /// [`Queue::requests`] at the last one.
+    requests: u64,
+    /// The receiver accepted another event just before the entry's latest attempt.
+    is_singled_out: bool,
+}
+
+/// The entries of one key. `current` is ready, in flight or waiting for a retry.
+struct Lane {
+    current: Id,
+    waiting: BTreeSet<(Stamp, Id)>,
+}
+
+pub(super) struct Queue<T> {
+    entries: BTreeMap<Id, Entry<T>>,
+    lanes: BTreeMap<String, Lane>,
+    /// Entries that can be sent for the first time.
+    ready: BTreeSet<Id>,
+    retries: BTreeSet<(Duration, Id)>,
+    next_id: Id,
+    /// Entries that have failed at least once.
+    failing: usize,
+    failures_in_a_row: usize,
+    paused_until: Duration,
+    /// How many requests were made, and the highest number of an accepted one.
+    requests: u64,
+    last_accepted: u64,
+    /// An entry to send ahead of a rejected one of its key, since there may be no other key to show whether the receiver works.
+    /// It is sent right after the rejection or not at all, so that repairing a receiver does not reorder events.
+    probe: Option<Id>,
+}
+
+impl<T> Queue<T> {
+    pub(super) fn new() -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            lanes: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            retries: BTreeSet::new(),
+            next_id: 0,
+            failing: 0,
+            failures_in_a_row: 0,
+            paused_until: Duration::ZERO,
+            requests: 0,
+            last_accepted: 0,
+            probe: None,
+        }
+    }
+
+    pub(super) fn has_capacity(&self) -> bool {
+        self.entries.first_key_value().is_none_or(|(id, oldest)| {
+            let is_rejected = self.blocker_of(oldest).is_some_and(|entry| entry.rejections.is_some());
+            WINDOW > if is_rejected { self.entries.len() as u64 } else { self.next_id - id }
+        })
+    }
+
+    /// The entry that must be delivered first: `entry` itself, or another one of its key.
+    fn blocker_of<'a>(&'a self, entry: &'a Entry<T>) -> Option<&'a Entry<T>> {
+        if entry.is_detached {
+            Some(entry)
+        } else {
+            self.entries.get(&self.lanes.get(&entry.position.key)?.current)
+        }
+    }
+
+    pub(super) fn get(&self, id: Id) -> Option<&T> {
+        self.entries.get(&id).map(|entry| &entry.item)
+    }
+
+    /// The entries that one message can stand for, in the order of the feed: `taken`, and all that are not detached.
+    pub(super) fn backlog(&self, taken: Id) -> Vec<Id> {
+        self.entries
+            .iter()
+            .filter(|(id, entry)| **id == taken || !entry.is_detached)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    pub(super) fn is_failing(&self) -> bool {
+        self.failing > 0
+    }
+
+    /// The highest cursor that passes no undelivered entry. `None` if the queue is empty.
+    pub(super) fn cursor(&self) -> Option<Cursor> {
+        self.entries.values().next().map(|oldest| oldest.position.before)
+    }
+
+    /// The cursor that passes the oldest entry, if that is failing or waits for a failing entry of its key.
+    pub(super) fn skip_to(&self) -> Option<Cursor> {
+        let oldest = self.entries.values().next()?;
+        (self.blocker_of(oldest)?.failures > 0).then_some(oldest.position.after)
+    }
+
+    /// Adds the next entry of the feed.
+    pub(super) fn push(&mut self, position: Position, item: T) {
+        let (id, stamp) = (self.next_id, position.stamp);
+        self.next_id += 1;
+        if let Some(lane) = self.lanes.get_mut(&position.key) {
+            let current = self.entries.get(&lane.current).map_or(stamp, |entry| entry.position.stamp);
+            // An earlier write can come later in the feed. It goes first unless the other one was already sent.
+            if stamp < current && self.ready.remove(&lane.current) {
+                lane.waiting.insert((current, lane.current));
+                lane.current = id;
+                self.ready.insert(id);
+            } else {
+                lane.waiting.insert((stamp, id));
+            }
+        } else {
+            self.lanes.insert(position.key.clone(), Lane { current: id, waiting: BTreeSet::new() });
+            self.ready.insert(id);
+        }
+        let entry = Entry {
+            position,
+            item,
+            failures: 0,
+            retry_at: Duration::ZERO,
+            request: None,
+            probes: 0,
+            rejections: None,
+            is_detached: false,
+        };
+        self.entries.insert(id, entry);
+    }
+
+    /// The entry to send now. The caller reports its result with [`Queue::succeeded`] or [`Queue::failed`].
+    pub(super) fn take(&mut self, now: Duration) -> Option<Id> {
+        if now < self.paused_until {
+            return None;
+        }
+        let is_due = self.retries.first().is_some_and(|(at, _)| *at <= now);
+        let id = if self.probe.is_some() {
+            self.probe.take()
+        } else if self.failures_in_a_row >= CONCURRENCY && !self.ready.is_empty() {
+            // The target is down, or it rejects a run of events. The newest event is the least likely to be part of that run.
+            self.ready.pop_last()
+        } else if is_due {
+            self.retries.pop_first().map(|(_, id)| id)
+        } else {
+            self.ready.pop_first()
+        }?;
+        let entry = self.entries.get_mut(&id)?;
+        self.requests += 1;
+        entry.request = Some(self.requests);
+        if let Some(rejections) = &mut entry.rejections {
+            rejections.is_singled_out = self.last_accepted > rejections.requests;
+        }
+        Some(id)
+    }
+
+    /// When [`Queue::take`] has an entry, if nothing else happens.
+    pub(super) fn next_due(&self) -> Option<Duration> {
+        let due = if self.ready.is_empty() && self.probe.is_none() {
+            self.retries.first()?.0
+        } else {
+            Duration::ZERO
+        };
+        Some(due.max(self.paused_until))
+    }
+
+    pub(super) fn succeeded(&mut self, id: Id) {
+        self.last_accepted =
+            self.last_accepted.max(self.entries.get(&id).and_then(|entry| entry.request).unwrap_or(0));
+        // After a probe, the next attempt of the rejected event decides about its key.
+        if let Some(current) = self.waits_for(id)
+            && let Some(entry) = self.entries.get(&current)
+            && self.retries.remove(&(entry.retry_at, current))
+        {
+            self.schedule(current, Duration::ZERO);
+        }
+        self.remove(id);
+        self.paused_until = Duration::ZERO;
+        if std::mem::take(&mut self.failures_in_a_row) >= 2 * CONCURRENCY {
+            // An outage has ended, so its events need not wait for their long backoffs.
+            for (_, id) in std::mem::take(&mut self.retries) {
+                self.schedule(id, Duration::ZERO);
+            }
+        }
+    }
+
+    pub(super) fn failed(&mut self, id: Id, failure: Failure, now: Duration, random: u64) {
+        let is_probe = self.waits_for(id).is_some();
+        // It may have been skipped while it was in flight.
+        let Some(entry) = self.entries.get_mut(&id) else { return };
+        entry.request = None;
+        if is_probe {
+            entry.probes = entry.probes.saturating_add(1);
+            return;
+        }
+        self.failing += usize::from(entry.failures == 0);
+        if failure == Failure::RateLimited {
+            entry.failures = entry.failures.max(1);
+            self.probe = None;
+            return self.schedule(id, now);
+        }
+        entry.failures = entry.failures.saturating_add(1);
+        let retry_at = now + RETRY.spread(entry.failures, random);
+        self.schedule(id, retry_at);
+        if failure == Failure::Rejected {
+            self.rejected(id, now);
+        }
+        self.failures_in_a_row += 1;
+        if self.failures_in_a_row.is_multiple_of(CONCURRENCY) {
+            let rounds = u32::try_from(self.failures_in_a_row / CONCURRENCY).unwrap_or(u32::MAX);
+            self.paused_until = now + PAUSE.wait(rounds);
+        }
+        if now < self.paused_until {
+            self.probe = None;
+        }
+    }
+
+    fn rejected(&mut self, id: Id, now: Duration) {
+        let Some(entry) = self.entries.get_mut(&id) else { return };
+        let rejections = entry.rejections.get_or_insert(Rejections {
+            count: 0,
+            since: now,
+            requests: 0,
+            is_singled_out: false,
+        });
+        rejections.count = rejections.count.saturating_add(1);
+        rejections.requests = self.requests;
+        if entry.is_detached || rejections.count < DETACH_REJECTIONS {
+            return;
+        }
+        let key = entry.position.key.clone();
+        if rejections.is_singled_out {
+            entry.is_detached = true;
+            self.advance_lane(&key);
+        } else if let Some(lane) = self.lanes.get(&key) {
+            let waiting = lane.waiting.iter().filter_map(|(_, id)| self.entries.get_key_value(id));
+            let least_probed =
+                waiting.filter(|(_, entry)| entry.request.is_none()).min_by_key(|(_, entry)| entry.probes);
+            self.probe = least_probed.map(|(id, _)| *id).or(self.probe);
+        }
+    }
+
+    /// Whether to give up an entry that has just been rejected, with [`Queue::remove`].
+    pub(super) fn should_drop(&self, id: Id, now: Duration) -> bool {
+        let limit = if self.next_id - id < WINDOW { DROP_AFTER } else { DROP_AFTER_IF_BUSY };
+        let rejections = self.entries.get(&id).and_then(|entry| entry.rejections.as_ref());
+        rejections
+            .is_some_and(|all| all.is_singled_out && all.count >= DROP_REJECTIONS && all.since + limit <= now)
+    }
+
+    /// The other entry of its key that an entry waits for.
+    fn waits_for(&self, id: Id) -> Option<Id> {
+        let entry = self.entries.get(&id).filter(|entry| !entry.is_detached)?;
+        self.lanes.get(&entry.position.key).map(|lane| lane.current).filter(|current| *current != id)
+    }
+
+    /// Drops the entries that `cursor` has passed.
+    pub(super) fn skip(&mut self, cursor: Cursor) {
+        while let Some((&id, oldest)) = self.entries.first_key_value()
+            && oldest.position.after <= cursor
+        {
+            self.remove(id);
+        }
+    }
+
+    fn schedule(&mut self, id: Id, at: Duration) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.retry_at = at;
+            self.retries.insert((at, id));
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: Id) {
+        let Some(Entry { position, failures, retry_at, .. }) = self.entries.remove(&id) else { return };
+        self.failing -= usize::from(failures > 0);
+        self.ready.remove(&id);
+        self.probe.take_if(|probe| *probe == id);
+        self.retries.remove(&(retry_at, id));
+        let Some(lane) = self.lanes.get_mut(&position.key) else { return };
+        if lane.current == id {
+            self.advance_lane(&position.key);
+        } else {
+            lane.waiting.remove(&(position.stamp, id));
+        }
+    }
+
+    /// Replaces a key's current entry with its next one.
+    fn advance_lane(&mut self, key: &str) {
+        let Some(lane) = self.lanes.get_mut(key) else { return };
+        let Some((_, next)) = lane.waiting.pop_first() else {
+            self.lanes.remove(key);
+            return;
+        };
+        lane.current = next;
+        self.probe.take_if(|probe| self.entries.get(probe).is_none_or(|entry| entry.position.key == key));
+        // It may be in flight as a probe.
+        if self.entries.get(&next).is_some_and(|entry| entry.request.is_none()) {
+            self.ready.insert(next);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,36 @@
+//! The durable count of the events that were dropped because a webhook kept rejecting them.
+//!
+//! It is stored in each shard as a cursor that no reader uses: `generation` is the count, and `date` the time of the last drop.
+//! Both only rise, as a cursor does, and every release with change feeds can store one.
+
+use crate::data::feed::{Cursor, Shard};
+use crate::data::{DomainError, Gateway};
+
+pub(super) struct Dropped {
+    pub(super) count: u64,
+    pub(super) last_ms: u64,
+}
+
+fn name(target: &str) -> String {
+    format!("rejected/{target}")
+}
+
+pub(super) async fn read(
+    gateway: &Gateway,
+    shard: Shard,
+    target: &str,
+) -> Result<Option<Dropped>, DomainError> {
+    let stored = gateway.feed.cursor(shard, &name(target)).await?;
+    Ok(stored.map(|cursor| Dropped { count: cursor.generation, last_ms: cursor.date / 1000 }))
+}
+
+/// Only for the holder of the shard's lease.
+pub(super) async fn count(
+    gateway: &Gateway,
+    shard: Shard,
+    target: &str,
+    now_ms: u64,
+) -> Result<(), DomainError> {
+    let before = read(gateway, shard, target).await?.map_or(0, |dropped| dropped.count);
+    gateway.feed.advance(shard, &name(target), Cursor { generation: before + 1, date: now_ms * 1000 }).await
+}

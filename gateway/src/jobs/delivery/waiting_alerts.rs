@@ -1,0 +1,50 @@
+//! Tells all gateways which targets have a health alert that waits for a rate limit.
+//!
+//! Another gateway's backlog could otherwise use every request that the receiver grants. The list is the status of a lease, and only
+//! rate-limited senders read it. It is advisory: if it cannot be written or read, events and alerts compete.
+
+use crate::data::{Gateway, Shard};
+use crate::jobs::lease::NodeLease;
+use hayloft_common::schema::setting::{Destination, Targets};
+use hayloft_common::worker::Host as _;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const VALID_MS: u64 = 6000;
+const TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Waiting {
+    announced_ms: u64,
+    targets: Vec<String>,
+}
+
+fn lease(gateway: &Gateway) -> NodeLease<'_> {
+    NodeLease { gateway, shard: Shard { bucket: Targets::BUCKET, index: 0 }, name: "waiting-alerts" }
+}
+
+/// Must be repeated every few seconds while the alerts wait.
+pub async fn announce(gateway: &Gateway, targets: Vec<String>) {
+    let waiting = Waiting { announced_ms: gateway.env().wall_millis(), targets };
+    if !matches!(timeout(TIMEOUT, lease(gateway).publish(&waiting)).await, Ok(Ok(true))) {
+        tracing::debug!("cannot tell other gateways that an alert waits for a rate limit");
+    }
+}
+
+/// Returns when no alert waits for the server of `destination`.
+pub(super) async fn let_pass(gateway: &Gateway, destination: &Destination) {
+    while let Ok(Ok(waiting)) = timeout(TIMEOUT, lease(gateway).status::<Waiting>()).await
+        && waiting.announced_ms.abs_diff(gateway.env().wall_millis()) < VALID_MS
+    {
+        let known = gateway.control.last_known_targets();
+        let is_same_server = |name: &String| {
+            known.0.get(name).is_some_and(|target| target.destination.address() == destination.address())
+        };
+        if !waiting.targets.iter().any(is_same_server) {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
