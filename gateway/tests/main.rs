@@ -27,6 +27,7 @@ mod k2v_items;
 mod k2v_polls;
 mod layout_changes;
 mod layout_support;
+mod migration_client;
 mod migration_model;
 mod migration_races;
 mod migration_replication;

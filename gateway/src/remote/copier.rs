@@ -1,8 +1,10 @@
 //! Compares, uploads and deletes single objects in a bucket of another store. Used by export and replication.
 
-use super::s3_client::SOURCE;
+use super::s3_client::{SOURCE, discard_upload};
 use super::scan::Scan;
-use crate::api::s3::headers::{DEFAULT_TYPE, REDIRECT};
+use crate::api::s3::headers::DEFAULT_TYPE;
+use crate::data::overlay::journal::{Journal, OpenUpload, UploadState};
+use crate::data::overlay::remote::{Attribute, Attributes, RemoteHead};
 use crate::data::{
     Bucket, Content, DomainError, Gateway, ObjectHead, Objects, Origin, Overlay, RemoteBucket, Upload,
     VersionName,
@@ -10,12 +12,17 @@ use crate::data::{
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::schema::{ObjectMetadata, ObjectVersion, setting};
 use md5::Md5;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
 pub(crate) const CONTENTS_DIFFER: &str = "the contents differ";
+/// An upload that no gateway has worked on for this long is aborted.
+const MAX_UPLOAD_IDLE_MS: u64 = 7 * 24 * 3_600_000;
+/// The interval at which a refused abort is repeated.
+const ABORT_RETRY_MS: u64 = 10 * 60_000;
 
 /// How an object in the other store differs from ours.
 #[derive(Debug, PartialEq, Eq)]
@@ -24,8 +31,15 @@ pub(crate) enum Difference {
     Content,
     Header(String),
     Tags,
-    /// Only the website redirect is missing. Some stores, such as MinIO, do not keep it.
-    NoRedirect,
+    /// It lacks only attributes that the store does not keep. This sentence names them.
+    NotKept(String),
+}
+
+/// An object in the other store, compared with ours.
+enum Compared {
+    Differs(Difference),
+    /// It is equal, apart from lacking these.
+    Lacks(Attributes),
 }
 
 /// What was changed in the other store.
@@ -42,6 +56,9 @@ pub(crate) struct Copier {
     pub(crate) other: Arc<dyn RemoteBucket>,
     overlay: Overlay,
     to: setting::Origin,
+    journal: Journal,
+    /// The unkept attributes that are known to be in the journal.
+    unkept: Mutex<Attributes>,
 }
 
 impl Copier {
@@ -52,7 +69,16 @@ impl Copier {
         to: setting::Origin,
         other: Arc<dyn RemoteBucket>,
     ) -> Self {
-        Self { objects: gateway.objects.clone(), overlay: gateway.overlay.clone(), bucket, other, to }
+        let journal = gateway.overlay.journal(bucket.id(), &to);
+        Self {
+            objects: gateway.objects.clone(),
+            overlay: gateway.overlay.clone(),
+            bucket,
+            other,
+            to,
+            journal,
+            unkept: Mutex::default(),
+        }
     }
 
     pub(crate) fn scan(&self, page_size: usize) -> Scan<'_> {
@@ -83,24 +109,112 @@ impl Copier {
         // The gateway does not have the key of an SSE-C object.
         head.verified_key()?;
         let content = |range| self.content(key, &head.version, range);
-        self.other.put(key, Upload { head, content: &content }).await?;
+        for attribute in
+            self.other.put_reporting(key, Upload { head, content: &content }, Some(&self.journal)).await?
+        {
+            self.note_unkept(attribute).await?;
+        }
         Ok(Update::Sent { bytes: head.version.size })
     }
 
     /// Makes the object in the other store equal to `head`, and sends no more than is necessary.
     pub(crate) async fn update(&self, key: &str, head: &ObjectHead) -> Result<Update, DomainError> {
         head.verified_key()?;
-        match self.difference(key, head).await? {
-            None => Ok(Update::Nothing),
-            Some(Difference::Tags) => {
-                self.other.set_tags(key, &head.metadata().tags()).await?;
-                Ok(Update::Sent { bytes: 0 })
+        // A proxy's 404 must not get an imported object past `check_overwrite`.
+        let is_imported = head.metadata().import_mark().is_some();
+        let about =
+            if is_imported { self.other.head(key, None).await? } else { self.other.peek(key).await? };
+        let Some(about) = about else { return self.send(key, head).await };
+        match self.compare(key, head, &about).await? {
+            // Outdated tags that cannot be changed are replaced together with the object.
+            Compared::Differs(Difference::Tags) if self.set_tags(key, head).await? => {
+                return Ok(Update::Sent { bytes: 0 });
             }
-            Some(Difference::Missing) => self.send(key, head).await,
-            Some(Difference::Content | Difference::Header(_) | Difference::NoRedirect) => {
-                self.check_overwrite(head).await?;
-                self.send(key, head).await
+            Compared::Differs(_) => {}
+            Compared::Lacks(mut lacking) => {
+                let lacks_tags = lacking.remove(&Attribute::Tags);
+                if self.first_unexplained(&lacking).await?.is_none() {
+                    let is_changed = lacks_tags && self.set_tags(key, head).await?;
+                    if lacks_tags && !is_changed {
+                        self.note_unkept(Attribute::Tags).await?;
+                    }
+                    return Ok(if is_changed { Update::Sent { bytes: 0 } } else { Update::Nothing });
+                }
             }
+        }
+        self.check_overwrite(head).await?;
+        self.send(key, head).await
+    }
+
+    async fn set_tags(&self, key: &str, head: &ObjectHead) -> Result<bool, DomainError> {
+        self.other.try_set_tags(key, &head.metadata().tags()).await
+    }
+
+    async fn note_unkept(&self, attribute: Attribute) -> Result<(), DomainError> {
+        if self.first_unexplained(&[attribute].into()).await?.is_some() {
+            self.journal.add_unkept(attribute).await?;
+            if self.unkept.lock().insert(attribute) {
+                tracing::warn!(bucket = self.bucket.name, "{}", attribute.warning());
+            }
+        }
+        Ok(())
+    }
+
+    /// The first of these attributes that the store has never refused or dropped.
+    async fn first_unexplained(&self, lacking: &Attributes) -> Result<Option<Attribute>, DomainError> {
+        if !lacking.is_subset(&self.unkept.lock()) {
+            let recorded = self.journal.unkept().await?;
+            self.unkept.lock().extend(recorded);
+        }
+        Ok(lacking.difference(&self.unkept.lock()).next().copied())
+    }
+
+    /// Makes [`Copier::update`] send again what the store has not kept so far.
+    pub(crate) async fn forget_unkept(&self) -> Result<(), DomainError> {
+        self.journal.clear_unkept().await?;
+        self.unkept.lock().clear();
+        Ok(())
+    }
+
+    /// See [`Journal::warnings`].
+    pub(crate) async fn warnings(&self) -> Result<Vec<String>, DomainError> {
+        self.journal.warnings().await
+    }
+
+    /// Aborts the multipart uploads that will not be resumed. `is_queued` says whether noncurrent versions of a key may still be sent.
+    pub(crate) async fn abort_stale_uploads(
+        &self,
+        is_queued: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Result<(), DomainError> {
+        let mut result = Ok(());
+        for upload in self.journal.uploads().await? {
+            let now_ms = self.overlay.env.wall_millis();
+            let idle_ms = now_ms.saturating_sub(upload.updated_ms);
+            let is_stale = match upload.state {
+                UploadState::Resumable => {
+                    idle_ms > MAX_UPLOAD_IDLE_MS || !self.is_wanted(&upload, is_queued(&upload.key)).await?
+                }
+                UploadState::Abandoned => true,
+                UploadState::AbortRefused => idle_ms > ABORT_RETRY_MS,
+            };
+            if is_stale {
+                result = result.and(discard_upload(&*self.other, &self.journal, upload, now_ms).await);
+            }
+        }
+        result
+    }
+
+    async fn is_wanted(&self, upload: &OpenUpload, is_queued: bool) -> Result<bool, DomainError> {
+        let name = upload.version.parse().ok().filter(|name| is_queued && *name != VersionName::Null);
+        match self.objects.head_version(&self.bucket, &upload.key, name, None).await {
+            Ok(head) => Ok(head.version.etag == upload.etag
+                && VersionName::of(head.version.id).to_string() == upload.version),
+            Err(
+                DomainError::NoSuchKey { .. }
+                | DomainError::NoSuchVersion { .. }
+                | DomainError::DeleteMarker { .. },
+            ) => Ok(false),
+            Err(error) => Err(error),
         }
     }
 
@@ -118,32 +232,60 @@ impl Copier {
         head: &ObjectHead,
     ) -> Result<Option<Difference>, DomainError> {
         let Some(about) = self.other.head(key, None).await? else { return Ok(Some(Difference::Missing)) };
+        let mut lacking = match self.compare(key, head, &about).await? {
+            Compared::Differs(difference) => return Ok(Some(difference)),
+            Compared::Lacks(lacking) if lacking.is_empty() => return Ok(None),
+            Compared::Lacks(lacking) => lacking,
+        };
+        let names = lacking.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
+        // Release 0.3 does not record that a store has dropped a redirect, as MinIO does.
+        lacking.remove(&Attribute::Redirect);
+        Ok(Some(match self.first_unexplained(&lacking).await? {
+            Some(Attribute::Tags) => Difference::Tags,
+            Some(attribute) => Difference::Header(attribute.header().into()),
+            None => Difference::NotKept(format!("the copy is equal, but the store has not kept its {names}")),
+        }))
+    }
+
+    async fn compare(
+        &self,
+        key: &str,
+        head: &ObjectHead,
+        about: &RemoteHead,
+    ) -> Result<Compared, DomainError> {
         if !self.is_same(key, &head.version, &about.head.version).await? {
-            return Ok(Some(Difference::Content));
+            return Ok(Compared::Differs(Difference::Content));
         }
         let (ours, mut theirs) = (head.metadata(), about.head.metadata().clone());
         // Stores differ in the type that they give to an object without one.
         if ours.header("content-type").is_none() {
             theirs.set_header("content-type", None);
         }
-        let redirect = ours.header(REDIRECT).filter(|_| theirs.header(REDIRECT).is_none());
-        if let Some(location) = redirect {
-            theirs.set_header(REDIRECT, Some(location.to_owned()));
-        }
-        if let Some((name, _)) = user_headers(ours).symmetric_difference(&user_headers(&theirs)).next() {
-            return Ok(Some(Difference::Header((*name).to_owned())));
+        let mut lacking = Attributes::new();
+        for (name, _) in user_headers(ours).symmetric_difference(&user_headers(&theirs)) {
+            let Some(attribute) = Attribute::of_header(name).filter(|_| theirs.header(name).is_none()) else {
+                return Ok(Compared::Differs(Difference::Header((*name).to_owned())));
+            };
+            lacking.insert(attribute);
         }
         // Not every store counts the tags in its response to HEAD.
         if about.has_tags || !tags(ours).is_empty() {
-            theirs.set_tags(&self.other.tags(key, None).await?);
+            match self.other.readable_tags(key, None).await? {
+                Some(tags) => theirs.set_tags(&tags),
+                None => self.note_unkept(Attribute::Tags).await?,
+            }
         }
-        Ok(match (tags(ours) == tags(&theirs), redirect) {
-            (true, None) => None,
-            (true, Some(_)) => Some(Difference::NoRedirect),
-            (false, None) => Some(Difference::Tags),
-            // Setting the tags would not be enough.
-            (false, Some(_)) => Some(Difference::Header(REDIRECT.into())),
-        })
+        if tags(ours) != tags(&theirs) {
+            if !tags(&theirs).is_empty() {
+                // If a header is missing too, setting the tags is not enough.
+                let header = self.first_unexplained(&lacking).await?;
+                return Ok(Compared::Differs(
+                    header.map_or(Difference::Tags, |name| Difference::Header(name.header().into())),
+                ));
+            }
+            lacking.insert(Attribute::Tags);
+        }
+        Ok(Compared::Lacks(lacking))
     }
 
     /// Whether two versions have the same content. Dates play no part: the other store's date is that of the upload, by its own clock.
@@ -157,7 +299,8 @@ impl Copier {
             return Ok(false);
         }
         // The content is hashed, because the ETag of a multipart or migrated object is not its MD5.
-        Ok(ours.etag == theirs.etag
+        Ok(ours.size == 0
+            || ours.etag == theirs.etag
             || self.other.is_copy_of(key, &ours.etag).await?
             || hex::encode(digest::<Md5>(self.content(key, ours, 0..u64::MAX)).await?) == theirs.etag)
     }

@@ -18,6 +18,7 @@ use std::fmt::Write as _;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// A version; without a body, a delete marker.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -63,9 +64,18 @@ pub(crate) struct State {
     pub(crate) written: Vec<(String, Vec<u8>)>,
     /// Writes that were not marked as a replica's.
     pub(crate) unmarked_writes: usize,
-    /// Open uploads by key: metadata and parts.
+    /// Open uploads by id: metadata and parts.
     pub(crate) uploads: BTreeMap<String, (Stored, BTreeMap<u32, Vec<u8>>)>,
+    pub(crate) created_uploads: usize,
+    pub(crate) accepted_parts: usize,
+    pub(crate) connections: usize,
+    /// When each request arrived.
+    pub(crate) requests: Vec<Instant>,
+    pub(crate) rule: Option<Rule>,
 }
+
+/// May change a request, or answer it instead of the store.
+pub(crate) type Rule = fn(&mut http::request::Parts) -> Option<Reply>;
 
 #[derive(Clone)]
 pub(crate) struct Store {
@@ -73,14 +83,49 @@ pub(crate) struct Store {
     pub(crate) state: Arc<Mutex<State>>,
 }
 
-type Reply = Response<Full<Bytes>>;
+pub(crate) type Reply = Response<Full<Bytes>>;
 
 fn reply(status: u16, body: impl Into<Bytes>) -> Reply {
     Response::builder().status(status).body(Full::new(body.into())).unwrap()
 }
 
-fn error(status: u16, code: &str) -> Reply {
+pub(crate) fn error(status: u16, code: &str) -> Reply {
     reply(status, format!("<Error><Code>{code}</Code><Message>{code}</Message></Error>"))
+}
+
+fn assert_signed(headers: &http::HeaderMap) {
+    let signed: Vec<_> = headers["authorization"].to_str().unwrap().split(['=', ';', ',']).collect();
+    for name in headers.keys().map(http::HeaderName::as_str) {
+        assert!(
+            signed.contains(&name) || ["authorization", "content-length"].contains(&name),
+            "{name} is not signed"
+        );
+    }
+}
+
+/// Lists one part for each page.
+fn list_parts(state: &State, query: &Query) -> Reply {
+    let Some((_, parts)) = state.uploads.get(query.get("uploadId").unwrap()) else {
+        return error(404, "NoSuchUpload");
+    };
+    let after: u32 = query.get("part-number-marker").map_or(0, |number| number.parse().unwrap());
+    let mut rest = parts.range(after + 1..);
+    let part = rest.next().map_or(String::new(), |(number, body)| {
+        let (size, etag) = (body.len(), md5_hex(body));
+        format!("<Part><PartNumber>{number}</PartNumber><Size>{size}</Size><ETag>{etag}</ETag></Part>")
+    });
+    let has_more = rest.next().is_some();
+    reply(200, format!("<ListPartsResult><IsTruncated>{has_more}</IsTruncated>{part}</ListPartsResult>"))
+}
+
+fn create_upload(state: &mut State, object: Stored) -> Reply {
+    state.created_uploads += 1;
+    let id = state.created_uploads;
+    state.uploads.insert(id.to_string(), (object, BTreeMap::new()));
+    reply(
+        200,
+        format!("<InitiateMultipartUploadResult><UploadId>{id}</UploadId></InitiateMultipartUploadResult>"),
+    )
 }
 
 fn with_etag(etag: &str) -> Reply {
@@ -113,13 +158,18 @@ impl Store {
     }
 
     async fn serve(self, request: Request<Incoming>) -> io::Result<Reply> {
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
         let (mut pieces, mut body) = (body, Vec::new());
         while let Some(frame) = pieces.frame().await {
             let piece = frame.map_err(io::Error::other)?.into_data().unwrap();
             let pause = self.state.lock().upload_time_per_byte * piece.len() as u32;
             tokio::time::sleep(pause).await;
             body.extend(piece);
+        }
+        assert_signed(&parts.headers);
+        self.state.lock().requests.push(Instant::now());
+        if let Some(answer) = self.state.lock().rule.and_then(|rule| rule(&mut parts)) {
+            return Ok(answer);
         }
         let in_host = parts.headers["host"].as_bytes().starts_with(b"bucket.");
         let key = parts.uri.path().strip_prefix(if in_host { "/" } else { "/bucket/" }).unwrap();
@@ -231,6 +281,10 @@ impl Store {
     fn object(&self, request: &http::request::Parts, key: &str, query: &Query, body: Vec<u8>) -> Reply {
         let state = &mut *self.state.lock();
         let header = |name: &str| request.headers.get(name).map(|value| value.to_str().unwrap().to_owned());
+        let upload = query.get("uploadId").unwrap_or_default();
+        if request.method.is_safe() && !upload.is_empty() {
+            return list_parts(state, query);
+        }
         if request.method.is_safe() {
             let versions = state.keys.get(key).map_or(&[][..], Vec::as_slice);
             let index = query.get("versionId").map_or(0, |id| versions.len() - id.parse::<usize>().unwrap());
@@ -257,21 +311,15 @@ impl Store {
         };
         let answer = match (request.method.as_str(), query.has("uploadId")) {
             ("DELETE", true) => {
-                return state.uploads.remove(key).map_or(error(404, "NoSuchUpload"), |_| reply(204, ""));
+                return state.uploads.remove(upload).map_or(error(404, "NoSuchUpload"), |_| reply(204, ""));
             }
             ("DELETE", false) => {
                 state.keys.remove(key);
                 return reply(204, "");
             }
-            ("POST", false) => {
-                state.uploads.insert(key.to_owned(), (new, BTreeMap::new()));
-                return reply(
-                    200,
-                    "<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>",
-                );
-            }
+            ("POST", false) => return create_upload(state, new),
             ("POST", true) => {
-                let Some((created, parts)) = state.uploads.remove(key) else {
+                let Some((created, parts)) = state.uploads.remove(upload) else {
                     return error(404, "NoSuchUpload");
                 };
                 let md5s = parts.values().fold(Md5::new(), |md5, part| md5.chain_update(Md5::digest(part)));
@@ -289,8 +337,11 @@ impl Store {
             }
             (_, true) => {
                 assert!(header("content-md5").is_some());
-                let Some((_, parts)) = state.uploads.get_mut(key) else { return error(404, "NoSuchUpload") };
+                let Some((_, parts)) = state.uploads.get_mut(upload) else {
+                    return error(404, "NoSuchUpload");
+                };
                 parts.insert(query.get("partNumber").unwrap().parse().unwrap(), new.body.unwrap());
+                state.accepted_parts += 1;
                 return with_etag(&new.etag);
             }
             (_, false) => with_etag(&new.etag),
@@ -348,6 +399,7 @@ impl Net for Stores {
     async fn dial(&self, addr: &str) -> io::Result<BoxStream> {
         let store =
             self.0.get(addr.trim_start_matches("bucket.")).ok_or(io::ErrorKind::ConnectionRefused)?.clone();
+        store.state.lock().connections += 1;
         let (ours, theirs) = tokio::io::duplex(4096);
         store.env.clone().spawn("store", async move {
             let service = service_fn(|request| store.clone().serve(request));

@@ -34,6 +34,8 @@ pub enum CanonicalForm {
     DoubleEncoded,
     /// As `Encoded`, but the values of a repeated parameter stay in the order sent, as in MinIO's Go client.
     ValuesAsSent,
+    /// As `Encoded`, but whitespace inside header values is not collapsed, as Garage expects.
+    SpacesAsSent,
 }
 
 /// The canonical request. `signed_headers` in lower case and sorted; `payload_hash` as the client stated it.
@@ -48,7 +50,7 @@ pub fn canonical_request(
     out.extend_from_slice(request.method.as_bytes());
     out.push(b'\n');
     match form {
-        CanonicalForm::Encoded | CanonicalForm::ValuesAsSent => {
+        CanonicalForm::Encoded | CanonicalForm::ValuesAsSent | CanonicalForm::SpacesAsSent => {
             out.extend_from_slice(percent::encode(request.path, false).as_bytes());
         }
         CanonicalForm::Raw => out.extend_from_slice(request.raw_path.as_bytes()),
@@ -62,7 +64,7 @@ pub fn canonical_request(
     for name in signed_headers {
         out.extend_from_slice(name.as_bytes());
         out.push(b':');
-        header_value(&mut out, request, name)?;
+        header_value(&mut out, request, name, form)?;
         out.push(b'\n');
     }
     out.push(b'\n');
@@ -88,7 +90,12 @@ fn canonical_query(query: &Query, form: CanonicalForm) -> String {
 }
 
 /// All values of a header, comma-joined, each trimmed and with repeated spaces collapsed.
-fn header_value(out: &mut Vec<u8>, request: Signable<'_>, name: &str) -> Result<(), Missing> {
+fn header_value(
+    out: &mut Vec<u8>,
+    request: Signable<'_>,
+    name: &str,
+    form: CanonicalForm,
+) -> Result<(), Missing> {
     if name == "host" {
         out.extend_from_slice(request.host.as_bytes());
         return Ok(());
@@ -100,6 +107,10 @@ fn header_value(out: &mut Vec<u8>, request: Signable<'_>, name: &str) -> Result<
     for (i, value) in values.enumerate() {
         if i > 0 {
             out.push(b',');
+        }
+        if form == CanonicalForm::SpacesAsSent {
+            out.extend_from_slice(value.as_bytes().trim_ascii());
+            continue;
         }
         let words = value.as_bytes().split(u8::is_ascii_whitespace).filter(|w| !w.is_empty());
         for (j, word) in words.enumerate() {

@@ -10,7 +10,7 @@ use futures::{FutureExt as _, TryStreamExt as _};
 use hayloft_common::env::{BoxStream as Stream, Env};
 use http::{HeaderValue, Request, Response, header};
 use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http1::{self, SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -34,6 +34,8 @@ const MAX_CHUNK: usize = 64 << 10;
 /// The limits on idle connections per server and on their age. Most servers close theirs after a minute.
 const MAX_IDLE: usize = 64;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long a pooled connection may stay busy. It may still be sending a body that the server has refused.
+const READY_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// An HTTP(S) server.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -217,6 +219,7 @@ impl Client {
     }
 
     /// Sends a request whose URI is a path and query. The server may have just closed a pooled connection, so a replayable request is retried.
+    /// The caller must retry one whose body is a stream.
     pub async fn send(
         &self,
         remote: &Remote,
@@ -228,20 +231,29 @@ impl Client {
             request.headers_mut().insert(header::HOST, host);
         }
         while let Some(mut sender) = self.take_idle(remote) {
-            if sender.ready().await.is_err() {
+            if !matches!(timeout(READY_TIMEOUT, sender.ready()).await, Ok(Ok(()))) {
                 continue;
             }
-            let Some(retry) = try_clone(&request) else {
-                // A stream cannot be replayed, so it needs a new connection.
-                break;
-            };
-            match timeout(STALL_TIMEOUT, sender.send_request(request)).await {
-                Ok(Ok(response)) => return Ok(self.release_after_body(remote, sender, response)),
-                Ok(Err(_)) => request = retry,
-                Err(_) => return Err(ClientError::Stalled { host: remote.host.clone() }),
+            let retry = try_clone(&request);
+            let response = self.send_on(sender, remote, request).await;
+            if response.is_err() {
+                // What broke this connection has probably broken the older ones too.
+                self.idle.lock().remove(remote);
+            }
+            match (response, retry) {
+                (Err(ClientError::Broken { .. }), Some(retry)) => request = retry,
+                (response, _) => return response,
             }
         }
-        let mut sender = self.connect_pooled(remote).await?;
+        self.send_on(self.connect_pooled(remote).await?, remote, request).await
+    }
+
+    async fn send_on(
+        &self,
+        mut sender: Sender,
+        remote: &Remote,
+        request: Request<Body>,
+    ) -> Result<Response<Received>, ClientError> {
         let has_progressed = Arc::new(AtomicBool::new(false));
         let request = request.map(|body| track_progress(body, has_progressed.clone()));
         let mut response = Box::pin(sender.send_request(request));
@@ -293,6 +305,14 @@ impl Client {
         Ok(sender)
     }
 
+    fn release(&self, remote: Remote, sender: Sender) {
+        let mut idle = self.idle.lock();
+        let senders = idle.entry(remote).or_default();
+        if senders.len() < MAX_IDLE {
+            senders.push((self.env.now(), sender));
+        }
+    }
+
     /// Returns the connection to the pool once the body has been read.
     fn release_after_body(
         &self,
@@ -300,19 +320,20 @@ impl Client {
         sender: Sender,
         response: Response<Incoming>,
     ) -> Response<Received> {
-        let (env, idle, remote) = (self.env.clone(), self.idle.clone(), remote.clone());
+        let (client, remote) = (self.clone(), remote.clone());
+        // Callers do not read an empty body, such as that of a response to HEAD.
+        if response.body().is_end_stream() {
+            self.release(remote, sender);
+            return response.map(|_| stream::empty().boxed());
+        }
         response.map(|body| {
             let chunks = stream::unfold(Some((body, sender)), move |state| {
-                let (env, idle, remote) = (env.clone(), idle.clone(), remote.clone());
+                let (client, remote) = (client.clone(), remote.clone());
                 async move {
                     let (mut body, sender) = state?;
                     match timeout(STALL_TIMEOUT, body.frame()).await {
                         Ok(None) => {
-                            let mut idle = idle.lock();
-                            let senders = idle.entry(remote).or_default();
-                            if senders.len() < MAX_IDLE {
-                                senders.push((env.now(), sender));
-                            }
+                            client.release(remote, sender);
                             None
                         }
                         Ok(Some(Ok(frame))) => {

@@ -5,7 +5,7 @@ use super::query::Query;
 use super::sigv4::{ALGORITHM, Credential, Signed, SigningKey, amz_date, sha256_hex};
 use hayloft_common::config::Secret;
 use hayloft_common::percent;
-use http::{HeaderName, Request, header};
+use http::{HeaderName, HeaderValue, Request, header};
 
 /// An access key, and the region that it signs for.
 #[derive(Clone, Debug)]
@@ -18,10 +18,16 @@ pub struct Credentials {
 /// What a signature covers besides the method, the host and the query.
 #[derive(Clone, Copy)]
 pub enum Coverage<'a> {
-    /// The re-encoded path and the `x-amz-` headers. The body is not hashed, to avoid reading it twice.
-    UnsignedPayload,
+    /// The path and the end-to-end headers, in this form. The body is not hashed, to avoid reading it twice.
+    UnsignedPayload(CanonicalForm),
     /// This body, all headers, and the path as sent, in which a K2V partition key may have an encoded slash.
     Full(&'a [u8]),
+}
+
+/// Whether a header reaches the store as it was sent. Stores refuse some of those unless they are signed, such as `Content-MD5`.
+/// Proxies in front of stores rewrite `Accept-Encoding`, and may drop a length of zero.
+fn is_end_to_end(name: &HeaderName, value: &HeaderValue) -> bool {
+    name != header::ACCEPT_ENCODING && (name != header::CONTENT_LENGTH || value != "0")
 }
 
 impl Credentials {
@@ -38,9 +44,9 @@ impl Credentials {
         coverage: Coverage<'_>,
         now_secs: u64,
     ) -> http::Result<()> {
-        let (payload_hash, form, signed_prefix) = match coverage {
-            Coverage::UnsignedPayload => ("UNSIGNED-PAYLOAD".to_owned(), CanonicalForm::Encoded, "x-amz-"),
-            Coverage::Full(body) => (sha256_hex(body), CanonicalForm::Raw, ""),
+        let (payload_hash, form) = match coverage {
+            Coverage::UnsignedPayload(form) => ("UNSIGNED-PAYLOAD".to_owned(), form),
+            Coverage::Full(body) => (sha256_hex(body), CanonicalForm::Raw),
         };
         let date = amz_date(now_secs);
         let credential = Credential {
@@ -51,9 +57,9 @@ impl Credentials {
         };
         request.headers_mut().insert("x-amz-date", date.parse()?);
         request.headers_mut().insert("x-amz-content-sha256", payload_hash.parse()?);
-        let present = request.headers().keys().map(HeaderName::as_str);
-        let mut names: Vec<&str> =
-            present.filter(|name| name.starts_with(signed_prefix)).chain(["host"]).collect();
+        let is_full = matches!(coverage, Coverage::Full(_));
+        let covered = request.headers().iter().filter(|(name, value)| is_full || is_end_to_end(name, value));
+        let mut names: Vec<&str> = covered.map(|(name, _)| name.as_str()).chain(["host"]).collect();
         names.sort_unstable();
         names.dedup();
         let signable = Signable {

@@ -26,6 +26,13 @@ pub struct Origin {
     /// PEM certificates that are trusted instead of the machine's authorities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_certificates: Option<String>,
+    /// The `x-amz-server-side-encryption` of uploads. This and the next two come from a target, and are not stored: a migration only reads.
+    #[serde(skip)]
+    pub encryption: Option<String>,
+    #[serde(skip)]
+    pub kms_key_id: Option<String>,
+    #[serde(skip)]
+    pub storage_class: Option<String>,
     /// Everything has been fetched.
     #[serde(default)]
     pub is_filled: bool,

@@ -4,7 +4,7 @@ use super::remote::{RemoteHead, unexpected};
 use super::{Origin, Overlay};
 use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
-use hayloft_common::schema::setting::{AccessList, ObjectLock, TagSet};
+use hayloft_common::schema::setting::{AccessList, ObjectLock};
 use hayloft_common::schema::{ImportMark, Lock, ObjectMetadata};
 
 impl Origin {
@@ -22,8 +22,8 @@ impl Origin {
 impl Overlay {
     /// The metadata to store an imported version with.
     ///
-    /// Fails if tags or a lock would be lost, since both can protect the object. An ACL that cannot be read, or that the bucket refuses,
-    /// leaves the object private; a verification reports that.
+    /// Fails if a lock would be lost. Tags that cannot be read are left out. An ACL that cannot be read, or that the bucket refuses,
+    /// leaves the object private. A verification reports both.
     pub(super) async fn metadata_for_import(
         &self,
         bucket: &Bucket,
@@ -32,13 +32,12 @@ impl Overlay {
         version: Option<&str>,
         about: &RemoteHead,
     ) -> Result<ObjectMetadata, DomainError> {
-        let tags = async {
-            if about.has_tags { origin.remote.tags(key, version).await } else { Ok(TagSet::default()) }
-        };
+        let tags =
+            async { if about.has_tags { origin.remote.readable_tags(key, version).await } else { Ok(None) } };
         let (tags, acl) = tokio::try_join!(tags, origin.remote.acl(key, version))?;
         let settings = self.control.settings(bucket.id()).await?;
         let mut metadata = about.head.metadata().clone();
-        metadata.set_tags(&tags);
+        metadata.set_tags(&tags.unwrap_or_default());
         let acl = acl.unwrap_or_default().list;
         if acl != AccessList::PRIVATE && settings.rules()?.check_acl(&acl).is_ok() {
             metadata.set_acl(&acl);

@@ -12,8 +12,10 @@ pub(crate) mod attributes;
 mod fetch;
 pub(crate) mod history;
 mod in_flight;
+pub(crate) mod journal;
 mod list;
 pub(crate) mod local;
+mod optional;
 mod read;
 pub(crate) mod remote;
 pub(crate) mod whiteouts;
@@ -28,8 +30,10 @@ use crate::data::objects::Objects;
 use crate::limits::BACKGROUND_FETCHES;
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
+use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{self, Setting as _};
 use in_flight::InFlight;
+use journal::Journal;
 use remote::{Connector, RemoteBucket, unexpected};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
@@ -80,6 +84,7 @@ pub struct Overlay {
     pub(crate) env: Env,
     objects: Objects,
     control: Arc<Control>,
+    items: Arc<Items>,
     pub(crate) whiteouts: Whiteouts,
     connector: Arc<OnceLock<Arc<dyn Connector>>>,
     /// Limits the fetches that ranged reads start.
@@ -93,7 +98,8 @@ impl Overlay {
             env,
             objects,
             control,
-            whiteouts: Whiteouts::new(items),
+            whiteouts: Whiteouts::new(items.clone()),
+            items,
             connector: Arc::default(),
             background: Arc::new(Semaphore::new(BACKGROUND_FETCHES)),
             in_flight: Arc::default(),
@@ -117,6 +123,11 @@ impl Overlay {
     /// See [`Connector::connect_replica`].
     pub fn connect_replica(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
         self.connector()?.connect_replica(to)
+    }
+
+    /// The records about a bucket's copy in another store.
+    pub fn journal(&self, bucket: BucketId, to: &setting::Origin) -> Journal {
+        Journal::new(self.items.clone(), bucket, &id_of(to))
     }
 
     /// The bucket's origin, from the settings cache.

@@ -1,5 +1,7 @@
 //! A bucket in another S3 store: the trait that [`crate::remote::s3_client`] implements over HTTP.
 
+use super::journal::Journal;
+pub(crate) use super::optional::{Attribute, Attributes};
 use crate::data::error::DomainError;
 use crate::data::objects::types::{ListStart, Listed, Listing, ObjectEntry, ObjectHead};
 use async_trait::async_trait;
@@ -91,7 +93,7 @@ pub trait RemoteBucket: Send + Sync {
     ) -> Result<Option<Download>, DomainError>;
     async fn head(&self, key: &str, version: Option<&str>) -> Result<Option<RemoteHead>, DomainError>;
     async fn tags(&self, key: &str, version: Option<&str>) -> Result<TagSet, DomainError>;
-    /// The ACL; private if the store has no ACLs. `None`: the key may not read it.
+    /// The ACL; private if the store has no ACLs. `None`: the store refuses to show it.
     async fn acl(&self, key: &str, version: Option<&str>) -> Result<Option<RemoteAcl>, DomainError>;
     /// Whether the store denies this for an object.
     async fn denies(&self, permission: ObjectPermission, key: &str) -> Result<bool, DomainError>;
@@ -132,6 +134,50 @@ pub trait RemoteBucket: Send + Sync {
     /// Replaces the tags of the current object.
     async fn set_tags(&self, key: &str, tags: &TagSet) -> Result<(), DomainError>;
     async fn delete(&self, key: &str) -> Result<(), DomainError>;
+
+    /// Deletes a version or a delete marker permanently.
+    async fn delete_version(&self, _key: &str, _version: &str) -> Result<(), DomainError> {
+        Err(unexpected("it cannot delete versions"))
+    }
+
+    /// As [`RemoteBucket::head`], but saves a request by taking any 404 for a missing object. Only for deciding whether to upload.
+    async fn peek(&self, key: &str) -> Result<Option<RemoteHead>, DomainError> {
+        self.head(key, None).await
+    }
+
+    /// As [`RemoteBucket::tags`]. `None`: the store has no tags, or the key may not read them.
+    async fn readable_tags(&self, key: &str, version: Option<&str>) -> Result<Option<TagSet>, DomainError> {
+        self.tags(key, version).await.map(Some)
+    }
+
+    /// As [`RemoteBucket::put`], and returns the attributes that the store has refused or dropped. With a journal, a multipart upload
+    /// that is interrupted stays open, and the next call resumes it.
+    async fn put_reporting(
+        &self,
+        key: &str,
+        object: Upload<'_>,
+        _journal: Option<&Journal>,
+    ) -> Result<Attributes, DomainError> {
+        self.put(key, object).await.map(|()| Attributes::new())
+    }
+
+    /// As [`RemoteBucket::set_tags`], but a refusal is not an error. Returns whether the store has kept the tags.
+    async fn try_set_tags(&self, key: &str, tags: &TagSet) -> Result<bool, DomainError> {
+        self.set_tags(key, tags).await.map(|()| true)
+    }
+
+    /// Forgets which attributes the store has refused or dropped, so that the next upload tries all of them.
+    fn forget_support(&self) {}
+
+    /// Names the target's options that an uploaded object does not show. Some stores accept them and ignore them.
+    async fn ignored_options(&self, _key: &str) -> Result<Vec<&'static str>, DomainError> {
+        Ok(Vec::new())
+    }
+
+    /// Aborts a multipart upload, unless it has ended.
+    async fn abort_upload(&self, _key: &str, _id: &str) -> Result<(), DomainError> {
+        Err(unexpected("it has no multipart uploads"))
+    }
 }
 
 /// Opens buckets of other stores.

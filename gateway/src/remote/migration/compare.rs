@@ -6,8 +6,11 @@ use super::probe::ACL_DENIED;
 use crate::data::{Bucket, DomainError, Gateway, Origin, VersionEntry};
 use crate::remote::copier::{CONTENTS_DIFFER, are_equal, tags, user_headers};
 use hayloft_common::schema::ObjectMetadata;
+use hayloft_common::schema::setting::TagSet;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+
+const TAGS_UNREADABLE: &str = "Some objects have tags that cannot be read, and so are neither copied nor compared: the key needs s3:GetObjectTagging and s3:GetObjectVersionTagging.";
 
 /// How much of each version is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,8 +97,10 @@ impl Comparer<'_> {
             return Ok(Verdict::Different("the old store lists it, but says that it does not exist".into()));
         };
         let mut there = about.head.metadata().clone();
-        if about.has_tags {
-            there.set_tags(&remote.tags(key, version).await?);
+        let tags =
+            if about.has_tags { remote.readable_tags(key, version).await? } else { Some(TagSet::default()) };
+        if let Some(tags) = &tags {
+            there.set_tags(tags);
         }
         let acl = remote.acl(key, version).await?;
         let mut found = Vec::new();
@@ -112,6 +117,10 @@ impl Comparer<'_> {
             Some(mark) => mark == self.origin.mark(&there),
             None => self.is_later(ours, about.head.version.modified_ms),
         };
+        if tags.is_none() {
+            there.set_tags(&here.tags());
+            self.warnings.lock().insert(TAGS_UNREADABLE.to_owned());
+        }
         if acl.is_none() {
             there.set_acl(&here.acl());
         }
@@ -147,7 +156,7 @@ impl Comparer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hayloft_common::schema::setting::{AccessList, CannedAcl, TagSet};
+    use hayloft_common::schema::setting::{AccessList, CannedAcl};
     use hayloft_common::schema::{Lock, Retention, RetentionMode};
 
     fn tagged(tags: &str) -> ObjectMetadata {

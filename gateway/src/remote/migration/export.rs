@@ -125,17 +125,20 @@ pub async fn step(
         export.warnings.lock().insert("Only current objects are exported, not their earlier versions.");
     }
     let done = if let Some(position) = changes_after {
-        export.changes(&position).await?
+        export.changes(&position).await
     } else {
         // The position is taken before the listing, so that every write is in one of the two.
         let feed_position =
             if follow && after.is_none() { follow::open(gateway, bucket).await? } else { None };
-        ExportedObjects { feed_position, ..export.page(Cursor::read(after)).await? }
+        export.page(Cursor::read(after)).await.map(|page| ExportedObjects { feed_position, ..page })
     };
-    Ok(ExportedObjects {
-        warnings: export.warnings.into_inner().into_iter().map(str::to_owned).collect(),
-        ..done
-    })
+    let mut warnings: Vec<String> = export.warnings.into_inner().into_iter().map(str::to_owned).collect();
+    if !dry_run && let Err(error) = export.copier.abort_stale_uploads(&|_| false).await {
+        warnings.push(format!("An unfinished upload could not be aborted: {error}. Run the export again."));
+    }
+    let done = done?;
+    warnings.extend(export.copier.warnings().await?);
+    Ok(ExportedObjects { warnings, ..done })
 }
 
 struct Export<'a> {

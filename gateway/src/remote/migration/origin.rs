@@ -38,8 +38,7 @@ pub fn setting_of(store: OtherStore) -> Result<Origin, DomainError> {
         session_token,
         virtual_host,
         ca_certificates,
-        is_filled: false,
-        is_left: false,
+        ..Origin::default()
     };
     origin.check().map_err(|e| DomainError::InvalidArgument { reason: e.to_string() })?;
     Ok(origin)

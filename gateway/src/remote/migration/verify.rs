@@ -97,7 +97,10 @@ pub async fn run(gateway: &Gateway, bucket: &Bucket, depth: Depth) -> Result<Com
 }
 
 fn has_content(ours: &VersionEntry, theirs: &ObjectVersion) -> bool {
-    (ours.version.size, Fingerprint::of(&ours.version)) == (theirs.size, Fingerprint::of(theirs))
+    // MinIO gives an encrypted empty object an opaque ETag.
+    let is_empty = |version: &ObjectVersion| version.size == 0 && !version.is_marker();
+    (is_empty(&ours.version) && is_empty(theirs))
+        || (ours.version.size, Fingerprint::of(&ours.version)) == (theirs.size, Fingerprint::of(theirs))
 }
 
 /// Takes the local version that has the content of `theirs`. Among several, the date only chooses which one is compared.

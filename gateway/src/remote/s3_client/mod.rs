@@ -4,12 +4,17 @@
 //! Anything else that is not a success is an error.
 
 mod listing;
+mod multipart;
+mod optional;
+mod prepared;
 mod reply;
+mod support;
 mod transport;
 mod upload;
 
 use crate::api::s3::headers::BUCKET_ID;
-use crate::data::overlay::remote::{repeated_token, unexpected};
+use crate::data::overlay::journal::Journal;
+use crate::data::overlay::remote::{Attributes, repeated_token, unexpected};
 use crate::data::{
     Connector, DomainError, Download, ListStart, Listed, Listing, ObjectEntry, ObjectPermission, RemoteAcl,
     RemoteBucket, RemoteHead, RemoteVersion, Upload, VersionMarker,
@@ -20,22 +25,30 @@ use futures::StreamExt as _;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{self, TagSet};
 use hayloft_proto::http::signer::Credentials;
+use hayloft_proto::transport::flow_control::Flow;
 use http::{HeaderMap, Method, Response, StatusCode};
+pub(crate) use multipart::discard_upload;
 use parking_lot::Mutex;
+pub(crate) use prepared::SOURCE;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use transport::{Call, Learned, Reply, Transport};
-pub(crate) use upload::SOURCE;
+use transport::{Acls, Call, Learned, Pairs, Reply, Transport};
 
 /// Larger objects are uploaded in parts of this size, so that a retry repeats little.
 const PART_SIZE: u64 = 128 << 20;
+const ENCRYPTION: &str = "x-amz-server-side-encryption";
+const STORAGE_CLASS: &str = "x-amz-storage-class";
+/// Without this, Google lists versions in a format of its own. Other stores ignore it.
+const S3_VERSION_FORMAT: (&str, &str) = ("x-goog-interop-list-objects-format", "enabled");
 
-type Buckets = BTreeMap<(Remote, String), Arc<Mutex<Learned>>>;
+/// By endpoint, bucket and access key.
+type Buckets = BTreeMap<(Remote, String, String), Arc<Mutex<Learned>>>;
 
 /// Connects to other stores over HTTP.
 pub struct S3Connector {
     env: Env,
+    flow: Arc<Flow>,
     part_size: u64,
     /// Keyed by trusted CA certificates; `None` for the system's.
     clients: Mutex<BTreeMap<Option<String>, Client>>,
@@ -49,7 +62,22 @@ impl S3Connector {
     }
 
     pub fn with_part_size(env: Env, part_size: u64) -> Self {
-        Self { env, part_size, clients: Mutex::default(), learned: Mutex::default() }
+        Self { env, flow: Arc::default(), part_size, clients: Mutex::default(), learned: Mutex::default() }
+    }
+
+    /// Charges all transfers to the bandwidth limits of `flow`.
+    pub fn limited_by(self, flow: Arc<Flow>) -> Self {
+        Self { flow, ..self }
+    }
+
+    fn bucket(&self, to: &setting::Origin, http: Transport) -> Arc<dyn RemoteBucket> {
+        let storage = [
+            (ENCRYPTION, &to.encryption),
+            ("x-amz-server-side-encryption-aws-kms-key-id", &to.kms_key_id),
+            (STORAGE_CLASS, &to.storage_class),
+        ];
+        let storage = storage.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect();
+        Arc::new(S3Bucket { http, part_size: self.part_size, storage })
     }
 
     fn client(&self, certificates: Option<&String>) -> Result<Client, DomainError> {
@@ -75,10 +103,16 @@ impl S3Connector {
         {
             return Err(invalid(format!("the bucket name `{}` cannot be part of a host name", to.bucket)));
         }
-        let learned = self.learned.lock().entry((endpoint.clone(), to.bucket.clone())).or_default().clone();
+        let learned = self
+            .learned
+            .lock()
+            .entry((endpoint.clone(), to.bucket.clone(), to.access_key_id.clone()))
+            .or_default()
+            .clone();
         Ok(Transport {
             client: self.client(to.ca_certificates.as_ref())?,
             env: self.env.clone(),
+            flow: self.flow.clone(),
             endpoint,
             bucket: to.bucket.clone(),
             virtual_host: to.virtual_host,
@@ -92,12 +126,12 @@ impl S3Connector {
 
 impl Connector for S3Connector {
     fn connect(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
-        Ok(Arc::new(S3Bucket { http: self.transport(to)?, part_size: self.part_size }))
+        Ok(self.bucket(to, self.transport(to)?))
     }
 
     fn connect_replica(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
         let http = Transport { is_replica: true, ..self.transport(to)? };
-        Ok(Arc::new(S3Bucket { http, part_size: self.part_size }))
+        Ok(self.bucket(to, http))
     }
 }
 
@@ -105,6 +139,8 @@ impl Connector for S3Connector {
 struct S3Bucket {
     http: Transport,
     part_size: u64,
+    /// The headers that say how new objects are stored.
+    storage: Vec<(&'static str, String)>,
 }
 
 /// The query for an object, a version, or a subresource of either.
@@ -159,17 +195,31 @@ impl S3Bucket {
     }
 
     /// Probes the bucket's ACL for ACL support. A store without it rejects or ignores the subresource.
-    async fn has_acls(&self) -> Result<bool, DomainError> {
-        if let Some(known) = self.http.learned.lock().has_acls {
+    async fn acls(&self) -> Result<Acls, DomainError> {
+        if let Some(known) = self.http.learned.lock().acls {
             return Ok(known);
         }
         let reply = self.http.ask(&Call::get("", &[("acl", "")])).await?;
-        let has_acls = if reply.is_not_implemented() || reply.is_missing() {
-            false
+        let acls = if reply.is_not_implemented() || reply.is_missing() {
+            Acls::Absent
+        } else if reply.is_unsupported() {
+            Acls::Disabled
+        } else if reply.is_denied() || reply::is_acl(&self.http.success(reply)?.body)? {
+            Acls::Supported
         } else {
-            reply.is_denied() || reply::is_acl(&self.http.success(reply)?.body)?
+            Acls::Absent
         };
-        Ok(*self.http.learned.lock().has_acls.insert(has_acls))
+        Ok(*self.http.learned.lock().acls.insert(acls))
+    }
+
+    /// Deletes an object, a version or an upload, which need not exist.
+    async fn remove(&self, key: &str, query: Pairs<'_>) -> Result<(), DomainError> {
+        let reply = self.http.ask(&Call { method: Method::DELETE, ..Call::get(key, query) }).await?;
+        if reply.is_missing() || reply.has_code("NoSuchUpload") {
+            Ok(())
+        } else {
+            self.http.written(reply).map(drop)
+        }
     }
 }
 
@@ -210,33 +260,43 @@ impl RemoteBucket for S3Bucket {
     }
 
     async fn tags(&self, key: &str, version: Option<&str>) -> Result<TagSet, DomainError> {
-        let reply = self.http.ask(&Call::get(key, &query(Some("tagging"), version))).await?;
-        if reply.is_denied() {
-            let action = if version.is_some() { "s3:GetObjectVersionTagging" } else { "s3:GetObjectTagging" };
-            return Err(unexpected(format!(
-                "the object has tags that the key may not read: it needs {action}"
-            )));
+        let unreadable =
+            || unexpected("tags cannot be read: the store has none, or the key needs s3:GetObjectTagging");
+        self.read_tags(key, version).await?.ok_or_else(unreadable)
+    }
+
+    async fn readable_tags(&self, key: &str, version: Option<&str>) -> Result<Option<TagSet>, DomainError> {
+        self.read_tags(key, version).await
+    }
+
+    async fn peek(&self, key: &str) -> Result<Option<RemoteHead>, DomainError> {
+        match self.request_object(Call::head(key)).await? {
+            Ok(response) => Ok(Some(reply::head(response.headers())?.0)),
+            Err(reply) if reply.status == StatusCode::NOT_FOUND => Ok(None),
+            Err(reply) if reply.status == StatusCode::BAD_REQUEST => self.head(key, None).await,
+            Err(reply) => self.missing(key, &reply),
         }
-        reply::tags(&self.http.success(reply)?.body)
     }
 
     async fn acl(&self, key: &str, version: Option<&str>) -> Result<Option<RemoteAcl>, DomainError> {
-        if !self.has_acls().await? {
-            return Ok(Some(RemoteAcl::default()));
+        match self.acls().await? {
+            Acls::Absent => return Ok(Some(RemoteAcl::default())),
+            Acls::Disabled => return Ok(None),
+            Acls::Supported => {}
         }
         let reply = self.http.ask(&Call::get(key, &query(Some("acl"), version))).await?;
         // MinIO ignores the version here, and so finds no key whose latest version is a delete marker.
         if reply.is_not_implemented() || (version.is_some() && reply.has_code("NoSuchKey")) {
             return Ok(Some(RemoteAcl::default()));
         }
-        if reply.is_denied() { Ok(None) } else { reply::acl(&self.http.success(reply)?.body).map(Some) }
+        if reply.is_refused() { Ok(None) } else { reply::acl(&self.http.success(reply)?.body).map(Some) }
     }
 
     async fn denies(&self, permission: ObjectPermission, key: &str) -> Result<bool, DomainError> {
         let subresource = match permission {
             ObjectPermission::Acl => return Ok(self.acl(key, None).await?.is_none()),
             ObjectPermission::Content => {
-                let reply = self.http.ask(&Call { method: Method::HEAD, ..Call::get(key, &[]) }).await?;
+                let reply = self.http.ask(&Call::head(key)).await?;
                 return if reply.status == StatusCode::FORBIDDEN {
                     Ok(true)
                 } else {
@@ -257,7 +317,7 @@ impl RemoteBucket for S3Bucket {
     }
 
     async fn hayloft_bucket_id(&self) -> Result<Option<String>, DomainError> {
-        let reply = self.http.ask(&Call { method: Method::HEAD, ..Call::get("", &[]) }).await?;
+        let reply = self.http.ask(&Call::head("")).await?;
         Ok(reply.headers.get(BUCKET_ID).and_then(|id| id.to_str().ok()).map(str::to_owned))
     }
 
@@ -266,7 +326,7 @@ impl RemoteBucket for S3Bucket {
         if reply.is_denied() {
             return Ok(None);
         }
-        if reply.is_not_implemented()
+        if reply.is_unsupported()
             || reply.is_missing()
             || reply.has_code("ObjectLockConfigurationNotFoundError")
         {
@@ -302,7 +362,7 @@ impl RemoteBucket for S3Bucket {
             query.push(("key-marker", key));
             query.extend(version.as_deref().map(|version| ("version-id-marker", version)));
         }
-        let reply = self.http.ask(&Call::get("", &query)).await?;
+        let reply = self.http.ask(&Call { headers: &[S3_VERSION_FORMAT], ..Call::get("", &query) }).await?;
         if reply.is_denied() {
             return Err(unexpected("the key may not list versions: it needs s3:ListBucketVersions"));
         }
@@ -333,7 +393,43 @@ impl RemoteBucket for S3Bucket {
     }
 
     async fn put(&self, key: &str, object: Upload<'_>) -> Result<(), DomainError> {
-        self.upload(key, object).await
+        self.put_reporting(key, object, None).await.map(drop)
+    }
+
+    async fn put_reporting(
+        &self,
+        key: &str,
+        object: Upload<'_>,
+        journal: Option<&Journal>,
+    ) -> Result<Attributes, DomainError> {
+        let omitted = self.upload(key, object, journal).await?;
+        self.unkept(key, object.head.metadata(), omitted).await
+    }
+
+    fn forget_support(&self) {
+        self.http.learned.lock().support.since = None;
+    }
+
+    async fn ignored_options(&self, key: &str) -> Result<Vec<&'static str>, DomainError> {
+        if self.storage.is_empty() {
+            return Ok(Vec::new());
+        }
+        let headers = self
+            .headers(key, None)
+            .await?
+            .ok_or_else(|| unexpected("it does not have the object that it has accepted"))?;
+        let text = |name: &str| headers.get(name)?.to_str().ok();
+        let class = text(STORAGE_CLASS).or(text("x-goog-storage-class")).unwrap_or("STANDARD");
+        let ignored = self.storage.iter().filter_map(|(name, value)| match *name {
+            ENCRYPTION if text(ENCRYPTION) != Some(value) => Some("encryption"),
+            STORAGE_CLASS if class != value => Some("storage class"),
+            _ => None,
+        });
+        Ok(ignored.collect())
+    }
+
+    async fn abort_upload(&self, key: &str, id: &str) -> Result<(), DomainError> {
+        self.remove(key, &[("uploadId", id)]).await
     }
 
     async fn is_copy_of(&self, key: &str, etag: &str) -> Result<bool, DomainError> {
@@ -341,11 +437,26 @@ impl RemoteBucket for S3Bucket {
     }
 
     async fn set_tags(&self, key: &str, tags: &TagSet) -> Result<(), DomainError> {
-        self.upload_tags(key, tags).await
+        self.http.written(self.upload_tags(key, tags).await?).map(drop)
+    }
+
+    async fn try_set_tags(&self, key: &str, tags: &TagSet) -> Result<bool, DomainError> {
+        if !self.has_tagging(key).await? {
+            return Ok(false);
+        }
+        let reply = self.upload_tags(key, tags).await?;
+        if reply.is_refused() {
+            return Ok(false);
+        }
+        self.http.written(reply)?;
+        self.has_kept_tags(key, tags).await
     }
 
     async fn delete(&self, key: &str) -> Result<(), DomainError> {
-        let reply = self.http.ask(&Call { method: Method::DELETE, ..Call::get(key, &[]) }).await?;
-        if reply.is_missing() { Ok(()) } else { self.http.written(reply).map(drop) }
+        self.remove(key, &[]).await
+    }
+
+    async fn delete_version(&self, key: &str, version: &str) -> Result<(), DomainError> {
+        self.remove(key, &[("versionId", version)]).await
     }
 }

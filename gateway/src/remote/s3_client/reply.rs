@@ -1,6 +1,6 @@
 //! Parsing other stores' responses. Pure.
 
-use crate::api::s3::headers::{ALL_USERS, AUTHENTICATED_USERS, to_store_within};
+use crate::api::s3::headers::{ALL_USERS, AUTHENTICATED_USERS, REDIRECT, redirect, to_store_within};
 use crate::api::s3::xml::{Element, parse};
 use crate::data::overlay::remote::unexpected;
 use crate::data::{
@@ -16,10 +16,13 @@ use hayloft_common::schema::{
 };
 use hayloft_common::stamp::Stamp;
 use http::{HeaderMap, header};
+use std::borrow::Cow;
 use std::ops::Range;
 
 /// The limit on imported user metadata. Other stores allow more than S3's 2 KiB: R2 8 KiB, Ceph more.
 const MAX_METADATA: usize = 16 << 10;
+/// The characters of a store's error message that are shown.
+const MAX_MESSAGE: usize = 600;
 const CUSTOMER_ALGORITHM: &str = "x-amz-server-side-encryption-customer-algorithm";
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -67,9 +70,18 @@ pub(super) fn head(headers: &HeaderMap) -> Result<(RemoteHead, Range<u64>), Doma
     let etag = text(headers, "etag").map(etag_of).filter(|etag| !etag.is_empty());
     let etag = etag.ok_or_else(|| unexpected("its response lacks an ETag"))?;
     let modified = text(headers, header::LAST_MODIFIED.as_str()).and_then(date::parse_http);
-    let mut metadata = to_store_within(headers, MAX_METADATA).map_err(|e| unexpected(e.message))?;
+    let mut storable = Cow::Borrowed(headers);
+    if redirect(headers).is_err() {
+        tracing::warn!(
+            etag,
+            "an object in the other store has an invalid website redirect, which is left out"
+        );
+        storable.to_mut().remove(REDIRECT);
+    }
+    let mut metadata = to_store_within(&storable, MAX_METADATA).map_err(|e| unexpected(e.message))?;
     metadata.set_lock(lock(headers)?);
-    let (md5, data) = (md5(headers, &etag), ObjectData::Inline(Vec::new()));
+    // MinIO gives an encrypted empty object an opaque ETag.
+    let (md5, data) = (md5(headers, &etag).filter(|_| size > 0), ObjectData::Inline(Vec::new()));
     let detail = ObjectDetail { metadata, checksum: None, parts: Vec::new(), data, sealed: None };
     let version = ObjectVersion {
         detail: Some(Box::new(detail)),
@@ -153,7 +165,11 @@ pub(super) fn error_code(xml: &[u8]) -> Option<String> {
 /// An error response's message.
 pub(super) fn message(xml: &[u8]) -> String {
     let said = parse(xml).ok().and_then(|root| {
-        Some(format!("{} ({})", root.child_text("Message")?, root.child_text("Code").unwrap_or("?")))
+        Some(format!(
+            "{} ({})",
+            root.child_text("Message")?.chars().take(MAX_MESSAGE).collect::<String>(),
+            root.child_text("Code").unwrap_or("?")
+        ))
     });
     said.unwrap_or_else(|| String::from_utf8_lossy(xml).chars().take(200).collect())
 }
@@ -243,7 +259,32 @@ pub(super) fn list(xml: &[u8]) -> Result<Listing<ObjectEntry>, DomainError> {
 
 pub(super) fn upload_id(xml: &[u8]) -> Result<String, DomainError> {
     let root = document(xml, "InitiateMultipartUploadResult")?;
-    root.child_text("UploadId").map(str::to_owned).ok_or_else(|| unexpected("its response lacks an UploadId"))
+    // With an empty id, an abort could be taken for the deletion of the object.
+    root.child_text("UploadId")
+        .filter(|id| !id.trim().is_empty())
+        .map(str::to_owned)
+        .ok_or_else(|| unexpected("its response lacks an UploadId"))
+}
+
+/// A part that an unfinished upload holds.
+pub(super) struct StoredPart {
+    pub(super) number: usize,
+    pub(super) size: u64,
+    pub(super) etag: String,
+}
+
+/// A page of parts, and whether there are more. An entry that cannot be parsed is left out, so that its part is sent again.
+pub(super) fn parts(xml: &[u8]) -> Result<(Vec<StoredPart>, bool), DomainError> {
+    let root = document(xml, "ListPartsResult")?;
+    let parts = root.children.iter().filter(|element| element.name == "Part").filter_map(|part| {
+        let field = |name| part.child_text(name).map(str::trim);
+        Some(StoredPart {
+            number: field("PartNumber")?.parse().ok()?,
+            size: field("Size")?.parse().ok()?,
+            etag: etag_of(field("ETag")?),
+        })
+    });
+    Ok((parts.collect(), root.child_text("IsTruncated").map(str::trim) == Some("true")))
 }
 
 /// The `ETag` of a completed multipart upload, if the response has one.

@@ -1,28 +1,53 @@
-//! Requests to one bucket of another store: addressing, signatures, retries and region redirects.
+//! Requests to one bucket of another store: addressing, signatures, retries, rate limits and region redirects.
 
 use super::reply;
+use super::support::Support;
 use crate::data::DomainError;
 use crate::data::overlay::remote::unexpected;
 use crate::http::body::ResponseBody;
 use crate::http::client::{Client, Received, Remote, read_all};
-use crate::http::percent;
+use crate::http::{date, percent};
+use futures::StreamExt as _;
 use hayloft_common::env::Env;
+use hayloft_proto::http::canonical::CanonicalForm;
 use hayloft_proto::http::signer::{Coverage, Credentials};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use hayloft_proto::transport::flow_control::{Direction, Flow};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// Longest listing or other document that is read.
 const MAX_DOCUMENT: usize = 16 << 20;
-/// Attempts for a read. A client may be waiting, and retries by itself.
-const READ_ATTEMPTS: u32 = 4;
-/// Attempts for a write, whose failure ends an export.
-const WRITE_ATTEMPTS: u32 = 6;
+/// A client may be waiting for a read, and retries by itself.
+const READS: Retries = Retries { attempts: 4, throttled_attempts: 6, max_wait: Duration::from_secs(35) };
+/// The failure of a write ends an export.
+const WRITES: Retries = Retries { attempts: 6, throttled_attempts: 20, max_wait: Duration::from_mins(5) };
+/// A wrong `Retry-After` must not suspend a replica for days.
+const MAX_RETRY_AFTER: Duration = Duration::from_mins(15);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// After a pause, requests start at random within this many milliseconds, so that a new refusal stops most of them.
+const RESUME_SPREAD_MS: u64 = 1000;
+/// What the headers of a request are charged to the bandwidth limit.
+const HEADER_BYTES: usize = 700;
 /// The longest pause before the first retry. It doubles with each attempt.
 const BACKOFF: Duration = Duration::from_millis(400);
 /// Error codes that are worth a retry whatever their status. S3 may send them with status 200.
 const TRANSIENT_CODES: [&str; 4] = ["InternalError", "SlowDown", "ServiceUnavailable", "RequestTimeout"];
+/// Error codes with status 400 that are not about an unsupported feature.
+const REQUEST_CODES: [&str; 10] = [
+    "AuthorizationHeaderMalformed",
+    "BadDigest",
+    "EntityTooLarge",
+    "ExpiredToken",
+    "IncompleteBody",
+    "InvalidBucketName",
+    "InvalidEncryptionAlgorithmError",
+    "InvalidStorageClass",
+    "InvalidToken",
+    "TokenRefreshRequired",
+];
 /// Error codes by which a store rejects an object key as invalid.
 const NAME_CODES: [&str; 5] = [
     "InvalidObjectName",
@@ -48,6 +73,14 @@ const OBJECT_CODES: [&str; 11] = [
 /// Marks a write as made by replication.
 const REPLICA: (&str, &str) = ("x-hayloft-replica", "true");
 
+struct Retries {
+    attempts: u32,
+    /// The limit instead of `attempts` while the store answers 429.
+    throttled_attempts: u32,
+    /// How long a request waits, in total, for pauses that the store has asked for.
+    max_wait: Duration,
+}
+
 pub(super) type Pairs<'a> = &'a [(&'a str, &'a str)];
 
 /// A request without its body.
@@ -61,6 +94,15 @@ pub(super) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
+    /// Stores disagree on how such a header is signed.
+    fn has_collapsible_whitespace(&self) -> bool {
+        self.headers.iter().any(|(_, value)| value.contains("  ") || value.contains('\t'))
+    }
+
+    pub(super) fn head(key: &'a str) -> Self {
+        Self { method: Method::HEAD, ..Self::get(key, &[]) }
+    }
+
     pub(super) fn get(key: &'a str, query: Pairs<'a>) -> Self {
         Self { method: Method::GET, key, query, headers: &[] }
     }
@@ -110,14 +152,47 @@ impl Reply {
         self.has_code("NotImplemented") || self.has_code("MethodNotAllowed")
     }
 
+    /// The store does not accept a header or subresource of the request. Stores use many codes for that.
+    pub(super) fn is_unsupported(&self) -> bool {
+        let is_bad_request = self.status == StatusCode::BAD_REQUEST
+            && self.code.as_deref().is_some_and(|code| !REQUEST_CODES.contains(&code))
+            && !self.is_invalid_name()
+            && !self.is_transient();
+        is_bad_request || self.is_not_implemented() || self.status == StatusCode::NOT_IMPLEMENTED
+    }
+
+    /// Repeating the request is of no use, but others may succeed.
+    pub(super) fn is_refused(&self) -> bool {
+        self.is_denied() || self.is_unsupported()
+    }
+
+    /// Whether the error message contains a word, which must be given in lower case.
+    pub(super) fn mentions(&self, word: &str) -> bool {
+        reply::message(&self.body).to_ascii_lowercase().contains(word)
+    }
+
+    fn is_bad_signature(&self) -> bool {
+        self.status == StatusCode::FORBIDDEN && self.mentions("signature")
+    }
+
+    /// Wasabi throttles with status 403.
+    fn is_throttled(&self) -> bool {
+        self.status == StatusCode::TOO_MANY_REQUESTS || self.has_code("RequestRateLimitExceeded")
+    }
+
+    fn retry_after(&self, now_secs: u64) -> Option<Duration> {
+        let value = self.headers.get(header::RETRY_AFTER)?.to_str().ok()?;
+        date::parse_retry_after(value, now_secs).map(|wait| wait.min(MAX_RETRY_AFTER))
+    }
+
     pub(super) fn is_transient(&self) -> bool {
         (self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED)
-            || self.status == StatusCode::TOO_MANY_REQUESTS
+            || self.is_throttled()
             || TRANSIENT_CODES.iter().any(|code| self.has_code(code))
     }
 }
 
-/// What a store's responses have shown about a bucket. All connections to that bucket use it.
+/// What a store's responses have shown about a bucket. All connections to that bucket with the same key use it.
 #[derive(Default)]
 pub(super) struct Learned {
     /// The region that a redirect named.
@@ -128,12 +203,24 @@ pub(super) struct Learned {
     pub(super) has_opaque_etags: bool,
     /// A multipart upload's ETag differed from the one S3 computes.
     pub(super) has_own_multipart_etags: bool,
-    pub(super) has_acls: Option<bool>,
+    pub(super) acls: Option<Acls>,
+    pub(super) support: Support,
+    /// The store has asked for a pause until then, with this refusal.
+    pause: Option<(Instant, String)>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Acls {
+    Supported,
+    Absent,
+    /// Requests for them are invalid, as at Google with uniform bucket-level access.
+    Disabled,
 }
 
 pub(super) struct Transport {
     pub(super) client: Client,
     pub(super) env: Env,
+    pub(super) flow: Arc<Flow>,
     pub(super) endpoint: Remote,
     pub(super) bucket: String,
     pub(super) virtual_host: bool,
@@ -154,10 +241,43 @@ fn host_in_region(host: &str, region: &str) -> String {
 }
 
 impl Transport {
+    fn paced(&self, body: ResponseBody) -> ResponseBody {
+        let left = body.len();
+        let stream = match body {
+            ResponseBody::Empty => return body,
+            ResponseBody::Full(bytes) => futures::stream::iter([Ok(bytes)]).boxed(),
+            ResponseBody::Stream { stream, .. } => stream,
+        };
+        ResponseBody::Stream { stream: self.flow.pace_body(Direction::Upload, stream), left }
+    }
+
+    /// Waits while the store wants no requests, and takes that time from `budget`. Fails if it is not enough.
+    async fn wait_for_pause(&self, budget: &mut Duration) -> Result<(), DomainError> {
+        loop {
+            let now = Instant::now();
+            let pause = self.learned.lock().pause.clone();
+            let Some((until, refusal)) = pause.filter(|(until, _)| *until > now) else { return Ok(()) };
+            let wait = until - now + Duration::from_millis(self.env.random_u64() % RESUME_SPREAD_MS);
+            let too_long = || unexpected(format!("requests are paused, as the store has asked: {refusal}"));
+            *budget = budget.checked_sub(wait).ok_or_else(too_long)?;
+            sleep(wait).await;
+        }
+    }
+
+    /// Pauses all requests to the bucket if a refusal asks for that.
+    fn note_pause(&self, reply: &Reply, backoff: Duration) {
+        let asked = reply.retry_after(self.env.wall_millis() / 1000).filter(|_| reply.is_transient());
+        if let Some(wait) = asked.or(reply.is_throttled().then_some(backoff)) {
+            let pause = &mut self.learned.lock().pause;
+            *pause = pause.take().max(Some((Instant::now() + wait, self.describe(reply))));
+        }
+    }
+
     async fn send_once(
         &self,
         call: &Call<'_>,
         body: ResponseBody,
+        form: CanonicalForm,
     ) -> Result<Response<Received>, DomainError> {
         let (mut remote, mut credentials) = (self.endpoint.clone(), self.credentials.clone());
         if let Some(region) = self.learned.lock().region.clone() {
@@ -175,7 +295,7 @@ impl Transport {
             let separator = if n == 0 { '?' } else { '&' };
             uri = format!("{uri}{separator}{name}={}", percent::encode(value, true));
         }
-        let mut request = Request::new(body);
+        let mut request = Request::new(self.paced(body));
         *request.method_mut() = call.method.clone();
         *request.uri_mut() = uri.parse().map_err(unexpected)?;
         let token = self.session_token.as_deref().map(|token| ("x-amz-security-token", token));
@@ -186,10 +306,15 @@ impl Transport {
                 .headers_mut()
                 .append(name, HeaderValue::from_bytes(value.as_bytes()).map_err(unexpected)?);
         }
+        // A read does not wait for the uplink, because a client may be waiting for it.
+        if !call.method.is_safe() {
+            self.flow.admit(Direction::Upload, HEADER_BYTES).await;
+        }
         let now_secs = self.env.wall_millis() / 1000;
         // A key with control characters leaves the request unsigned, and the store's refusal is reported.
-        let _ = credentials.sign(&mut request, &remote.host, "s3", Coverage::UnsignedPayload, now_secs);
-        self.client.send(&remote, request).await.map_err(unexpected)
+        let _ = credentials.sign(&mut request, &remote.host, "s3", Coverage::UnsignedPayload(form), now_secs);
+        let response = self.client.send(&remote, request).await.map_err(unexpected)?;
+        Ok(response.map(|body| self.flow.pace_body(Direction::Download, body)))
     }
 
     /// Notes the region that a refusal names. Returns whether it differs from the one in use.
@@ -208,26 +333,39 @@ impl Transport {
         &self,
         call: &Call<'_>,
         body: impl Fn() -> ResponseBody,
-        streams: impl Fn(StatusCode) -> bool,
+        streams: impl Fn(&Response<Received>) -> bool,
     ) -> Result<Result<Response<Received>, Reply>, DomainError> {
-        let attempts = if call.method.is_safe() { READ_ATTEMPTS } else { WRITE_ATTEMPTS };
-        let (mut attempt, mut pause) = (1, BACKOFF);
+        let mut retries = if call.method.is_safe() { READS } else { WRITES };
+        let (mut attempt, mut pause, mut form) = (1, BACKOFF, CanonicalForm::Encoded);
         loop {
-            let reply = match self.send_once(call, body()).await {
-                Ok(response) if streams(response.status()) => return Ok(Ok(response)),
+            self.wait_for_pause(&mut retries.max_wait).await?;
+            let reply = match self.send_once(call, body(), form).await {
+                Ok(response) if streams(&response) => return Ok(Ok(response)),
                 Ok(response) => Reply::read(response).await,
                 Err(error) => Err(error),
             };
+            if form == CanonicalForm::Encoded
+                && call.has_collapsible_whitespace()
+                && reply.as_ref().is_ok_and(Reply::is_bad_signature)
+            {
+                form = CanonicalForm::SpacesAsSent;
+                continue;
+            }
             let is_redirected = reply.as_ref().is_ok_and(|reply| self.follow_redirect(reply));
             let is_final = reply.as_ref().is_ok_and(|reply| !reply.is_transient() && !is_redirected);
-            if is_final || attempt == attempts {
+            if let Ok(reply) = &reply {
+                self.note_pause(reply, pause);
+            }
+            let is_throttled = reply.as_ref().is_ok_and(Reply::is_throttled);
+            let attempts = if is_throttled { retries.throttled_attempts } else { retries.attempts };
+            if is_final || attempt >= attempts {
                 return reply.map(Err);
             }
             if !is_redirected {
                 // Jitter keeps parallel requests that were throttled together from returning together.
                 let percent = 50 + (self.env.random_u64() % 51) as u32;
-                tokio::time::sleep(pause * percent / 100).await;
-                pause *= 2;
+                sleep(pause * percent / 100).await;
+                pause = (pause * 2).min(MAX_BACKOFF);
             }
             attempt += 1;
         }
@@ -238,7 +376,9 @@ impl Transport {
         &self,
         call: &Call<'_>,
     ) -> Result<Result<Response<Received>, Reply>, DomainError> {
-        let is_object = |status| matches!(status, StatusCode::OK | StatusCode::PARTIAL_CONTENT);
+        let is_object = |response: &Response<Received>| {
+            matches!(response.status(), StatusCode::OK | StatusCode::PARTIAL_CONTENT)
+        };
         self.send(call, || ResponseBody::Empty, is_object).await
     }
 
@@ -256,6 +396,15 @@ impl Transport {
 
     pub(super) async fn ask(&self, call: &Call<'_>) -> Result<Reply, DomainError> {
         self.exchange(call, || ResponseBody::Empty).await
+    }
+
+    /// Reads a subresource of an object. `None`: the store has ignored the query, and sent the object.
+    pub(super) async fn subresource(&self, call: &Call<'_>) -> Result<Option<Reply>, DomainError> {
+        let is_object = |response: &Response<Received>| {
+            let has = |name| response.headers().contains_key(name);
+            response.status() == StatusCode::OK && has(header::ETAG) && has(header::LAST_MODIFIED)
+        };
+        Ok(self.send(call, || ResponseBody::Empty, is_object).await?.err())
     }
 
     /// The reply, if it is a success. An error document may come with status 200.

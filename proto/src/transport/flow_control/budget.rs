@@ -32,7 +32,7 @@ pub(crate) enum Priority {
     Small,
     /// Blocks of client requests, and their relayed copies.
     Client,
-    /// What storage nodes fetch from each other.
+    /// What storage nodes fetch from each other, and uploads to other S3 stores.
     Repair,
 }
 
@@ -96,7 +96,11 @@ impl Default for Budget {
 fn reserve(free_at: &mut Instant, bytes: u64, rate: u64, now: Instant) -> Turn {
     let start = now.checked_sub(BURST).unwrap_or(now).max(*free_at);
     *free_at = start + Duration::from_secs_f64(bytes as f64 / rate as f64);
-    Turn { at: *free_at, bytes: (rate / TURNS_PER_SECOND).max(MIN_TURN_BYTES) as usize }
+    Turn { at: *free_at, bytes: turn_bytes(rate) }
+}
+
+pub(super) fn turn_bytes(rate: u64) -> usize {
+    (rate / TURNS_PER_SECOND).max(MIN_TURN_BYTES) as usize
 }
 
 impl State {

@@ -3,11 +3,13 @@
 //!
 //! - [`window`] bounds the blocks in flight. Further blocks wait before their calls start, which puts backpressure on clients.
 //! - `budget` and `paced` enforce the host's rate limits, and give clients priority over repair.
+//! - `external` applies the same limits to transfers with other S3 stores.
 //! - `backlog` estimates how long each peer needs for its queued blocks, so that new ones go to the shortest queue.
 //! - `progress` replaces fixed deadlines: a transfer fails only when its connection stops making progress.
 
 pub(crate) mod backlog;
 mod budget;
+mod external;
 pub(crate) mod paced;
 pub(crate) mod progress;
 pub mod window;

@@ -16,10 +16,15 @@ use tokio::time::{Instant, Sleep};
 /// TLS, TCP, IP and Ethernet add a twentieth to full packets, and about this much to the last one of a write.
 const PACKET_OVERHEAD: u64 = 64;
 /// The most that a connection moves before it learns of a new limit.
-const UNPACED_BYTES: usize = 256 << 10;
+pub(super) const UNPACED_BYTES: usize = 256 << 10;
 /// Under a download limit, the receive buffer is the limit divided by this. The kernel doubles it.
 const RECEIVE_BUFFER_DIVISOR: u64 = 8;
 const MIN_RECEIVE_BUFFER: u64 = 16 << 10;
+
+/// The size of one read or write with its packet headers.
+pub(super) fn wire_bytes(bytes: usize) -> u64 {
+    (bytes + bytes / 20) as u64 + PACKET_OVERHEAD
+}
 
 /// Classifies a connection's traffic.
 #[derive(Clone, Copy, Debug)]
@@ -77,9 +82,9 @@ impl Pacer {
         let blocked_since = self.blocked_since.take();
         self.turn = None;
         if bytes > 0 && flow.is_remote(hop) {
-            let (now, bytes) = (Instant::now(), bytes as u64);
+            let now = Instant::now();
             let usage = Usage {
-                bytes: bytes + bytes / 20 + PACKET_OVERHEAD,
+                bytes: wire_bytes(bytes),
                 blocked_micros: blocked_since.map_or(0, |since| now.duration_since(since).as_micros() as u64),
             };
             self.turn = flow.budget(self.direction).charge(usage, self.priority, now);

@@ -1,0 +1,156 @@
+//! What all gateways must know about a bucket's copy in another store: its unfinished multipart uploads, and the attributes it lacks.
+//!
+//! A store's own list of uploads shows neither their metadata nor which program began them, so only uploads that are recorded here are
+//! ever resumed or aborted. Each record is a K2V item of a system bucket, so gateways do not overwrite each other's.
+
+use super::optional::{Attribute, Attributes};
+use crate::data::control::types::Bucket;
+use crate::data::error::DomainError;
+use crate::data::items::Items;
+use crate::data::items::error::ItemError;
+use crate::data::items::types::{K2vDelete, K2vSearch};
+use hayloft_common::hash::Hash;
+use hayloft_common::id::BucketId;
+use hayloft_common::k2v::Context;
+use hayloft_common::limits::MAX_LIST_PAGE;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+const SYSTEM_BUCKET: BucketId = BucketId(*b"hayloft.outbound");
+/// The prefixes of sort keys.
+const UPLOADS: &str = "upload/";
+const UNKEPT: &str = "unkept/";
+
+/// A multipart upload that a gateway has begun in the other store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct OpenUpload {
+    pub(crate) key: String,
+    pub(crate) id: String,
+    /// The name and ETag of the version that is sent.
+    pub(crate) version: String,
+    pub(crate) etag: String,
+    /// A hash of its parts and headers. Only an upload with the same hash is resumed.
+    pub(crate) fingerprint: String,
+    pub(crate) has_own_parts: bool,
+    pub(crate) omitted: Attributes,
+    pub(crate) state: UploadState,
+    pub(crate) updated_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum UploadState {
+    Resumable,
+    /// It must be aborted.
+    Abandoned,
+    AbortRefused,
+}
+
+impl OpenUpload {
+    /// Sort keys are not encrypted, so this one does not show the object's key.
+    fn sort_key(&self) -> String {
+        format!("{UPLOADS}{}", Hash::of(format!("{}\n{}", self.id, self.key).as_bytes()))
+    }
+}
+
+/// The records of one bucket and one destination.
+pub struct Journal {
+    items: Arc<Items>,
+    home: Arc<Bucket>,
+    partition: String,
+}
+
+fn domain(error: ItemError) -> DomainError {
+    match error {
+        ItemError::Domain(error) => error,
+        other => {
+            DomainError::Internal(format!("cannot access the record of uploads to the other store: {other}"))
+        }
+    }
+}
+
+impl Journal {
+    pub(super) fn new(items: Arc<Items>, bucket: BucketId, destination: &str) -> Self {
+        Self {
+            items,
+            home: Arc::new(Bucket::system(SYSTEM_BUCKET)),
+            partition: format!("{bucket}/{destination}"),
+        }
+    }
+
+    pub(crate) async fn uploads(&self) -> Result<Vec<OpenUpload>, DomainError> {
+        self.read(UPLOADS).await
+    }
+
+    pub(crate) async fn save_upload(&self, upload: &OpenUpload) -> Result<(), DomainError> {
+        self.write(&upload.sort_key(), upload).await
+    }
+
+    pub(crate) async fn remove_upload(&self, upload: &OpenUpload) -> Result<(), DomainError> {
+        self.remove(upload.sort_key()).await
+    }
+
+    /// The attributes that the store has refused or dropped for some object.
+    pub(crate) async fn unkept(&self) -> Result<Attributes, DomainError> {
+        Ok(self.read(UNKEPT).await?.into_iter().collect())
+    }
+
+    pub(crate) async fn add_unkept(&self, attribute: Attribute) -> Result<(), DomainError> {
+        self.write(&format!("{UNKEPT}{}", attribute.header()), &attribute).await
+    }
+
+    pub(crate) async fn clear_unkept(&self) -> Result<(), DomainError> {
+        self.remove(UNKEPT.to_owned()).await
+    }
+
+    /// What the operator should know, as sentences.
+    pub async fn warnings(&self) -> Result<Vec<String>, DomainError> {
+        let mut warnings: Vec<String> = self.unkept().await?.into_iter().map(Attribute::warning).collect();
+        if self.uploads().await?.iter().any(|upload| upload.state == UploadState::AbortRefused) {
+            warnings.push("The other store refuses to abort unfinished uploads, and may charge for their parts: the key needs s3:AbortMultipartUpload.".into());
+        }
+        Ok(warnings)
+    }
+
+    async fn read<T: DeserializeOwned>(&self, prefix: &str) -> Result<Vec<T>, DomainError> {
+        let mut search = K2vSearch {
+            partition_key: self.partition.clone(),
+            prefix: Some(prefix.to_owned()),
+            start: Some(prefix.to_owned()),
+            limit: Some(MAX_LIST_PAGE),
+            ..K2vSearch::default()
+        };
+        let mut records = Vec::new();
+        while search.start.is_some() {
+            let pages = self.items.read_batch(&self.home, &[search.clone()]).await.map_err(domain)?;
+            let Some(page) = pages.get().first() else { break };
+            for (_, item) in &page.items {
+                // Concurrent values describe the same thing. Formats of later releases are skipped.
+                records.extend(
+                    item.values()
+                        .into_iter()
+                        .flatten()
+                        .find_map(|json| serde_json::from_slice::<T>(json).ok()),
+                );
+            }
+            search.start.clone_from(&page.next);
+        }
+        Ok(records)
+    }
+
+    async fn write(&self, key: &str, record: &(impl Serialize + Sync)) -> Result<(), DomainError> {
+        let json = serde_json::to_vec(record).map_err(|error| DomainError::Internal(error.to_string()))?;
+        let replaced = match self.items.read(&self.home, &self.partition, key).await {
+            Ok(item) => item.get().context(),
+            Err(ItemError::NoSuchItem) => Context::new(),
+            Err(error) => return Err(domain(error)),
+        };
+        self.items.insert(&self.home, &self.partition, key, replaced, Some(json.into())).await.map_err(domain)
+    }
+
+    async fn remove(&self, prefix: String) -> Result<(), DomainError> {
+        let range =
+            K2vDelete { partition_key: self.partition.clone(), prefix: Some(prefix), ..K2vDelete::default() };
+        self.items.delete_batch(&self.home, &[range]).await.map(drop).map_err(domain)
+    }
+}

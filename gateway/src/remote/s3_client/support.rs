@@ -1,0 +1,25 @@
+//! What a store has accepted and refused in uploads.
+
+use crate::data::overlay::remote::Attribute;
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+
+/// How a store treats an attribute in an upload.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Handling {
+    Kept,
+    Dropped,
+    Unsupported,
+    Denied,
+}
+
+/// What uploads have shown about a store.
+#[derive(Default)]
+pub(super) struct Support {
+    pub(super) since: Option<Instant>,
+    pub(super) attributes: BTreeMap<Attribute, Handling>,
+    pub(super) needs_encryption: bool,
+    pub(super) refuses_checksum: bool,
+    /// As R2, it has refused parts of different sizes.
+    pub(super) needs_equal_parts: bool,
+}
