@@ -151,35 +151,29 @@ fn check_against_brute_force(before: &Roles, after: &Roles, parameters: Paramete
     true
 }
 
-#[test]
-fn the_partition_size_is_the_largest_and_moves_are_the_fewest() {
-    let mut runner =
-        TestRunner::new(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(400) });
+/// Compares `count` random cases with brute force. Enough of them must have had two layouts.
+fn check_cases(count: u32, cases: &impl Strategy<Value = (Roles, Roles, Parameters, u8)>) {
+    let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(count) };
     let compared = Cell::new(0);
-    let cases = (tiny_roles(0..6, 1..6), tiny_roles(0..6, 1..6), any_parameters(), 0u8..3);
-    let check = |(before, after, parameters, bits)| {
-        compared
-            .set(compared.get() + u32::from(check_against_brute_force(&before, &after, parameters, bits)));
+    let check = |(before, after, parameters, bits): (Roles, Roles, Parameters, u8)| {
+        let has_next = check_against_brute_force(&before, &after, parameters, bits);
+        compared.set(compared.get() + u32::from(has_next));
         Ok(())
     };
-    runner.run(&cases, check).unwrap();
+    TestRunner::new(config).run(cases, check).unwrap();
     assert!(compared.get() > 80, "only {} pairs of layouts compared", compared.get());
 }
 
 #[test]
+fn the_partition_size_is_the_largest_and_moves_are_the_fewest() {
+    let cases = (tiny_roles(0..6, 1..6), tiny_roles(0..6, 1..6), any_parameters(), 0u8..3);
+    check_cases(400, &cases);
+}
+
+#[test]
 fn five_copies_are_placed_as_well_as_can_be() {
-    let mut runner =
-        TestRunner::new(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(200) });
-    let compared = Cell::new(0);
-    let cases = (tiny_roles(0..7, 5..8), tiny_roles(0..7, 5..8), 1usize..4, 0u8..2);
-    let check = |(before, after, zones, bits)| {
-        let parameters = parameters(5, ZoneRedundancy::AtLeast(zones));
-        compared
-            .set(compared.get() + u32::from(check_against_brute_force(&before, &after, parameters, bits)));
-        Ok(())
-    };
-    runner.run(&cases, check).unwrap();
-    assert!(compared.get() > 80, "only {} pairs of layouts compared", compared.get());
+    let five_copies = (1usize..4).prop_map(|zones| parameters(5, ZoneRedundancy::AtLeast(zones)));
+    check_cases(200, &(tiny_roles(0..7, 5..8), tiny_roles(0..7, 5..8), five_copies, 0u8..2));
 }
 
 proptest! {
@@ -282,40 +276,35 @@ fn partners_of_a_node_are_many_so_that_many_help_when_it_is_lost() {
 
 #[test]
 fn impossible_wishes_are_refused_with_what_to_do() {
+    use LayoutError as E;
     let two_zones = roles(&[("a", TB), ("a", TB), ("b", TB)]);
     let refused = |roles: &Roles, parameters: Parameters| compute(None, roles, &parameters, 8).unwrap_err();
     let at_least = |n| parameters(3, ZoneRedundancy::AtLeast(n));
-    assert_eq!(refused(&two_zones, at_least(3)), LayoutError::TooFewZones { found: 2, needed: 3 });
-    assert_eq!(
-        refused(&two_zones, at_least(4)),
-        LayoutError::ZoneRedundancyRange { asked: 4, replication_factor: 3 }
-    );
+    assert_eq!(refused(&two_zones, at_least(3)), E::TooFewZones { found: 2, needed: 3 });
+    assert_eq!(refused(&two_zones, at_least(4)), E::ZoneRedundancyRange { asked: 4, replication_factor: 3 });
     assert_eq!(
         refused(&two_zones, parameters(5, ZoneRedundancy::Maximum)),
-        LayoutError::TooFewNodes { found: 3, needed: 5 }
+        E::TooFewNodes { found: 3, needed: 5 }
     );
     assert_eq!(
         refused(&two_zones, parameters(4, ZoneRedundancy::Maximum)),
-        LayoutError::ReplicationFactor { found: 4 }
+        E::ReplicationFactor { found: 4 }
     );
     assert_eq!(
         refused(&roles(&[("a", TB), ("b", TB), ("c", 0)]), MAXIMUM_3),
-        LayoutError::ZeroCapacity { node: node(2) }
+        E::ZeroCapacity { node: node(2) }
     );
-    assert_eq!(
-        refused(&roles(&[("a", TB), ("b", TB), ("", TB)]), MAXIMUM_3),
-        LayoutError::NoZone { node: node(2) }
-    );
+    assert_eq!(refused(&roles(&[("a", TB), ("b", TB), ("", TB)]), MAXIMUM_3), E::NoZone { node: node(2) });
     assert_eq!(
         refused(&roles(&[("a", 9), ("b", 9), ("c", 9)]), MAXIMUM_3),
-        LayoutError::CapacityTooSmall { partitions: 256, copies: 3 }
+        E::CapacityTooSmall { partitions: 256, copies: 3 }
     );
     let (layout, _) = compute(None, &two_zones, &MAXIMUM_3, 8).unwrap();
     assert_eq!(
         compute(Some(&layout), &two_zones, &MAXIMUM_3, 9).unwrap_err(),
-        LayoutError::PartitionBitsChanged { fixed: 8, asked: 9 }
+        E::PartitionBitsChanged { fixed: 8, asked: 9 }
     );
-    let text = LayoutError::TooFewZones { found: 2, needed: 3 }.to_string();
+    let text = E::TooFewZones { found: 2, needed: 3 }.to_string();
     assert!(text.contains("add nodes in 1 more zone(s)"), "{text}");
 }
 

@@ -8,6 +8,7 @@
 //! Fault model: agreement on epochs is given (see `layout_register.rs`). A request takes effect at a node only
 //! if both are at the same epoch. At most one node at a time has lost its data.
 
+use crate::layout_support::{Draw, index, node};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
     Acks, ActiveLayout, ConsistencyMode, Holdings, Layout, Parameters, Partition, PartitionState, Phase,
@@ -20,37 +21,10 @@ const NODES: usize = 7;
 const BITS: u8 = 1;
 type Rows = BTreeSet<u64>;
 
-fn node(i: usize) -> NodeId {
-    NodeId([i as u8 + 1; 32])
-}
-
-fn index(id: &NodeId) -> usize {
-    usize::from(id.0[0]) - 1
-}
-
-/// splitmix64: the same walk for the same seed.
-struct Draw(u64);
-
-impl Draw {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        (self.next() % bound as u64) as usize
-    }
-
-    fn one_in(&mut self, n: usize) -> bool {
-        self.below(n) == 0
-    }
-}
-
 /// What is left out, to see that it matters.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, Default, PartialEq, Debug)]
 enum Broken {
+    #[default]
     Nothing,
     /// Phases end when the driver likes.
     NoWaiting,
@@ -104,6 +78,7 @@ struct Counts {
     queued: usize,
 }
 
+#[derive(Default)]
 struct World {
     broken: Broken,
     draw: Draw,
@@ -132,14 +107,7 @@ impl World {
             draw: Draw(seed),
             epochs: vec![Rc::new(empty)],
             nodes: vec![Node::default(); NODES],
-            acks: Acks::new(),
-            seq: 0,
-            writes: Vec::new(),
-            reads: Vec::new(),
-            acked: BTreeMap::new(),
-            collected: BTreeMap::new(),
-            next_row: 0,
-            counts: Counts::default(),
+            ..Self::default()
         };
         let first = world.random_layout();
         let first = world.epochs[0].apply(first).unwrap();
@@ -497,17 +465,11 @@ impl World {
 fn walk(broken: Broken, seeds: std::ops::Range<u64>, steps: usize) -> Result<Counts, String> {
     let mut all = Counts::default();
     for seed in seeds {
-        let mut world = World::new(broken, seed);
+        let mut world = World { counts: all, ..World::new(broken, seed) };
         for _ in 0..steps {
             world.step().map_err(|what| format!("seed {seed}: {what}"))?;
         }
-        all.acked += world.counts.acked;
-        all.read += world.counts.read;
-        all.changes += world.counts.changes;
-        all.advanced_without += world.counts.advanced_without;
-        all.collected += world.counts.collected;
-        all.refilled += world.counts.refilled;
-        all.queued += world.counts.queued;
+        all = world.counts;
     }
     Ok(all)
 }

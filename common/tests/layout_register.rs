@@ -4,8 +4,8 @@
 //! Fault model: acceptors keep what they had when they answered (a register is stored before its answer
 //! leaves) and forget nothing; proposers forget everything. Nodes lie never.
 
+use crate::layout_support::{Draw, index, node};
 use hayloft_common::codec::{decode, encode};
-use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
     AcceptReply, ActiveLayout, Ballot, Layout, LayoutRegister, LearnError, Parameters, PrepareReply,
     Proposer, Role, Step, ZoneRedundancy, acceptors, compute,
@@ -15,10 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 const PARAMETERS: Parameters =
     Parameters { replication_factor: 1, zone_redundancy: ZoneRedundancy::AtLeast(1), coding: false };
 
-fn node(i: usize) -> NodeId {
-    NodeId([i as u8 + 1; 32])
-}
-
 fn layout(previous: &Layout, nodes: &[usize], capacity: u64) -> Layout {
     let role = |i| (node(i), Role { zone: "z".into(), capacity, tags: vec![], witness: false });
     let roles = nodes.iter().map(|&i| role(i)).collect();
@@ -27,22 +23,6 @@ fn layout(previous: &Layout, nodes: &[usize], capacity: u64) -> Layout {
 
 fn nothing() -> ActiveLayout {
     ActiveLayout::empty(PARAMETERS, 0)
-}
-
-/// splitmix64: the same walk for the same seed.
-struct Draw(u64);
-
-impl Draw {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        (self.next() % bound as u64) as usize
-    }
 }
 
 #[derive(Clone)]
@@ -252,10 +232,6 @@ impl<'a> World<'a> {
             self.record(layout);
         }
     }
-}
-
-fn index(id: &NodeId) -> usize {
-    usize::from(id.0[0]) - 1
 }
 
 fn explore(scene: &Scene, seeds: u64, steps: usize) -> (usize, usize) {

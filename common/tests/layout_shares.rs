@@ -156,24 +156,13 @@ fn impossible_combinations_are_refused_by_their_cause() {
     let refusal = |roles: &Roles, parameters| compute(None, roles, &parameters, 4).unwrap_err();
     let (two, three) = (roles(&[[1, 1]; 2]), roles(&[[1, 1]; 3]));
     let witnessed = with_witness(two.clone(), "w");
-    let loose = ZoneRedundancy::AtLeast(2);
+    let loose = |base| Parameters { zone_redundancy: ZoneRedundancy::AtLeast(2), ..base };
+    let with_factor = |replication_factor, base| Parameters { replication_factor, ..base };
     assert_eq!(refusal(&two, CODING), E::CodingZones { found: 2 });
-    assert_eq!(
-        refusal(&three, Parameters { replication_factor: 5, ..CODING }),
-        E::CodingReplicationFactor { found: 5 }
-    );
-    assert_eq!(
-        refusal(&three, Parameters { zone_redundancy: loose, ..CODING }),
-        E::SharesZoneRedundancy { found: 2 }
-    );
-    assert_eq!(
-        refusal(&witnessed, Parameters { zone_redundancy: loose, ..COPIES }),
-        E::SharesZoneRedundancy { found: 2 }
-    );
-    assert_eq!(
-        refusal(&witnessed, Parameters { replication_factor: 2, ..COPIES }),
-        E::WitnessReplicationFactor { found: 2 }
-    );
+    assert_eq!(refusal(&three, with_factor(5, CODING)), E::CodingReplicationFactor { found: 5 });
+    assert_eq!(refusal(&three, loose(CODING)), E::SharesZoneRedundancy { found: 2 });
+    assert_eq!(refusal(&witnessed, loose(COPIES)), E::SharesZoneRedundancy { found: 2 });
+    assert_eq!(refusal(&witnessed, with_factor(2, COPIES)), E::WitnessReplicationFactor { found: 2 });
     assert!(matches!(refusal(&witnessed, CODING), E::WitnessWithCoding { .. }));
     assert!(matches!(refusal(&with_witness(witnessed, "x"), COPIES), E::TwoWitnesses { .. }));
     assert!(matches!(refusal(&with_witness(two, "z0"), COPIES), E::WitnessNotAlone { .. }));

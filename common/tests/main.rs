@@ -10,3 +10,4 @@ mod layout_compute;
 mod layout_phases;
 mod layout_register;
 mod layout_shares;
+mod layout_support;

@@ -2,18 +2,21 @@
 //! conversion of a bucket.
 
 use crate::domain_support::stopping::Watch;
-use crate::domain_support::{body_of, config, gateway, get, noise, put_of};
+use crate::domain_support::{
+    begin_upload, body_of, complete_of, config, copy_of, create_bucket, gateway, get, noise, put_of,
+    set_rules, upload_of,
+};
 use crate::domain_versions::keep;
 use crate::replicas::Replicas;
 use hayloft_common::env::Env;
+use hayloft_common::schema::ObjectVersion;
 use hayloft_common::schema::StorageClass::{self, Coded, Standard};
-use hayloft_common::schema::setting::{self, Lifecycle, Setting as _, VersioningStatus};
-use hayloft_common::schema::{ObjectMetadata, ObjectVersion};
+use hayloft_common::schema::setting::VersioningStatus;
 use hayloft_common::times::{COMMIT_MAX_AGE, HEARTBEAT};
 use hayloft_common::worker::{Next, Report, Worker as _};
 use hayloft_gateway::data::{
-    BodyChecks, Bucket, ClassConversion, CompleteUpload, CopyObject, CreateUpload, DomainError, Gateway,
-    ListVersions, NamedPart, NewBucket, PutDone, PutObject, RequestedEncryption, Restore, UploadRef,
+    BodyChecks, Bucket, ClassConversion, CopyObject, CreateUpload, DomainError, Gateway, ListVersions,
+    PutDone, PutObject, Restore,
 };
 use hayloft_gateway::jobs::lifecycle::{Converter, LifecycleRules, RequestCount};
 use hayloft_gateway::limits::PUT_AGAIN_BLOCKS_IN_FLIGHT;
@@ -41,10 +44,8 @@ impl World {
         store.set_coding(true);
         let env = watch.env();
         let gateway = Gateway::new(env.clone(), store.clone(), config());
-        let new =
-            NewBucket { global_alias: Some("box".into()), index_shards: Some(16), ..NewBucket::default() };
-        let row = gateway.control.create_bucket(new).await.unwrap();
-        Self { store, watch, env, gateway, bucket: Arc::new(Bucket { name: "box".into(), row }) }
+        let bucket = create_bucket(&gateway, "box", Some(16)).await;
+        Self { store, watch, env, gateway, bucket }
     }
 
     async fn put(&self, key: &str, data: &[u8], class: Option<StorageClass>) -> Result<PutDone, DomainError> {
@@ -54,9 +55,7 @@ impl World {
 
     async fn copy(&self, from: &str, to: &str, class: Option<StorageClass>) {
         let source = self.gateway.objects.head(&self.bucket, from, None).await.unwrap();
-        let (bucket, encryption) = (self.bucket.clone(), RequestedEncryption::default());
-        let copy = CopyObject { bucket, key: to.into(), metadata: None, checksum: None, encryption, class };
-        self.gateway.objects.copy(&source, copy).await.unwrap();
+        self.gateway.objects.copy(&source, CopyObject { class, ..copy_of(&self.bucket, to) }).await.unwrap();
     }
 
     /// The classes of all versions as a listing shows them, after checking that their references have the same.
@@ -72,18 +71,8 @@ impl World {
         page.items().filter(|entry| !entry.version.is_marker()).map(|entry| class(&entry.version)).collect()
     }
 
-    fn calls(&self, name: &str) -> usize {
-        self.store.calls().get(name).copied().unwrap_or(0)
-    }
-
     async fn set_default(&self, class: StorageClass, existing: bool) -> Result<(), DomainError> {
         self.gateway.control.set_default_class(self.bucket.id(), class, existing).await
-    }
-
-    async fn set_rules(&self, rules: &str) -> Result<(), DomainError> {
-        let rules: Lifecycle = serde_json::from_str(&format!(r#"{{"Rule": [{rules}]}}"#)).unwrap();
-        let document = setting::encode(&rules).unwrap();
-        self.gateway.control.set_setting(self.bucket.id(), Lifecycle::NUMBER, Some(document)).await
     }
 
     async fn conversion(&self) -> Option<ClassConversion> {
@@ -117,20 +106,13 @@ async fn the_request_overrides_the_default_which_needs_coding() {
 async fn parts_are_standard_and_their_object_is_coded_through_any_gateway() {
     let world = World::new().await;
     for (key, completer) in [("here", world.gateway.clone()), ("there", gateway(&world.store))] {
-        let (bucket, metadata) = (world.bucket.clone(), ObjectMetadata::default());
-        let create = CreateUpload { bucket, key: key.into(), metadata, checksum: None, class: Some(Coded) };
-        let upload = world.gateway.objects.create_upload(create).await.unwrap();
-        let target = UploadRef { bucket: world.bucket.clone(), key: key.into(), upload };
+        let create = CreateUpload { class: Some(Coded), ..upload_of(&world.bucket, key) };
+        let target = begin_upload(&world.gateway, create).await;
         let (body, trimmed) = (body_of(&noise(3000, key.len() as u64), 700), world.store.trim());
         let part =
             world.gateway.objects.put_part(target.clone(), 1, BodyChecks::default(), body).await.unwrap();
         assert_eq!(world.store.trim(), trimmed, "a part's blocks stay whole");
-        let parts = vec![NamedPart { number: 1, etag: part.etag, checksum: None }];
-        completer
-            .objects
-            .complete_upload(CompleteUpload { target, parts, checksum: None, size: None })
-            .await
-            .unwrap();
+        completer.objects.complete_upload(complete_of(target, &[part])).await.unwrap();
     }
     assert_eq!(world.classes().await, [Coded, Coded]);
 }
@@ -153,10 +135,10 @@ async fn a_copy_moves_data_only_if_fragments_are_not_enough() {
     world.put("a", &data, Some(Coded)).await.unwrap();
     assert_eq!(world.store.trim(), 5);
     world.copy("a", "b", Some(Coded)).await;
-    assert_eq!((world.calls("get_block"), world.calls("put_block")), (0, 5));
+    assert_eq!((world.store.count("get_block"), world.store.count("put_block")), (0, 5));
     world.store.set_dead(2, true);
     world.copy("a", "c", Some(Coded)).await;
-    assert_eq!((world.calls("get_block"), world.calls("put_block")), (5, 10));
+    assert_eq!((world.store.count("get_block"), world.store.count("put_block")), (5, 10));
     assert_eq!(get(&world.gateway, &world.bucket, "c").await.unwrap(), data);
 }
 
@@ -173,7 +155,7 @@ async fn a_slow_copy_back_to_standard_runs_in_parallel_and_renews_its_references
         took > COMMIT_MAX_AGE && took < delay * (60 / PUT_AGAIN_BLOCKS_IN_FLIGHT as u32) + HEARTBEAT,
         "{took:?}"
     );
-    assert_eq!((world.calls("get_block"), world.store.trim()), (60, 0));
+    assert_eq!((world.store.count("get_block"), world.store.trim()), (60, 0));
     assert_eq!(world.store.referring_versions(), 1, "stale references would have needed a second version id");
     assert_eq!(world.gateway.free_memory(), free);
     assert_eq!(world.classes().await, [Standard]);
@@ -194,9 +176,10 @@ async fn lifecycle_rules_transition_what_they_do_not_expire() {
             "NoncurrentVersionTransition": [{"NoncurrentDays": 1, "StorageClass": "STANDARD_IA"}]},
         {"Filter": {"Prefix": "gone"}, "Status": "Enabled", "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}"#;
     world.store.set_coding(false);
-    assert!(matches!(world.set_rules(rules).await, Err(DomainError::CodingDisabled)));
+    let refused = set_rules(&world.gateway, &world.bucket, rules).await;
+    assert!(matches!(refused, Err(DomainError::CodingDisabled)));
     world.store.set_coding(true);
-    world.set_rules(rules).await.unwrap();
+    set_rules(&world.gateway, &world.bucket, rules).await.unwrap();
     for (has_coding, expected) in [
         (true, [Standard, Coded, Standard, Standard]),
         (false, [Standard, Coded, Standard, Standard]),
@@ -224,9 +207,9 @@ async fn a_conversion_covers_existing_versions_and_is_resumed_by_another_worker(
     let report = Report::default();
     let [first, second] = [(); 2].map(|()| Converter::new(&world.env, &idle()));
     // The clock ends the first turn after one batch.
-    let referred = world.calls("refer_blocks");
+    let referred = world.store.count("refer_blocks");
     let hurry = async {
-        while world.calls("refer_blocks") < referred + 10 {
+        while world.store.count("refer_blocks") < referred + 10 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         world.watch.forward(Duration::from_secs(10), Duration::from_secs(10));

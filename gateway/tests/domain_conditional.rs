@@ -2,17 +2,16 @@
 //! names of buckets.
 use crate::domain_support::stopping::Stopping;
 use crate::domain_support::*;
-use crate::domain_versions::keep;
+use crate::domain_versions::{deletion, keep, list};
 use crate::replicas::Replicas;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use hayloft_common::limits::MAX_ROW_BLOCKS;
+use hayloft_common::schema::BlockOwner;
 use hayloft_common::schema::setting::VersioningStatus;
-use hayloft_common::schema::{BlockOwner, KeyId, ObjectMetadata};
 use hayloft_gateway::data::{
-    BodyChecks, Bucket, CompleteUpload, Condition, CopyObject, CreateUpload, Deletion, DomainError, Gateway,
-    IdempotencyToken, ListVersions, NamedPart, NewBucket, NewKey, Precondition, PurgedVersion, PutDone,
-    RequestedEncryption, UploadRef,
+    BodyChecks, Bucket, CompleteUpload, Condition, Deletion, DomainError, Gateway, IdempotencyToken,
+    Precondition, PurgedVersion, PutDone,
 };
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -150,12 +149,8 @@ async fn a_condition_that_fails_is_answered_without_the_body() {
     let (gateway, bucket) = (&gateways[0], bucket(1));
     put(gateway, &bucket, "k", b"there").await.unwrap();
     let refused = |judge_first, body| {
-        gateway.objects.put_if(
-            put_of(&bucket, "k", Some(1 << 30)),
-            Some(Precondition::Absent),
-            judge_first,
-            body,
-        )
+        let request = put_of(&bucket, "k", Some(1 << 30));
+        gateway.objects.put_if(request, Some(Precondition::Absent), judge_first, body)
     };
     let unread = futures::stream::poll_fn(|_| panic!("the body was asked for")).boxed();
     assert!(is_412(&refused(true, unread).await));
@@ -166,18 +161,16 @@ async fn a_condition_that_fails_is_answered_without_the_body() {
 
 #[tokio::test]
 async fn conditional_writes_take_the_round_trips_they_promise() {
-    let store = Arc::new(Replicas::new(3, 5));
-    let (gateway, bucket) = (gateway(&store), bucket(1));
+    let (store, gateway, bucket) = setup(5, 1);
     let made = put_if(&gateway, &bucket, "k", b"small", Precondition::Absent).await.unwrap();
-    let count = |name: &str| store.calls().get(name).copied().unwrap_or(0);
-    let calls = || (count("prepare"), count("accept"), count("write_rows"), count("put_block"));
-    assert_eq!(calls(), (1, 1, 0, 0));
+    let calls = || ["prepare", "accept", "write_rows", "put_block"].map(|call| store.count(call));
+    assert_eq!(calls(), [1, 1, 0, 0]);
     put_if(&gateway, &bucket, "k", &noise(900, 1), etag(&made.etag)).await.unwrap();
-    assert_eq!(calls(), (2, 2, 0, 1));
+    assert_eq!(calls(), [2, 2, 0, 1]);
     put(&gateway, &bucket, "k", b"small").await.unwrap();
-    assert_eq!(calls(), (2, 2, 1, 1));
+    assert_eq!(calls(), [2, 2, 1, 1]);
     assert!(is_412(&put_if(&gateway, &bucket, "k", b"x", Precondition::Absent).await));
-    assert_eq!((count("prepare"), count("accept")), (3, 2));
+    assert_eq!((store.count("prepare"), store.count("accept")), (3, 2));
 }
 
 #[tokio::test]
@@ -189,15 +182,7 @@ async fn copies_depend_on_what_is_in_their_place() {
         let key = format!("to-{size}");
         put(gateway, &bucket, "from", &data).await.unwrap();
         let source = gateway.objects.head(&bucket, "from", None).await.unwrap();
-        let copy = || CopyObject {
-            bucket: bucket.clone(),
-            key: key.clone(),
-            metadata: None,
-            checksum: None,
-            encryption: RequestedEncryption::default(),
-            class: None,
-        };
-        let copy_if = |condition| gateway.objects.copy_if(&source, copy(), Some(condition));
+        let copy_if = |condition| gateway.objects.copy_if(&source, copy_of(&bucket, &key), Some(condition));
         assert!(is_404(&copy_if(etag("x")).await));
         let made = copy_if(Precondition::Absent).await.unwrap();
         assert!(is_412(&copy_if(Precondition::Absent).await));
@@ -209,19 +194,10 @@ async fn copies_depend_on_what_is_in_their_place() {
 
 /// An upload with one part, and how to complete it.
 async fn upload(gateway: &Arc<Gateway>, bucket: &Arc<Bucket>, data: &[u8]) -> CompleteUpload {
-    let create = CreateUpload {
-        bucket: bucket.clone(),
-        key: "k".into(),
-        metadata: ObjectMetadata::default(),
-        checksum: None,
-        class: None,
-    };
-    let id = gateway.objects.create_upload(create).await.unwrap();
-    let target = UploadRef { bucket: bucket.clone(), key: "k".into(), upload: id };
+    let target = begin_upload(gateway, upload_of(bucket, "k")).await;
     let checks = BodyChecks { length: Some(data.len() as u64), ..BodyChecks::default() };
     let part = gateway.objects.put_part(target.clone(), 1, checks, body_of(data, 700)).await.unwrap();
-    let parts = vec![NamedPart { number: 1, etag: part.etag, checksum: None }];
-    CompleteUpload { target, parts, checksum: None, size: None }
+    complete_of(target, &[part])
 }
 
 #[tokio::test]
@@ -325,15 +301,10 @@ async fn a_purge_takes_only_the_version_it_was_told() {
     assert!(is_404(&get(gateway, &bucket, "k").await));
 }
 
-async fn key(gateway: &Arc<Gateway>) -> KeyId {
-    let new = NewKey { name: "k".into(), expires_ms: None, create_bucket: true };
-    gateway.control.create_key(new).await.unwrap().id
-}
-
 #[tokio::test]
 async fn of_many_who_want_a_bucket_name_one_gets_it() {
     let (_, gateways) = gateways(10);
-    let keys = [key(&gateways[0]).await, key(&gateways[1]).await];
+    let keys = [create_key(&gateways[0], true).await, create_key(&gateways[1], true).await];
     for round in 0..8 {
         let name = format!("wanted-{round}");
         let race = (0..8).map(|n| {
@@ -369,19 +340,8 @@ async fn of_many_who_want_a_bucket_name_one_gets_it() {
 async fn a_name_goes_from_bucket_to_bucket_without_being_anybodys_twice() {
     let (_, gateways) = gateways(11);
     let gateway = &gateways[0];
-    let mut made = Vec::new();
-    for n in 0..2 {
-        let name = Some(format!("bucket-{n}"));
-        made.push(
-            gateway
-                .control
-                .create_bucket(NewBucket { global_alias: name, ..NewBucket::default() })
-                .await
-                .unwrap()
-                .id,
-        );
-    }
-    let (a, b) = (made[0], made[1]);
+    let a = create_bucket(gateway, "bucket-0", None).await.id();
+    let b = create_bucket(gateway, "bucket-1", None).await.id();
     gateway.control.add_global_alias(a, "shared").await.unwrap();
     gateway.control.add_global_alias(a, "shared").await.unwrap();
     let taken = gateway.control.add_global_alias(b, "shared").await;
@@ -399,7 +359,7 @@ async fn a_name_goes_from_bucket_to_bucket_without_being_anybodys_twice() {
         gateways[0].control.remove_global_alias(b, "shared").await.unwrap();
         gateways[1].control.add_global_alias(a, "shared").await.unwrap();
     }
-    let denied = gateway.control.create_bucket_as(&key(gateway).await, "shared").await;
+    let denied = gateway.control.create_bucket_as(&create_key(gateway, true).await, "shared").await;
     assert!(matches!(denied, Err(DomainError::BucketAlreadyExists { .. })));
 }
 
@@ -431,11 +391,6 @@ async fn a_call_that_took_effect_succeeds_again() {
     }
 }
 
-async fn count_versions(gateway: &Gateway, bucket: &Bucket) -> usize {
-    let list = ListVersions { max: 100, ..ListVersions::default() };
-    gateway.objects.list_versions(bucket, list).await.unwrap().entries.len()
-}
-
 #[tokio::test(start_paused = true)]
 async fn deletions_of_versions_outlast_a_faster_writer() {
     // A replica that does not answer may hold a refused attempt, which makes the outcome unknown.
@@ -444,14 +399,13 @@ async fn deletions_of_versions_outlast_a_faster_writer() {
         store.inner.set_dead(0, has_dead_replica);
         let gateway = Gateway::new(hayloft_common::env::Env::real(), store.clone(), config());
         keep(&gateway, &bucket, VersioningStatus::Enabled).await;
-        let deletion = |version| Deletion { key: "k".into(), version, ..Deletion::default() };
         let mut versions = Vec::new();
         for n in 0..4 {
-            versions.push(deletion(Some(put(&gateway, &bucket, "k", &[n]).await.unwrap().version)));
+            versions.push(deletion("k", Some(put(&gateway, &bucket, "k", &[n]).await.unwrap().version)));
         }
-        let marker = gateway.objects.remove(&bucket, deletion(None)).await.unwrap().marker;
+        let marker = gateway.objects.remove(&bucket, deletion("k", None)).await.unwrap().marker;
         store.rivals.store(120, Ordering::SeqCst);
-        assert_eq!(gateway.objects.remove(&bucket, deletion(marker)).await.unwrap().marker, marker);
+        assert_eq!(gateway.objects.remove(&bucket, deletion("k", marker)).await.unwrap().marker, marker);
         assert_eq!(store.rivals.swap(120, Ordering::SeqCst), 0);
         let latest = versions.pop().unwrap();
         for outcome in gateway.objects.remove_many(&bucket, versions).await {
@@ -460,7 +414,7 @@ async fn deletions_of_versions_outlast_a_faster_writer() {
         store.rivals.store(u64::MAX, Ordering::SeqCst);
         let error = gateway.objects.remove(&bucket, latest).await.unwrap_err();
         assert!(matches!(error, DomainError::Contention | DomainError::Overtaken), "{error}");
-        assert_eq!(count_versions(&gateway, &bucket).await, 1);
+        assert_eq!(list(&gateway, &bucket, 100).await.len(), 1);
         assert_eq!(get(&gateway, &bucket, "k").await.unwrap(), [3]);
     }
 }
@@ -469,17 +423,16 @@ async fn deletions_of_versions_outlast_a_faster_writer() {
 async fn replacing_an_object_from_before_versioning_needs_none_of_its_blocks() {
     // The larger object has a manifest.
     for size in [2500, (MAX_ROW_BLOCKS + 1) * 1000] {
-        let store = Arc::new(Replicas::new(3, 9));
-        let (gateway, bucket) = (gateway(&store), bucket(1));
+        let (store, gateway, bucket) = setup(9, 1);
         for key in ["deleted", "replaced"] {
             put(&gateway, &bucket, key, &noise(size, 1)).await.unwrap();
         }
         keep(&gateway, &bucket, VersioningStatus::Enabled).await;
         (0..3).for_each(|replica| store.spoil_blocks(replica, true));
-        let transfers = || ["get_block", "put_block"].map(|call| store.calls().get(call).copied());
+        let transfers = || ["get_block", "put_block"].map(|call| store.count(call));
         let before = transfers();
         gateway.objects.delete(&bucket, "deleted").await.unwrap();
         put(&gateway, &bucket, "replaced", b"new").await.unwrap();
-        assert_eq!((transfers(), count_versions(&gateway, &bucket).await), (before, 4));
+        assert_eq!((transfers(), list(&gateway, &bucket, 100).await.len()), (before, 4));
     }
 }

@@ -2,23 +2,16 @@
 use crate::domain_support::stopping::Watch;
 use crate::domain_support::*;
 use crate::replicas::Replicas;
-use hayloft_common::schema::{KeyId, ObjectMetadata, Permissions};
-use hayloft_gateway::data::{
-    CreateUpload, DomainError, Gateway, KeyChange, ListUploads, NewBucket, NewKey, Right,
-};
+use hayloft_common::schema::{KeyId, Permissions};
+use hayloft_gateway::data::{DomainError, Gateway, KeyChange, ListUploads, NewKey, Right};
 use std::sync::Arc;
-
-async fn key(gateway: &Arc<Gateway>, create_bucket: bool) -> KeyId {
-    let new = NewKey { name: "test".into(), expires_ms: None, create_bucket };
-    gateway.control.create_key(new).await.unwrap().id
-}
 
 #[tokio::test]
 async fn a_bucket_is_made_once_used_and_deleted_when_empty() {
     let store = Arc::new(Replicas::new(3, 1));
     store.set_stale(2, 128);
     let gateway = gateway(&store);
-    let (mine, other) = (key(&gateway, true).await, key(&gateway, true).await);
+    let (mine, other) = (create_key(&gateway, true).await, create_key(&gateway, true).await);
     let made = gateway.control.create_bucket_as(&mine, "photos").await.unwrap();
     let again = gateway.control.create_bucket_as(&mine, "photos").await;
     assert!(matches!(again, Err(DomainError::BucketAlreadyOwnedByYou { .. })));
@@ -26,11 +19,9 @@ async fn a_bucket_is_made_once_used_and_deleted_when_empty() {
     assert!(matches!(taken, Err(DomainError::BucketAlreadyExists { .. })));
     let bad = gateway.control.create_bucket_as(&mine, "Photos").await;
     assert!(matches!(bad, Err(DomainError::InvalidBucketName { .. })));
-    let poor = key(&gateway, false).await;
-    assert!(matches!(
-        gateway.control.create_bucket_as(&poor, "poor").await,
-        Err(DomainError::MayNotCreateBucket)
-    ));
+    let poor = create_key(&gateway, false).await;
+    let refused = gateway.control.create_bucket_as(&poor, "poor").await;
+    assert!(matches!(refused, Err(DomainError::MayNotCreateBucket)));
 
     let bucket = authorize(&gateway, &mine, "photos", Right::Write).await.unwrap();
     assert_eq!(bucket.id(), made.id());
@@ -48,13 +39,10 @@ async fn a_bucket_is_made_once_used_and_deleted_when_empty() {
 #[tokio::test]
 async fn a_deleted_bucket_takes_its_open_uploads_along() {
     let gateway = gateway(&Arc::new(Replicas::new(3, 4)));
-    let mine = key(&gateway, true).await;
+    let mine = create_key(&gateway, true).await;
     let bucket = gateway.control.create_bucket_as(&mine, "photos").await.unwrap();
     for n in 0..40 {
-        let (bucket, key) = (bucket.clone(), format!("{}", n % 30));
-        let create =
-            CreateUpload { bucket, key, metadata: ObjectMetadata::default(), checksum: None, class: None };
-        gateway.objects.create_upload(create).await.unwrap();
+        begin_upload(&gateway, upload_of(&bucket, &(n % 30).to_string())).await;
     }
     let open = async || {
         let list = ListUploads { max: 50, ..ListUploads::default() };
@@ -69,7 +57,7 @@ async fn a_deleted_bucket_takes_its_open_uploads_along() {
 async fn rights_are_given_and_taken_and_a_refusal_is_never_from_the_cache() {
     let store = Arc::new(Replicas::new(3, 2));
     let (here, there) = (gateway(&store), gateway_with(&store, -YEARS_10_MS, config()));
-    let (owner, guest) = (key(&here, true).await, key(&here, false).await);
+    let (owner, guest) = (create_key(&here, true).await, create_key(&here, false).await);
     let bucket = here.control.create_bucket_as(&owner, "shared").await.unwrap();
     let denied = authorize(&here, &guest, "shared", Right::Read).await;
     assert!(matches!(denied, Err(DomainError::AccessDenied { .. })));
@@ -92,7 +80,7 @@ async fn a_right_taken_elsewhere_stops_working_soon() {
     let store = Arc::new(Replicas::new(3, 3));
     let env = Watch::new().env();
     let [here, there] = [(); 2].map(|()| Gateway::new(env.clone(), store.clone(), config()));
-    let owner = key(&here, true).await;
+    let owner = create_key(&here, true).await;
     let bucket = here.control.create_bucket_as(&owner, "shared").await.unwrap();
     authorize(&here, &owner, "shared", Right::Read).await.unwrap();
     there.control.deny(bucket.id(), &owner, Permissions::ALL).await.unwrap();
@@ -108,7 +96,7 @@ async fn a_right_taken_elsewhere_stops_working_soon() {
 async fn cached_rights_need_no_round_trip() {
     let store = Arc::new(Replicas::new(3, 4));
     let gateway = gateway(&store);
-    let owner = key(&gateway, true).await;
+    let owner = create_key(&gateway, true).await;
     gateway.control.create_bucket_as(&owner, "mine").await.unwrap();
     authorize(&gateway, &owner, "mine", Right::Owner).await.unwrap();
     let before = store.calls();
@@ -120,7 +108,7 @@ async fn cached_rights_need_no_round_trip() {
 async fn keys_live_expire_and_die_for_good() {
     let store = Arc::new(Replicas::new(3, 5));
     let gateway = gateway(&store);
-    let id = key(&gateway, false).await;
+    let id = create_key(&gateway, false).await;
     let row = gateway.control.key(&id).await.unwrap();
     assert_eq!((row.name.value.as_str(), row.secret.len()), ("test", 64));
     let change = KeyChange { name: Some("other".into()), expires_ms: Some(Some(1)), create_bucket: None };
@@ -142,20 +130,16 @@ async fn names_can_be_added_moved_and_be_a_keys_own() {
     let store = Arc::new(Replicas::new(3, 6));
     store.set_stale(0, 128);
     let gateway = gateway(&store);
-    let owner = key(&gateway, true).await;
+    let owner = create_key(&gateway, true).await;
     let one = gateway.control.create_bucket_as(&owner, "one").await.unwrap();
-    let two = gateway
-        .control
-        .create_bucket(NewBucket { global_alias: Some("two".into()), ..NewBucket::default() })
-        .await
-        .unwrap();
+    let two = create_bucket(&gateway, "two", None).await;
     let last = gateway.control.remove_global_alias(one.id(), "one").await;
     assert!(matches!(last, Err(DomainError::LastAlias { .. })));
     gateway.control.add_global_alias(one.id(), "uno").await.unwrap();
     gateway.control.remove_global_alias(one.id(), "one").await.unwrap();
     assert!(matches!(gateway.control.resolve("one").await, Err(DomainError::NoSuchBucket { .. })));
-    gateway.control.add_global_alias(two.id, "one").await.unwrap();
-    assert_eq!(gateway.control.resolve("one").await.unwrap().id(), two.id);
+    gateway.control.add_global_alias(two.id(), "one").await.unwrap();
+    assert_eq!(gateway.control.resolve("one").await.unwrap().id(), two.id());
     let taken = gateway.control.add_global_alias(one.id(), "two").await;
     assert!(matches!(taken, Err(DomainError::BucketAlreadyExists { .. })));
 
@@ -174,8 +158,7 @@ async fn names_can_be_added_moved_and_be_a_keys_own() {
 
 #[tokio::test]
 async fn counters_sum_the_shards() {
-    let store = Arc::new(Replicas::new(3, 7));
-    let (gateway, bucket) = (gateway(&store), bucket(8));
+    let (_, gateway, bucket) = setup(7, 8);
     for n in 0..20 {
         put(&gateway, &bucket, &format!("k{n}"), &[1; 10]).await.unwrap();
     }
@@ -187,7 +170,7 @@ async fn counters_sum_the_shards() {
 async fn a_name_taken_with_the_same_key_elsewhere_is_known_to_be_ours() {
     let store = Arc::new(Replicas::new(3, 12));
     let (here, there) = (gateway(&store), gateway(&store));
-    let mine = key(&here, true).await;
+    let mine = create_key(&here, true).await;
     // Now this gateway has the key in its cache, without the right on what comes.
     here.control.create_bucket_as(&mine, "first").await.unwrap();
     there.control.create_bucket_as(&mine, "second").await.unwrap();

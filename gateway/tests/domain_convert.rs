@@ -1,15 +1,15 @@
 //! Encrypting the blocks of existing versions: clients see no change, concurrent writes win, and only the plain blocks are released.
 //! The same for transitions to the coded class, which can race with it.
 
-use crate::domain_support::{bucket, gateway, noise, put, read};
-use crate::domain_versions::keep;
+use crate::domain_support::{gateway, noise, put, read, setup};
+use crate::domain_versions::{deletion, keep};
 use crate::replicas::Replicas;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::setting::{Tag, TagSet, VersioningStatus};
 use hayloft_common::schema::{BlockOwner, Lock, ObjectMetadata, ObjectVersion, Slot, StorageClass};
 use hayloft_gateway::data::store::{Store as _, row_bytes};
 use hayloft_gateway::data::{
-    Bucket, Conversion, Deletion, DomainError, Gateway, PurgedVersion, Transition, VersionName,
+    Bucket, Conversion, DomainError, Gateway, PurgedVersion, Transition, VersionName,
 };
 use hayloft_proto::message::table::WriteMode;
 use std::sync::Arc;
@@ -40,9 +40,8 @@ struct Converting {
 
 impl Converting {
     async fn new(place: Place, len: usize, seed: u64) -> Self {
-        let store = Arc::new(Replicas::new(3, seed));
-        let (client, converter, bucket, data) =
-            (gateway(&store), gateway(&store), bucket(1), noise(len, seed));
+        let (store, client, bucket) = setup(seed, 1);
+        let (converter, data) = (gateway(&store), noise(len, seed));
         if matches!(place, Place::Current | Place::Noncurrent) {
             keep(&client, &bucket, VersioningStatus::Enabled).await;
         }
@@ -89,8 +88,16 @@ impl Converting {
     }
 
     async fn delete(&self) -> Result<(), DomainError> {
-        let deletion = Deletion { key: "k".into(), version: Some(self.name), ..Deletion::default() };
-        self.client.objects.remove(&self.bucket, deletion).await.map(drop)
+        self.client.objects.remove(&self.bucket, deletion("k", Some(self.name))).await.map(drop)
+    }
+
+    /// A client's write: action 0 puts `newer`, 1 deletes the version, and 2 sets its tags.
+    async fn write(&self, action: u64, newer: &[u8]) -> Result<(), DomainError> {
+        match action {
+            0 => put(&self.client, &self.bucket, "k", newer).await.map(drop),
+            1 => self.delete().await,
+            _ => self.change(|metadata| metadata.set_tags(&tags())).await,
+        }
     }
 
     fn holds_plaintext(&self) -> bool {
@@ -102,10 +109,11 @@ fn tags() -> TagSet {
     TagSet { tags: vec![Tag { key: "team".into(), value: "web".into() }] }
 }
 
-async fn yield_times(times: u64) {
+async fn after_yields<T>(times: u64, work: impl Future<Output = T>) -> T {
     for _ in 0..times {
         tokio::task::yield_now().await;
     }
+    work.await
 }
 
 #[tokio::test]
@@ -121,8 +129,7 @@ async fn a_locked_version_keeps_everything_but_its_blocks() {
         assert_eq!((case.convert().await.unwrap(), case.convert().await.unwrap()), (1, 0), "{place:?}");
         case.store.collect();
         assert!(!case.holds_plaintext(), "{place:?}");
-        case.store.give_up_uncommitted();
-        case.store.collect();
+        case.store.collect_all();
         assert_eq!(case.read().await.unwrap(), case.data, "{place:?}");
         let mut after = case.version().await;
         assert_ne!(after.extension.blocks_id.take(), None);
@@ -150,18 +157,8 @@ async fn concurrent_puts_deletes_and_tag_changes_are_not_lost() {
         let (action, delay, is_late) = (seed % 3, seed / 3 % 10, seed >= 30);
         (0..3).for_each(|node| case.store.set_stale(node, if is_late { 130 } else { 0 }));
         let newer = noise(2500, seed + 1000);
-        let client = async {
-            yield_times(delay).await;
-            match action {
-                0 => put(&case.client, &case.bucket, "k", &newer).await.map(drop),
-                1 => case.delete().await,
-                _ => case.change(|metadata| metadata.set_tags(&tags())).await,
-            }
-        };
-        let converter = async {
-            yield_times(3).await;
-            case.convert().await
-        };
+        let client = after_yields(delay, case.write(action, &newer));
+        let converter = after_yields(3, case.convert());
         // The conversion may fail, as when the blocks' manifest is deleted under it. It is repeated below.
         let (acted, _) = tokio::join!(client, converter);
         if acted.is_err() {
@@ -169,8 +166,7 @@ async fn concurrent_puts_deletes_and_tag_changes_are_not_lost() {
         }
         checked += 1;
         case.convert().await.unwrap();
-        case.store.give_up_uncommitted();
-        case.store.collect();
+        case.store.collect_all();
         let what = format!("{place:?}, seed {seed}");
         assert!(is_late || !case.holds_plaintext(), "{what}");
         match action {
@@ -199,8 +195,7 @@ async fn a_conversion_that_reached_one_replica_loses_nothing() {
         case.store.set_torn(0);
         case.change(|metadata| metadata.set_tags(&tags())).await.unwrap();
         case.convert().await.unwrap();
-        case.store.give_up_uncommitted();
-        case.store.collect();
+        case.store.collect_all();
         assert_eq!(case.read().await.unwrap(), case.data, "{place:?}, seed {seed}");
         assert_eq!(case.store.referring_versions(), 1, "{place:?}, seed {seed}");
     }
@@ -240,8 +235,7 @@ impl Converting {
 
     /// Checks that the version and all its references are coded, and that it survives garbage collection.
     async fn assert_coded(&self, what: &str) {
-        self.store.give_up_uncommitted();
-        self.store.collect();
+        self.store.collect_all();
         assert_eq!(self.read().await.unwrap(), self.data, "{what}");
         let version = self.version().await;
         assert_eq!(version.class(), StorageClass::Coded, "{what}");
@@ -271,14 +265,8 @@ async fn a_transition_changes_only_the_class_of_a_locked_version() {
 async fn a_transition_and_a_conversion_both_take_effect_in_any_order() {
     for (place, delay) in PLACES.into_iter().flat_map(|place| (0..40).map(move |delay| (place, delay))) {
         let case = Converting::new(place, 3000, delay).await;
-        let transition = async {
-            yield_times(delay.saturating_sub(10)).await;
-            case.transition().await
-        };
-        let conversion = async {
-            yield_times(10_u64.saturating_sub(delay)).await;
-            case.convert().await
-        };
+        let transition = after_yields(delay.saturating_sub(10), case.transition());
+        let conversion = after_yields(10_u64.saturating_sub(delay), case.convert());
         let (transitioned, _) = tokio::join!(transition, conversion);
         case.convert().await.unwrap();
         if transitioned.is_err() {
@@ -296,18 +284,8 @@ async fn a_transition_loses_no_concurrent_write() {
         case.store.set_encrypted(false);
         case.store.set_coding(true);
         let (action, id, newer) = (seed % 3, case.version().await.id, noise(2500, seed + 1000));
-        let client = async {
-            yield_times(seed / 3).await;
-            match action {
-                0 => put(&case.client, &case.bucket, "k", &newer).await.map(drop),
-                1 => case.delete().await,
-                _ => case.change(|metadata| metadata.set_tags(&tags())).await,
-            }
-        };
-        let transition = async {
-            yield_times(3).await;
-            case.converter.objects.transition(&case.bucket, "k", id).await
-        };
+        let client = after_yields(seed / 3, case.write(action, &newer));
+        let transition = after_yields(3, case.converter.objects.transition(&case.bucket, "k", id));
         let (acted, transitioned) = tokio::join!(client, transition);
         let what = format!("{place:?}, seed {seed}: {acted:?}, {transitioned:?}");
         assert!(acted.is_ok() && transitioned.is_ok(), "{what}");

@@ -12,12 +12,11 @@ use hayloft_common::crypt::CustomerKey;
 use hayloft_common::hash::Hash;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::schema::setting::VersioningStatus;
-use hayloft_common::schema::{Encryption, ManifestRow, ObjectMetadata, TableId};
+use hayloft_common::schema::{Encryption, ManifestRow, TableId};
 use hayloft_gateway::data::store::{Store as _, row_bytes};
 use hayloft_gateway::data::{
-    BodyChecks, Bucket, CompleteUpload, Condition, CopyObject, CreateUpload, DomainError, Gateway,
-    IdempotencyToken, NamedPart, ObjectHead, PartDone, Precondition, PutDone, PutObject, RequestedEncryption,
-    Restore, UploadRef, VersionName,
+    BodyChecks, Bucket, Condition, CopyObject, DomainError, Gateway, IdempotencyToken, ObjectHead, PartDone,
+    Precondition, PutDone, PutObject, RequestedEncryption, Restore, UploadRef, VersionName,
 };
 use hayloft_gateway::limits::DomainConfig;
 use hayloft_proto::message::table::{ReadRow, WriteMode};
@@ -84,24 +83,13 @@ impl World {
 
     async fn copy(&self, source: &ObjectHead, name: &str, key: Key) -> Result<PutDone, DomainError> {
         let encryption = RequestedEncryption { mode: self.mode(key), customer_key: customer(key) };
-        let bucket = self.bucket.clone();
-        let copy =
-            CopyObject { bucket, key: name.into(), metadata: None, checksum: None, encryption, class: None };
-        self.gateway.objects.copy(source, copy).await
+        self.gateway.objects.copy(source, CopyObject { encryption, ..copy_of(&self.bucket, name) }).await
     }
 
     async fn begin(&self, name: &str, key: Key) -> UploadRef {
-        let mut metadata = ObjectMetadata::default();
-        metadata.set_encryption(self.mode(key).as_ref());
-        let create = CreateUpload {
-            bucket: self.bucket.clone(),
-            key: name.into(),
-            metadata,
-            checksum: None,
-            class: None,
-        };
-        let upload = self.gateway.objects.create_upload(create).await.unwrap();
-        UploadRef { bucket: self.bucket.clone(), key: name.into(), upload }
+        let mut create = upload_of(&self.bucket, name);
+        create.metadata.set_encryption(self.mode(key).as_ref());
+        begin_upload(&self.gateway, create).await
     }
 
     async fn part(
@@ -116,22 +104,16 @@ impl World {
     }
 
     async fn complete(&self, target: UploadRef, parts: &[PartDone]) -> PutDone {
-        let named =
-            |(number, part): (u32, &PartDone)| NamedPart { number, etag: part.etag.clone(), checksum: None };
-        let parts = (1..).zip(parts).map(named).collect();
-        let complete = CompleteUpload { target, parts, checksum: None, size: None };
-        self.gateway.objects.complete_upload(complete).await.unwrap()
+        self.gateway.objects.complete_upload(complete_of(target, parts)).await.unwrap()
     }
 
     fn transfers(&self) -> usize {
-        let calls = self.store.calls();
-        ["put_block", "get_block"].iter().filter_map(|name| calls.get(name)).sum()
+        self.store.count("put_block") + self.store.count("get_block")
     }
 
     /// Runs garbage collection, after which no block may hold the beginning of `data`.
     fn assert_hidden(&self, data: &[u8]) {
-        self.store.give_up_uncommitted();
-        self.store.collect();
+        self.store.collect_all();
         assert!(!self.store.any_block_contains(&data[..32]));
     }
 
@@ -139,8 +121,7 @@ impl World {
         for name in names {
             self.gateway.objects.delete(&self.bucket, name).await.unwrap();
         }
-        self.store.give_up_uncommitted();
-        self.store.collect();
+        self.store.collect_all();
         assert_eq!((self.store.blocks(), self.store.referring_versions()), (0, 0));
     }
 }
@@ -219,10 +200,8 @@ async fn bytes_are_never_read_without_the_right_key() {
         assert!(matches!(world.head("k", None).await, Err(DomainError::CustomerKeyMissing)));
         assert!(matches!(world.head("k", Some(2)).await, Err(DomainError::CustomerKeyWrong)));
         // These callers do not unlock the object at all.
-        assert!(matches!(
-            get(&world.gateway, &world.bucket, "k").await,
-            Err(DomainError::CustomerKeyMissing)
-        ));
+        let refused = get(&world.gateway, &world.bucket, "k").await;
+        assert!(matches!(refused, Err(DomainError::CustomerKeyMissing)));
         let locked = world.gateway.objects.head(&world.bucket, "k", None).await.unwrap();
         assert!(matches!(world.copy(&locked, "to", None).await, Err(DomainError::CustomerKeyMissing)));
         let upload = world.begin("to", None).await;
@@ -478,15 +457,7 @@ async fn the_block_list_of_another_object_is_not_read() {
 
         let open = gateway.objects.open(&bucket, "own", None).await.unwrap();
         let read = open.read(60_000..70_000).next().await.unwrap();
-        let (key, encryption) = ("copy".to_owned(), RequestedEncryption::default());
-        let copy = CopyObject {
-            bucket: bucket.clone(),
-            key,
-            metadata: None,
-            checksum: None,
-            encryption,
-            class: None,
-        };
+        let copy = copy_of(&bucket, "copy");
         for error in [read.unwrap_err(), gateway.objects.copy(&own, copy).await.unwrap_err()] {
             assert!(error.to_string().contains("belongs to another object"), "{error}");
         }

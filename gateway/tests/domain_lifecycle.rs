@@ -1,17 +1,16 @@
 //! Lifecycle rules, carried out by gateways whose clocks are days ahead.
 
-use crate::domain_support::{YEARS_10_MS, body_of, bucket, config, gateway_with, get, put};
-use crate::domain_versions::keep;
+use crate::domain_support::{
+    YEARS_10_MS, begin_upload, body_of, bucket, config, create_bucket, gateway, gateway_with, get, put,
+    put_of, set_rules, upload_of,
+};
+use crate::domain_versions::{deletion, keep, list};
 use crate::replicas::Replicas;
 use hayloft_common::date::write_iso;
-use hayloft_common::env::Env;
-use hayloft_common::schema::setting::{self, Lifecycle, Setting as _, TagSet, VersioningStatus};
+use hayloft_common::schema::setting::{Lifecycle, Setting as _, TagSet, VersioningStatus};
 use hayloft_common::schema::{Lock, ObjectMetadata, Retention, RetentionMode};
 use hayloft_common::worker::{Report, Worker as _};
-use hayloft_gateway::data::{
-    BodyChecks, Bucket, CreateUpload, Deletion, Gateway, ListUploads, ListVersions, Listed, NewBucket,
-    PutObject,
-};
+use hayloft_gateway::data::{Bucket, Gateway, ListUploads, PutObject};
 use hayloft_gateway::jobs::lifecycle::LifecycleRules;
 use std::sync::Arc;
 
@@ -26,25 +25,19 @@ struct Yard {
 impl Yard {
     async fn new(rules: &str) -> Self {
         let store = Arc::new(Replicas::new(3, 5));
-        let gateway = Gateway::new(Env::real(), store.clone(), config());
-        let new =
-            NewBucket { global_alias: Some("box".into()), index_shards: Some(16), ..NewBucket::default() };
-        let row = gateway.control.create_bucket(new).await.unwrap();
-        let yard = Self { store, gateway, bucket: Arc::new(Bucket { name: "box".into(), row }) };
-        yard.set(rules).await;
-        yard
+        let gateway = gateway(&store);
+        let bucket = create_bucket(&gateway, "box", Some(16)).await;
+        set_rules(&gateway, &bucket, rules).await.unwrap();
+        Self { store, gateway, bucket }
     }
 
     async fn set(&self, rules: &str) {
-        let rules: Lifecycle = serde_json::from_str(&format!(r#"{{"Rule": [{rules}]}}"#)).unwrap();
-        let document = setting::encode(&rules).unwrap();
-        self.gateway.control.set_setting(self.bucket.id(), Lifecycle::NUMBER, Some(document)).await.unwrap();
+        set_rules(&self.gateway, &self.bucket, rules).await.unwrap();
     }
 
     /// What a gateway does that is so many days ahead.
     async fn after(&self, days: i64) {
-        let env = Env::real_with_clock_offset(days * DAY_MS);
-        let later = Gateway::new(env, self.store.clone(), config());
+        let later = gateway_with(&self.store, days * DAY_MS, config());
         LifecycleRules(Arc::new(|| 0)).step(&later, &Report::default()).await.unwrap();
     }
 
@@ -57,15 +50,8 @@ impl Yard {
     }
 
     async fn versions(&self) -> Vec<String> {
-        let list = ListVersions { max: 1000, ..ListVersions::default() };
-        let page = self.gateway.objects.list_versions(&self.bucket, list).await.unwrap();
-        let entries = page.entries.into_iter().map(|listed| match listed {
-            Listed::Entry(entry) => {
-                format!("{}{}", entry.key, if entry.version.is_marker() { " gone" } else { "" })
-            }
-            Listed::Prefix(prefix) => panic!("{prefix}"),
-        });
-        entries.collect()
+        let entries = list(&self.gateway, &self.bucket, 1000).await.into_iter();
+        entries.map(|entry| if entry.version.is_marker() { entry.key + " gone" } else { entry.key }).collect()
     }
 }
 
@@ -81,14 +67,9 @@ async fn what_is_written_meanwhile_stays() {
         for key in ["a", "b", "c", "d"] {
             put(&gateway, &bucket, key, b"old").await.unwrap();
         }
-        let list = ListVersions { max: 1000, ..ListVersions::default() };
-        let found = gateway.objects.list_versions(&bucket, list).await.unwrap().entries;
-        let found = found.into_iter().filter_map(|listed| match listed {
-            Listed::Entry(entry) => Some(entry),
-            Listed::Prefix(_) => None,
-        });
+        let found = list(&gateway, &bucket, 1000).await;
         let (removed, put_b, put_c) = tokio::join!(
-            gateway.objects.expire(&bucket, found.collect(), 4),
+            gateway.objects.expire(&bucket, found, 4),
             put(&other, &bucket, "b", b"new"),
             async {
                 get(&other, &bucket, "a").await.ok();
@@ -140,23 +121,10 @@ async fn tags_and_uploads() {
     for (key, tags) in [("a", "keep=no"), ("b", "keep=yes")] {
         let mut metadata = ObjectMetadata::default();
         metadata.set_tags(&TagSet::from_header(tags).unwrap());
-        let put = PutObject {
-            bucket: yard.bucket.clone(),
-            key: key.to_owned(),
-            metadata,
-            checks: BodyChecks::default(),
-            class: None,
-        };
+        let put = PutObject { metadata, ..put_of(&yard.bucket, key, None) };
         yard.gateway.objects.put(put, body_of(b"x", 1)).await.unwrap();
     }
-    let create = CreateUpload {
-        bucket: yard.bucket.clone(),
-        key: "u".into(),
-        metadata: ObjectMetadata::default(),
-        checksum: None,
-        class: None,
-    };
-    yard.gateway.objects.create_upload(create).await.unwrap();
+    begin_upload(&yard.gateway, upload_of(&yard.bucket, "u")).await;
     yard.after(3).await;
     assert!(!yard.has("a").await && yard.has("b").await);
     let list = ListUploads { max: 10, ..ListUploads::default() };
@@ -178,19 +146,12 @@ async fn old_versions_go_and_locked_ones_stay() {
     let mut metadata = ObjectMetadata::default();
     let retention = Some(Retention { mode: RetentionMode::Compliance, until_ms: YEARS_10_MS as u64 * 10 });
     metadata.set_lock(Lock { retention, legal_hold: None });
-    let locked = PutObject {
-        bucket: yard.bucket.clone(),
-        key: "locked".into(),
-        metadata,
-        checks: BodyChecks::default(),
-        class: None,
-    };
+    let locked = PutObject { metadata, ..put_of(&yard.bucket, "locked", None) };
     yard.gateway.objects.put(locked, body_of(b"x", 1)).await.unwrap();
     yard.put("locked").await;
     yard.put("locked").await;
     for key in ["gone", "k"] {
-        let deletion = Deletion { key: key.into(), ..Deletion::default() };
-        yard.gateway.objects.remove(&yard.bucket, deletion).await.unwrap();
+        yard.gateway.objects.remove(&yard.bucket, deletion(key, None)).await.unwrap();
     }
     assert_eq!(yard.versions().await.len(), 2 + 5 + 3);
     yard.after(3).await;
@@ -212,8 +173,7 @@ async fn failing_buckets_are_reported_and_stop_no_other() {
     yard.put("old").await;
     let control = &yard.gateway.control;
     for n in 0..8 {
-        let new = NewBucket { global_alias: Some(format!("damaged{n}")), ..NewBucket::default() };
-        let id = control.create_bucket(new).await.unwrap().id;
+        let id = create_bucket(&yard.gateway, &format!("damaged{n}"), None).await.id();
         control.set_setting(id, Lifecycle::NUMBER, Some(b"{".to_vec())).await.unwrap();
     }
     let report = Report::default();

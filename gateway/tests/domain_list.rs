@@ -1,11 +1,7 @@
 //! Listings equal a naive model of the keys, whatever replicas lost, however pages end.
 use crate::domain_support::*;
-use crate::replicas::Replicas;
 use hayloft_common::id::UploadId;
-use hayloft_common::schema::ObjectMetadata;
-use hayloft_gateway::data::{
-    Bucket, CreateUpload, Gateway, ListRequest, ListStart, ListUploads, Listed, UploadRef, UploadStart,
-};
+use hayloft_gateway::data::{Bucket, Gateway, ListRequest, ListStart, ListUploads, Listed, UploadStart};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,10 +29,7 @@ async fn list_all(gateway: &Arc<Gateway>, bucket: &Bucket, list: &ListRequest) -
     loop {
         let page = gateway.objects.list(bucket, list.clone()).await.unwrap();
         assert!(page.entries.len() <= list.max && (page.next.is_none() || page.entries.len() == list.max));
-        out.extend(page.entries.iter().map(|entry| match entry {
-            Listed::Entry(object) => object.key.clone(),
-            Listed::Prefix(prefix) => prefix.clone(),
-        }));
+        out.extend(page.entries.iter().map(|entry| entry.name().to_owned()));
         match page.next {
             Some(next) => list.start = ListStart::Token(next),
             None => return out,
@@ -68,13 +61,12 @@ proptest! {
         max in 1usize..8,
     ) {
         runtime().block_on(async {
-            let store = Arc::new(Replicas::new(3, seed));
+            let (store, gateway, bucket) = setup(seed, shards);
             for replica in 0..3 {
                 store.set_stale(replica, 110);
             }
             store.set_page(page);
             store.set_old(0, seed % 5 == 0);
-            let (gateway, bucket) = (gateway(&store), bucket(shards));
             let mut keys = BTreeSet::new();
             for (key, live) in ops {
                 if live {
@@ -100,8 +92,7 @@ proptest! {
 
 #[tokio::test]
 async fn pages_follow_the_marker_of_the_last_entry() {
-    let store = Arc::new(Replicas::new(3, 1));
-    let (gateway, bucket) = (gateway(&store), bucket(1));
+    let (_, gateway, bucket) = setup(1, 1);
     for key in ["asdf", "boo/bar", "boo/baz/xyzzy", "cquux/bla", "cquux/thud"] {
         put(&gateway, &bucket, key, b"x").await.unwrap();
     }
@@ -127,8 +118,7 @@ async fn pages_follow_the_marker_of_the_last_entry() {
 
 #[tokio::test]
 async fn a_page_takes_one_round_trip_when_replicas_agree() {
-    let store = Arc::new(Replicas::new(3, 2));
-    let (gateway, bucket) = (gateway(&store), bucket(1));
+    let (store, gateway, bucket) = setup(2, 1);
     for n in 0..300 {
         put(&gateway, &bucket, &format!("{}/{n}", n % 7), b"x").await.unwrap();
     }
@@ -139,9 +129,8 @@ async fn a_page_takes_one_round_trip_when_replicas_agree() {
 
 #[tokio::test]
 async fn a_full_page_takes_one_round_trip_and_tombstones_behind_it_few_more() {
-    let store = Arc::new(Replicas::new(3, 3));
+    let (store, gateway, bucket) = setup(3, 1);
     store.set_page(2000);
-    let (gateway, bucket) = (gateway(&store), bucket(1));
     for n in 0..1100 {
         put(&gateway, &bucket, &format!("{n:04}"), b"x").await.unwrap();
     }
@@ -158,24 +147,16 @@ async fn a_full_page_takes_one_round_trip_and_tombstones_behind_it_few_more() {
 
 #[tokio::test]
 async fn uploads_are_listed_by_key_and_id_until_closed() {
-    let store = Arc::new(Replicas::new(3, 3));
+    let (store, gateway, bucket) = setup(3, 4);
     store.set_stale(1, 128);
-    let (gateway, bucket) = (gateway(&store), bucket(4));
     let mut open: Vec<(String, UploadId)> = Vec::new();
     for n in 0..30 {
         let key = format!("{}/{}", n % 3, n % 5);
-        let create = CreateUpload {
-            bucket: bucket.clone(),
-            key: key.clone(),
-            metadata: ObjectMetadata::default(),
-            checksum: None,
-            class: None,
-        };
-        let upload = gateway.objects.create_upload(create).await.unwrap();
+        let target = begin_upload(&gateway, upload_of(&bucket, &key)).await;
         if n % 4 == 0 {
-            gateway.objects.abort_upload(&UploadRef { bucket: bucket.clone(), key, upload }).await.unwrap();
+            gateway.objects.abort_upload(&target).await.unwrap();
         } else {
-            open.push((key, upload));
+            open.push((key, target.upload));
         }
     }
     open.sort();

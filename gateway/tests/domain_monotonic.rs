@@ -4,10 +4,8 @@
 use crate::domain_support::stopping::{Stopping, Watch};
 use crate::domain_support::*;
 use crate::replicas::Replicas;
-use hayloft_common::schema::ObjectMetadata;
 use hayloft_gateway::data::{
-    BodyChecks, Bucket, CopyObject, CreateUpload, DomainError, Gateway, ListRequest, ListStart, ListUploads,
-    Listed, NewBucket, RequestedEncryption, UploadRef,
+    BodyChecks, Bucket, DomainError, Gateway, ListRequest, ListStart, ListUploads, Listed,
 };
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -229,8 +227,7 @@ proptest! {
 
 /// Reads of a put that reached one of three replicas, until one fails the order or a hundred have kept it.
 async fn goes_back(seed: u64, on: bool) -> bool {
-    let store = Arc::new(Replicas::new(3, seed));
-    let (gateway, plain) = (gateway(&store), bucket(1));
+    let (store, gateway, plain) = setup(seed, 1);
     let bucket = if on { monotonic(&plain) } else { plain };
     store.set_torn(255);
     while put(&gateway, &bucket, "k/1", b"torn").await.is_ok() {}
@@ -328,15 +325,8 @@ async fn parts_uploads_and_sources_of_copies_stay_too() {
     for seed in 0..60 {
         let store = Arc::new(Replicas::new(3, seed));
         let (gateway, bucket) = (gateway(&store), monotonic(&bucket(1)));
-        let create = || CreateUpload {
-            bucket: bucket.clone(),
-            key: "k/1".into(),
-            metadata: ObjectMetadata::default(),
-            checksum: None,
-            class: None,
-        };
-        let upload = gateway.objects.create_upload(create()).await.unwrap();
-        let upload = UploadRef { bucket: bucket.clone(), key: "k/1".into(), upload };
+        let create = || upload_of(&bucket, "k/1");
+        let upload = begin_upload(&gateway, create()).await;
         store.set_torn(255);
         let part = || gateway.objects.put_part(upload.clone(), 1, BodyChecks::default(), body_of(b"x", 1));
         while part().await.is_ok() {}
@@ -354,15 +344,7 @@ async fn parts_uploads_and_sources_of_copies_stay_too() {
             uploads = found;
             match gateway.objects.head(&bucket, "source", None).await {
                 Ok(head) => {
-                    let copy = CopyObject {
-                        bucket: bucket.clone(),
-                        key: "copy".into(),
-                        metadata: None,
-                        checksum: None,
-                        encryption: RequestedEncryption::default(),
-                        class: None,
-                    };
-                    gateway.objects.copy(&head, copy).await.unwrap();
+                    gateway.objects.copy(&head, copy_of(&bucket, "copy")).await.unwrap();
                     source = true;
                 }
                 Err(_) => assert!(!source),
@@ -376,8 +358,7 @@ async fn the_setting_is_the_buckets_and_the_last_one_counts() {
     let store = Arc::new(Replicas::new(3, 1));
     let behind = gateway_with(&store, -YEARS_10_MS, config());
     let gateway = gateway(&store);
-    let new = NewBucket { global_alias: Some("mono".into()), ..NewBucket::default() };
-    let row = gateway.control.create_bucket(new).await.unwrap();
+    let row = create_bucket(&gateway, "mono", None).await.row.clone();
     assert!(!row.monotonic_reads.value);
     gateway.control.set_monotonic_reads(row.id, true).await.unwrap();
     assert!(behind.control.bucket_info(row.id).await.unwrap().row.monotonic_reads.value);

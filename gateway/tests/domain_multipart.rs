@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 const FIVE_MIB: usize = 5 << 20;
 
-fn setup(seed: u64) -> (Arc<Replicas>, Arc<Gateway>, Arc<Bucket>) {
+fn setup_large(seed: u64) -> (Arc<Replicas>, Arc<Gateway>, Arc<Bucket>) {
     let store = Arc::new(Replicas::new(3, seed));
     let gateway = gateway_with(&store, 0, large());
     (store, gateway, bucket(2))
@@ -25,9 +25,7 @@ type Sum = Option<(ChecksumAlgorithm, ChecksumKind)>;
 
 async fn begin(gateway: &Arc<Gateway>, bucket: &Arc<Bucket>, checksum: Sum) -> UploadRef {
     let metadata = ObjectMetadata::from_headers(vec![("x-amz-meta-a".to_owned(), "b".to_owned())]);
-    let create = CreateUpload { bucket: bucket.clone(), key: "big".into(), metadata, checksum, class: None };
-    let upload = gateway.objects.create_upload(create).await.unwrap();
-    UploadRef { bucket: bucket.clone(), key: "big".into(), upload }
+    begin_upload(gateway, CreateUpload { metadata, checksum, ..upload_of(bucket, "big") }).await
 }
 
 async fn part(gateway: &Arc<Gateway>, upload: &UploadRef, number: u32, data: &[u8]) -> PartDone {
@@ -36,10 +34,6 @@ async fn part(gateway: &Arc<Gateway>, upload: &UploadRef, number: u32, data: &[u
         gateway.objects.put_part(upload.clone(), number, checks, body_of(data, 100_000)).await.unwrap();
     assert_eq!(done.etag, md5_hex(data));
     done
-}
-
-fn named(number: u32, done: &PartDone) -> NamedPart {
-    NamedPart { number, etag: done.etag.clone(), checksum: None }
 }
 
 async fn complete(
@@ -53,7 +47,7 @@ async fn complete(
 
 #[tokio::test]
 async fn an_upload_becomes_one_object_of_the_parts_named() {
-    let (store, gateway, bucket) = setup(1);
+    let (store, gateway, bucket) = setup_large(1);
     let upload =
         begin(&gateway, &bucket, Some((ChecksumAlgorithm::Crc64Nvme, ChecksumKind::FullObject))).await;
     let (one, two, five) = (noise(FIVE_MIB, 1), noise(FIVE_MIB + 3, 2), noise(17, 5));
@@ -80,25 +74,16 @@ async fn an_upload_becomes_one_object_of_the_parts_named() {
     let view = object.head.part.unwrap();
     assert_eq!((view.count, view.offset, view.size), (3, one.len() as u64, two.len() as u64));
     assert!(read(object.read(view.offset..view.offset + view.size)).await.unwrap() == two);
-    assert!(matches!(
-        gateway.objects.head(&bucket, "big", Some(3)).await,
-        Err(DomainError::NoSuchPart { number: 3 })
-    ));
-    assert_eq!(
-        gateway.objects.head(&bucket, "big", None).await.unwrap().metadata().header("x-amz-meta-a"),
-        Some("b")
-    );
+    let refused = gateway.objects.head(&bucket, "big", Some(3)).await;
+    assert!(matches!(refused, Err(DomainError::NoSuchPart { number: 3 })));
     let head = gateway.objects.head(&bucket, "big", None).await.unwrap();
+    assert_eq!(head.metadata().header("x-amz-meta-a"), Some("b"));
     assert_eq!(store.referred(head.version.id).len(), whole.len().div_ceil(64 << 10) + 1);
 
     // A repeat says what the first one said; the upload is gone for all else.
     assert_eq!(complete(&gateway, &upload, parts.clone()).await.unwrap().etag, done.etag);
-    let error = gateway
-        .objects
-        .put_part(upload.clone(), 1, BodyChecks::default(), body_of(b"x", 1))
-        .await
-        .unwrap_err();
-    assert!(matches!(error, DomainError::NoSuchUpload { .. }));
+    let late = gateway.objects.put_part(upload.clone(), 1, BodyChecks::default(), body_of(b"x", 1)).await;
+    assert!(matches!(late, Err(DomainError::NoSuchUpload { .. })));
     assert!(matches!(gateway.objects.abort_upload(&upload).await, Err(DomainError::NoSuchUpload { .. })));
     gateway.objects.delete(&bucket, "big").await.unwrap();
     assert!(matches!(complete(&gateway, &upload, parts).await, Err(DomainError::NoSuchUpload { .. })));
@@ -106,7 +91,7 @@ async fn an_upload_becomes_one_object_of_the_parts_named() {
 
 #[tokio::test]
 async fn an_object_refers_to_no_block_of_a_part_that_was_replaced_through_another_gateway() {
-    let (store, gateway, bucket) = setup(14);
+    let (store, gateway, bucket) = setup_large(14);
     let other = gateway_with(&store, 0, large());
     let upload = begin(&gateway, &bucket, None).await;
     part(&gateway, &upload, 1, &noise(100_000, 1)).await;
@@ -118,7 +103,7 @@ async fn an_object_refers_to_no_block_of_a_part_that_was_replaced_through_anothe
 
 #[tokio::test]
 async fn wrong_lists_of_parts_are_refused_and_leave_the_upload_open() {
-    let (_, gateway, bucket) = setup(2);
+    let (_, gateway, bucket) = setup_large(2);
     let upload = begin(&gateway, &bucket, None).await;
     let one = part(&gateway, &upload, 1, &noise(100, 1)).await;
     let two = part(&gateway, &upload, 2, &noise(200, 2)).await;
@@ -136,12 +121,8 @@ async fn wrong_lists_of_parts_are_refused_and_leave_the_upload_open() {
     assert!(matches!(absent, Err(DomainError::InvalidPart { number: 3 })));
     let number = fails(vec![named(10_001, &two)]).await;
     assert!(matches!(number, Err(DomainError::PartNumber { number: 10_001 })));
-    let size = CompleteUpload {
-        target: upload.clone(),
-        parts: vec![named(2, &two)],
-        checksum: None,
-        size: Some(201),
-    };
+    let parts = vec![named(2, &two)];
+    let size = CompleteUpload { target: upload.clone(), parts, checksum: None, size: Some(201) };
     let size = gateway.objects.complete_upload(size).await;
     assert!(matches!(size, Err(DomainError::WrongObjectSize { expected: 201, found: 200 })));
     complete(&gateway, &upload, vec![named(2, &two)]).await.unwrap();
@@ -150,7 +131,7 @@ async fn wrong_lists_of_parts_are_refused_and_leave_the_upload_open() {
 
 #[tokio::test]
 async fn completing_goes_above_newer_clocks_with_references_of_its_own() {
-    let (store, gateway, bucket) = setup(3);
+    let (store, gateway, bucket) = setup_large(3);
     let ahead = gateway_with(&store, YEARS_10_MS, large());
     let behind = gateway_with(&store, -YEARS_10_MS, large());
     put(&ahead, &bucket, "big", b"from the future").await.unwrap();
@@ -171,7 +152,7 @@ async fn completing_goes_above_newer_clocks_with_references_of_its_own() {
 
 #[tokio::test]
 async fn a_complete_takes_two_round_trips_where_the_parts_came_through() {
-    let (store, gateway, bucket) = setup(4);
+    let (store, gateway, bucket) = setup_large(4);
     let upload = begin(&gateway, &bucket, None).await;
     let done = part(&gateway, &upload, 1, &noise(100, 1)).await;
     complete(&gateway, &upload, vec![named(1, &done)]).await.unwrap();
@@ -187,35 +168,28 @@ async fn a_complete_takes_two_round_trips_where_the_parts_came_through() {
 
 #[tokio::test]
 async fn composite_checksums_are_over_those_of_the_parts() {
-    let (_, gateway, bucket) = setup(5);
+    let (_, gateway, bucket) = setup_large(5);
     let sum = Some((ChecksumAlgorithm::Sha256, ChecksumKind::Composite));
     let upload = begin(&gateway, &bucket, sum).await;
     let done = part(&gateway, &upload, 1, b"hello").await;
     let raw = done.checksum.clone().unwrap().value;
     let wrong = NamedPart { checksum: Some(vec![0; 32]), ..named(1, &done) };
-    assert!(matches!(
-        complete(&gateway, &upload, vec![wrong]).await,
-        Err(DomainError::InvalidPart { number: 1 })
-    ));
+    let refused = complete(&gateway, &upload, vec![wrong]).await;
+    assert!(matches!(refused, Err(DomainError::InvalidPart { number: 1 })));
     let right = NamedPart { checksum: Some(raw.clone()), ..named(1, &done) };
     let done = complete(&gateway, &upload, vec![right]).await.unwrap();
     let checksum = done.checksum.unwrap();
     use sha2::Digest as _;
     assert_eq!(checksum.value, sha2::Sha256::digest(&raw).to_vec());
     assert_eq!(checksum.kind, ChecksumKind::Composite);
-    let create = CreateUpload {
-        bucket: bucket.clone(),
-        key: "k".into(),
-        metadata: ObjectMetadata::default(),
-        checksum: Some((ChecksumAlgorithm::Sha1, ChecksumKind::FullObject)),
-        class: None,
-    };
+    let checksum = Some((ChecksumAlgorithm::Sha1, ChecksumKind::FullObject));
+    let create = CreateUpload { checksum, ..upload_of(&bucket, "k") };
     assert!(matches!(gateway.objects.create_upload(create).await, Err(DomainError::InvalidArgument { .. })));
 }
 
 #[tokio::test]
 async fn copied_parts_share_whole_blocks_and_cut_the_others() {
-    let (store, gateway, bucket) = setup(6);
+    let (store, gateway, bucket) = setup_large(6);
     let data = noise(1_000_000, 1);
     put(&gateway, &bucket, "source", &data).await.unwrap();
     put(&gateway, &bucket, "tiny", b"0123456789").await.unwrap();
@@ -264,14 +238,12 @@ async fn parts_with_long_block_lists_are_put_together_too() {
 
 #[tokio::test]
 async fn an_aborted_upload_is_gone() {
-    let (_, gateway, bucket) = setup(8);
+    let (_, gateway, bucket) = setup_large(8);
     let upload = begin(&gateway, &bucket, None).await;
     let done = part(&gateway, &upload, 1, b"x").await;
     gateway.objects.abort_upload(&upload).await.unwrap();
-    assert!(matches!(
-        gateway.objects.list_parts(&upload, 0, 10).await,
-        Err(DomainError::NoSuchUpload { .. })
-    ));
+    let refused = gateway.objects.list_parts(&upload, 0, 10).await;
+    assert!(matches!(refused, Err(DomainError::NoSuchUpload { .. })));
     let error = complete(&gateway, &upload, vec![named(1, &done)]).await;
     assert!(matches!(error, Err(DomainError::NoSuchUpload { .. })));
     assert!(matches!(get(&gateway, &bucket, "big").await, Err(DomainError::NoSuchKey { .. })));

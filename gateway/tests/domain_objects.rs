@@ -7,7 +7,6 @@ use futures::StreamExt as _;
 use hayloft_common::schema::{ObjectData, ObjectMetadata};
 use hayloft_gateway::data::{
     BodyError, BodyFault, ChecksumAlgorithm, ChecksumRequest, CopyObject, DomainError, Expected,
-    RequestedEncryption,
 };
 use hayloft_gateway::limits::DomainConfig;
 use proptest::prelude::*;
@@ -16,8 +15,7 @@ use std::sync::{Arc, OnceLock};
 
 #[tokio::test]
 async fn every_size_comes_back_as_it_was_put() {
-    let store = Arc::new(Replicas::new(3, 1));
-    let (gateway, bucket) = (gateway(&store), bucket(1));
+    let (_, gateway, bucket) = setup(1, 1);
     for size in [0, 1, 99, 100, 101, 999, 1000, 1001, 5000, 64_000, 64_001, 70_123] {
         for known in [true, false] {
             let data = noise(size, size as u64);
@@ -49,11 +47,8 @@ async fn a_long_block_list_goes_to_manifest_rows_and_ranges_find_their_row() {
     for range in [0..1, 790..810, 51_190..51_210, 51_200..51_201, 102_399..125_007, 125_000..999_999] {
         let object = gateway.objects.open_at(&bucket, "k", None, Some(range.clone())).await.unwrap();
         let end = (range.end as usize).min(data.len());
-        assert_eq!(
-            read(object.read(range.clone())).await.unwrap(),
-            data[range.start as usize..end],
-            "{range:?}"
-        );
+        let found = read(object.read(range.clone())).await.unwrap();
+        assert_eq!(found, data[range.start as usize..end], "{range:?}");
     }
 }
 
@@ -65,8 +60,7 @@ proptest! {
         size in 0usize..6000, piece in 1usize..3000, a in 0u64..6000, b in 0u64..6000, compress in any::<bool>(),
     ) {
         runtime().block_on(async {
-            let store = Arc::new(Replicas::new(3, 3));
-            let (gateway, bucket) = (gateway(&store), bucket(4));
+            let (_, gateway, bucket) = setup(3, 4);
             let data = if compress { vec![5; size] } else { noise(size, 5) };
             gateway.objects.put(put_of(&bucket, "k", None), body_of(&data, piece)).await.unwrap();
             let (start, end) = (a.min(b).min(size as u64), a.max(b).min(size as u64));
@@ -128,8 +122,7 @@ proptest! {
 
 #[tokio::test]
 async fn a_body_that_fails_leaves_the_object_as_it_was() {
-    let store = Arc::new(Replicas::new(3, 4));
-    let (gateway, bucket) = (gateway(&store), bucket(1));
+    let (_, gateway, bucket) = setup(4, 1);
     put(&gateway, &bucket, "k", b"before").await.unwrap();
     for size in [50, 3500] {
         let data = noise(size, 1);
@@ -137,17 +130,10 @@ async fn a_body_that_fails_leaves_the_object_as_it_was() {
         let failing = body_of(&data, 300).chain(futures::stream::iter([Err(gone)])).boxed();
         let error = gateway.objects.put(put_of(&bucket, "k", Some(9999)), failing).await.unwrap_err();
         assert!(matches!(error, DomainError::Body(BodyError { fault: BodyFault::Incomplete, .. })));
-        let error = gateway
-            .objects
-            .put(put_of(&bucket, "k", Some(size as u64 + 1)), body_of(&data, 300))
-            .await
-            .unwrap_err();
+        let announcing = |len: u64| gateway.objects.put(put_of(&bucket, "k", Some(len)), body_of(&data, 300));
+        let error = announcing(size as u64 + 1).await.unwrap_err();
         assert!(matches!(error, DomainError::IncompleteBody { .. }));
-        let error = gateway
-            .objects
-            .put(put_of(&bucket, "k", Some(size as u64 - 1)), body_of(&data, 300))
-            .await
-            .unwrap_err();
+        let error = announcing(size as u64 - 1).await.unwrap_err();
         assert!(matches!(error, DomainError::Body(BodyError { fault: BodyFault::TooLarge, .. })));
         let mut wrong = put_of(&bucket, "k", None);
         wrong.checks.md5 = Some([1; 16]);
@@ -160,8 +146,7 @@ async fn a_body_that_fails_leaves_the_object_as_it_was() {
 
 #[tokio::test]
 async fn checksums_are_compared_wherever_they_come_from() {
-    let store = Arc::new(Replicas::new(3, 5));
-    let (gateway, bucket) = (gateway(&store), bucket(1));
+    let (_, gateway, bucket) = setup(5, 1);
     let data = b"123456789".repeat(200);
     let crc = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, &data) as u32;
     let put_with = |expected| {
@@ -186,8 +171,7 @@ async fn checksums_are_compared_wherever_they_come_from() {
 
 #[tokio::test]
 async fn one_replica_may_be_dead_and_two_may_not() {
-    let store = Arc::new(Replicas::new(3, 6));
-    let (gateway, bucket) = (gateway(&store), bucket(1));
+    let (store, gateway, bucket) = setup(6, 1);
     let data = noise(4321, 1);
     put(&gateway, &bucket, "k", &data).await.unwrap();
     store.set_dead(0, true);
@@ -203,8 +187,7 @@ async fn one_replica_may_be_dead_and_two_may_not() {
 
 #[tokio::test]
 async fn bad_and_lost_copies_are_passed_over_until_none_is_left() {
-    let store = Arc::new(Replicas::new(3, 7));
-    let (gateway, bucket) = (gateway(&store), bucket(1));
+    let (store, gateway, bucket) = setup(7, 1);
     let data = noise(4321, 1);
     put(&gateway, &bucket, "k", &data).await.unwrap();
     store.spoil_blocks(0, false);
@@ -241,8 +224,7 @@ async fn many_transfers_share_little_memory_and_give_it_all_back() {
 
 #[tokio::test]
 async fn equal_blocks_of_an_object_are_sent_once() {
-    let store = Arc::new(Replicas::new(3, 9));
-    let (gateway, bucket) = (gateway(&store), bucket(1));
+    let (store, gateway, bucket) = setup(9, 1);
     put(&gateway, &bucket, "k", &vec![0; 50_000]).await.unwrap();
     assert_eq!((store.blocks(), store.calls()["put_block"]), (1, 1));
     assert_eq!(get(&gateway, &bucket, "k").await.unwrap(), vec![0; 50_000]);
@@ -250,8 +232,7 @@ async fn equal_blocks_of_an_object_are_sent_once() {
 
 #[tokio::test]
 async fn operations_take_the_round_trips_they_promise() {
-    let store = Arc::new(Replicas::new(3, 10));
-    let (gateway, bucket) = (gateway(&store), bucket(1));
+    let (store, gateway, bucket) = setup(10, 1);
     // Requests have read the bucket's settings to find out who may.
     gateway.control.settings(bucket.id()).await.unwrap();
     let before = store.calls().values().sum::<usize>();
@@ -272,8 +253,7 @@ async fn operations_take_the_round_trips_they_promise() {
 
 #[tokio::test]
 async fn deleting_many_names_what_failed() {
-    let store = Arc::new(Replicas::new(3, 11));
-    let (gateway, bucket) = (gateway(&store), bucket(8));
+    let (_, gateway, bucket) = setup(11, 8);
     put(&gateway, &bucket, "a", b"x").await.unwrap();
     let keys = vec!["a".to_owned(), String::new(), "a".to_owned(), "never".to_owned()];
     let outcomes = gateway.objects.delete_many(&bucket, keys).await;
@@ -284,23 +264,17 @@ async fn deleting_many_names_what_failed() {
 
 #[tokio::test]
 async fn a_copy_is_an_object_of_its_own() {
-    let store = Arc::new(Replicas::new(3, 12));
-    let (gateway, bucket) = (gateway(&store), bucket(1));
+    let (store, gateway, bucket) = setup(12, 1);
     for size in [50, 5000, 70_500] {
         let data = noise(size, 3);
         put(&gateway, &bucket, "from", &data).await.unwrap();
         let source = gateway.objects.head(&bucket, "from", None).await.unwrap();
-        let before = store.calls().get("put_block").copied();
-        let copy = CopyObject {
-            bucket: bucket.clone(),
-            key: "to".into(),
-            metadata: Some(ObjectMetadata::from_headers(vec![("content-type".into(), "other".into())])),
-            checksum: Some(ChecksumAlgorithm::Sha256),
-            encryption: RequestedEncryption::default(),
-            class: None,
-        };
+        let before = store.count("put_block");
+        let metadata = Some(ObjectMetadata::from_headers(vec![("content-type".into(), "other".into())]));
+        let copy =
+            CopyObject { metadata, checksum: Some(ChecksumAlgorithm::Sha256), ..copy_of(&bucket, "to") };
         let done = gateway.objects.copy(&source, copy).await.unwrap();
-        assert_eq!(store.calls().get("put_block").copied(), before, "a copy moved data");
+        assert_eq!(store.count("put_block"), before, "a copy moved data");
         assert_eq!(done.etag, md5_hex(&data));
         gateway.objects.delete(&bucket, "from").await.unwrap();
         store.collect();
@@ -312,26 +286,16 @@ async fn a_copy_is_an_object_of_its_own() {
         let blocks = size.div_ceil(1000) * usize::from(size > 100);
         assert_eq!(store.referred(head.version.id).len(), blocks);
     }
-    store.spoil_blocks(0, true);
-    store.spoil_blocks(1, true);
-    store.spoil_blocks(2, true);
+    (0..3).for_each(|replica| store.spoil_blocks(replica, true));
     let source = gateway.objects.head(&bucket, "to", None).await.unwrap();
-    let copy = CopyObject {
-        bucket: bucket.clone(),
-        key: "to2".into(),
-        metadata: None,
-        checksum: None,
-        encryption: RequestedEncryption::default(),
-        class: None,
-    };
+    let copy = copy_of(&bucket, "to2");
     assert!(matches!(gateway.objects.copy(&source, copy).await, Err(DomainError::Damaged { .. })));
     assert!(matches!(get(&gateway, &bucket, "to2").await, Err(DomainError::NoSuchKey { .. })));
 }
 
 #[tokio::test]
 async fn a_copy_is_on_a_write_quorum_though_its_blocks_were_on_one_node_only() {
-    let store = Arc::new(Replicas::new(3, 14));
-    let (gateway, bucket) = (gateway(&store), bucket(1));
+    let (store, gateway, bucket) = setup(14, 1);
     let data = noise(5000, 3);
     put(&gateway, &bucket, "from", &data).await.unwrap();
     store.spoil_blocks(0, true);
@@ -339,15 +303,7 @@ async fn a_copy_is_on_a_write_quorum_though_its_blocks_were_on_one_node_only() {
     // The one that has them hears of references late.
     store.set_stale(2, 255);
     let source = gateway.objects.head(&bucket, "from", None).await.unwrap();
-    let copy = CopyObject {
-        bucket: bucket.clone(),
-        key: "to".into(),
-        metadata: None,
-        checksum: None,
-        encryption: RequestedEncryption::default(),
-        class: None,
-    };
-    gateway.objects.copy(&source, copy).await.unwrap();
+    gateway.objects.copy(&source, copy_of(&bucket, "to")).await.unwrap();
     store.set_dead(2, true);
     assert_eq!(get(&gateway, &bucket, "to").await.unwrap(), data);
 }
@@ -373,8 +329,7 @@ async fn a_reader_far_behind_a_slow_client_holds_its_place() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_upload_renews_its_references() {
-    let store = Arc::new(Replicas::new(3, 14));
-    let (gateway, bucket) = (gateway(&store), bucket(1));
+    let (store, gateway, bucket) = setup(14, 1);
     let data = noise(3000, 1);
     let (begin, end) = (body_of(&data[..2500], 500), body_of(&data[2500..], 500));
     let pause = futures::stream::once(async {
@@ -388,8 +343,7 @@ async fn a_slow_upload_renews_its_references() {
 
 #[tokio::test]
 async fn a_read_repairs_a_replica_that_lags() {
-    let store = Arc::new(Replicas::new(3, 15));
-    let (gateway, bucket) = (gateway(&store), bucket(1));
+    let (store, gateway, bucket) = setup(15, 1);
     store.set_stale(0, 255);
     store.set_stale(1, 255);
     // Of the two that are unreliable one at least has each write: the quorum needs it.

@@ -4,10 +4,9 @@ use crate::replicas::Replicas;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use hayloft_common::k2v::Context;
-use hayloft_common::schema::{KeyId, ObjectMetadata, Quotas};
+use hayloft_common::schema::{KeyId, Quotas};
 use hayloft_gateway::data::{
-    BodyChecks, BodyError, BodyFault, Bucket, CompleteUpload, CopyObject, CreateUpload, DomainError, Gateway,
-    NamedPart, NewKey, RequestedEncryption, Right, UploadRef,
+    BodyChecks, BodyError, BodyFault, Bucket, DomainError, Gateway, Right, UploadRef,
 };
 use hayloft_gateway::limits::DomainConfig;
 use hayloft_proto::quorum::k2v::insert_of;
@@ -23,19 +22,14 @@ struct World {
 }
 
 impl World {
-    async fn new(max_bytes: Option<usize>, max_objects: Option<u64>) -> (Self, Arc<Bucket>) {
-        Self::sharded(1, max_bytes, max_objects).await
-    }
-
-    async fn sharded(
+    async fn new(
         index_shards: u16,
         max_bytes: Option<usize>,
         max_objects: Option<u64>,
     ) -> (Self, Arc<Bucket>) {
         let store = Arc::new(Replicas::new(3, 1));
         let gateway = gateway_with(&store, 0, DomainConfig { index_shards, ..DomainConfig::default() });
-        let new = NewKey { name: "test".into(), expires_ms: None, create_bucket: true };
-        let key = gateway.control.create_key(new).await.unwrap().id;
+        let key = create_key(&gateway, true).await;
         gateway.control.create_bucket_as(&key, "bucket").await.unwrap();
         let world = Self { store, gateway, key };
         let bucket = world.limited(max_bytes, max_objects).await;
@@ -52,10 +46,6 @@ impl World {
     async fn bucket(&self) -> Arc<Bucket> {
         authorize(&self.gateway, &self.key, "bucket", Right::Write).await.unwrap()
     }
-
-    fn counts(&self) -> usize {
-        self.store.calls().get("read_counters").copied().unwrap_or(0)
-    }
 }
 
 /// What was used, allowed and asked for.
@@ -69,7 +59,7 @@ fn refused<T: std::fmt::Debug>(result: Result<T, DomainError>) -> (u64, u64, u64
 
 #[tokio::test(start_paused = true)]
 async fn a_bucket_takes_just_what_its_quotas_allow() {
-    let (world, bucket) = World::sharded(16, Some(1000), Some(3)).await;
+    let (world, bucket) = World::new(16, Some(1000), Some(3)).await;
     let g = &world.gateway;
     put(g, &bucket, "a", &[1; 700]).await.unwrap();
     assert_eq!(refused(put(g, &bucket, "b", &[1; 301]).await), (700, 1000, 301));
@@ -83,16 +73,8 @@ async fn a_bucket_takes_just_what_its_quotas_allow() {
     assert_eq!(refused(put(g, &bucket, "a", &[2; 701]).await), (1000, 1000, 1));
     put(g, &bucket, "a", &[2; 600]).await.unwrap();
     let head = g.objects.head(&bucket, "b", None).await.unwrap();
-    let copy = |key: &str| CopyObject {
-        bucket: bucket.clone(),
-        key: key.into(),
-        metadata: None,
-        checksum: None,
-        encryption: RequestedEncryption::default(),
-        class: None,
-    };
-    assert_eq!(refused(g.objects.copy(&head, copy("d")).await), (3, 3, 1));
-    assert_eq!(refused(g.objects.copy(&head, copy("c")).await), (900, 1000, 300));
+    assert_eq!(refused(g.objects.copy(&head, copy_of(&bucket, "d")).await), (3, 3, 1));
+    assert_eq!(refused(g.objects.copy(&head, copy_of(&bucket, "c")).await), (900, 1000, 300));
     assert_eq!(get(g, &bucket, "c").await.unwrap(), b"");
     // Without room for anything, deletions go through and make room.
     world.limited(Some(10), Some(1)).await;
@@ -107,7 +89,7 @@ async fn a_bucket_takes_just_what_its_quotas_allow() {
 
 #[tokio::test(start_paused = true)]
 async fn items_and_objects_share_a_quota() {
-    let (world, bucket) = World::new(Some(100), Some(3)).await;
+    let (world, bucket) = World::new(1, Some(100), Some(3)).await;
     let g = &world.gateway;
     let value = |len: usize| Some(Bytes::from(vec![7; len]));
     let insert = async |sort_key: &str, seen: &Context, len: usize| {
@@ -145,21 +127,22 @@ async fn items_and_objects_share_a_quota() {
 
 #[tokio::test(start_paused = true)]
 async fn a_quota_that_is_far_away_costs_nothing() {
-    let (world, bucket) = World::new(None, None).await;
+    let (world, bucket) = World::new(1, None, None).await;
     for n in 0..10 {
         put(&world.gateway, &bucket, &n.to_string(), &[1; 100]).await.unwrap();
     }
-    assert_eq!((world.counts(), world.store.items.calls("totals")), (0, 0), "without quotas");
+    let counter_reads = || (world.store.count("read_counters"), world.store.items.calls("totals"));
+    assert_eq!(counter_reads(), (0, 0), "without quotas");
     let bucket = world.limited(Some(MIB), Some(10_000)).await;
     for n in 0..500 {
         put(&world.gateway, &bucket, &n.to_string(), &[1; 100]).await.unwrap();
     }
-    assert_eq!((world.counts(), world.store.items.calls("totals")), (1, 1), "for 500 writes");
+    assert_eq!(counter_reads(), (1, 1), "for 500 writes");
 }
 
 #[tokio::test(start_paused = true)]
 async fn several_gateways_find_out_that_a_bucket_is_full() {
-    let (world, bucket) = World::sharded(32, None, Some(100)).await;
+    let (world, bucket) = World::new(32, None, Some(100)).await;
     let others = [gateway(&world.store), gateway(&world.store)];
     let mut written = 0;
     for n in 0..200 {
@@ -173,7 +156,7 @@ async fn several_gateways_find_out_that_a_bucket_is_full() {
 
 #[tokio::test(start_paused = true)]
 async fn room_is_kept_for_writes_under_way() {
-    let (world, bucket) = World::new(Some(1000), None).await;
+    let (world, bucket) = World::new(1, Some(1000), None).await;
     let (fail, failed) = tokio::sync::oneshot::channel::<()>();
     let failing = futures::stream::once(async move {
         failed.await.unwrap();
@@ -194,33 +177,23 @@ async fn room_is_kept_for_writes_under_way() {
 #[tokio::test(start_paused = true)]
 async fn uploads_in_parts_are_refused_before_they_are_in_vain() {
     let part = 5 * MIB;
-    let (world, bucket) = World::new(Some(2 * part + 10), Some(1)).await;
+    let (world, bucket) = World::new(1, Some(2 * part + 10), Some(1)).await;
     let g = &world.gateway;
-    let create = |key: &str| CreateUpload {
-        bucket: bucket.clone(),
-        key: key.into(),
-        metadata: ObjectMetadata::default(),
-        checksum: None,
-        class: None,
-    };
     let put_part = async |upload: &UploadRef, number: u32, len: usize| {
         let checks = BodyChecks { length: Some(len as u64), ..BodyChecks::default() };
         let data = noise(len, number.into());
-        let done = g.objects.put_part(upload.clone(), number, checks, body_of(&data, MIB)).await;
-        done.map(|done| NamedPart { number, etag: done.etag, checksum: None })
+        g.objects.put_part(upload.clone(), number, checks, body_of(&data, MIB)).await
     };
     // The second time the object replaces the first one.
     for _ in 0..2 {
-        let upload = g.objects.create_upload(create("a")).await.unwrap();
-        let upload = UploadRef { bucket: bucket.clone(), key: "a".into(), upload };
+        let upload = begin_upload(g, upload_of(&bucket, "a")).await;
         let mut parts = vec![put_part(&upload, 1, part).await.unwrap()];
         put_part(&upload, 2, part).await.unwrap();
         // A part that is sent again takes the place of the earlier one.
         parts.push(put_part(&upload, 2, part).await.unwrap());
         assert_eq!(refused(put_part(&upload, 3, 11).await).1, 2 * part as u64 + 10);
         parts.push(put_part(&upload, 3, 10).await.unwrap());
-        let complete = CompleteUpload { target: upload, parts, checksum: None, size: None };
-        g.objects.complete_upload(complete).await.unwrap();
+        g.objects.complete_upload(complete_of(upload, &parts)).await.unwrap();
     }
-    assert_eq!(refused(g.objects.create_upload(create("b")).await), (1, 1, 1));
+    assert_eq!(refused(g.objects.create_upload(upload_of(&bucket, "b")).await), (1, 1, 1));
 }

@@ -5,10 +5,7 @@ use crate::domain_support::stopping::{Stopping, Watch};
 use crate::domain_support::*;
 use crate::replicas::Replicas;
 use futures::StreamExt as _;
-use hayloft_common::schema::ObjectMetadata;
-use hayloft_gateway::data::{
-    BodyChecks, Bucket, CompleteUpload, CreateUpload, DomainError, Gateway, NamedPart, PutDone, UploadRef,
-};
+use hayloft_gateway::data::{BodyChecks, Bucket, DomainError, Gateway, PutDone};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -80,8 +77,7 @@ async fn a_version_whose_blocks_are_gone_is_not_committed() {
     let watch = world.watch.clone();
     world.stopping.after("put_block", move |store| {
         watch.forward(61 * MINUTE, 61 * MINUTE);
-        store.give_up_uncommitted();
-        store.collect();
+        store.collect_all();
     });
     let result = put(&world.gateway, &world.bucket, "k", &noise(1000, 2)).await;
     assert!(matches!(result, Err(DomainError::Overtaken)), "{result:?}");
@@ -91,15 +87,7 @@ async fn a_version_whose_blocks_are_gone_is_not_committed() {
 #[tokio::test(start_paused = true)]
 async fn a_part_whose_references_are_old_gets_a_new_id_and_so_does_what_it_is_completed_to() {
     let world = world(2);
-    let create = CreateUpload {
-        bucket: world.bucket.clone(),
-        key: "k".into(),
-        metadata: ObjectMetadata::default(),
-        checksum: None,
-        class: None,
-    };
-    let upload = world.gateway.objects.create_upload(create).await.unwrap();
-    let target = UploadRef { bucket: world.bucket.clone(), key: "k".into(), upload };
+    let target = begin_upload(&world.gateway, upload_of(&world.bucket, "k")).await;
     let stop = |call| {
         let watch = world.watch.clone();
         world.stopping.after(call, move |store| {
@@ -112,9 +100,7 @@ async fn a_part_whose_references_are_old_gets_a_new_id_and_so_does_what_it_is_co
     let checks = BodyChecks { length: Some(3000), ..BodyChecks::default() };
     let done = world.gateway.objects.put_part(target.clone(), 1, checks, body_of(&data, 700)).await.unwrap();
     stop("refer_blocks");
-    let parts = vec![NamedPart { number: 1, etag: done.etag, checksum: None }];
-    let complete = CompleteUpload { target, parts, checksum: None, size: None };
-    world.gateway.objects.complete_upload(complete).await.unwrap();
+    world.gateway.objects.complete_upload(complete_of(target, &[done])).await.unwrap();
     world.check(&data).await;
 }
 
@@ -167,31 +153,14 @@ async fn a_version_given_up_in_the_middle_of_its_upload_is_not_committed() {
 async fn a_complete_that_got_no_answer_is_never_denied() {
     let mut unknown = 0;
     for seed in 0..100 {
-        let store = Arc::new(Replicas::new(3, seed));
-        let (gateway, bucket) = (gateway(&store), bucket(1));
+        let (store, gateway, bucket) = setup(seed, 1);
         put(&gateway, &bucket, "k", b"before").await.unwrap();
-        let create = CreateUpload {
-            bucket: bucket.clone(),
-            key: "k".into(),
-            metadata: ObjectMetadata::default(),
-            checksum: None,
-            class: None,
-        };
-        let upload = gateway.objects.create_upload(create).await.unwrap();
-        let target = UploadRef { bucket: bucket.clone(), key: "k".into(), upload };
+        let target = begin_upload(&gateway, upload_of(&bucket, "k")).await;
         let data = noise(3000, seed);
         let checks = BodyChecks::default();
         let done = gateway.objects.put_part(target.clone(), 1, checks, body_of(&data, 700)).await.unwrap();
-        let parts = vec![NamedPart { number: 1, etag: done.etag, checksum: None }];
-        let complete = || {
-            let target = target.clone();
-            gateway.objects.complete_upload(CompleteUpload {
-                target,
-                parts: parts.clone(),
-                checksum: None,
-                size: None,
-            })
-        };
+        let request = complete_of(target, &[done]);
+        let complete = || gateway.objects.complete_upload(request.clone());
         store.set_torn(255);
         let first = complete().await;
         store.set_torn(0);

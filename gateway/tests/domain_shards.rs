@@ -29,7 +29,7 @@ impl World {
     }
 
     fn list_calls(&self) -> usize {
-        self.store.calls().get("list_keys").copied().unwrap_or(0)
+        self.store.count("list_keys")
     }
 
     /// The names on one full page.
@@ -37,11 +37,7 @@ impl World {
         let delimiter = delimiter.map(str::to_owned);
         let list = ListRequest { start, delimiter, max: 1000, ..ListRequest::default() };
         let page = self.gateway.objects.list(&self.bucket, list).await.unwrap();
-        let names = page.entries.into_iter().map(|listed| match listed {
-            Listed::Entry(object) => object.key,
-            Listed::Prefix(prefix) => prefix,
-        });
-        names.collect()
+        page.entries.iter().map(|listed| listed.name().to_owned()).collect()
     }
 
     /// The names on the first full page of versions.

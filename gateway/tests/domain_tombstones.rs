@@ -1,7 +1,7 @@
 //! Listings pass deleted keys in a logarithmic number of round trips, and omitting tombstones changes no result.
 
 use crate::domain_support::{bucket, gateway, monotonic, put, runtime};
-use crate::domain_versions::keep;
+use crate::domain_versions::{deletion, keep};
 use crate::replicas::Replicas;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::UploadId;
@@ -9,9 +9,7 @@ use hayloft_common::schema::setting::VersioningStatus;
 use hayloft_common::schema::{ObjectRow, ObjectState, Slot, UploadRow, UploadState};
 use hayloft_common::stamp::{MAX_MICROS, Stamp};
 use hayloft_gateway::data::store::{Store as _, row_bytes};
-use hayloft_gateway::data::{
-    Bucket, Deletion, Gateway, ListRequest, ListUploads, ListVersions, Listed, ObjectEntry, VersionEntry,
-};
+use hayloft_gateway::data::{Bucket, Gateway, ListRequest, ListUploads, ListVersions, Listed, VersionEntry};
 use hayloft_proto::message::table::{RowBytes, WriteMode};
 use proptest::prelude::*;
 use std::sync::Arc;
@@ -52,22 +50,14 @@ impl World {
     async fn delete(&self, keys: impl Iterator<Item = String>) {
         let (bucket, stamp) = (self.bucket.id(), Stamp { micros: MAX_MICROS / 2, writer: 0 });
         let row = |key: String| {
-            let shard = self.bucket.shard_of(&key);
-            row_bytes(&ObjectRow {
-                bucket,
-                shard,
-                key,
-                slot: Slot::Null,
-                stamp,
-                state: ObjectState::Tombstone,
-            })
+            let (shard, state) = (self.bucket.shard_of(&key), ObjectState::Tombstone);
+            row_bytes(&ObjectRow { bucket, shard, key, slot: Slot::Null, stamp, state })
         };
         self.write(keys.map(row).collect()).await;
     }
 
     fn reads(&self) -> usize {
-        let calls = self.store.calls();
-        ["list_keys", "read_range"].iter().filter_map(|call| calls.get(call)).sum()
+        self.store.count("list_keys") + self.store.count("read_range")
     }
 
     /// The names on a page, and the quorum reads that it took.
@@ -75,11 +65,7 @@ impl World {
         let list = ListRequest { delimiter: delimiter.map(Into::into), max, ..ListRequest::default() };
         let before = self.reads();
         let page = self.gateway.objects.list(bucket, list).await.unwrap();
-        let name = |listed: Listed<ObjectEntry>| match listed {
-            Listed::Entry(object) => object.key,
-            Listed::Prefix(prefix) => prefix,
-        };
-        (page.entries.into_iter().map(name).collect(), self.reads() - before)
+        (page.entries.iter().map(|listed| listed.name().to_owned()).collect(), self.reads() - before)
     }
 
     async fn versions(
@@ -216,8 +202,7 @@ proptest! {
                             _ => None,
                         });
                         if let Some(name) = of_key.take(op - 1).last() {
-                            let deletion = Deletion { key: key.into(), version: Some(name), ..Deletion::default() };
-                            objects.remove(bucket, deletion).await.unwrap();
+                            objects.remove(bucket, deletion(key, Some(name))).await.unwrap();
                         }
                     }
                 }

@@ -261,11 +261,8 @@ async fn a_version_from_a_slow_clock_is_the_newest_after_the_tombstone_was_colle
         race.store.collect_tombstone(&tombstone);
         assert!(slow_clock.wall_micros() < tombstone.stamp.micros);
         let behind = Gateway::new(slow_clock.env(), race.store.clone(), config());
-        let done = behind
-            .objects
-            .put(put_of(&race.bucket, KEY, length), body_of(CONTENT, CONTENT.len()))
-            .await
-            .unwrap();
+        let body = body_of(CONTENT, CONTENT.len());
+        let done = behind.objects.put(put_of(&race.bucket, KEY, length), body).await.unwrap();
         race.assert_listed(&[done.version, deleted.marker.unwrap(), current, old]).await;
     }
 }

@@ -1,6 +1,6 @@
 //! Versions of objects over replicas that lag, against a plain list of what was written.
 
-use crate::domain_support::{body_of, bucket, gateway, get, noise, put, put_of, read};
+use crate::domain_support::{body_of, bucket, gateway, get, noise, put, put_of, read, setup};
 use crate::replicas::Replicas;
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -113,10 +113,7 @@ impl Model {
                     let (delimiter, prefix) = (delimiter.clone(), String::new());
                     let list = ListRequest { prefix, delimiter, start, max: page };
                     let part = self.gateway.objects.list_at(&self.bucket, list, *at_ms).await.unwrap();
-                    found.extend(part.entries.into_iter().map(|listed| match listed {
-                        Listed::Entry(entry) => entry.key,
-                        Listed::Prefix(prefix) => prefix,
-                    }));
+                    found.extend(part.entries.iter().map(|listed| listed.name().to_owned()));
                     match part.next {
                         Some(token) => start = ListStart::Token(token),
                         None => break,
@@ -170,21 +167,15 @@ impl Model {
 #[tokio::test]
 async fn what_is_kept_is_what_was_written() {
     for seed in 1..25_u64 {
-        let store = Arc::new(Replicas::new(3, seed));
+        let (store, gateway, bucket) = setup(seed, [4, 1, 16, 1][seed as usize % 4]);
         store.set_stale(seed as usize % 3, 120);
-        let mut model = Model {
-            gateway: gateway(&store),
-            bucket: bucket([4, 1, 16, 1][seed as usize % 4]),
-            keys: BTreeMap::new(),
-            status: None,
-            snapshots: Vec::new(),
-        };
+        let status = None;
+        let mut model = Model { gateway, bucket, keys: BTreeMap::new(), status, snapshots: Vec::new() };
         let mut dice = seed;
         for step in 0..60 {
             model.step(&mut dice).await;
             if step % 10 == 9 {
-                store.give_up_uncommitted();
-                store.collect();
+                store.collect_all();
             }
             if step % 4 == 3 {
                 println!("seed {seed}, step {step}");
@@ -198,8 +189,7 @@ async fn what_is_kept_is_what_was_written() {
 #[tokio::test]
 async fn torn_writes_take_nothing_away() {
     for seed in 0..20 {
-        let store = Arc::new(Replicas::new(3, 50 + seed));
-        let (gateway, bucket) = (gateway(&store), bucket(1));
+        let (store, gateway, bucket) = setup(50 + seed, 1);
         put(&gateway, &bucket, "k", &noise(3000, seed)).await.unwrap();
         keep(&gateway, &bucket, VersioningStatus::Enabled).await;
         let mut kept = vec![(VersionName::Null, noise(3000, seed))];
@@ -211,8 +201,7 @@ async fn torn_writes_take_nothing_away() {
             }
         }
         store.set_torn(0);
-        store.give_up_uncommitted();
-        store.collect();
+        store.collect_all();
         let names: Vec<VersionName> = list(&gateway, &bucket, 1000).await.iter().map(|e| e.name).collect();
         for (name, data) in kept {
             assert!(names.contains(&name), "seed {seed}: {name} is not in {names:?}");
@@ -327,7 +316,7 @@ async fn nodes_keep_a_version_null_that_no_gateway_expects() {
 
 #[tokio::test(start_paused = true)]
 async fn who_writes_a_key_twice_does_not_wait_for_his_own_turn() {
-    let (gateway, bucket) = (gateway(&Arc::new(Replicas::new(3, 7))), bucket(1));
+    let (_, gateway, bucket) = setup(7, 1);
     keep(&gateway, &bucket, VersioningStatus::Enabled).await;
     let mut governed = put_of(&bucket, "k", Some(1));
     let retention =
@@ -341,8 +330,7 @@ async fn who_writes_a_key_twice_does_not_wait_for_his_own_turn() {
 
 #[tokio::test]
 async fn objects_become_what_they_were() {
-    let store = Arc::new(Replicas::new(3, 9));
-    let (gateway, bucket) = (gateway(&store), bucket(16));
+    let (_, gateway, bucket) = setup(9, 16);
     let restore = |at_ms, exact, dry_run| Restore { at_ms, exact, dry_run, ..Restore::default() };
     let refused = gateway.objects.restore(&bucket, &restore(0, false, false)).await;
     assert!(matches!(refused, Err(DomainError::BucketState { .. })));
@@ -377,8 +365,7 @@ async fn objects_become_what_they_were() {
 
 #[tokio::test(start_paused = true)]
 async fn a_restore_counts_only_the_removals_that_it_made() {
-    let store = Arc::new(Replicas::new(3, 9));
-    let (gateway, bucket) = (gateway(&store), bucket(2));
+    let (_, gateway, bucket) = setup(9, 2);
     keep(&gateway, &bucket, VersioningStatus::Enabled).await;
     for n in 0..40 {
         put(&gateway, &bucket, &n.to_string(), b"x").await.unwrap();
@@ -394,15 +381,10 @@ async fn a_restore_counts_only_the_removals_that_it_made() {
 #[tokio::test]
 async fn a_snapshot_stays_what_it_was() {
     for seed in 1..7_u64 {
-        let store = Arc::new(Replicas::new(3, 70 + seed));
+        let (store, gateway, bucket) = setup(70 + seed, [16, 1, 4, 1][seed as usize % 4]);
         store.set_stale(seed as usize % 3, 120);
-        let mut model = Model {
-            gateway: gateway(&store),
-            bucket: bucket([16, 1, 4, 1][seed as usize % 4]),
-            keys: BTreeMap::new(),
-            status: Some(VersioningStatus::Enabled),
-            snapshots: Vec::new(),
-        };
+        let status = Some(VersioningStatus::Enabled);
+        let mut model = Model { gateway, bucket, keys: BTreeMap::new(), status, snapshots: Vec::new() };
         let mut dice = seed;
         if seed % 3 == 0 {
             // Written while no versions were kept.
@@ -419,8 +401,7 @@ async fn a_snapshot_stays_what_it_was() {
             if step % 15 == 14 {
                 println!("seed {seed}, step {step}");
                 model.snapshot().await;
-                store.give_up_uncommitted();
-                store.collect();
+                store.collect_all();
                 model.check_snapshots([1, 2, 1000][step / 15]).await;
                 model.check(1000).await;
             }

@@ -1,17 +1,15 @@
 //! K2V over HTTP: what each call answers, at the edges of every limit, without and with the right signature.
 
-use crate::replicas::Replicas;
 use crate::s3_support::{Answer, Ask, Client, World, ask, json_of, k2v_world};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hayloft_common::config::K2vApiConfig;
-use hayloft_gateway::data::NewKey;
+use hayloft_common::schema::Permissions;
 use serde_json::{Value, json};
-use std::sync::Arc;
 
-const TOKEN: &str = "x-garage-causality-token";
+pub(crate) const TOKEN: &str = "x-garage-causality-token";
 
-async fn world() -> (World, Arc<Replicas>) {
+pub(crate) async fn world() -> World {
     k2v_world(K2vApiConfig::default(), |_| {}).await
 }
 
@@ -24,7 +22,7 @@ fn accepting(target: &str, accept: &str) -> Ask {
     ask("GET", target).header("accept", accept)
 }
 
-async fn token(client: &Client, target: &str) -> String {
+pub(crate) async fn token(client: &Client, target: &str) -> String {
     client.send(ask("GET", target)).await.expect(200).header(TOKEN).to_owned()
 }
 
@@ -42,8 +40,7 @@ async fn post(client: &Client, target: &str, body: &Value) -> Answer {
 
 #[tokio::test]
 async fn an_item_is_answered_as_accept_says() {
-    let (world, _) = world().await;
-    let c = &world.client;
+    let c = &world().await.client;
     let (both, raw) = ("application/json, application/octet-stream", "application/octet-stream");
     let at = "/bucket/p?sort_key=s";
     refused(&c.send(ask("GET", at)).await, 404, "NoSuchKey");
@@ -92,8 +89,7 @@ async fn an_item_is_answered_as_accept_says() {
 
 #[tokio::test]
 async fn empty_and_odd_keys_and_values_are_kept() {
-    let (world, _) = world().await;
-    let c = &world.client;
+    let c = &world().await.client;
     for target in
         ["/bucket/?sort_key=", "/bucket/a%2Fb%20%F0%9F%A6%80?sort_key=%00%26", "/bucket/p?sort_key="]
     {
@@ -108,8 +104,7 @@ async fn empty_and_odd_keys_and_values_are_kept() {
 
 #[tokio::test]
 async fn tokens_are_needed_for_deletions_and_checked() {
-    let (world, _) = world().await;
-    let c = &world.client;
+    let c = &world().await.client;
     let at = "/bucket/p?sort_key=s";
     c.send(put(at, b"v", "")).await.expect(204);
     refused(&c.send(ask("DELETE", at)).await, 400, "InvalidRequest");
@@ -135,8 +130,7 @@ async fn every_limit_holds_at_its_edge() {
         max_batch_size: 8192,
         ..K2vApiConfig::default()
     };
-    let (world, _) = k2v_world(limits, |_| {}).await;
-    let c = &world.client;
+    let c = &k2v_world(limits, |_| {}).await.client;
     c.send(put("/bucket/p?sort_key=s", &[7; 1000], "")).await.expect(204);
     refused(&c.send(put("/bucket/p?sort_key=s", &[7; 1001], "")).await, 400, "EntityTooLarge");
     let key = |len: usize| "k".repeat(len);
@@ -171,7 +165,7 @@ async fn every_limit_holds_at_its_edge() {
 
 #[tokio::test]
 async fn signatures_and_rights_are_checked() {
-    let (world, _) = world().await;
+    let world = world().await;
     let c = &world.client;
     let at = "/bucket/p?sort_key=s";
     let s3 = Client { service: "s3", ..c.clone() };
@@ -193,16 +187,7 @@ async fn signatures_and_rights_are_checked() {
     refused(&c.send(other).await, 400, "XAmzContentSHA256Mismatch");
     refused(&c.send(ask("GET", at)).await, 404, "NoSuchKey");
 
-    let reader = world
-        .gateway
-        .control
-        .create_key(NewKey { name: "reader".into(), ..NewKey::default() })
-        .await
-        .unwrap();
-    let bucket = world.gateway.control.resolve("bucket").await.unwrap();
-    let read = hayloft_common::schema::Permissions { read: true, ..Default::default() };
-    world.gateway.control.allow(bucket.id(), &reader.id, read).await.unwrap();
-    let reader = Client { key: reader.id.0, secret: reader.secret, ..c.clone() };
+    let reader = world.with_rights(Permissions { read: true, ..Permissions::default() }).await;
     c.send(put(at, b"v", "")).await.expect(204);
     reader.send(ask("GET", at)).await.expect(200);
     reader.send(ask("GET", "/bucket")).await.expect(200);
@@ -219,7 +204,7 @@ async fn signatures_and_rights_are_checked() {
 
 #[tokio::test]
 async fn batches_insert_search_and_delete() {
-    let (world, store) = world().await;
+    let world = world().await;
     let c = &world.client;
     let value = |text: &str| STANDARD.encode(text);
     let mut items: Vec<Value> = ["a", "b", "ba", "bb", "c"]
@@ -292,11 +277,11 @@ async fn batches_insert_search_and_delete() {
     );
 
     // Single items of a partition key are one read.
-    let before = store.items.calls("read");
+    let before = world.store.items.calls("read");
     let singles: Vec<_> =
         (0..50).map(|i| json!({"partitionKey": "p", "start": format!("{i}"), "singleItem": true})).collect();
     post(c, "/bucket?search", &json!(singles)).await.expect(200);
-    assert_eq!(store.items.calls("read") - before, 1);
+    assert_eq!(world.store.items.calls("read") - before, 1);
 
     let ranges = json!([
         {"partitionKey": "p", "prefix": "b"},
@@ -317,7 +302,7 @@ async fn batches_insert_search_and_delete() {
 
 #[tokio::test]
 async fn the_index_counts_and_pages() {
-    let (world, _) = world().await;
+    let world = world().await;
     let c = &world.client;
     let item = |pk: &str, sk: &str, v: &str| json!({"pk": pk, "sk": sk, "ct": null, "v": STANDARD.encode(v)});
     let items = json!([
@@ -364,8 +349,7 @@ async fn the_index_counts_and_pages() {
 
 #[tokio::test]
 async fn a_large_answer_ends_early_and_says_where_to_go_on() {
-    let (world, _) = world().await;
-    let c = &world.client;
+    let c = &world().await.client;
     for i in 0..12 {
         c.send(put(&format!("/bucket/p?sort_key={i:02}"), &vec![i; 1 << 20], "")).await.expect(204);
     }
@@ -393,12 +377,12 @@ async fn a_large_answer_ends_early_and_says_where_to_go_on() {
 
 #[tokio::test]
 async fn without_storage_nodes_every_call_is_503_in_json() {
-    let (world, store) = world().await;
+    let world = world().await;
     let c = &world.client;
     let at = "/bucket/p?sort_key=s";
     c.send(put(at, b"v", "")).await.expect(204);
     let token = token(c, at).await;
-    store.items.set_dead(true);
+    world.store.items.set_dead(true);
     refused(&c.send(ask("GET", at)).await, 503, "ServiceUnavailable");
     refused(&c.send(put(at, b"v", &token)).await, 503, "ServiceUnavailable");
     refused(&c.send(ask("DELETE", at).header(TOKEN, &token)).await, 503, "ServiceUnavailable");
@@ -413,8 +397,7 @@ async fn without_storage_nodes_every_call_is_503_in_json() {
 
 #[tokio::test]
 async fn a_path_may_be_signed_encoded_twice_as_services_other_than_s3_are() {
-    let (world, _) = world().await;
-    let c = &world.client;
+    let c = &world().await.client;
     let sign_as = |signed: &str, sent: &str| {
         let head = c.head(&ask("GET", signed)).text;
         head.replacen(&format!("GET {signed} "), &format!("GET {sent} "), 1)

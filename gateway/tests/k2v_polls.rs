@@ -1,14 +1,13 @@
 //! Polls over HTTP: what wakes them, what ends them, and that they stand in nobody's way.
 
-use crate::s3_support::{Answer, Client, World, ask, json_of, k2v_world};
-use crate::waiting::until;
+use crate::k2v_items::{TOKEN, token, world};
+use crate::s3_support::{Answer, Client, ask, json_of, k2v_world};
 use hayloft_common::config::K2vApiConfig;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::task::JoinHandle;
 
 const AT: &str = "/bucket/p?sort_key=s";
-const TOKEN: &str = "x-garage-causality-token";
 
 fn in_background(client: &Client, ask: crate::s3_support::Ask) -> JoinHandle<Answer> {
     let client = client.clone();
@@ -16,29 +15,21 @@ fn in_background(client: &Client, ask: crate::s3_support::Ask) -> JoinHandle<Ans
     tokio::spawn(async move { client.send(ask).await })
 }
 
-async fn until_waiting(world: &World, polls: usize) {
-    until("so many polls wait", async || world.gateway.items.waiting_polls() == polls).await;
-}
-
-async fn token(client: &Client) -> String {
-    client.send(ask("GET", AT)).await.expect(200).header(TOKEN).to_owned()
-}
-
 #[tokio::test]
 async fn a_poll_of_an_item_waits_for_what_is_newer_than_its_token() {
-    let (world, _) = k2v_world(K2vApiConfig::default(), |_| {}).await;
+    let world = world().await;
     let c = &world.client;
     c.send(ask("PUT", AT).body("one")).await.expect(204);
-    let first = token(c).await;
+    let first = token(c, AT).await;
     let poll = |token: &str, secs: &str| ask("GET", &format!("{AT}&causality_token={token}&timeout={secs}"));
     assert_eq!(c.send(poll(&first, "0")).await.expect(304).body, b"");
     let waiting = in_background(c, poll(&first, "20").header("accept", "application/octet-stream"));
-    until_waiting(&world, 1).await;
+    world.polls(1).await;
     assert!(!waiting.is_finished());
     c.send(ask("PUT", AT).body("two").header(TOKEN, &first)).await.expect(204);
     let woken = waiting.await.unwrap().expect(200);
     assert_eq!(woken.body, b"two");
-    assert_eq!(woken.header(TOKEN), token(c).await);
+    assert_eq!(woken.header(TOKEN), token(c, AT).await);
     // A token of before is behind at once; a deletion is news.
     assert_eq!(json_of(&c.send(poll(&first, "20")).await.expect(200)), json!(["dHdv"]));
     let waiting = in_background(c, poll(woken.header(TOKEN), "20"));
@@ -51,7 +42,7 @@ async fn a_poll_of_an_item_waits_for_what_is_newer_than_its_token() {
 
 #[tokio::test]
 async fn a_poll_of_a_range_brings_all_and_then_what_changes() {
-    let (world, _) = k2v_world(K2vApiConfig::default(), |_| {}).await;
+    let world = world().await;
     let c = &world.client;
     let poll = |body: &Value| ask("SEARCH", "/bucket/p?poll_range").body(body.to_string());
     let empty = json_of(&c.send(poll(&json!({}))).await.expect(200));
@@ -59,12 +50,12 @@ async fn a_poll_of_a_range_brings_all_and_then_what_changes() {
     let marker = empty["seenMarker"].as_str().unwrap();
     c.send(poll(&json!({"seenMarker": marker, "timeout": 0}))).await.expect(304);
     let waiting = in_background(c, poll(&json!({"seenMarker": marker, "timeout": 20})));
-    until_waiting(&world, 1).await;
+    world.polls(1).await;
     c.send(ask("PUT", AT).body("v")).await.expect(204);
     let news = json_of(&waiting.await.unwrap().expect(200));
     assert_eq!((&news["items"][0]["sk"], &news["items"][0]["v"]), (&json!("s"), &json!(["dg=="])));
     let ct = news["items"][0]["ct"].as_str().unwrap();
-    assert_eq!(ct, token(c).await);
+    assert_eq!(ct, token(c, AT).await);
     let next = news["seenMarker"].as_str().unwrap();
     c.send(poll(&json!({"seenMarker": next, "timeout": 0}))).await.expect(304);
     // From the first marker it is still news, on a part of the range too; on POST as on SEARCH.
@@ -90,15 +81,15 @@ async fn a_poll_of_a_range_brings_all_and_then_what_changes() {
 #[tokio::test]
 async fn polls_take_no_place_among_requests_and_are_limited_on_their_own() {
     let limits = K2vApiConfig { max_polls: 20, ..K2vApiConfig::default() };
-    let (world, _) = k2v_world(limits, |server| server.max_requests = 1).await;
+    let world = k2v_world(limits, |server| server.max_requests = 1).await;
     let c = &world.client;
     c.send(ask("PUT", AT).body("one")).await.expect(204);
-    let seen = token(c).await;
+    let seen = token(c, AT).await;
     let poll = || ask("GET", &format!("{AT}&causality_token={seen}&timeout=60"));
     let mut waiting = Vec::new();
     for polls in 1..=20 {
         waiting.push(in_background(c, poll()));
-        until_waiting(&world, polls).await;
+        world.polls(polls).await;
     }
     let refused = c.send(poll()).await;
     assert_eq!((refused.status, json_of(&refused)["code"].as_str()), (503, Some("SlowDown")));
@@ -111,7 +102,7 @@ async fn polls_take_no_place_among_requests_and_are_limited_on_their_own() {
 
 #[tokio::test]
 async fn polls_of_a_range_that_have_seen_the_same_wait_together() {
-    let (world, store) = k2v_world(K2vApiConfig::default(), |_| {}).await;
+    let world = world().await;
     let c = &world.client;
     let poll = |body: &Value| ask("SEARCH", "/bucket/p?poll_range").body(body.to_string());
     let all = json_of(&c.send(poll(&json!({}))).await.expect(200));
@@ -119,8 +110,8 @@ async fn polls_of_a_range_that_have_seen_the_same_wait_together() {
     let waiting: Vec<_> = (0..20).map(|_| in_background(c, poll(&body))).collect();
     let other =
         in_background(c, poll(&json!({"seenMarker": all["seenMarker"], "prefix": "x", "timeout": 20})));
-    until_waiting(&world, 21).await;
-    let before = store.items.calls("poll_range");
+    world.polls(21).await;
+    let before = world.store.items.calls("poll_range");
     c.send(ask("PUT", AT).body("v")).await.expect(204);
     let mut answers = Vec::new();
     for poll in waiting {
@@ -130,13 +121,12 @@ async fn polls_of_a_range_that_have_seen_the_same_wait_together() {
     world.stop.cancel();
     other.await.unwrap().expect(304);
     // One look of those that wait together, one of the other range.
-    assert_eq!(store.items.calls("poll_range") - before, 2);
+    assert_eq!(world.store.items.calls("poll_range") - before, 2);
 }
 
 #[tokio::test]
 async fn more_requests_at_once_than_allowed_are_refused_in_json() {
-    let (world, _) = k2v_world(K2vApiConfig::default(), |server| server.max_requests = 1).await;
-    let c = &world.client;
+    let c = &k2v_world(K2vApiConfig::default(), |server| server.max_requests = 1).await.client;
     let mut stream = c.begin(ask("PUT", AT).header("content-length", "6")).await;
     stream.write_all(b"abc").await.unwrap();
     let refused = c.send(ask("GET", AT)).await;
@@ -149,18 +139,18 @@ async fn more_requests_at_once_than_allowed_are_refused_in_json() {
 #[tokio::test]
 async fn a_poll_ends_when_its_client_goes_or_the_gateway_stops() {
     let limits = K2vApiConfig { max_polls: 1, ..K2vApiConfig::default() };
-    let (world, _) = k2v_world(limits, |_| {}).await;
+    let world = k2v_world(limits, |_| {}).await;
     let c = &world.client;
     c.send(ask("PUT", AT).body("one")).await.expect(204);
-    let seen = token(c).await;
+    let seen = token(c, AT).await;
     let poll = || ask("GET", &format!("{AT}&causality_token={seen}&timeout=60"));
     let gone = in_background(c, poll());
-    until_waiting(&world, 1).await;
+    world.polls(1).await;
     c.send(poll()).await.expect(503);
     gone.abort();
-    until_waiting(&world, 0).await;
+    world.polls(0).await;
     let waiting = in_background(c, poll());
-    until_waiting(&world, 1).await;
+    world.polls(1).await;
     world.stop.cancel();
     waiting.await.unwrap().expect(304);
 }

@@ -13,13 +13,7 @@ use std::sync::Arc;
 const RF2: fn() -> Value = || json!({"replicationFactor": 2});
 
 fn lines(answer: &Value) -> String {
-    answer["message"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|line| line.as_str().unwrap())
-        .collect::<Vec<_>>()
-        .join("\n")
+    serde_json::from_value::<Vec<String>>(answer["message"].clone()).unwrap().join("\n")
 }
 
 #[tokio::test(flavor = "multi_thread")]

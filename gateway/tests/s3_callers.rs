@@ -1,6 +1,6 @@
 //! Callers with temporary credentials, with signatures of version 2, and behind proxies.
 
-use crate::s3_support::{Answer, Ask, Client, World, ask, encode_path, world, world_with};
+use crate::s3_support::{Answer, Ask, Client, World, ask, encode_path, with_bucket_named, world_with};
 use hayloft_common::network::Network;
 
 /// Asks for credentials with a form, as SDKs do.
@@ -33,9 +33,8 @@ async fn session(world: &World, form: &str) -> Session {
 
 #[tokio::test]
 async fn temporary_credentials_do_what_their_policy_leaves() {
-    let world = world().await;
+    let world = with_bucket_named("lake").await;
     let c = &world.client;
-    c.send(ask("PUT", "/lake")).await.expect(200);
     for key in ["t1/a", "t2/a"] {
         c.send(ask("PUT", &format!("/lake/{key}")).body(key)).await.expect(200);
     }

@@ -1,14 +1,14 @@
 //! Storage classes over S3: where a request can name one, and where responses report it.
 
-use crate::s3_support::{Answer, Ask, World, ask, noise, world};
+use crate::domain_support::noise;
+use crate::s3_support::{Answer, Ask, World, ask, with_bucket};
 
 const CLASS: &str = "x-amz-storage-class";
 const CODED: &str = "STANDARD_IA";
 
 async fn with_coding() -> World {
-    let world = world().await;
+    let world = with_bucket().await;
     world.store.set_coding(true);
-    world.client.send(ask("PUT", "/bucket")).await.expect(200);
     world
 }
 
@@ -53,11 +53,8 @@ async fn an_upload_reports_its_class_and_passes_it_on() {
         assert_eq!(ok(&world, ask("GET", listing)).await.element("StorageClass"), CODED, "{listing}");
     }
     let parts = format!("<Part><PartNumber>1</PartNumber><ETag>{}</ETag></Part>", part.header("etag"));
-    ok(
-        &world,
-        ask("POST", &upload).body(format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>")),
-    )
-    .await;
+    let complete = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
+    ok(&world, ask("POST", &upload).body(complete)).await;
     assert_eq!(class_of(&world).await, CODED);
 }
 
@@ -102,11 +99,8 @@ async fn transitions_are_returned_as_they_were_put() {
     ] {
         assert!(stored.contains(transition), "{stored}");
     }
-    world
-        .client
-        .send(lifecycle(&TRANSITIONS.replace(CODED, "GLACIER")))
-        .await
-        .expect_error(501, "NotImplemented");
+    let to_glacier = lifecycle(&TRANSITIONS.replace(CODED, "GLACIER"));
+    world.client.send(to_glacier).await.expect_error(501, "NotImplemented");
 }
 
 #[tokio::test]

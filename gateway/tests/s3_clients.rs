@@ -3,16 +3,9 @@
 
 use std::fmt::Write as _;
 
-use crate::s3_support::{Ask, Client, ask, hmac, sha256, with_bucket, world};
+use crate::s3_support::{Client, ask, hmac, sha256, with_bucket, world};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-
-fn with(mut ask: Ask, headers: &[(&str, &str)]) -> Ask {
-    for (name, value) in headers {
-        ask = ask.header(name, value);
-    }
-    ask
-}
 
 #[tokio::test]
 async fn a_signature_may_name_any_region() {
@@ -31,8 +24,7 @@ async fn a_signature_may_name_any_region() {
 /// The Java SDK adds the checksum of an empty body to reads, the C++ SDK the version of the API to everything.
 #[tokio::test]
 async fn headers_that_sdks_add_to_every_call_pass() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     let java = [
         ("x-amz-checksum-crc32", "AAAAAA=="),
         ("x-amz-te", "append-md5"),
@@ -40,22 +32,21 @@ async fn headers_that_sdks_add_to_every_call_pass() {
         ("amz-sdk-request", "attempt=1; max=3"),
     ];
     let cpp = [("x-amz-api-version", "2006-03-01")];
-    c.send(with(ask("PUT", "/bucket/k").body("some bytes"), &cpp)).await.expect(200);
+    c.send(ask("PUT", "/bucket/k").body("some bytes").headers(&cpp)).await.expect(200);
     for headers in [&java[..], &cpp] {
-        assert_eq!(c.send(with(ask("GET", "/bucket/k"), headers)).await.expect(200).text(), "some bytes");
-        let part = with(ask("GET", "/bucket/k").header("range", "bytes=5-"), headers);
+        assert_eq!(c.send(ask("GET", "/bucket/k").headers(headers)).await.expect(200).text(), "some bytes");
+        let part = ask("GET", "/bucket/k").header("range", "bytes=5-").headers(headers);
         assert_eq!(c.send(part).await.expect(206).text(), "bytes");
-        c.send(with(ask("HEAD", "/bucket"), headers)).await.expect(200);
-        c.send(with(ask("GET", "/bucket?list-type=2"), headers)).await.expect(200);
+        c.send(ask("HEAD", "/bucket").headers(headers)).await.expect(200);
+        c.send(ask("GET", "/bucket?list-type=2").headers(headers)).await.expect(200);
     }
-    c.send(with(ask("DELETE", "/bucket/k"), &cpp)).await.expect(204);
+    c.send(ask("DELETE", "/bucket/k").headers(&cpp)).await.expect(204);
 }
 
 /// The JavaScript SDK puts the checksum of the empty body that it had when it signed into the URL.
 #[tokio::test]
 async fn a_checksum_in_a_presigned_url_is_signed_and_not_applied() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     let query = "X-Amz-Content-Sha256=UNSIGNED-PAYLOAD&x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32&x-id=PutObject";
     let url = c.presign("PUT", "/bucket/photo", query, 60, 0);
     c.plain("PUT", &url, "", b"a real photo").await.expect(200);
@@ -70,8 +61,7 @@ async fn a_checksum_in_a_presigned_url_is_signed_and_not_applied() {
 /// minio-go, and with it `mc cp --checksum`: an empty line behind the trailer, the algorithm named once more.
 #[tokio::test]
 async fn trailers_that_end_with_an_empty_line_are_taken() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     let sum = "x-amz-checksum-crc32:y/Q5Jg==\n";
     let put = |key: &str, payload: &str| {
         ask("PUT", &format!("/bucket/{key}"))
@@ -113,11 +103,10 @@ async fn trailers_that_end_with_an_empty_line_are_taken() {
 #[tokio::test]
 async fn who_waits_to_send_nothing_is_asked_for_it() {
     const CONTINUE: &str = "HTTP/1.1 100 Continue\r\n\r\n";
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     let put = |headers: &[(&str, &str)]| {
         let put = ask("PUT", "/bucket/k").header("expect", "100-continue").header("content-length", "0");
-        c.head(&with(put, headers)).text.replace("connection: close\r\n", "")
+        c.head(&put.headers(headers)).text.replace("connection: close\r\n", "")
     };
     // All on one connection: an empty object, one refused for what is there, one refused for its headers.
     let mut stream = TcpStream::connect(&c.addr).await.unwrap();

@@ -1,6 +1,7 @@
 //! Conditions on writes over HTTP: statuses and codes, and answers that come before the body.
 
-use crate::s3_support::{Answer, World, ask, noise, read_answer, with_bucket};
+use crate::domain_support::noise;
+use crate::s3_support::{Answer, World, ask, read_answer, with_bucket};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -29,8 +30,7 @@ async fn puts_answer_200_412_and_404() {
 
 #[tokio::test]
 async fn copies_deletes_and_completes_take_conditions() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     c.send(ask("PUT", "/bucket/from").body("data")).await.expect(200);
     let copy = |name: &'static str, value: String| {
         c.send(ask("PUT", "/bucket/k").header("x-amz-copy-source", "/bucket/from").header(name, &value))
@@ -69,8 +69,7 @@ async fn copies_deletes_and_completes_take_conditions() {
 
 #[tokio::test]
 async fn deletes_of_many_tell_each_condition_that_fails() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     let mut etags = Vec::new();
     for key in ["a", "b", "c"] {
         let put = c.send(ask("PUT", &format!("/bucket/{key}")).body(key)).await.expect(200);
@@ -98,14 +97,8 @@ async fn deletes_of_many_tell_each_condition_that_fails() {
 
 /// Sends the head of a put of `length` bytes.
 async fn begin(world: &World, length: usize, headers: &[(&str, &str)]) -> TcpStream {
-    let mut put =
-        ask("PUT", "/bucket/k").header("content-length", &length.to_string()).payload("UNSIGNED-PAYLOAD");
-    for (name, value) in headers {
-        put = put.header(name, value);
-    }
-    let mut stream = TcpStream::connect(&world.addr).await.unwrap();
-    stream.write_all(world.client.head(&put).text.as_bytes()).await.unwrap();
-    stream
+    let put = ask("PUT", "/bucket/k").header("content-length", &length.to_string()).headers(headers);
+    world.client.send_head(&put.payload("UNSIGNED-PAYLOAD")).await
 }
 
 #[tokio::test]
@@ -135,10 +128,7 @@ async fn put_and_go_on(
     headers: &[(&str, &str)],
     body: &str,
 ) -> String {
-    let mut put = ask("PUT", "/bucket/k").body(body);
-    for (name, value) in headers {
-        put = put.header(name, value);
-    }
+    let put = ask("PUT", "/bucket/k").body(body).headers(headers);
     let head = world.client.head(&put).text.replace("connection: close\r\n", "");
     stream.write_all(head.as_bytes()).await.unwrap();
     stream.write_all(body.as_bytes()).await.unwrap();

@@ -1,6 +1,7 @@
 //! Connections: HTTP/2 over TLS, several requests on one, and what shutdown does to them.
 
-use crate::s3_support::{ask, noise, raw, world, world_of};
+use crate::domain_support::noise;
+use crate::s3_support::{ask, raw, with_bucket, world, world_of};
 use crate::waiting::until;
 use bytes::Bytes;
 use hayloft_common::env::Env;
@@ -77,9 +78,8 @@ async fn a_connection_serves_many_requests() {
 
 #[tokio::test]
 async fn shutdown_lets_a_request_finish_and_takes_no_new_ones() {
-    let world = world().await;
+    let world = with_bucket().await;
     let c = &world.client;
-    c.send(ask("PUT", "/bucket")).await.expect(200);
     let mut stream = c.begin(ask("PUT", "/bucket/k").header("content-length", "6")).await;
     stream.write_all(b"abc").await.unwrap();
     world.stop.cancel();

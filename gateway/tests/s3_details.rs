@@ -1,13 +1,12 @@
 //! Small things that clients look at, as S3 answers them.
 
-use crate::s3_support::{World, ask, raw, world, world_with};
+use crate::s3_support::{World, ask, raw, with_bucket_named, world_with};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 async fn with_object() -> World {
-    let world = world().await;
-    world.client.send(ask("PUT", "/box")).await.expect(200);
+    let world = with_bucket_named("box").await;
     let put = world.client.send(ask("PUT", "/box/k").body("123456789")).await.expect(200);
     assert_eq!(put.header("x-amz-checksum-crc64nvme"), "rosUhgp5mIg=", "S3 computes one unasked");
     world

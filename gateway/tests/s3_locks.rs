@@ -1,11 +1,10 @@
 //! Object lock over S3.
 
-use crate::s3_support::{Client, World, ask, world};
+use crate::s3_support::{Ask, Client, World, ask, world};
 use crate::waiting;
 use hayloft_common::date::write_iso;
 use hayloft_common::env::Env;
 use hayloft_common::schema::Permissions;
-use hayloft_gateway::data::NewKey;
 
 fn soon(secs: u64) -> String {
     write_iso(Env::real().wall_millis() + secs * 1000)
@@ -15,37 +14,36 @@ fn retention(mode: &str, date: &str) -> String {
     format!("<Retention><Mode>{mode}</Mode><RetainUntilDate>{date}</RetainUntilDate></Retention>")
 }
 
+fn delete_with_bypass(id: &str) -> Ask {
+    ask("DELETE", &format!("/bucket/k?versionId={id}")).header("x-amz-bypass-governance-retention", "true")
+}
+
 async fn with_lock() -> World {
     let world = world().await;
-    let create = ask("PUT", "/box").header("x-amz-bucket-object-lock-enabled", "True");
+    let create = ask("PUT", "/bucket").header("x-amz-bucket-object-lock-enabled", "True");
     world.client.send(create).await.expect(200);
     world
 }
 
 async fn put(world: &World, headers: &[(&str, &str)]) -> String {
-    let put =
-        headers.iter().fold(ask("PUT", "/box/k").body("x"), |put, (name, value)| put.header(name, value));
+    let put = ask("PUT", "/bucket/k").body("x").headers(headers);
     world.client.send(put).await.expect(200).header("x-amz-version-id").to_owned()
 }
 
 /// Another key, that may read and write.
 async fn writer(world: &World) -> Client {
-    let row = world.gateway.control.create_key(NewKey::default()).await.unwrap();
-    let bucket = world.gateway.control.resolve("box").await.unwrap();
-    let give = Permissions { read: true, write: true, owner: false };
-    world.gateway.control.allow(bucket.id(), &row.id, give).await.unwrap();
-    Client { key: row.id.0, secret: row.secret, ..world.client.clone() }
+    world.with_rights(Permissions { read: true, write: true, owner: false }).await
 }
 
 #[tokio::test]
 async fn a_bucket_has_a_lock_from_the_start_or_gets_one_with_its_versions() {
     let world = with_lock().await;
     let c = &world.client;
-    let lock = c.send(ask("GET", "/box?object-lock")).await.expect(200);
+    let lock = c.send(ask("GET", "/bucket?object-lock")).await.expect(200);
     assert_eq!(lock.element("ObjectLockEnabled"), "Enabled");
-    assert_eq!(c.send(ask("GET", "/box?versioning")).await.element("Status"), "Enabled");
+    assert_eq!(c.send(ask("GET", "/bucket?versioning")).await.element("Status"), "Enabled");
     let suspend = "<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>";
-    c.send(ask("PUT", "/box?versioning").body(suspend)).await.expect_error(409, "InvalidBucketState");
+    c.send(ask("PUT", "/bucket?versioning").body(suspend)).await.expect_error(409, "InvalidBucketState");
 
     c.send(ask("PUT", "/plain")).await.expect(200);
     c.send(ask("GET", "/plain?object-lock")).await.expect_error(404, "ObjectLockConfigurationNotFoundError");
@@ -58,12 +56,12 @@ async fn a_bucket_has_a_lock_from_the_start_or_gets_one_with_its_versions() {
         c.send(ask("PUT", &format!("/{bucket}?object-lock")).body(rule(text))).await
     };
     set("plain", "<Days>1</Days>").await.expect_error(409, "InvalidBucketState");
-    set("box", "<Days>0</Days>").await.expect_error(400, "InvalidRetentionPeriod");
-    set("box", "<Years>-1</Years>").await.expect_error(400, "InvalidRetentionPeriod");
-    set("box", "<Days>1</Days><Years>1</Years>").await.expect_error(400, "MalformedXML");
-    set("box", "<Days>1</Days>").await.expect(200);
+    set("bucket", "<Days>0</Days>").await.expect_error(400, "InvalidRetentionPeriod");
+    set("bucket", "<Years>-1</Years>").await.expect_error(400, "InvalidRetentionPeriod");
+    set("bucket", "<Days>1</Days><Years>1</Years>").await.expect_error(400, "MalformedXML");
+    set("bucket", "<Days>1</Days>").await.expect(200);
     put(&world, &[]).await;
-    let head = c.send(ask("HEAD", "/box/k")).await.expect(200);
+    let head = c.send(ask("HEAD", "/bucket/k")).await.expect(200);
     assert_eq!(head.header("x-amz-object-lock-mode"), "GOVERNANCE");
     assert!(head.header("x-amz-object-lock-retain-until-date") > soon(86_000).as_str());
     for (name, value) in [("x-amz-object-lock-mode", "GOVERNANCE"), ("x-amz-object-lock-legal-hold", "ON")] {
@@ -80,37 +78,33 @@ async fn what_is_retained_stays_until_its_time() {
     let until = soon(600);
     let (mode, date) = ("x-amz-object-lock-mode", "x-amz-object-lock-retain-until-date");
     let id = put(&world, &[(mode, "GOVERNANCE"), (date, &until)]).await;
-    let version = format!("/box/k?versionId={id}");
-    assert_eq!(c.send(ask("GET", "/box/k?retention")).await.expect(200).element("RetainUntilDate"), until);
-    c.send(ask("DELETE", "/box/k")).await.expect(204);
+    let version = format!("/bucket/k?versionId={id}");
+    assert_eq!(c.send(ask("GET", "/bucket/k?retention")).await.expect(200).element("RetainUntilDate"), until);
+    c.send(ask("DELETE", "/bucket/k")).await.expect(204);
     c.send(ask("DELETE", &version)).await.expect_error(403, "AccessDenied");
     let other = writer(&world).await;
-    let bypass = || ask("DELETE", &version).header("x-amz-bypass-governance-retention", "true");
-    other.send(bypass()).await.expect_error(403, "AccessDenied");
+    other.send(delete_with_bypass(&id)).await.expect_error(403, "AccessDenied");
 
     let set = |mode: &str, secs| {
-        ask("PUT", &format!("/box/k?retention&versionId={id}")).body(retention(mode, &soon(secs)))
+        ask("PUT", &format!("/bucket/k?retention&versionId={id}")).body(retention(mode, &soon(secs)))
     };
     other.send(set("GOVERNANCE", 900)).await.expect(200);
     other.send(set("GOVERNANCE", 600)).await.expect_error(403, "AccessDenied");
     other.send(set("COMPLIANCE", 1200)).await.expect_error(403, "AccessDenied");
     c.send(set("FOREVER", 1200)).await.expect_error(400, "MalformedXML");
     let past = retention("GOVERNANCE", "2020-01-01T00:00:00Z");
-    c.send(ask("PUT", &format!("/box/k?retention&versionId={id}")).body(past))
+    c.send(ask("PUT", &format!("/bucket/k?retention&versionId={id}")).body(past))
         .await
         .expect_error(400, "InvalidArgument");
     let text = format!("<Delete><Object><Key>k</Key><VersionId>{id}</VersionId></Object></Delete>");
-    let answer = c.send(ask("POST", "/box?delete").body(text)).await.expect(200);
+    let answer = c.send(ask("POST", "/bucket?delete").body(text)).await.expect(200);
     assert!(answer.text().contains("<Code>AccessDenied</Code>"), "{}", answer.text());
-    c.send(bypass()).await.expect(204);
+    c.send(delete_with_bypass(&id)).await.expect(204);
 
     let end = soon(2);
     let id = put(&world, &[(mode, "COMPLIANCE"), (date, &end)]).await;
-    let bypass = || {
-        ask("DELETE", &format!("/box/k?versionId={id}")).header("x-amz-bypass-governance-retention", "true")
-    };
-    c.send(bypass()).await.expect_error(403, "AccessDenied");
-    waiting::until("the lock has ended", async || c.send(bypass()).await.status == 204).await;
+    c.send(delete_with_bypass(&id)).await.expect_error(403, "AccessDenied");
+    waiting::until("the lock has ended", async || c.send(delete_with_bypass(&id)).await.status == 204).await;
     assert!(soon(0) >= end, "it ended before its time");
 }
 
@@ -120,21 +114,18 @@ async fn a_legal_hold_ends_by_the_owners_word_only() {
     let (c, other) = (&world.client, writer(&world).await);
     let id = put(&world, &[]).await;
     let hold = |status: &str| {
-        ask("PUT", "/box/k?legal-hold").body(format!("<LegalHold><Status>{status}</Status></LegalHold>"))
+        ask("PUT", "/bucket/k?legal-hold").body(format!("<LegalHold><Status>{status}</Status></LegalHold>"))
     };
-    c.send(ask("GET", "/box/k?legal-hold")).await.expect_error(404, "NoSuchObjectLockConfiguration");
+    c.send(ask("GET", "/bucket/k?legal-hold")).await.expect_error(404, "NoSuchObjectLockConfiguration");
     c.send(hold("MAYBE")).await.expect_error(400, "MalformedXML");
     other.send(hold("ON")).await.expect(200);
-    assert_eq!(c.send(ask("GET", "/box/k?legal-hold")).await.expect(200).element("Status"), "ON");
-    let delete = || {
-        ask("DELETE", &format!("/box/k?versionId={id}")).header("x-amz-bypass-governance-retention", "true")
-    };
-    c.send(delete()).await.expect_error(403, "AccessDenied");
+    assert_eq!(c.send(ask("GET", "/bucket/k?legal-hold")).await.expect(200).element("Status"), "ON");
+    c.send(delete_with_bypass(&id)).await.expect_error(403, "AccessDenied");
     other.send(hold("OFF")).await.expect_error(403, "AccessDenied");
 
     // A copy has no lock but its own.
-    c.send(ask("PUT", "/box/copy").header("x-amz-copy-source", "box/k")).await.expect(200);
-    assert_eq!(c.send(ask("HEAD", "/box/copy")).await.header("x-amz-object-lock-legal-hold"), "");
+    c.send(ask("PUT", "/bucket/copy").header("x-amz-copy-source", "bucket/k")).await.expect(200);
+    assert_eq!(c.send(ask("HEAD", "/bucket/copy")).await.header("x-amz-object-lock-legal-hold"), "");
     c.send(hold("OFF")).await.expect(200);
-    other.send(delete()).await.expect(204);
+    other.send(delete_with_bypass(&id)).await.expect(204);
 }

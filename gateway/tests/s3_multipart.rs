@@ -1,13 +1,14 @@
 //! Multipart uploads over HTTP.
 
-use crate::s3_support::{Client, ask, noise, world};
+use crate::domain_support::noise;
+use crate::s3_support::{Client, ask, with_bucket_named};
 use md5::{Digest as _, Md5};
 use std::fmt::Write as _;
 
 const PART: usize = 5 << 20;
 
 async fn create(client: &Client, target: &str, headers: &[(&str, &str)]) -> String {
-    let ask = headers.iter().fold(ask("POST", &format!("{target}?uploads")), |a, (n, v)| a.header(n, v));
+    let ask = ask("POST", &format!("{target}?uploads")).headers(headers);
     client.send(ask).await.expect(200).element("UploadId")
 }
 
@@ -21,9 +22,7 @@ fn complete_xml(etags: &[(u32, String)]) -> String {
 
 #[tokio::test]
 async fn an_upload_is_put_together_from_its_parts() {
-    let world = world().await;
-    let c = &world.client;
-    c.send(ask("PUT", "/mpu")).await.expect(200);
+    let c = &with_bucket_named("mpu").await.client;
     let id = create(c, "/mpu/k", &[("x-amz-meta-a", "1"), ("content-type", "t/x")]).await;
     let parts = [noise(PART, 1), noise(1234, 2)];
     let mut etags = Vec::new();
@@ -35,10 +34,7 @@ async fn an_upload_is_put_together_from_its_parts() {
     let list = c.send(ask("GET", &format!("/mpu/k?uploadId={id}"))).await.expect(200);
     assert_eq!(list.text().matches("<Part>").count(), 2);
     let page = c.send(ask("GET", &format!("/mpu/k?max-parts=1&uploadId={id}"))).await.expect(200);
-    assert_eq!(
-        (page.element("NextPartNumberMarker").as_str(), page.element("IsTruncated").as_str()),
-        ("1", "true")
-    );
+    assert_eq!(page.elements(["NextPartNumberMarker", "IsTruncated"]), ["1", "true"]);
     let uploads = c.send(ask("GET", "/mpu?uploads")).await.expect(200);
     assert_eq!(uploads.element("UploadId"), id);
     c.send(ask("GET", "/mpu/k")).await.expect_error(404, "NoSuchKey");
@@ -73,9 +69,7 @@ async fn an_upload_is_put_together_from_its_parts() {
 
 #[tokio::test]
 async fn parts_are_copied_with_ranges() {
-    let world = world().await;
-    let c = &world.client;
-    c.send(ask("PUT", "/mpu")).await.expect(200);
+    let c = &with_bucket_named("mpu").await.client;
     let source = noise(300_000, 5);
     c.send(ask("PUT", "/mpu/source").body(&source)).await.expect(200);
     let id = create(c, "/mpu/copy", &[]).await;
@@ -94,9 +88,7 @@ async fn parts_are_copied_with_ranges() {
 
 #[tokio::test]
 async fn an_aborted_upload_is_gone() {
-    let world = world().await;
-    let c = &world.client;
-    c.send(ask("PUT", "/mpu")).await.expect(200);
+    let c = &with_bucket_named("mpu").await.client;
     let id = create(c, "/mpu/k", &[]).await;
     let target = format!("/mpu/k?partNumber=1&uploadId={id}");
     c.send(ask("PUT", &target).body("x")).await.expect(200);
@@ -113,9 +105,7 @@ async fn an_aborted_upload_is_gone() {
 
 #[tokio::test]
 async fn checksums_of_parts_make_the_objects() {
-    let world = world().await;
-    let c = &world.client;
-    c.send(ask("PUT", "/mpu")).await.expect(200);
+    let c = &with_bucket_named("mpu").await.client;
     let id = create(c, "/mpu/k", &[("x-amz-checksum-algorithm", "CRC32")]).await;
     let target = format!("/mpu/k?partNumber=1&uploadId={id}");
     let put = c
@@ -136,9 +126,7 @@ async fn checksums_of_parts_make_the_objects() {
 
 #[tokio::test]
 async fn a_copy_does_not_pass_for_the_result_of_its_sources_upload() {
-    let world = world().await;
-    let c = &world.client;
-    c.send(ask("PUT", "/mpu")).await.expect(200);
+    let c = &with_bucket_named("mpu").await.client;
     let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
     c.send(ask("PUT", "/mpu?versioning").body(versioning)).await.expect(200);
     let id = create(c, "/mpu/k", &[]).await;

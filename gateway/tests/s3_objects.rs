@@ -1,19 +1,14 @@
 //! Buckets and objects over HTTP: put, get, head, ranges, conditions, copies, deletes, listings.
 
-use crate::domain_support::md5_hex;
-use crate::s3_support::{Client, ask, encode_path, noise, world};
+use crate::domain_support::{md5_hex, noise};
+use crate::s3_support::{ask, encode_path, with_bucket_named, world};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use md5::{Digest as _, Md5};
 
-async fn make_bucket(client: &Client, name: &str) {
-    client.send(ask("PUT", &format!("/{name}"))).await.expect(200);
-}
-
 #[tokio::test]
 async fn buckets_are_created_listed_and_deleted() {
-    let world = world().await;
-    let c = &world.client;
+    let c = &world().await.client;
     let answer = c.send(ask("PUT", "/bucket-a")).await.expect(200);
     assert_eq!(answer.header("location"), "/bucket-a");
     assert_eq!(answer.header("x-amz-request-id").len(), 16);
@@ -45,9 +40,7 @@ async fn buckets_are_created_listed_and_deleted() {
 
 #[tokio::test]
 async fn objects_of_all_sizes_come_back() {
-    let world = world().await;
-    let c = &world.client;
-    make_bucket(c, "sizes").await;
+    let c = &with_bucket_named("sizes").await.client;
     for (i, size) in [0usize, 1, 1000, 1001, 65536, 65537, 1_000_000].into_iter().enumerate() {
         let data = noise(size, i as u64);
         let put = c.send(ask("PUT", "/sizes/k").body(&data)).await.expect(200);
@@ -72,9 +65,7 @@ async fn objects_of_all_sizes_come_back() {
 
 #[tokio::test]
 async fn keys_are_any_text_and_never_normalised() {
-    let world = world().await;
-    let c = &world.client;
-    make_bucket(c, "keys").await;
+    let c = &with_bucket_named("keys").await.client;
     let long = "x".repeat(1024);
     let keys = [
         "a",
@@ -119,9 +110,7 @@ async fn keys_are_any_text_and_never_normalised() {
 
 #[tokio::test]
 async fn hosts_below_the_root_domain_name_the_bucket() {
-    let world = world().await;
-    let c = &world.client;
-    make_bucket(c, "vhost").await;
+    let c = &with_bucket_named("vhost").await.client;
     c.send(ask("PUT", "/a/b").header("host", "vhost.s3.test").body("x")).await.expect(200);
     assert_eq!(c.send(ask("GET", "/vhost/a/b")).await.expect(200).text(), "x");
     let list = c.send(ask("GET", "/").header("host", "vhost.s3.test:3900")).await.expect(200).text();
@@ -130,9 +119,7 @@ async fn hosts_below_the_root_domain_name_the_bucket() {
 
 #[tokio::test]
 async fn headers_and_metadata_round_trip_and_can_be_overridden() {
-    let world = world().await;
-    let c = &world.client;
-    make_bucket(c, "meta").await;
+    let c = &with_bucket_named("meta").await.client;
     let headers = [
         ("content-type", "text/plain"),
         ("content-disposition", "attachment; filename=x"),
@@ -143,7 +130,7 @@ async fn headers_and_metadata_round_trip_and_can_be_overridden() {
         ("x-amz-meta-empty", ""),
         ("x-amz-website-redirect-location", "/other"),
     ];
-    let put = headers.iter().fold(ask("PUT", "/meta/k").body("x"), |a, (n, v)| a.header(n, v));
+    let put = ask("PUT", "/meta/k").body("x").headers(&headers);
     c.send(put.header("content-encoding", "aws-chunked,gzip")).await.expect(200);
     let get = c.send(ask("GET", "/meta/k")).await.expect(200);
     for (name, value) in headers {
@@ -163,9 +150,7 @@ async fn headers_and_metadata_round_trip_and_can_be_overridden() {
 
 #[tokio::test]
 async fn ranges_and_conditions_are_honoured() {
-    let world = world().await;
-    let c = &world.client;
-    make_bucket(c, "range").await;
+    let c = &with_bucket_named("range").await.client;
     let data = noise(200_000, 1);
     let etag = c.send(ask("PUT", "/range/k").body(&data)).await.expect(200).header("etag").to_owned();
     for (range, first, last) in [
@@ -179,16 +164,13 @@ async fn ranges_and_conditions_are_honoured() {
         assert_eq!(get.header("content-range"), format!("bytes {first}-{last}/200000"));
         assert!(get.body == data[first..=last], "{range}");
     }
-    let bad = c
-        .send(ask("GET", "/range/k").header("range", "bytes=200000-"))
-        .await
-        .expect_error(416, "InvalidRange");
+    let get = |name: &str, value: &str| c.send(ask("GET", "/range/k").header(name, value));
+    let bad = get("range", "bytes=200000-").await.expect_error(416, "InvalidRange");
     assert_eq!(bad.element("ActualObjectSize"), "200000");
     c.send(ask("GET", "/range/k").header("range", "bytes=0-1,5-6")).await.expect(200);
     let head = c.send(ask("HEAD", "/range/k").header("range", "bytes=0-9")).await.expect(206);
     assert_eq!(head.header("content-length"), "10");
 
-    let get = |name: &str, value: &str| c.send(ask("GET", "/range/k").header(name, value));
     get("if-match", &etag).await.expect(200);
     get("if-match", "\"x\"").await.expect_error(412, "PreconditionFailed");
     let not_modified = get("if-none-match", &etag).await.expect(304);
@@ -207,9 +189,9 @@ async fn ranges_and_conditions_are_honoured() {
 
 #[tokio::test]
 async fn checksums_are_verified_and_answered() {
-    let world = world().await;
-    let c = &world.client;
-    make_bucket(c, "sums").await;
+    let c = &with_bucket_named("sums").await.client;
+    let put_bad =
+        |name: &str, value: &str, body: &str| c.send(ask("PUT", "/sums/bad").header(name, value).body(body));
     for (name, value) in [
         ("x-amz-checksum-crc32", "y/Q5Jg=="),
         ("x-amz-checksum-crc32c", "4waSgw=="),
@@ -225,27 +207,19 @@ async fn checksums_are_verified_and_answered() {
         let plain = c.send(ask("HEAD", "/sums/k")).await.expect(200);
         assert_eq!(plain.header(name), "");
         let wrong = format!("A{}", &value[1..]);
-        c.send(ask("PUT", "/sums/bad").header(name, &wrong).body("123456789"))
-            .await
-            .expect_error(400, "BadDigest");
+        put_bad(name, &wrong, "123456789").await.expect_error(400, "BadDigest");
     }
     let md5 = BASE64.encode(Md5::digest(b"abc"));
     c.send(ask("PUT", "/sums/k").header("content-md5", &md5).body("abc")).await.expect(200);
-    c.send(ask("PUT", "/sums/bad").header("content-md5", &md5).body("abd"))
-        .await
-        .expect_error(400, "BadDigest");
-    c.send(ask("PUT", "/sums/bad").header("content-md5", "xx").body("abd"))
-        .await
-        .expect_error(400, "InvalidDigest");
+    put_bad("content-md5", &md5, "abd").await.expect_error(400, "BadDigest");
+    put_bad("content-md5", "xx", "abd").await.expect_error(400, "InvalidDigest");
     c.send(ask("GET", "/sums/bad")).await.expect_error(404, "NoSuchKey");
 }
 
 #[tokio::test]
 async fn copies_follow_their_directives_and_conditions() {
-    let world = world().await;
-    let c = &world.client;
-    make_bucket(c, "from").await;
-    make_bucket(c, "into").await;
+    let c = &with_bucket_named("from").await.client;
+    c.send(ask("PUT", "/into")).await.expect(200);
     let data = noise(100_000, 2);
     let put = ask("PUT", "/from/a%20b").header("x-amz-meta-a", "1").header("content-type", "t/x").body(&data);
     let etag = c.send(put).await.expect(200).header("etag").to_owned();
@@ -261,25 +235,17 @@ async fn copies_follow_their_directives_and_conditions() {
     assert_eq!((head.header("x-amz-meta-a"), head.header("x-amz-meta-b")), ("", "2"));
     c.send(copy("/from/a%20b")).await.expect_error(400, "InvalidRequest");
     c.send(copy("/from/a%20b").header("x-amz-metadata-directive", "REPLACE")).await.expect(200);
-    c.send(copy("/into/k").header("x-amz-copy-source-if-match", "\"x\""))
-        .await
-        .expect_error(412, "PreconditionFailed");
-    c.send(copy("/into/k").header("x-amz-copy-source-if-none-match", &etag))
-        .await
-        .expect_error(412, "PreconditionFailed");
-    c.send(ask("PUT", "/into/k").header("x-amz-copy-source", "from/none"))
-        .await
-        .expect_error(404, "NoSuchKey");
-    c.send(ask("PUT", "/into/k").header("x-amz-copy-source", "nobucket/x"))
-        .await
-        .expect_error(404, "NoSuchBucket");
+    let copy_if = |name: &str, value: &str| c.send(copy("/into/k").header(name, value));
+    copy_if("x-amz-copy-source-if-match", "\"x\"").await.expect_error(412, "PreconditionFailed");
+    copy_if("x-amz-copy-source-if-none-match", &etag).await.expect_error(412, "PreconditionFailed");
+    let copy_from = |source: &str| c.send(ask("PUT", "/into/k").header("x-amz-copy-source", source));
+    copy_from("from/none").await.expect_error(404, "NoSuchKey");
+    copy_from("nobucket/x").await.expect_error(404, "NoSuchBucket");
 }
 
 #[tokio::test]
 async fn many_objects_are_deleted_at_once() {
-    let world = world().await;
-    let c = &world.client;
-    make_bucket(c, "many").await;
+    let c = &with_bucket_named("many").await.client;
     for key in ["a", "b%26", "c"] {
         c.send(ask("PUT", &format!("/many/{key}")).body("x")).await.expect(200);
     }
@@ -301,26 +267,24 @@ async fn many_objects_are_deleted_at_once() {
 
 #[tokio::test]
 async fn listings_page_through_keys_and_prefixes() {
-    let world = world().await;
-    let c = &world.client;
-    make_bucket(c, "list").await;
+    let c = &with_bucket_named("list").await.client;
     for key in ["a", "b/1", "b/2", "c", "d/1", "e"] {
         c.send(ask("PUT", &format!("/list/{key}")).body("x")).await.expect(200);
     }
     let page = c.send(ask("GET", "/list?list-type=2&delimiter=%2F&max-keys=2")).await.expect(200);
-    assert_eq!((page.element("IsTruncated").as_str(), page.element("KeyCount").as_str()), ("true", "2"));
+    assert_eq!(page.elements(["IsTruncated", "KeyCount"]), ["true", "2"]);
     assert!(page.text().contains("<CommonPrefixes><Prefix>b/</Prefix></CommonPrefixes>"), "{}", page.text());
     let token = encode_path(&page.element("NextContinuationToken")).replace('/', "%2F");
     let target = format!("/list?continuation-token={token}&delimiter=%2F&list-type=2");
     let rest = c.send(ask("GET", &target)).await.expect(200);
-    assert_eq!((rest.element("IsTruncated").as_str(), rest.element("KeyCount").as_str()), ("false", "3"));
+    assert_eq!(rest.elements(["IsTruncated", "KeyCount"]), ["false", "3"]);
     let after = c.send(ask("GET", "/list?fetch-owner=true&list-type=2&start-after=c")).await.expect(200);
     assert_eq!(after.element("KeyCount"), "2");
     assert!(after.text().contains("<DisplayName>tester</DisplayName>"));
     let v1 = c.send(ask("GET", "/list?delimiter=%2F&marker=b%2F&max-keys=1")).await.expect(200);
-    assert_eq!((v1.element("Key").as_str(), v1.element("NextMarker").as_str()), ("c", "c"));
+    assert_eq!(v1.elements(["Key", "NextMarker"]), ["c", "c"]);
     let none = c.send(ask("GET", "/list?max-keys=0")).await.expect(200);
-    assert_eq!((none.element("IsTruncated").as_str(), none.element("Key").as_str()), ("false", ""));
+    assert_eq!(none.elements(["IsTruncated", "Key"]), ["false", ""]);
     for bad in ["max-keys=-1", "max-keys=x", "encoding-type=xml", "continuation-token=garbage&list-type=2"] {
         c.send(ask("GET", &format!("/list?{bad}"))).await.expect_error(400, "InvalidArgument");
     }
@@ -328,9 +292,7 @@ async fn listings_page_through_keys_and_prefixes() {
 
 #[tokio::test]
 async fn attributes_are_the_real_ones() {
-    let world = world().await;
-    let c = &world.client;
-    make_bucket(c, "attr").await;
+    let c = &with_bucket_named("attr").await.client;
     c.send(ask("PUT", "/attr/k").header("x-amz-checksum-crc32", "y/Q5Jg==").body("123456789"))
         .await
         .expect(200);
@@ -338,10 +300,7 @@ async fn attributes_are_the_real_ones() {
         .header("x-amz-object-attributes", "ETag,Checksum,ObjectSize,StorageClass");
     let found = c.send(wanted).await.expect(200);
     assert_eq!(found.element("ETag"), md5_hex(b"123456789"));
-    assert_eq!(
-        (found.element("ObjectSize").as_str(), found.element("ChecksumCRC32").as_str()),
-        ("9", "y/Q5Jg==")
-    );
+    assert_eq!(found.elements(["ObjectSize", "ChecksumCRC32"]), ["9", "y/Q5Jg=="]);
     c.send(ask("GET", "/attr/k?attributes")).await.expect_error(400, "InvalidRequest");
     assert!(c.send(ask("GET", "/attr/k?acl")).await.expect(200).text().contains("FULL_CONTROL"));
 }

@@ -1,8 +1,10 @@
 //! What must be refused, how, and that nothing is stored then: signatures, malformed requests, everything
 //! that S3 knows and we don't.
 
-use crate::s3_support::{Client, amz_date, ask, hmac, raw, read_answer, sha256, with_bucket, world_with};
-use std::fmt::Write as _;
+use crate::domain_support::noise;
+use crate::s3_support::{
+    Ask, Client, amz_date, ask, hmac, raw, read_answer, sha256, with_bucket, world_with,
+};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -14,8 +16,7 @@ async fn assert_empty(client: &Client) {
 
 #[tokio::test]
 async fn who_is_not_authenticated_gets_nothing() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     c.plain("GET", "/bucket/k", "", b"").await.expect_error(403, "AccessDenied");
     c.plain("PUT", "/bucket/k", "", b"x").await.expect_error(403, "AccessDenied");
     let v2 = c.plain("GET", "/bucket/k", "authorization: AWS AKID:abc\r\n", b"").await;
@@ -24,18 +25,15 @@ async fn who_is_not_authenticated_gets_nothing() {
         .await
         .expect_error(400, "InvalidRequest");
 
-    let mut other = c.clone();
-    other.key = "HKunknown".into();
+    let other = Client { key: "HKunknown".into(), ..c.clone() };
     other.send(ask("GET", "/bucket/k")).await.expect_error(403, "InvalidAccessKeyId");
-    let mut other = c.clone();
-    other.secret = "wrong".into();
+    let other = Client { secret: "wrong".into(), ..c.clone() };
     let answer =
         other.send(ask("PUT", "/bucket/k").body("x")).await.expect_error(403, "SignatureDoesNotMatch");
     assert!(answer.element("CanonicalRequest").starts_with("PUT&#xA;/bucket/k&#xA;"), "{}", answer.text());
     assert!(answer.element("StringToSign").starts_with("AWS4-HMAC-SHA256"));
     for skew in [-16 * 60, 16 * 60] {
-        let mut late = ask("GET", "/bucket/k");
-        late.skew = skew;
+        let late = Ask { skew, ..ask("GET", "/bucket/k") };
         c.send(late).await.expect_error(403, "RequestTimeTooSkewed");
     }
     assert_empty(c).await;
@@ -43,8 +41,7 @@ async fn who_is_not_authenticated_gets_nothing() {
 
 #[tokio::test]
 async fn an_unsigned_amz_header_is_refused() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     let head = c.head(&ask("PUT", "/bucket/k")).text;
     let wire = head.replace("\r\n\r\n", "\r\nx-amz-meta-added: 1\r\n\r\n");
     let answer = raw(&c.addr, wire.as_bytes(), false).await.expect_error(403, "AccessDenied");
@@ -56,8 +53,7 @@ async fn an_unsigned_amz_header_is_refused() {
 #[tokio::test]
 async fn a_key_without_rights_is_denied() {
     let world = with_bucket().await;
-    let row = world.gateway.control.create_key(hayloft_gateway::data::NewKey::default()).await.unwrap();
-    let stranger = Client { key: row.id.0, secret: row.secret, ..world.client.clone() };
+    let stranger = world.new_client().await;
     stranger.send(ask("GET", "/bucket/k")).await.expect_error(403, "AccessDenied");
     stranger.send(ask("PUT", "/bucket/k").body("x")).await.expect_error(403, "AccessDenied");
     stranger.send(ask("PUT", "/another-one")).await.expect_error(403, "AccessDenied");
@@ -78,8 +74,7 @@ async fn nobody_may_do_anything_and_is_not_told_what_exists() {
 
 #[tokio::test]
 async fn presigned_urls_work_until_they_expire() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     let put = c.presign("PUT", "/bucket/k", "x-amz-meta-a=1", 60, 0);
     c.plain("PUT", &put, "", b"hello").await.expect(200);
     let get = c.presign("GET", "/bucket/k", "response-content-type=a%2Fb", 60, -30);
@@ -97,20 +92,13 @@ async fn presigned_urls_work_until_they_expire() {
     c.plain("GET", &other_key, "", b"").await.expect_error(403, "SignatureDoesNotMatch");
     let tagged = c.presign("PUT", "/bucket/k", "x-amz-server-side-encryption=AES256", 60, 0);
     c.plain("PUT", &tagged, "", b"x").await.expect_error(501, "NotImplemented");
-    c.plain(
-        "GET",
-        &get,
-        &format!("authorization: AWS4-HMAC-SHA256 Credential=a/{}\r\n", &amz_date(0)[..8]),
-        b"",
-    )
-    .await
-    .expect(400);
+    let header = format!("authorization: AWS4-HMAC-SHA256 Credential=a/{}\r\n", &amz_date(0)[..8]);
+    c.plain("GET", &get, &header, b"").await.expect(400);
 }
 
 #[tokio::test]
 async fn what_cannot_be_honoured_is_refused_before_anything_is_stored() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     for (name, value) in [
         ("if-unmodified-since", "Sat, 01 Jan 2000 00:00:00 GMT"),
         ("x-amz-server-side-encryption", "AES256"),
@@ -145,8 +133,7 @@ async fn what_cannot_be_honoured_is_refused_before_anything_is_stored() {
 
 #[tokio::test]
 async fn bodies_that_are_not_what_was_signed_or_announced_are_refused() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     let wrong = ask("PUT", "/bucket/k").payload(&sha256(b"other")).body("data");
     c.send(wrong).await.expect_error(400, "XAmzContentSHA256Mismatch");
     let no_length = c.head(&ask("PUT", "/bucket/k").payload("UNSIGNED-PAYLOAD")).text;
@@ -160,25 +147,20 @@ async fn bodies_that_are_not_what_was_signed_or_announced_are_refused() {
         .expect_error(501, "NotImplemented");
     // The client goes away in the middle.
     let cut = ask("PUT", "/bucket/k").header("content-length", "100").payload("UNSIGNED-PAYLOAD");
-    let mut stream = TcpStream::connect(&c.addr).await.unwrap();
-    stream.write_all(c.head(&cut).text.as_bytes()).await.unwrap();
+    let mut stream = c.send_head(&cut).await;
     stream.write_all(b"only this").await.unwrap();
     drop(stream);
-    for (body, code) in [
-        ("<Delete><Object>", "MalformedXML"),
-        ("", "MalformedXML"),
-        ("<Delete/>", "MalformedXML"),
-        ("<!DOCTYPE x><Delete><Object><Key>a</Key></Object></Delete>", "MalformedXML"),
-    ] {
-        c.send(ask("POST", "/bucket?delete").body(body)).await.expect_error(400, code);
+    for body in
+        ["<Delete><Object>", "", "<Delete/>", "<!DOCTYPE x><Delete><Object><Key>a</Key></Object></Delete>"]
+    {
+        c.send(ask("POST", "/bucket?delete").body(body)).await.expect_error(400, "MalformedXML");
     }
     assert_empty(c).await;
 }
 
 #[tokio::test]
 async fn refusals_come_before_the_body_is_asked_for() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     let put = |name: &str| {
         ask("PUT", "/bucket/k")
             .header("expect", "100-continue")
@@ -186,12 +168,10 @@ async fn refusals_come_before_the_body_is_asked_for() {
             .header(name, "abc")
             .payload("UNSIGNED-PAYLOAD")
     };
-    let mut stream = TcpStream::connect(&c.addr).await.unwrap();
-    stream.write_all(c.head(&put("if-unmodified-since")).text.as_bytes()).await.unwrap();
+    let mut stream = c.send_head(&put("if-unmodified-since")).await;
     read_answer(&mut stream, false).await.expect_error(501, "NotImplemented");
 
-    let mut stream = TcpStream::connect(&c.addr).await.unwrap();
-    stream.write_all(c.head(&put("x-amz-meta-a")).text.as_bytes()).await.unwrap();
+    let mut stream = c.send_head(&put("x-amz-meta-a")).await;
     let mut first = [0; 25];
     stream.read_exact(&mut first).await.unwrap();
     assert_eq!(&first, b"HTTP/1.1 100 Continue\r\n\r\n");
@@ -201,8 +181,7 @@ async fn refusals_come_before_the_body_is_asked_for() {
 
 #[tokio::test]
 async fn an_error_reaches_a_client_that_is_still_sending() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     let put =
         ask("PUT", "/bucket/k").header("x-amz-server-side-encryption", "aws:kms").body(vec![0; 8 << 20]);
     c.send(put).await.expect_error(501, "NotImplemented");
@@ -210,8 +189,7 @@ async fn an_error_reaches_a_client_that_is_still_sending() {
 
 #[tokio::test]
 async fn signed_chunks_are_decoded_and_verified() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     let send = async |chunks: &[&[u8]], announced: usize, spoil: bool| {
         let put = ask("PUT", "/bucket/chunked")
             .payload("STREAMING-AWS4-HMAC-SHA256-PAYLOAD")
@@ -221,13 +199,9 @@ async fn signed_chunks_are_decoded_and_verified() {
         let head = c.head(&put);
         let (mut body, mut previous) = (Vec::new(), head.signature.clone());
         for chunk in chunks.iter().chain([&&b""[..]]) {
-            let to_sign = format!(
-                "AWS4-HMAC-SHA256-PAYLOAD\n{}\n{}\n{previous}\n{}\n{}",
-                head.date,
-                head.scope,
-                sha256(b""),
-                sha256(chunk)
-            );
+            let digests = format!("{}\n{}", sha256(b""), sha256(chunk));
+            let to_sign =
+                format!("AWS4-HMAC-SHA256-PAYLOAD\n{}\n{}\n{previous}\n{digests}", head.date, head.scope);
             previous = hex::encode(hmac(&head.key, to_sign.as_bytes()));
             body.extend_from_slice(format!("{:x};chunk-signature={previous}\r\n", chunk.len()).as_bytes());
             body.extend_from_slice(chunk);
@@ -243,7 +217,7 @@ async fn signed_chunks_are_decoded_and_verified() {
         wire.extend_from_slice(b"\r\n0\r\n\r\n");
         raw(&c.addr, &wire, false).await
     };
-    let data = crate::s3_support::noise(150_000, 3);
+    let data = noise(150_000, 3);
     let (a, b) = data.split_at(70_000);
     send(&[a, b], 150_000, true).await.expect_error(403, "SignatureDoesNotMatch");
     send(&[a, b], 150_001, false).await.expect_error(400, "IncompleteBody");
@@ -259,17 +233,14 @@ async fn signed_chunks_are_decoded_and_verified() {
 
 #[tokio::test]
 async fn trailing_checksums_are_verified() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     let put = |trailer: &str| {
-        let mut body = String::from("9\r\n123456789\r\n0\r\n");
-        write!(body, "{trailer}\r\n").unwrap();
         ask("PUT", "/bucket/t")
             .payload("STREAMING-UNSIGNED-PAYLOAD-TRAILER")
             .header("x-amz-decoded-content-length", "9")
             .header("x-amz-trailer", "x-amz-checksum-crc32")
             .header("x-amz-sdk-checksum-algorithm", "CRC32")
-            .body(body)
+            .body(format!("9\r\n123456789\r\n0\r\n{trailer}\r\n"))
     };
     c.send(put("x-amz-checksum-crc32:AAAAAA==\r\n")).await.expect_error(400, "BadDigest");
     c.send(put("")).await.expect_error(400, "MalformedTrailerError");

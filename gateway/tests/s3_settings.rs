@@ -1,17 +1,7 @@
 //! Settings of buckets over S3, and what is said of those that are not set.
 
-use crate::s3_support::{Client, World, ask, with_bucket};
-use hayloft_common::schema::{KeyId, Permissions};
-use hayloft_gateway::data::NewKey;
-
-/// A client whose key may only read.
-async fn reader(world: &World) -> Client {
-    let row = world.gateway.control.create_key(NewKey::default()).await.unwrap();
-    let bucket = world.gateway.control.resolve("bucket").await.unwrap();
-    let read = Permissions { read: true, ..Permissions::default() };
-    world.gateway.control.allow(bucket.id(), &KeyId(row.id.0.clone()), read).await.unwrap();
-    Client { key: row.id.0, secret: row.secret, ..world.client.clone() }
-}
+use crate::s3_support::{ask, with_bucket};
+use hayloft_common::schema::Permissions;
 
 fn tagging(tags: &[(&str, &str)]) -> String {
     let tag = |(key, value): &(&str, &str)| format!("<Tag><Value>{value}</Value><Key>{key}</Key></Tag>");
@@ -21,8 +11,7 @@ fn tagging(tags: &[(&str, &str)]) -> String {
 
 #[tokio::test]
 async fn tags_are_kept_until_they_are_deleted() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     let get = || c.send(ask("GET", "/bucket?tagging"));
     get().await.expect_error(404, "NoSuchTagSet");
     let put = |body: String| c.send(ask("PUT", "/bucket?tagging").body(body));
@@ -43,39 +32,19 @@ async fn tags_are_kept_until_they_are_deleted() {
 
 #[tokio::test]
 async fn what_a_setting_cannot_say_is_refused_by_name() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
+    let paid_by = |payer: &str| {
+        format!("<RequestPaymentConfiguration><Payer>{payer}</Payer></RequestPaymentConfiguration>")
+    };
+    let no_value = "<Tagging><TagSet><Tag><Key>a</Key></Tag></TagSet></Tagging>";
+    let enabled = "<AccelerateConfiguration><Status>Enabled</Status></AccelerateConfiguration>";
     for (name, body, status, code, what) in [
-        (
-            "tagging",
-            "<Tagging><TagSet><Tag><Key>a</Key></Tag></TagSet></Tagging>",
-            400,
-            "MalformedXML",
-            "Value",
-        ),
+        ("tagging", no_value, 400, "MalformedXML", "Value"),
         ("tagging", "<Tags/>", 400, "MalformedXML", "Tagging"),
         ("tagging", "", 400, "MalformedXML", ""),
-        (
-            "requestPayment",
-            "<RequestPaymentConfiguration><Payer>Requester</Payer></RequestPaymentConfiguration>",
-            501,
-            "NotImplemented",
-            "Requester",
-        ),
-        (
-            "requestPayment",
-            "<RequestPaymentConfiguration><Payer>Me</Payer></RequestPaymentConfiguration>",
-            400,
-            "MalformedXML",
-            "Me",
-        ),
-        (
-            "accelerate",
-            "<AccelerateConfiguration><Status>Enabled</Status></AccelerateConfiguration>",
-            501,
-            "NotImplemented",
-            "Enabled",
-        ),
+        ("requestPayment", paid_by("Requester").as_str(), 501, "NotImplemented", "Requester"),
+        ("requestPayment", paid_by("Me").as_str(), 400, "MalformedXML", "Me"),
+        ("accelerate", enabled, 501, "NotImplemented", "Enabled"),
         ("cors", "<CORSConfiguration/>", 400, "MalformedXML", "0 rules"),
     ] {
         let answer =
@@ -93,12 +62,11 @@ async fn what_a_setting_cannot_say_is_refused_by_name() {
 #[tokio::test]
 async fn who_may_not_is_told_nothing_of_settings() {
     let world = with_bucket().await;
-    let reader = reader(&world).await;
+    let reader = world.with_rights(Permissions { read: true, ..Permissions::default() }).await;
     reader.send(ask("GET", "/bucket?tagging")).await.expect_error(404, "NoSuchTagSet");
     reader.send(ask("PUT", "/bucket?tagging").body(tagging(&[]))).await.expect_error(403, "AccessDenied");
     reader.send(ask("DELETE", "/bucket?policy")).await.expect_error(403, "AccessDenied");
-    let row = world.gateway.control.create_key(NewKey::default()).await.unwrap();
-    let stranger = Client { key: row.id.0, secret: row.secret, ..world.client.clone() };
+    let stranger = world.new_client().await;
     for query in ["tagging", "cors", "versions", "policyStatus"] {
         stranger.send(ask("GET", &format!("/bucket?{query}"))).await.expect_error(403, "AccessDenied");
     }
@@ -107,8 +75,7 @@ async fn who_may_not_is_told_nothing_of_settings() {
 
 #[tokio::test]
 async fn what_is_not_set_is_said_in_s3s_words() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     for (query, code) in [
         ("cors", "NoSuchCORSConfiguration"),
         ("encryption", "ServerSideEncryptionConfigurationNotFoundError"),
@@ -140,8 +107,7 @@ async fn what_is_not_set_is_said_in_s3s_words() {
 
 #[tokio::test]
 async fn each_object_is_its_only_version() {
-    let world = with_bucket().await;
-    let c = &world.client;
+    let c = &with_bucket().await.client;
     for key in ["a", "b/1", "b/2", "c"] {
         c.send(ask("PUT", &format!("/bucket/{key}")).body("x")).await.expect(200);
     }
@@ -150,17 +116,11 @@ async fn each_object_is_its_only_version() {
     assert_eq!(all.text().matches("<VersionId>null</VersionId><IsLatest>true</IsLatest>").count(), 4);
     assert_eq!(all.element("IsTruncated"), "false");
     let first = list("max-keys=1").await.expect(200);
-    assert_eq!(
-        (first.element("NextKeyMarker"), first.element("NextVersionIdMarker")),
-        ("a".into(), "null".into())
-    );
+    assert_eq!(first.elements(["NextKeyMarker", "NextVersionIdMarker"]), ["a", "null"]);
     let second = list("max-keys=1&delimiter=%2F&key-marker=a&version-id-marker=null").await.expect(200);
-    assert_eq!(
-        (second.element("NextKeyMarker"), second.element("NextVersionIdMarker")),
-        ("b/".into(), String::new())
-    );
+    assert_eq!(second.elements(["NextKeyMarker", "NextVersionIdMarker"]), ["b/", ""]);
     let last = list("max-keys=1&delimiter=%2F&key-marker=b%2F").await.expect(200);
-    assert_eq!((last.element("Key"), last.element("IsTruncated")), ("c".into(), "false".into()));
+    assert_eq!(last.elements(["Key", "IsTruncated"]), ["c", "false"]);
     list("key-marker=a&version-id-marker=1").await.expect_error(400, "InvalidArgument");
     list("version-id-marker=null").await.expect_error(400, "InvalidArgument");
 }

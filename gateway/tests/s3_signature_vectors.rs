@@ -1,6 +1,7 @@
 //! The examples of AWS's documents ("Signature Calculations for the Authorization Header" and
 //! "Authenticating Requests: Using Query Parameters"), through the gateway's whole authentication.
 
+use crate::domain_support::runtime;
 use async_trait::async_trait;
 use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::schema::{KeyId, KeyRow};
@@ -10,17 +11,12 @@ use hayloft_gateway::data::DomainError;
 use hayloft_gateway::http::query::Query;
 use hayloft_gateway::http::{date, percent};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use std::future::Future;
 use std::sync::Arc;
 
 const KEY: &str = "AKIAIOSFODNN7EXAMPLE";
 const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 const HOST: &str = "examplebucket.s3.amazonaws.com";
 const EMPTY: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
-
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
-}
 
 struct OneKey;
 
@@ -44,7 +40,13 @@ impl KeyLookup for OneKey {
     }
 }
 
-fn check(method: &str, target: &str, headers: &[(&str, &str)], now: &str) -> Result<Caller, AuthError> {
+type Outcome = Result<Caller, AuthError>;
+
+fn check(method: &str, target: &str, headers: &[(&str, &str)], now: &str) -> Outcome {
+    check_at(HOST, method, target, headers, now)
+}
+
+fn check_at(host: &str, method: &str, target: &str, headers: &[(&str, &str)], now: &str) -> Outcome {
     let (raw_path, query) = target.split_once('?').unwrap_or((target, ""));
     let headers: HeaderMap = headers
         .iter()
@@ -52,9 +54,9 @@ fn check(method: &str, target: &str, headers: &[(&str, &str)], now: &str) -> Res
         .collect();
     let path = percent::decode(raw_path, false).unwrap();
     let query = Query::parse(query).unwrap();
-    let request = Signable { method, raw_path, path: &path, query: &query, headers: &headers, host: HOST };
+    let request = Signable { method, raw_path, path: &path, query: &query, headers: &headers, host };
     let config = AuthConfig::new("s3", "us-east-1");
-    block_on(authenticate(&config, date::parse_amz(now).unwrap(), request, &OneKey))
+    runtime().block_on(authenticate(&config, date::parse_amz(now).unwrap(), request, &OneKey))
 }
 
 fn authorization(signed: &str, signature: &str) -> String {
@@ -102,17 +104,12 @@ fn put_object_with_a_key_that_needs_encoding() {
 
 #[test]
 fn requests_on_a_bucket_with_a_query() {
-    let lifecycle = authorization(
-        "host;x-amz-content-sha256;x-amz-date",
-        "fea454ca298b7da1c68078a5d1bdbfbbe0d65c699e0f91ac7a200a0136783543",
-    );
+    let signed = "host;x-amz-content-sha256;x-amz-date";
+    let lifecycle = authorization(signed, "fea454ca298b7da1c68078a5d1bdbfbbe0d65c699e0f91ac7a200a0136783543");
     let headers =
         [("x-amz-content-sha256", EMPTY), ("x-amz-date", NOW), ("authorization", lifecycle.as_str())];
     check("GET", "/?lifecycle", &headers, NOW).unwrap();
-    let list = authorization(
-        "host;x-amz-content-sha256;x-amz-date",
-        "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7",
-    );
+    let list = authorization(signed, "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7");
     let headers = [("x-amz-content-sha256", EMPTY), ("x-amz-date", NOW), ("authorization", list.as_str())];
     check("GET", "/?max-keys=2&prefix=J", &headers, NOW).unwrap();
     check("GET", "/?prefix=J&max-keys=2", &headers, NOW).unwrap();
@@ -146,17 +143,7 @@ fn the_head_of_a_chunked_upload() {
         ("x-amz-storage-class", "REDUCED_REDUNDANCY"),
         ("authorization", authorization.as_str()),
     ];
-    let request = |host| {
-        let headers: HeaderMap = headers
-            .iter()
-            .map(|(n, v)| (n.parse::<HeaderName>().unwrap(), HeaderValue::from_str(v).unwrap()))
-            .collect();
-        let query = Query::default();
-        let (path, method) = ("/examplebucket/chunkObject.txt", "PUT");
-        let request = Signable { method, raw_path: path, path, query: &query, headers: &headers, host };
-        let config = AuthConfig::new("s3", "us-east-1");
-        block_on(authenticate(&config, date::parse_amz(NOW).unwrap(), request, &OneKey))
-    };
+    let request = |host| check_at(host, "PUT", "/examplebucket/chunkObject.txt", &headers, NOW);
     let caller = request("s3.amazonaws.com").unwrap();
     assert!(matches!(caller.payload, Payload::Chunked { signer: Some(_), trailers: false }));
     assert!(matches!(request("example.org"), Err(AuthError::BadSignature(_))));

@@ -1,16 +1,10 @@
 //! Versions, delete markers and tags of objects over S3.
 
-use crate::s3_support::{Answer, World, ask, world};
+use crate::s3_support::{Answer, World, ask, with_bucket_named};
 
 async fn status(world: &World, status: &str) {
     let body = format!("<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>");
     world.client.send(ask("PUT", "/box?versioning").body(body)).await.expect(200);
-}
-
-async fn with_versions() -> World {
-    let world = world().await;
-    world.client.send(ask("PUT", "/box")).await.expect(200);
-    world
 }
 
 async fn put(world: &World, key: &str, body: &str) -> Answer {
@@ -23,7 +17,7 @@ async fn get(world: &World, target: &str) -> Answer {
 
 #[tokio::test]
 async fn versions_are_kept_read_and_deleted() {
-    let world = with_versions().await;
+    let world = with_bucket_named("box").await;
     let c = &world.client;
     assert!(!c.send(ask("GET", "/box?versioning")).await.expect(200).text().contains("Status"));
     put(&world, "k", "null").await;
@@ -77,7 +71,7 @@ async fn versions_are_kept_read_and_deleted() {
 
 #[tokio::test]
 async fn suspended_buckets_replace_null_only() {
-    let world = with_versions().await;
+    let world = with_bucket_named("box").await;
     status(&world, "Enabled").await;
     let one = put(&world, "k", "one").await.header("x-amz-version-id").to_owned();
     status(&world, "Suspended").await;
@@ -97,7 +91,7 @@ async fn suspended_buckets_replace_null_only() {
 
 #[tokio::test]
 async fn tags_change_and_the_object_stays() {
-    let world = with_versions().await;
+    let world = with_bucket_named("box").await;
     let c = &world.client;
     c.send(ask("PUT", "/box/k").header("x-amz-tagging", "a=1&b=x%20y").body("data")).await.expect(200);
     let before = get(&world, "k").await.expect(200);
@@ -132,7 +126,7 @@ async fn tags_change_and_the_object_stays() {
 
 #[tokio::test]
 async fn a_snapshot_is_a_bucket_that_can_only_be_read() {
-    let world = with_versions().await;
+    let world = with_bucket_named("box").await;
     let c = &world.client;
     status(&world, "Enabled").await;
     put(&world, "a/1", "old").await;

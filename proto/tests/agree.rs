@@ -1,27 +1,24 @@
 //! Agreeing on layouts over calls, and what gossip tells of nodes, with registers in memory.
 
-use crate::support::{Plaintext, memory_env, quick_limits, secret};
+use crate::support::{Plaintext, member, memory_env, message_of, peer_info, quick_limits, serve_at, until};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::config::Peer;
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
-    Acks, ActiveLayout, ConsistencyMode, LayoutRegister, Parameters, Role as Place, StagedChanges,
-    ZoneRedundancy, compute,
+    Acks, ActiveLayout, ConsistencyMode, LayoutRegister, Parameters, Role, StagedChanges, ZoneRedundancy,
+    compute,
 };
 use hayloft_proto::cluster::{Cluster, LayoutStore};
 use hayloft_proto::error::RpcError;
 use hayloft_proto::membership::Membership;
 use hayloft_proto::membership::layout_consensus::{AgreeError, Agreement};
-use hayloft_proto::message::membership::{
-    AcceptLayout, Exchange, Forgotten, LearnLayout, PeerInfo, PrepareLayout,
-};
-use hayloft_proto::message::{Message as _, decode_request, encode};
+use hayloft_proto::message::membership::{AcceptLayout, Exchange, Forgotten, LearnLayout, PrepareLayout};
+use hayloft_proto::message::{Message as _, encode};
 use hayloft_proto::transport::body::Body;
-use hayloft_proto::transport::handshake::hello::{Member, Role};
 use hayloft_proto::transport::pool::Pool;
-use hayloft_proto::transport::server::{Handler, Incoming, serve};
+use hayloft_proto::transport::server::{Handler, Incoming};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -52,19 +49,17 @@ impl Handler for Node {
             std::future::pending::<()>().await;
         }
         let reply = match call.method {
-            Exchange::METHOD => {
-                encode(&self.membership.answer(&decode_request::<Exchange>(&call.head)?.message))
-            }
+            Exchange::METHOD => encode(&self.membership.answer(&message_of::<Exchange>(&call)?)),
             PrepareLayout::METHOD => {
-                let ask = decode_request::<PrepareLayout>(&call.head)?.message;
+                let ask = message_of::<PrepareLayout>(&call)?;
                 encode(&self.register.0.lock().unwrap().prepare(ask.epoch, ask.ballot))
             }
             AcceptLayout::METHOD => {
-                let ask = decode_request::<AcceptLayout>(&call.head)?.message;
+                let ask = message_of::<AcceptLayout>(&call)?;
                 encode(&self.register.0.lock().unwrap().accept(ask.ballot, &ask.layout))
             }
             _ => {
-                let learn = decode_request::<LearnLayout>(&call.head)?.message;
+                let learn = message_of::<LearnLayout>(&call)?;
                 assert!(self.membership.cluster().learn(learn.layout).await);
                 encode(&())
             }
@@ -76,60 +71,31 @@ impl Handler for Node {
 /// A storage node that knows the addresses of those before it.
 async fn start(env: &Env, n: u8, incarnation: u64) -> Arc<Node> {
     let (id, addr) = (NodeId([n; 32]), format!("n{n}"));
-    let member = Member::new(secret(1), Role::Storage);
+    let member = member(1);
     let pool = Pool::new(env.clone(), Arc::new(Plaintext(id)), member.clone(), quick_limits());
     let empty = ActiveLayout::empty(PARAMETERS, 2);
     let register = Arc::new(Register(Mutex::new(LayoutRegister::new(empty.clone()))));
-    let cluster = Cluster::new(
-        env.clone(),
-        Arc::new(pool.clone()),
-        None,
-        ConsistencyMode::Consistent,
-        empty,
-        register.clone(),
-    );
-    let me = PeerInfo {
-        id,
-        addresses: vec![addr.clone()],
-        hostname: String::new(),
-        program: String::new(),
-        incarnation,
-    };
+    let mode = ConsistencyMode::Consistent;
+    let cluster = Cluster::new(env.clone(), Arc::new(pool.clone()), None, mode, empty, register.clone());
+    let me = peer_info(id, &addr, incarnation);
     let bootstrap = (1..n).map(|peer| Peer { id: None, addr: format!("n{peer}") }).collect();
     let membership = Membership::new(cluster, Some(me), bootstrap, StagedChanges::default());
     let node = Arc::new(Node { id, membership, register, silent: Mutex::default() });
     pool.set_local(node.clone());
-    let listener = env.net.listen(&addr).await.unwrap();
-    serve(env.clone(), listener, None, Arc::new(Plaintext(id)), member, node.clone(), quick_limits());
+    serve_at(env, &addr, id, member, node.clone()).await;
     node.membership.start();
     node
 }
 
-async fn three() -> (Env, Vec<Arc<Node>>) {
-    let env = memory_env();
-    let mut nodes = Vec::new();
-    for n in 1..=3 {
-        nodes.push(start(&env, n, 1).await);
-    }
-    until(|| nodes.iter().all(|node| node.membership.peers().len() == 3)).await;
-    (env, nodes)
-}
-
-/// The clock is paused: it leaps when all wait.
-async fn until(done: impl Fn() -> bool) {
-    let wait = async {
-        while !done() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_mins(1), wait).await.expect("it never comes");
+fn exchange_at(epoch: u64) -> Exchange {
+    let (progress, forgotten) = (Acks::new(), Forgotten::new());
+    Exchange { peers: Vec::new(), epoch, staged_digest: Vec::new(), progress, known: Vec::new(), forgotten }
 }
 
 fn next(before: &ActiveLayout, capacity: u64) -> ActiveLayout {
-    let role = |n: u8| {
-        (NodeId([n; 32]), Place { zone: format!("z{n}"), capacity, tags: Vec::new(), witness: false })
-    };
-    let roles: BTreeMap<NodeId, Place> = (1..=3).map(role).collect();
+    let role =
+        |n: u8| (NodeId([n; 32]), Role { zone: format!("z{n}"), capacity, tags: Vec::new(), witness: false });
+    let roles: BTreeMap<NodeId, Role> = (1..=3).map(role).collect();
     before.apply(compute(Some(before.newest()), &roles, &PARAMETERS, 2).unwrap().0).unwrap()
 }
 
@@ -138,7 +104,9 @@ async fn agree(node: &Node, before: &ActiveLayout, wanted: ActiveLayout) -> Resu
 }
 
 async fn with_first_layout() -> (Env, Vec<Arc<Node>>, ActiveLayout) {
-    let (env, nodes) = three().await;
+    let env = memory_env();
+    let nodes = vec![start(&env, 1, 1).await, start(&env, 2, 1).await, start(&env, 3, 1).await];
+    until(|| nodes.iter().all(|node| node.membership.peers().len() == 3)).await;
     let empty = ActiveLayout::empty(PARAMETERS, 2);
     let first = agree(&nodes[0], &empty, next(&empty, 1000)).await.unwrap();
     assert!(nodes.iter().all(|node| node.membership.cluster().layout().epoch == 1));
@@ -215,14 +183,7 @@ async fn a_node_with_a_role_stays_known_though_it_was_forgotten() {
 #[tokio::test(start_paused = true)]
 async fn what_both_know_does_not_travel() {
     let (_env, nodes, first) = with_first_layout().await;
-    let ask = |known| Exchange {
-        peers: Vec::new(),
-        epoch: first.epoch,
-        staged_digest: Vec::new(),
-        progress: Acks::new(),
-        known,
-        forgotten: Forgotten::new(),
-    };
+    let ask = |known| Exchange { known, ..exchange_at(first.epoch) };
     let told = nodes[0].membership.answer(&ask(Vec::new()));
     assert_eq!((told.peers.len(), told.progress.len()), (3, 3));
     let again = nodes[0].membership.answer(&ask(told.known.clone()));
@@ -238,16 +199,8 @@ async fn a_node_that_went_back_in_time_hears_of_it_and_is_heard_again_above() {
     until(|| nodes[1].membership.progress().get(&nodes[0].id).is_some_and(|p| p.synced == 1)).await;
     // The same incarnation: only what it said since tells.
     let again = start(&env, 1, 1).await;
-    let reached = Peer { id: Some(nodes[1].id), addr: "n2".into() };
-    again.membership.cluster().pool().set_addresses(nodes[1].id, vec![reached.addr]);
-    let exchange = Exchange {
-        peers: Vec::new(),
-        epoch: 1,
-        staged_digest: Vec::new(),
-        progress: nodes[1].membership.progress(),
-        known: Vec::new(),
-        forgotten: Forgotten::new(),
-    };
+    again.membership.cluster().pool().set_addresses(nodes[1].id, vec!["n2".into()]);
+    let exchange = Exchange { progress: nodes[1].membership.progress(), ..exchange_at(1) };
     again.membership.answer(&exchange);
     assert_eq!(again.membership.newer_incarnation(), Some(1));
     again.membership.renew(2);

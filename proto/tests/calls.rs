@@ -35,15 +35,11 @@ async fn a_call_is_answered_and_errors_arrive_as_they_are() {
         assert_eq!(error, RpcError::remote(RemoteCode::NoSpace, "disk full"));
         let big = noise(3 << 20);
         assert_eq!(a.call(&b, ECHO, &big, Body::empty()).await.unwrap().0, big);
-        assert!(matches!(
-            a.call(&b, ECHO, &vec![0; 17 << 20], Body::empty()).await,
-            Err(RpcError::Remote { code: RemoteCode::BadRequest, .. })
-        ));
+        let refused = a.call(&b, ECHO, &vec![0; 17 << 20], Body::empty()).await;
+        assert!(matches!(refused, Err(RpcError::Remote { code: RemoteCode::BadRequest, .. })));
         for method in [HUGE_HEAD, PANIC] {
-            assert!(matches!(
-                a.call(&b, method, b"", Body::empty()).await,
-                Err(RpcError::Remote { code: RemoteCode::Internal, .. })
-            ));
+            let refused = a.call(&b, method, b"", Body::empty()).await;
+            assert!(matches!(refused, Err(RpcError::Remote { code: RemoteCode::Internal, .. })));
         }
         assert_eq!(a.call(&b, ECHO, b"still up", Body::empty()).await.unwrap().0, "still up");
     }
@@ -111,13 +107,8 @@ async fn small_calls_go_on_while_bulk_bodies_stand_still() {
             assert_eq!(a.call(&b, ECHO, &[i], Body::empty()).await.unwrap().0, [i][..]);
         }
         // The same connection still serves others, too.
-        let call = a.pool.call(
-            b.id,
-            options(Class::Bulk),
-            PRODUCE,
-            50_000u64.to_be_bytes().to_vec().into(),
-            Body::empty(),
-        );
+        let length = Bytes::from(50_000u64.to_be_bytes().to_vec());
+        let call = a.pool.call(b.id, options(Class::Bulk), PRODUCE, length, Body::empty());
         assert_eq!(call.await.unwrap().1.collect(50_000).await.unwrap().len(), 50_000);
         for body in &mut bodies {
             assert!(body.next().await.unwrap().is_ok());
@@ -210,18 +201,9 @@ async fn a_peer_that_goes_away_in_the_middle_is_an_error_at_once() {
 
 #[tokio::test]
 async fn a_peer_that_comes_back_is_found_again() {
-    let member = || {
-        hayloft_proto::transport::handshake::hello::Member::new(
-            secret(1),
-            hayloft_proto::transport::handshake::hello::Role::Storage,
-        )
-    };
-    let a = Node::tls(member(), quick_limits()).await;
+    let a = Node::tls(member(1), quick_limits()).await;
     let identity = hayloft_proto::roster::identity::Identity::generate().unwrap();
-    let secure =
-        || std::sync::Arc::new(hayloft_proto::transport::secure::tls::TlsSecure::new(&identity).unwrap());
-    let env = hayloft_common::env::Env::real;
-    let b = Node::start(env(), secure(), "127.0.0.1:0", member(), quick_limits()).await;
+    let b = Node::tls_as(&identity, member(1), quick_limits()).await;
     a.knows(&b);
     a.call(&b, ECHO, b"1", Body::empty()).await.unwrap();
     b.server.stop(Duration::ZERO).await;
@@ -231,7 +213,7 @@ async fn a_peer_that_comes_back_is_found_again() {
         Err(RpcError::Unreachable { sent: false, .. })
     ) {}
     assert!(!a.pool.peer_stats(b.id).connected);
-    let again = Node::start(env(), secure(), "127.0.0.1:0", member(), quick_limits()).await;
+    let again = Node::tls_as(&identity, member(1), quick_limits()).await;
     a.knows(&again);
     while a.call(&again, ECHO, b"3", Body::empty()).await.is_err() {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -321,29 +303,19 @@ async fn a_trace_context_travels_unharmed() {
 
 #[tokio::test]
 async fn a_peer_that_falls_silent_is_noticed_and_given_up() {
-    use hayloft_common::env::{Env, Net as _};
-    let mut env = Env::real();
-    let net = std::sync::Arc::new(MemoryNet::default());
-    env.net = net.clone();
+    let env = memory_env();
     let limits = Limits {
         ping_interval: Duration::from_millis(100),
         probe_after: Duration::from_millis(10),
         dead_after: Duration::from_secs(3),
         ..quick_limits()
     };
-    let member = hayloft_proto::transport::handshake::hello::Member::new(
-        secret(1),
-        hayloft_proto::transport::handshake::hello::Role::Storage,
-    );
-    let start = |n: u8, addr| {
-        let secure = std::sync::Arc::new(Plaintext(hayloft_common::id::NodeId([n; 32])));
-        Node::start(env.clone(), secure, addr, member.clone(), limits.clone())
-    };
+    let start = |n: u8, addr| Node::in_memory(&env, n, addr, limits.clone());
     let (a, b) = (start(1, "a").await, start(2, "b").await);
     // A line between them that can go dead without closing.
     let (dead_tx, dead) = tokio::sync::watch::channel(false);
-    let line = net.listen("line").await.unwrap();
-    let relay_net = net.clone();
+    let line = env.net.listen("line").await.unwrap();
+    let relay_net = env.net.clone();
     env.spawn("line", async move {
         while let Ok(accepted) = line.accept().await {
             let mut near = accepted.stream;
@@ -359,9 +331,7 @@ async fn a_peer_that_falls_silent_is_noticed_and_given_up() {
     });
     a.pool.set_addresses(b.id, vec!["line".into()]);
     a.call(&b, ECHO, b"1", Body::empty()).await.unwrap();
-    while a.pool.peer_stats(b.id).srtt.is_none() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    until(|| a.pool.peer_stats(b.id).srtt.is_some()).await;
     dead_tx.send(true).unwrap();
     let hanging = a.call(&b, ECHO, b"2", Body::empty());
     let look = async {
@@ -389,12 +359,7 @@ async fn an_idle_connection_on_demand_is_closed_and_the_next_call_dials_again() 
         assert!(a.pool.is_undialled(b.id) && a.pool.peer_stats(b.id).connected);
         assert_eq!(a.call(&b, ECHO, b"hello", Body::empty()).await.unwrap().0, "hello");
         assert!(a.pool.peer_stats(b.id).last_answer.is_some());
-        let closed = async {
-            while !a.pool.is_undialled(b.id) {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(30), closed).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(30), until(|| a.pool.is_undialled(b.id))).await.unwrap();
     }
 }
 

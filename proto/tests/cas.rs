@@ -1,7 +1,7 @@
 //! Conditional writes over nodes that hold one row each: two round trips, both sets of a change of layout, tries that the
 //! layout ends, and plain writes that some nodes take and others do not.
 
-use crate::support::{Plaintext, layout_on, memory_env, quick_limits, secret};
+use crate::support::{cluster_of, gateway_pool, layout_on, member, memory_env, serve_at, until};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::cas::{Acceptor, CasRow, Condition, End, Prepared, RowStamp, Stamped as _, Wanted};
@@ -9,10 +9,10 @@ use hayloft_common::codec;
 use hayloft_common::crdt::Lww;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, NodeId};
-use hayloft_common::layout::{ActiveLayout, ConsistencyMode};
+use hayloft_common::layout::ActiveLayout;
 use hayloft_common::schema::{AliasRow, TableId};
 use hayloft_common::stamp::{HybridClock, Stamp};
-use hayloft_proto::cluster::{Cluster, NoLayoutStore};
+use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
 use hayloft_proto::message::membership::LearnLayout;
@@ -20,9 +20,7 @@ use hayloft_proto::message::table::{ReadRow, RowBytes, RowOutcome, WriteMode, Wr
 use hayloft_proto::message::{Head, Message, decode_request, encode};
 use hayloft_proto::quorum::cas::{self, CasCause, Operation, Put, StepOutcome};
 use hayloft_proto::transport::body::Body;
-use hayloft_proto::transport::handshake::hello::{Member, Role};
-use hayloft_proto::transport::pool::Pool;
-use hayloft_proto::transport::server::{Handler, Incoming, serve};
+use hayloft_proto::transport::server::{Handler, Incoming};
 use std::sync::{Arc, Mutex};
 
 /// One row, as a storage node keeps it.
@@ -155,20 +153,16 @@ struct World {
 /// Six nodes, and a gateway.
 async fn world() -> World {
     let env = memory_env();
-    let member = Member::new(secret(1), Role::Gateway);
-    let pool = Pool::new(env.clone(), Arc::new(Plaintext(NodeId([9; 32]))), member, quick_limits());
+    let pool = gateway_pool(&env);
     let mut nodes = Vec::new();
     for n in 1..=6u8 {
         let node = Arc::new(Node(Mutex::default()));
         let (id, addr) = (NodeId([n; 32]), format!("n{n}"));
-        let listener = env.net.listen(&addr).await.unwrap();
-        let member = Member::new(secret(1), Role::Storage);
-        serve(env.clone(), listener, None, Arc::new(Plaintext(id)), member, node.clone(), quick_limits());
+        serve_at(&env, &addr, id, member(1), node.clone()).await;
         pool.set_addresses(id, vec![addr]);
         nodes.push(node);
     }
-    let (mode, store) = (ConsistencyMode::Consistent, Arc::new(NoLayoutStore));
-    let cluster = Cluster::new(env.clone(), Arc::new(pool), None, mode, layouts().0, store);
+    let cluster = cluster_of(&env, Arc::new(pool), layouts().0);
     World { cluster, nodes, clock: HybridClock::new(env) }
 }
 
@@ -203,16 +197,6 @@ impl World {
     fn holders(&self, row: &CasRow) -> Vec<usize> {
         (1..=6).filter(|n| self.nodes[n - 1].with(|state| state.row.as_ref() == Some(row))).collect()
     }
-
-    async fn until(&self, done: impl Fn(&Self) -> bool) {
-        for _ in 0..1000 {
-            if done(self) {
-                return;
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-        }
-        panic!("in vain");
-    }
 }
 
 #[tokio::test]
@@ -220,7 +204,7 @@ async fn a_write_takes_a_prepare_and_an_accept_and_a_failure_on_what_stands_a_pr
     let world = world().await;
     let End::Written(stamp) = world.create(1).await.end else { panic!() };
     let row = alias("name", stamp, 1);
-    world.until(|world| world.holders(&row) == [1, 2, 3]).await;
+    until(|| world.holders(&row) == [1, 2, 3]).await;
     // The last prepare is cancelled once a quorum has promised, and may never arrive.
     let prepares: Vec<usize> = world.nodes[..3].iter().map(|node| node.calls(PrepareRow::METHOD)).collect();
     assert!(prepares.iter().all(|calls| *calls <= 1) && prepares.iter().sum::<usize>() >= 2, "{prepares:?}");
@@ -251,7 +235,7 @@ async fn both_sets_of_a_change_of_layout_must_promise_and_accept() {
     world.nodes[0].with(|state| state.down = true);
     let End::Written(stamp) = world.create(1).await.end else { panic!() };
     let row = alias("name", stamp, 1);
-    world.until(|world| world.holders(&row) == [2, 3, 5, 6]).await;
+    until(|| world.holders(&row) == [2, 3, 5, 6]).await;
     // A quorum of the one set alone does not do.
     for missing in [4, 1] {
         world.nodes[missing].with(|state| state.down = true);
@@ -288,7 +272,7 @@ async fn a_try_ends_with_the_epoch_that_it_was_begun_at() {
         operation.write(rows(second), Vec::new()).await.unwrap(),
         StepOutcome::Finished(End::Written(second))
     );
-    world.until(|world| world.holders(&alias("name", second, 1)) == [1, 2, 3, 4, 5, 6]).await;
+    until(|| world.holders(&alias("name", second, 1)) == [1, 2, 3, 4, 5, 6]).await;
 }
 
 #[tokio::test]
@@ -296,7 +280,7 @@ async fn a_plain_write_is_outdated_below_a_promise_and_goes_on_as_what_it_was_if
     let world = world().await;
     let mut operation = world.operation(Wanted::Nothing);
     operation.prepare().await.unwrap();
-    world.until(|world| world.nodes[..3].iter().all(|n| n.calls(PrepareRow::METHOD) == 1)).await;
+    until(|| world.nodes[..3].iter().all(|n| n.calls(PrepareRow::METHOD) == 1)).await;
     let place = Hash::of(&ask("name").partition_key);
     let low = Stamp { micros: 5, writer: 2 };
     let put =

@@ -1,13 +1,12 @@
 //! Who may connect, and what both sides learn when one may not. Nothing here ever hangs.
 
-use crate::support::{ECHO, MemoryNet, Node, Plaintext, member, memory_pair, quick_limits, secret, tls_pair};
+use crate::support::{ECHO, Node, member, memory_env, memory_pair, quick_limits, secret, tls_pair};
 use bytes::Bytes;
-use hayloft_common::env::{Env, Net};
+use hayloft_common::env::Env;
 use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_proto::error::{Refusal, RpcError};
 use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::handshake::hello::{Member, Role};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -97,12 +96,9 @@ async fn a_silent_peer_costs_the_time_limit_on_either_side() {
 
 #[tokio::test]
 async fn garbage_after_tls_is_refused_and_told_so() {
-    let mut env = Env::real();
-    let net = Arc::new(MemoryNet::default());
-    env.net = net.clone();
-    let secure = Arc::new(Plaintext(NodeId([1; 32])));
-    let _node = Node::start(env, secure, "a", member(1), quick_limits()).await;
-    let mut stream = net.dial("a").await.unwrap();
+    let env = memory_env();
+    let _node = Node::in_memory(&env, 1, "a", quick_limits()).await;
+    let mut stream = env.net.dial("a").await.unwrap();
     stream.write_all(&[2; 32]).await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     let mut said = Vec::new();
@@ -113,12 +109,9 @@ async fn garbage_after_tls_is_refused_and_told_so() {
 
 #[tokio::test]
 async fn an_unfinished_handshake_times_out() {
-    let mut env = Env::real();
-    let net = Arc::new(MemoryNet::default());
-    env.net = net.clone();
-    let secure = Arc::new(Plaintext(NodeId([1; 32])));
-    let node = Node::start(env, secure, "a", member(1), quick_limits()).await;
-    let mut stream = net.dial("a").await.unwrap();
+    let env = memory_env();
+    let node = Node::in_memory(&env, 1, "a", quick_limits()).await;
+    let mut stream = env.net.dial("a").await.unwrap();
     stream.write_all(&[2; 32]).await.unwrap();
     let mut said = Vec::new();
     let dribble = async {

@@ -1,19 +1,18 @@
 //! Gossiping nodes with real TLS on an in-memory network, where a node may be behind NAT. Tests run on a paused clock.
 
-use crate::support::{ECHO, MemoryNet, options};
+use crate::support::{ECHO, MemoryNet, cluster_of, message_of, options, peer_info};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::config::{Peer, RpcSecret};
 use hayloft_common::env::{BoxStream, Env, Listener, Net, RealTasks, TaskFuture, TaskHandle, Tasks};
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, StagedChanges, ZoneRedundancy};
-use hayloft_proto::cluster::{Cluster, NoLayoutStore};
+use hayloft_common::layout::{ActiveLayout, Parameters, StagedChanges, ZoneRedundancy};
 use hayloft_proto::error::RpcError;
 use hayloft_proto::limits::Limits;
 use hayloft_proto::membership::Membership;
 use hayloft_proto::message::bridge::{AwaitCallers, OpenBridge};
 use hayloft_proto::message::membership::{Exchange, PeerInfo, SyncRoster};
-use hayloft_proto::message::{Class, Message, decode_request, encode};
+use hayloft_proto::message::{Class, Message, encode};
 use hayloft_proto::roster::Grant;
 use hayloft_proto::roster::file::{RosterFileError, RosterStore, SavedRoster};
 use hayloft_proto::roster::identity::Identity;
@@ -144,25 +143,10 @@ impl Machine {
         let (member, secure) =
             (Member::with_trust(trust, self.role), Arc::new(TlsSecure::new(&self.identity).unwrap()));
         let pool = Arc::new(Pool::new(env.clone(), secure.clone(), member.clone(), self.limits.clone()));
-        let layout = ActiveLayout::empty(
-            Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum, coding: false },
-            2,
-        );
-        let cluster = Cluster::new(
-            env.clone(),
-            pool.clone(),
-            None,
-            ConsistencyMode::Consistent,
-            layout,
-            Arc::new(NoLayoutStore),
-        );
-        let me = PeerInfo {
-            id: self.id(),
-            addresses: vec![self.address.to_owned()],
-            hostname: String::new(),
-            program: String::new(),
-            incarnation: network.starts.fetch_add(1, Ordering::Relaxed) + 1,
-        };
+        let parameters =
+            Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
+        let cluster = cluster_of(&env, pool.clone(), ActiveLayout::empty(parameters, 2));
+        let me = peer_info(self.id(), self.address, network.starts.fetch_add(1, Ordering::Relaxed) + 1);
         let bootstrap = bootstrap.iter().map(|addr| Peer { id: None, addr: (*addr).to_owned() }).collect();
         let membership = Membership::new(cluster, Some(me), bootstrap, StagedChanges::default());
         let home = Arc::new(Home { id: self.id(), pool, membership, process, staged: Mutex::default() });
@@ -189,12 +173,8 @@ impl Home {
     }
 
     pub(crate) async fn echo(&self, to: &Home, class: Class, bytes: Bytes) -> Result<Bytes, RpcError> {
-        let (_, mut body) = self.pool.call(to.id, options(class), ECHO, Bytes::new(), bytes.into()).await?;
-        let mut all = Vec::new();
-        while let Some(chunk) = body.next().await {
-            all.extend_from_slice(&chunk?);
-        }
-        Ok(all.into())
+        let (_, body) = self.pool.call(to.id, options(class), ECHO, Bytes::new(), bytes.into()).await?;
+        Ok(body.collect(16 << 20).await?)
     }
 
     pub(crate) fn reaches(&self, other: &Home) -> bool {
@@ -207,16 +187,12 @@ impl Handler for Home {
     async fn handle(&self, call: Incoming) -> Result<(Bytes, Body), RpcError> {
         let bridge = self.pool.bridge();
         let reply = match call.method {
-            Exchange::METHOD => {
-                encode(&self.membership.answer(&decode_request::<Exchange>(&call.head)?.message))
+            Exchange::METHOD => encode(&self.membership.answer(&message_of::<Exchange>(&call)?)),
+            SyncRoster::METHOD => {
+                encode(&self.membership.answer_roster(&message_of::<SyncRoster>(&call)?).await?)
             }
-            SyncRoster::METHOD => encode(
-                &self.membership.answer_roster(&decode_request::<SyncRoster>(&call.head)?.message).await?,
-            ),
             AwaitCallers::METHOD => encode(&bridge.await_callers(call.peer).await),
-            OpenBridge::METHOD => {
-                encode(&bridge.open(call.peer, &decode_request::<OpenBridge>(&call.head)?.message)?)
-            }
+            OpenBridge::METHOD => encode(&bridge.open(call.peer, &message_of::<OpenBridge>(&call)?)?),
             ROLE => format!("{:?}", call.peer_role).into(),
             _ => return Ok((call.head, call.body)),
         };

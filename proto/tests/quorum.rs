@@ -1,6 +1,6 @@
 //! Quorum operations against nodes that refuse, lag behind, are ahead, or say nothing; blocks that nodes pass on.
 
-use crate::support::{MemoryNet, Plaintext, layout_on, memory_env, quick_limits, secret};
+use crate::support::{cluster_of, gateway_pool, layout_on, member, memory_env, serve_at};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::codec;
@@ -8,11 +8,12 @@ use hayloft_common::config::BlockRelay;
 use hayloft_common::env::{Clock, Env};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{ActiveLayout, ConsistencyMode};
+use hayloft_common::layout::ActiveLayout;
 use hayloft_common::schema::TableId;
+use hayloft_common::schema::feed::Marks;
 use hayloft_common::stamp::Stamp;
 use hayloft_common::times::CALL_DEADLINE;
-use hayloft_proto::cluster::{Cluster, NoLayoutStore};
+use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::block::{PassBlock, PassBlockReply, PutBlock, ReferBlocks, ReferBlocksReply};
 use hayloft_proto::message::membership::LearnLayout;
@@ -24,17 +25,16 @@ use hayloft_proto::quorum::relay::Relay;
 use hayloft_proto::quorum::stragglers::Stragglers;
 use hayloft_proto::quorum::{self, QuorumError, Verdict, cas};
 use hayloft_proto::transport::body::Body;
-use hayloft_proto::transport::handshake::hello::{Member, Role};
-use hayloft_proto::transport::pool::Pool;
-use hayloft_proto::transport::server::{Handler, Incoming, serve};
+use hayloft_proto::transport::server::{Handler, Incoming};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const REFUSAL_DELAY: Duration = Duration::from_secs(8);
 
 /// How a node answers.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 enum Manner {
+    #[default]
     Well,
     Outdated,
     Silent,
@@ -55,6 +55,7 @@ enum Manner {
     Overtaken(Arc<Cluster>, Box<ActiveLayout>),
 }
 
+#[derive(Default)]
 struct Node {
     manner: Mutex<Manner>,
     /// Epochs of the calls that came.
@@ -73,9 +74,7 @@ impl Node {
     fn set(&self, manner: Manner) {
         *self.manner.lock().unwrap() = manner;
     }
-}
 
-impl Node {
     async fn block(&self, pass: bool) -> Result<(Bytes, Body), RpcError> {
         let manner = self.manner.lock().unwrap().clone();
         if matches!(manner, Manner::Earlier) && pass {
@@ -153,10 +152,7 @@ impl Handler for Node {
             }
         }
         let reply = if write {
-            encode(&WriteRowsReply {
-                outcomes: vec![outcome],
-                feed: hayloft_common::schema::feed::Marks::default(),
-            })
+            encode(&WriteRowsReply { outcomes: vec![outcome], feed: Marks::default() })
         } else {
             encode(&ReadRowReply { row: None })
         };
@@ -172,37 +168,21 @@ fn layouts() -> (ActiveLayout, ActiveLayout) {
 
 /// Three nodes, and a gateway's view of them under the first layout.
 async fn cluster() -> (Arc<Cluster>, Vec<Arc<Node>>) {
-    let env = memory_env();
-    cluster_with(env, None).await
+    cluster_with(memory_env(), None).await
 }
 
 /// The third node is at `third`, if given.
 async fn cluster_with(env: Env, third: Option<&str>) -> (Arc<Cluster>, Vec<Arc<Node>>) {
-    let pool = Pool::new(
-        env.clone(),
-        Arc::new(Plaintext(NodeId([9; 32]))),
-        Member::new(secret(1), Role::Gateway),
-        quick_limits(),
-    );
+    let pool = gateway_pool(&env);
     let mut nodes = Vec::new();
     for n in 1..=3u8 {
-        let node = Arc::new(Node {
-            manner: Mutex::new(Manner::Well),
-            epochs: Mutex::default(),
-            blocks: Mutex::default(),
-            readers: Mutex::default(),
-            referred: Mutex::default(),
-            taught: Mutex::default(),
-        });
+        let node = Arc::new(Node::default());
         let (id, addr) = (NodeId([n; 32]), format!("n{n}"));
-        let listener = env.net.listen(&addr).await.unwrap();
-        let member = Member::new(secret(1), Role::Storage);
-        serve(env.clone(), listener, None, Arc::new(Plaintext(id)), member, node.clone(), quick_limits());
+        serve_at(&env, &addr, id, member(1), node.clone()).await;
         pool.set_addresses(id, vec![third.filter(|_| n == 3).map_or(addr, str::to_owned)]);
         nodes.push(node);
     }
-    let (mode, store) = (ConsistencyMode::Consistent, Arc::new(NoLayoutStore));
-    (Cluster::new(env, Arc::new(pool), None, mode, layouts().0, store), nodes)
+    (cluster_of(&env, Arc::new(pool), layouts().0), nodes)
 }
 
 fn judge(reply: &WriteRowsReply) -> Verdict {
@@ -240,9 +220,7 @@ async fn a_node_that_is_back_counts_at_once() {
     let (cluster, nodes) = cluster_with(env.clone(), Some("later")).await;
     cluster.pool().set_addresses(NodeId([2; 32]), vec!["nowhere".into()]);
     assert!(matches!(soon(write(&cluster)).await, Err(QuorumError::NoQuorum { .. })));
-    let (listener, id) = (env.net.listen("later").await.unwrap(), Arc::new(Plaintext(NodeId([3; 32]))));
-    let member = Member::new(secret(1), Role::Storage);
-    serve(env, listener, None, id, member, nodes[2].clone(), quick_limits());
+    serve_at(&env, "later", NodeId([3; 32]), member(1), nodes[2].clone()).await;
     assert_eq!(soon(write(&cluster)).await.unwrap(), 2);
     assert_eq!(soon(read(&cluster)).await.unwrap(), 2);
 }
@@ -320,8 +298,7 @@ async fn nodes_that_are_behind_are_given_a_moment() {
 #[tokio::test(start_paused = true)]
 async fn a_write_waits_seconds_for_a_node_that_is_not_ready_while_another_is_down() {
     const NOT_READY: Duration = Duration::from_secs(4);
-    let env = memory_env();
-    let (cluster, nodes) = cluster_with(env, Some("down")).await;
+    let (cluster, nodes) = cluster_with(memory_env(), Some("down")).await;
     nodes[0].set(Manner::Behind(usize::MAX));
     let mut write = std::pin::pin!(write(&cluster));
     assert!(tokio::time::timeout(NOT_READY, &mut write).await.is_err(), "the write is still waiting");
@@ -349,8 +326,7 @@ impl Clock for PausedClock {
 async fn no_write_of_rows_begins_an_attempt_after_the_call_deadline() {
     for is_plain_put in [false, true] {
         let clock = Arc::new(PausedClock(tokio::time::Instant::now()));
-        let env = Env { net: Arc::new(MemoryNet::default()), clock, ..Env::real() };
-        let (cluster, nodes) = cluster_with(env, None).await;
+        let (cluster, nodes) = cluster_with(Env { clock, ..memory_env() }, None).await;
         for node in &nodes {
             node.set(Manner::SlowToRefuse);
         }
@@ -460,13 +436,7 @@ async fn the_node_that_keeps_a_block_at_hand_is_asked_for_it_and_each_has_its_sh
         soon(relay.put(PutBlock::new(block, reference), Bytes::from(vec![0; 1000]))).await.unwrap();
         let reader = *nodes[0].readers.lock().unwrap().last().unwrap();
         let message = ReadRow { table: TableId::Object, partition_key: vec![1], sort_key: vec![] };
-        let any = hayloft_proto::quorum::fetch::any(
-            &cluster,
-            Hash::of(block.as_bytes()),
-            message,
-            0,
-            |_, _| Ok(()),
-        );
+        let any = quorum::fetch::any(&cluster, Hash::of(block.as_bytes()), message, 0, |_, _| Ok(()));
         soon(any).await.unwrap();
         let asked =
             nodes.iter().position(|node| !std::mem::take(&mut *node.epochs.lock().unwrap()).is_empty());

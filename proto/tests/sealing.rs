@@ -1,6 +1,6 @@
 //! A gateway's calls in an encrypted cluster, against nodes that forge rows or know another key generation.
 
-use crate::support::{Plaintext, layout_on, memory_env, quick_limits};
+use crate::support::{Plaintext, cluster_of, layout_on, memory_env, message_of, quick_limits, serve_at};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::cas::{Lineage, Prepared, Wanted};
@@ -10,13 +10,12 @@ use hayloft_common::crypt::{Generation, Keys, PLAINTEXT, Rejection, Ring};
 use hayloft_common::env::RealEntropy;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, NodeId, UploadId};
-use hayloft_common::layout::{ActiveLayout, ConsistencyMode};
 use hayloft_common::schema::{
     KeyId, KeyRow, ObjectMetadata, Row, StorageClass, TableId, UploadRow, UploadState,
 };
 use hayloft_common::sealing::{Sealable, generation_of};
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::cluster::{Cluster, NoLayoutStore};
+use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::cas::{PrepareRow, PrepareRowReply};
 use hayloft_proto::message::membership::SyncRoster;
@@ -32,7 +31,7 @@ use hayloft_proto::roster::{Grant, MachineKeys, RecoveryKey, Roster, SigningKey,
 use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::handshake::hello::{Member, Role};
 use hayloft_proto::transport::pool::Pool;
-use hayloft_proto::transport::server::{Handler, Incoming, serve};
+use hayloft_proto::transport::server::{Handler, Incoming};
 use parking_lot::Mutex;
 use serde_bytes::ByteBuf;
 use std::sync::Arc;
@@ -81,10 +80,10 @@ impl Handler for Node {
         let row = rows.first().cloned();
         let reply = match call.method {
             SyncRoster::METHOD => {
-                let theirs = decode_request::<SyncRoster>(&call.head)?.message.roster.unwrap();
+                let theirs = message_of::<SyncRoster>(&call)?.roster.unwrap();
                 encode(&Some(ByteBuf::from(self.trust.learn(&theirs)?.encode())))
             }
-            WriteRows::METHOD => encode(&self.write(decode_request::<WriteRows>(&call.head)?.message)?),
+            WriteRows::METHOD => encode(&self.write(message_of::<WriteRows>(&call)?)?),
             ReadRow::METHOD => encode(&ReadRowReply { row }),
             ReadRange::METHOD => encode(&ReadRangeReply { rows, next: None, omitted: Vec::new() }),
             ListKeys::METHOD => {
@@ -146,10 +145,6 @@ fn member(n: u8, roster: &Roster, role: Role) -> Member {
     Member::with_trust(Trust::new(key(n), None, Some(saved), None).unwrap(), role)
 }
 
-fn layout() -> ActiveLayout {
-    layout_on(None, NODES.map(|n| (key(n).id(), n)))
-}
-
 /// A gateway and three nodes, in the order in which the gateway asks them. They do not gossip, so only calls spread a roster.
 async fn start(of_gateway: &Roster, of_nodes: &Roster) -> (Arc<Cluster>, Vec<Arc<Node>>) {
     let env = memory_env();
@@ -160,13 +155,11 @@ async fn start(of_gateway: &Roster, of_nodes: &Roster) -> (Arc<Cluster>, Vec<Arc
         let (id, address, member) = (key(n).id(), format!("n{n}"), member(n, of_nodes, Role::Storage));
         let trust = member.trust.clone();
         let node = Arc::new(Node { id, trust, rows: Mutex::default(), heard: Mutex::default() });
-        let listener = env.net.listen(&address).await.unwrap();
-        serve(env.clone(), listener, None, Arc::new(Plaintext(id)), member, node.clone(), quick_limits());
+        serve_at(&env, &address, id, member, node.clone()).await;
         pool.set_addresses(id, vec![address]);
         nodes.push(node);
     }
-    let store = Arc::new(NoLayoutStore);
-    let cluster = Cluster::new(env, Arc::new(pool), None, ConsistencyMode::Consistent, layout(), store);
+    let cluster = cluster_of(&env, Arc::new(pool), layout_on(None, NODES.map(|n| (key(n).id(), n))));
     let mut order = NODES.map(|n| key(n).id());
     cluster.order(&mut order);
     nodes.sort_by_key(|node| order.iter().position(|id| *id == node.id));

@@ -68,14 +68,8 @@ pub(crate) struct Stopping {
 
 impl Stopping {
     pub(crate) fn new(inner: &Arc<Replicas>) -> Arc<Self> {
-        let (hook, no_references) = (Mutex::new(None), AtomicBool::new(false));
-        Arc::new(Self {
-            inner: inner.clone(),
-            hook,
-            no_references,
-            rivals: AtomicU64::new(0),
-            latest_write: Mutex::new(None),
-        })
+        let (hook, no_references, rivals, latest_write) = Default::default();
+        Arc::new(Self { inner: inner.clone(), hook, no_references, rivals, latest_write })
     }
 
     /// Does something once, when the next `call` has been answered.

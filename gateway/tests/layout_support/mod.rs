@@ -1,5 +1,6 @@
 //! A cluster for tests of the layout: storage nodes that gossip and agree on layouts but hold no data, and gateways,
 //! over TLS on loopback.
+use crate::domain_support::request_info;
 use crate::waiting::until;
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
@@ -17,7 +18,7 @@ use hayloft_gateway::admin::health::Monitor;
 use hayloft_gateway::admin::layout_changes::LayoutManager;
 use hayloft_gateway::admin::{Access, Admin, Announcer, Domains};
 use hayloft_gateway::daemon::{self, Core, Parts};
-use hayloft_gateway::http::server::{Handler as HttpHandler, RequestInfo, Slot};
+use hayloft_gateway::http::server::Handler as HttpHandler;
 use hayloft_gateway::limits::DomainConfig;
 use hayloft_proto::admin::Endpoint;
 use hayloft_proto::cluster::{Cluster, LayoutStore};
@@ -48,7 +49,7 @@ pub(crate) const TOKEN: &str = "token";
 /// A storage node without data.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
-    pub(crate) addr: String,
+    peer: Peer,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) membership: Arc<Membership>,
     register: Arc<Register>,
@@ -104,11 +105,10 @@ impl Node {
             incarnation: 1,
         };
         let membership = Membership::new(cluster.clone(), Some(info), peers, StagedChanges::default());
-        let server = Mutex::new(None);
-        let node = Arc::new(Self { id, addr, cluster, membership, register, server });
-        let handler = Arc::new(Answers(node.clone()));
-        pool.set_local(handler.clone());
-        *node.server.lock() = Some(serve(env, listener, None, secure, member, handler, limits()));
+        let (peer, server) = (Peer { id: Some(id), addr }, Mutex::new(None));
+        let node = Arc::new(Self { id, peer, cluster, membership, register, server });
+        pool.set_local(node.clone());
+        *node.server.lock() = Some(serve(env, listener, None, secure, member, node.clone(), limits()));
         node.membership.start();
         node
     }
@@ -119,10 +119,6 @@ impl Node {
         if let Some(server) = server {
             server.stop(Duration::ZERO).await;
         }
-    }
-
-    pub(crate) fn peer(&self) -> Peer {
-        Peer { id: Some(self.id), addr: self.addr.clone() }
     }
 
     /// Ends the phase under way, as a storage node does when all are ready.
@@ -144,22 +140,19 @@ impl Node {
     }
 }
 
-struct Answers(Arc<Node>);
-
 fn read<M: Message>(call: &Incoming) -> Result<M, RpcError> {
     Ok(message::decode_request::<M>(&call.head)?.message)
 }
 
 #[async_trait]
-impl Handler for Answers {
+impl Handler for Node {
     async fn handle(&self, call: Incoming) -> Result<(Bytes, Body), RpcError> {
-        let node = &self.0;
-        let register = &node.register.0;
+        let register = &self.register.0;
         let bytes = match call.method {
-            Exchange::METHOD => message::encode(&node.membership.answer(&read(&call)?)),
+            Exchange::METHOD => message::encode(&self.membership.answer(&read(&call)?)),
             StageChanges::METHOD => {
                 let StageChanges { staged } = read(&call)?;
-                message::encode(&node.membership.merge_staged(&staged))
+                message::encode(&self.membership.merge_staged(&staged))
             }
             PrepareLayout::METHOD => {
                 let PrepareLayout { epoch, ballot } = read(&call)?;
@@ -171,12 +164,12 @@ impl Handler for Answers {
             }
             LearnLayout::METHOD => {
                 let LearnLayout { layout } = read(&call)?;
-                if !node.cluster.learn(layout).await {
+                if !self.cluster.learn(layout).await {
                     return Err(RpcError::remote(RemoteCode::Conflict, "not adopted"));
                 }
                 message::encode(&())
             }
-            ReadStatus::METHOD => message::encode(&node.status()),
+            ReadStatus::METHOD => message::encode(&self.status()),
             _ => return Err(RpcError::remote(RemoteCode::Unsupported, "no data here")),
         };
         Ok((bytes, Body::empty()))
@@ -191,7 +184,7 @@ pub(crate) async fn gateway(nodes: &[Arc<Node>]) -> Core {
         trust: Trust::of_secret(secret()),
         zone: None,
         mode: ConsistencyMode::Consistent,
-        storage_peers: nodes.iter().map(|node| node.peer()).collect(),
+        storage_peers: nodes.iter().map(|node| node.peer.clone()).collect(),
         domain: DomainConfig::default(),
         rpc: limits(),
     });
@@ -228,14 +221,7 @@ pub(crate) async fn call(admin: &Admin, endpoint: Endpoint, body: Value) -> (Sta
         .header("authorization", format!("Bearer {TOKEN}"))
         .body(futures::stream::iter([Ok(Bytes::from(body))]).boxed())
         .unwrap();
-    let info = RequestInfo {
-        id: "test".into(),
-        peer: "test".into(),
-        tls: false,
-        tls_version: None,
-        slot: Slot::default(),
-    };
-    let response = HttpHandler::handle(admin, request, info).await;
+    let response = HttpHandler::handle(admin, request, request_info("test")).await;
     let status = response.status();
     let bytes = response.into_body().collect().await.unwrap().to_bytes();
     (status, serde_json::from_slice(&bytes).unwrap())
@@ -274,7 +260,7 @@ pub(crate) async fn nodes_of_releases(versions: &[&str]) -> Vec<Arc<Node>> {
     let count = versions.len();
     let mut nodes: Vec<Arc<Node>> = Vec::new();
     for (number, version) in versions.iter().enumerate() {
-        let peers = nodes.iter().map(|node| node.peer()).collect();
+        let peers = nodes.iter().map(|node| node.peer.clone()).collect();
         nodes.push(Node::start(number, peers, version).await);
     }
     until("the nodes know each other", async || {

@@ -79,12 +79,8 @@ impl Items {
         let (mut page, mut bytes, mut range) = (RangePage::default(), 0, ask.range.clone());
         while !range.is_empty() {
             let at = self.commit.k2v().at(&*self.engine).unwrap();
-            let reply = self.tables.read_k2v_range(
-                &*self.engine,
-                &ReadK2vRange { range: range.clone(), ..ask.clone() },
-                at,
-            );
-            let reply = reply.unwrap();
+            let remaining = ReadK2vRange { range: range.clone(), ..ask.clone() };
+            let reply = self.tables.read_k2v_range(&*self.engine, &remaining, at).unwrap();
             if reply.expired {
                 return Err(MarkerError::Expired.into());
             }

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use hayloft_common::cas::{ReplicaSets, UnackedWrite, Wanted};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{NodeId, VersionId};
-use hayloft_common::schema::{ObjectRow, Row as _, StorageClass, place_of_block};
+use hayloft_common::schema::{BlockRefRow, ObjectRow, Row as _, StorageClass, place_of_block};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_common::{block, codec};
 use hayloft_gateway::data::store::feed::FeedStore;
@@ -44,6 +44,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+#[derive(Default)]
 struct State {
     replicas: Vec<Replica>,
     seed: u64,
@@ -102,6 +103,11 @@ impl State {
 
     fn nodes(&self) -> Vec<NodeId> {
         (0..self.replicas.len()).map(Self::id).collect()
+    }
+
+    /// The live references of all replicas.
+    fn references(&self) -> impl Iterator<Item = BlockRefRow> {
+        self.replicas.iter().flat_map(Replica::references)
     }
 
     /// A pseudo-random number (splitmix64).
@@ -205,19 +211,7 @@ impl Replicas {
     /// So many replicas, all well; quorums are majorities.
     pub(crate) fn new(replicas: usize, seed: u64) -> Self {
         let replicas = (0..replicas).map(|_| Replica::new()).collect();
-        let state = State {
-            replicas,
-            seed,
-            calls: BTreeMap::new(),
-            listed_bytes: 0,
-            page: 1000,
-            torn: 0,
-            changing: false,
-            encrypted: false,
-            coding: false,
-            trimmed: BTreeSet::new(),
-            block_delay: Duration::ZERO,
-        };
+        let state = State { replicas, seed, page: 1000, ..State::default() };
         Self { state: Arc::new(Mutex::new(state)), items: Items::new(), uplink: uplink::Uplink::default() }
     }
 
@@ -248,8 +242,7 @@ impl Replicas {
     /// Trims the blocks whose live references are all coded. Returns the number of trimmed blocks.
     pub(crate) fn trim(&self) -> usize {
         let mut state = self.state.lock();
-        let references = state.replicas.iter().flat_map(Replica::references);
-        let (standard, coded): (Vec<_>, Vec<_>) = references.partition(|row| row.class.is_standard());
+        let (standard, coded): (Vec<_>, Vec<_>) = state.references().partition(|row| row.class.is_standard());
         let whole: BTreeSet<Hash> = standard.iter().map(|row| row.block).collect();
         state.trimmed.extend(coded.iter().map(|row| row.block).filter(|block| !whole.contains(block)));
         state.trimmed.len()
@@ -259,7 +252,7 @@ impl Replicas {
     pub(crate) fn classes(&self, version: VersionId) -> BTreeSet<StorageClass> {
         let mut classes: BTreeMap<Hash, StorageClass> = BTreeMap::new();
         let state = self.state.lock();
-        for row in state.replicas.iter().flat_map(Replica::references).filter(|row| row.version == version) {
+        for row in state.references().filter(|row| row.version == version) {
             let class = classes.entry(row.block).or_default();
             *class = row.class.max(*class);
         }
@@ -309,6 +302,17 @@ impl Replicas {
         self.state.lock().replicas.iter_mut().for_each(Replica::collect);
     }
 
+    /// Runs garbage collection in full: first the references of uncommitted versions, then unreferenced blocks.
+    pub(crate) fn collect_all(&self) {
+        self.give_up_uncommitted();
+        self.collect();
+    }
+
+    /// The number of quorum operations named `call` so far.
+    pub(crate) fn count(&self, call: &str) -> usize {
+        self.state.lock().calls.get(call).copied().unwrap_or(0)
+    }
+
     /// Quorum operations so far, by name.
     pub(crate) fn calls(&self) -> BTreeMap<&'static str, usize> {
         self.state.lock().calls.clone()
@@ -339,22 +343,14 @@ impl Replicas {
 
     /// The number of version ids that have a live reference on any replica.
     pub(crate) fn referring_versions(&self) -> usize {
-        let state = self.state.lock();
-        state
-            .replicas
-            .iter()
-            .flat_map(Replica::references)
-            .map(|row| row.version)
-            .collect::<BTreeSet<_>>()
-            .len()
+        self.state.lock().references().map(|row| row.version).collect::<BTreeSet<_>>().len()
     }
 
     /// Blocks to which `version` has a live reference on a write quorum.
     pub(crate) fn referred(&self, version: VersionId) -> BTreeSet<Hash> {
         let state = self.state.lock();
         let mut counts: BTreeMap<Hash, usize> = BTreeMap::new();
-        let references = state.replicas.iter().flat_map(Replica::references);
-        for row in references.filter(|row| row.version == version) {
+        for row in state.references().filter(|row| row.version == version) {
             *counts.entry(row.block).or_default() += 1;
         }
         counts.into_iter().filter(|(_, n)| *n >= state.write_quorum()).map(|(hash, _)| hash).collect()
@@ -456,24 +452,12 @@ impl Store for Replicas {
     }
 
     async fn read_range(&self, ask: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {
-        self.state.lock().read("read_range", |replica, page| {
-            replica.read_range(&ReadRange {
-                limit: ask.limit.min(page as u32),
-                omit: replica.omits(ask.omit, page),
-                ..ask.clone()
-            })
-        })
+        self.state.lock().read("read_range", |replica, page| replica.read_range(&ask, page))
     }
 
     async fn list_keys(&self, ask: ListKeys) -> Result<Replies<ListKeysReply>, StoreError> {
         let mut state = self.state.lock();
-        let replies = state.read("list_keys", |replica, page| {
-            replica.list_keys(&ListKeys {
-                limit: ask.limit.min(page as u32),
-                omit: replica.omits(ask.omit, page),
-                ..ask.clone()
-            })
-        })?;
+        let replies = state.read("list_keys", |replica, page| replica.list_keys(&ask, page))?;
         for entry in replies.all.iter().flat_map(|reply| &reply.entries) {
             state.listed_bytes += match entry {
                 ListEntry::Row(bytes) => bytes.len(),

@@ -129,7 +129,7 @@ impl Replica {
     }
 
     /// How many of the tombstones that a request allows are omitted. Small pages also end within runs of them.
-    pub(super) fn omits(&self, allowed: u32, page: usize) -> u32 {
+    fn omits(&self, allowed: u32, page: usize) -> u32 {
         match page {
             _ if self.is_old => 0,
             ..100 => allowed.min(page as u32),
@@ -137,12 +137,14 @@ impl Replica {
         }
     }
 
-    pub(super) fn read_range(&self, ask: &ReadRange) -> ReadRangeReply {
-        self.tables.read_range(&self.engine, ask).unwrap()
+    pub(super) fn read_range(&self, ask: &ReadRange, page: usize) -> ReadRangeReply {
+        let (limit, omit) = (ask.limit.min(page as u32), self.omits(ask.omit, page));
+        self.tables.read_range(&self.engine, &ReadRange { limit, omit, ..ask.clone() }).unwrap()
     }
 
-    pub(super) fn list_keys(&self, ask: &ListKeys) -> ListKeysReply {
-        self.tables.list_keys(&self.engine, ask).unwrap()
+    pub(super) fn list_keys(&self, ask: &ListKeys, page: usize) -> ListKeysReply {
+        let (limit, omit) = (ask.limit.min(page as u32), self.omits(ask.omit, page));
+        self.tables.list_keys(&self.engine, &ListKeys { limit, omit, ..ask.clone() }).unwrap()
     }
 
     pub(super) fn read_counters(&self, ask: &ReadCounters) -> IndexCounters {

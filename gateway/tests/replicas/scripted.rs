@@ -16,11 +16,8 @@ impl Replicas {
     pub(crate) fn promise(&self, replica: usize, row: &ObjectRow, ballot: Stamp) {
         let row =
             ReadRow { table: TableId::Object, partition_key: row.partition_key(), sort_key: row.sort_key() };
-        let answer = self.state.lock().replicas[replica].prepare(&PrepareRow {
-            row,
-            ballot,
-            wanted: Wanted::Anything,
-        });
+        let request = PrepareRow { row, ballot, wanted: Wanted::Anything };
+        let answer = self.state.lock().replicas[replica].prepare(&request);
         assert!(matches!(answer.reply, Prepared::Promised { .. }), "{:?}", answer.reply);
     }
 

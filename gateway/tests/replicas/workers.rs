@@ -115,16 +115,9 @@ impl State {
     }
 
     fn drop_references(&self, version: VersionId, owner: &BlockOwner, blocks: &[Hash]) {
-        for block in blocks {
-            let owner = owner.clone();
-            self.copy(&BlockRefRow {
-                block: *block,
-                version,
-                created_ms: 0,
-                owner,
-                deleted: true,
-                class: StorageClass::Standard,
-            });
+        for &block in blocks {
+            let (owner, class) = (owner.clone(), StorageClass::Standard);
+            self.copy(&BlockRefRow { block, version, created_ms: 0, owner, deleted: true, class });
         }
     }
 

@@ -39,12 +39,18 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// A client with a new key that has the rights `given` on the bucket `bucket`.
-    pub(crate) async fn with_rights(&self, given: Permissions) -> Client {
+    /// A client with a new key that has no rights.
+    pub(crate) async fn new_client(&self) -> Client {
         let row = self.gateway.control.create_key(NewKey::default()).await.unwrap();
-        let bucket = self.gateway.control.resolve("bucket").await.unwrap();
-        self.gateway.control.allow(bucket.id(), &row.id, given).await.unwrap();
         Client { key: row.id.0, secret: row.secret, ..self.client.clone() }
+    }
+
+    /// A client with a new key that has `rights` on the bucket `bucket`.
+    pub(crate) async fn with_rights(&self, rights: Permissions) -> Client {
+        let client = self.new_client().await;
+        let bucket = self.gateway.control.resolve("bucket").await.unwrap();
+        self.gateway.control.allow(bucket.id(), &KeyId(client.key.clone()), rights).await.unwrap();
+        client
     }
 
     /// Sets a policy that allows `actions` on the bucket `bucket` and its objects.
@@ -75,8 +81,12 @@ pub(crate) async fn world() -> World {
 
 /// A gateway with an empty bucket named `bucket`.
 pub(crate) async fn with_bucket() -> World {
+    with_bucket_named("bucket").await
+}
+
+pub(crate) async fn with_bucket_named(name: &str) -> World {
     let world = world().await;
-    world.client.send(ask("PUT", "/bucket")).await.expect(200);
+    world.client.send(ask("PUT", &format!("/{name}"))).await.expect(200);
     world
 }
 
@@ -104,17 +114,13 @@ pub(crate) async fn world_of(change: impl FnOnce(&mut ServerConfig), tls: Option
     .await
 }
 
-/// A gateway with its K2V port, its items, and a key with all rights on the bucket `bucket`.
-pub(crate) async fn k2v_world(
-    limits: K2vApiConfig,
-    change: impl FnOnce(&mut ServerConfig),
-) -> (World, Arc<Replicas>) {
+/// A gateway with its K2V port, and a key with all rights on the bucket `bucket`.
+pub(crate) async fn k2v_world(limits: K2vApiConfig, change: impl FnOnce(&mut ServerConfig)) -> World {
     let config = DomainConfig { block_ram_buffer_max: 64 << 20, k2v: limits, ..DomainConfig::default() };
     let api = |gateway, env, auth, stop| Arc::new(K2vApi::new(gateway, env, auth, stop));
     let world = start_world("k2v", config, change, None, api).await;
     world.gateway.control.create_bucket_as(&KeyId(world.client.key.clone()), "bucket").await.unwrap();
-    let store = world.store.clone();
-    (world, store)
+    world
 }
 
 /// Starts a gateway over three in-memory replicas, and serves the handler that `api` builds.
@@ -178,6 +184,10 @@ impl Answer {
         inner.replace("&quot;", "\"").replace("&lt;", "<").replace("&gt;", ">").replace("&amp;", "&")
     }
 
+    pub(crate) fn elements<const N: usize>(&self, names: [&str; N]) -> [String; N] {
+        names.map(|name| self.element(name))
+    }
+
     #[track_caller]
     pub(crate) fn expect(self, status: u16) -> Self {
         assert_eq!(self.status, status, "{}", self.text());
@@ -192,7 +202,7 @@ impl Answer {
 }
 
 /// A request being built.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Ask {
     pub(crate) method: String,
     /// Path and query as sent.
@@ -206,20 +216,17 @@ pub(crate) struct Ask {
 }
 
 pub(crate) fn ask(method: &str, target: &str) -> Ask {
-    Ask {
-        method: method.into(),
-        target: target.into(),
-        headers: Vec::new(),
-        body: Vec::new(),
-        payload: String::new(),
-        skew: 0,
-    }
+    Ask { method: method.into(), target: target.into(), ..Ask::default() }
 }
 
 impl Ask {
     pub(crate) fn header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.into(), value.into()));
         self
+    }
+
+    pub(crate) fn headers(self, headers: &[(&str, &str)]) -> Self {
+        headers.iter().fold(self, |request, (name, value)| request.header(name, value))
     }
 
     pub(crate) fn body(mut self, body: impl AsRef<[u8]>) -> Self {
@@ -290,7 +297,7 @@ impl Client {
         let mut signed: Vec<(String, String)> =
             headers.iter().filter(|h| h.0.starts_with("x-amz-") || h.0 == "host").cloned().collect();
         signed.sort();
-        let names: Vec<&str> = signed.iter().map(|h| h.0.as_str()).collect();
+        let names = signed.iter().map(|h| h.0.as_str()).collect::<Vec<_>>().join(";");
         let (path, query) = ask.target.split_once('?').unwrap_or((&ask.target, ""));
         let mut pairs: Vec<String> = query
             .split('&')
@@ -302,19 +309,13 @@ impl Client {
         for (name, value) in &signed {
             writeln!(canonical, "{name}:{value}").unwrap();
         }
-        write!(canonical, "\n{}\n{payload}", names.join(";")).unwrap();
+        write!(canonical, "\n{names}\n{payload}").unwrap();
         let scope = format!("{}/{}/{}/aws4_request", &date[..8], self.region, self.service);
         let key = self.signing_key(&date[..8]);
         let to_sign = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", sha256(canonical.as_bytes()));
         let signature = hex::encode(hmac(&key, to_sign.as_bytes()));
-        headers.push((
-            "authorization".into(),
-            format!(
-                "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={}, Signature={signature}",
-                self.key,
-                names.join(";")
-            ),
-        ));
+        let fields = format!("Credential={}/{scope}, SignedHeaders={names}, Signature={signature}", self.key);
+        headers.push(("authorization".into(), format!("AWS4-HMAC-SHA256 {fields}")));
         let mut text = format!("{} {} HTTP/1.1\r\nconnection: close\r\n", ask.method, ask.target);
         if !headers.iter().any(|h| h.0 == "content-length" || h.0 == "transfer-encoding")
             && (!ask.body.is_empty() || ask.method == "PUT" || ask.method == "POST")
@@ -336,11 +337,17 @@ impl Client {
         raw(&self.addr, &wire, ask.method == "HEAD").await
     }
 
+    /// Connects and sends only the signed head of a request.
+    pub(crate) async fn send_head(&self, ask: &Ask) -> TcpStream {
+        let mut stream = TcpStream::connect(&self.addr).await.unwrap();
+        stream.write_all(self.head(ask).text.as_bytes()).await.unwrap();
+        stream
+    }
+
     /// Sends the head of a request; returns when the gateway has begun with it and asks for the body.
     pub(crate) async fn begin(&self, ask: Ask) -> TcpStream {
-        let mut stream = TcpStream::connect(&self.addr).await.unwrap();
-        let ask = ask.header("expect", "100-continue").payload("UNSIGNED-PAYLOAD");
-        stream.write_all(self.head(&ask).text.as_bytes()).await.unwrap();
+        let mut stream =
+            self.send_head(&ask.header("expect", "100-continue").payload("UNSIGNED-PAYLOAD")).await;
         let mut interim = [0; 25];
         stream.read_exact(&mut interim).await.unwrap();
         assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
@@ -419,13 +426,6 @@ fn dechunk(mut data: &[u8]) -> Vec<u8> {
         out.extend_from_slice(&data[at + 2..at + 2 + size]);
         data = &data[at + 2 + size + 2..];
     }
-}
-
-/// Bytes without a pattern.
-pub(crate) fn noise(len: usize, seed: u64) -> Vec<u8> {
-    let mut out = vec![0; len];
-    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut out);
-    out
 }
 
 pub(crate) fn encode_path(text: &str) -> String {

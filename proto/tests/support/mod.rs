@@ -5,10 +5,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::env::{Accepted, BackOff, BoxStream, Env, Listener, Net};
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{self, ActiveLayout, Parameters, ZoneRedundancy};
+use hayloft_common::layout::{self, ActiveLayout, ConsistencyMode, Parameters, ZoneRedundancy};
+use hayloft_proto::cluster::{Cluster, NoLayoutStore};
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::limits::Limits;
-use hayloft_proto::message::Class;
+use hayloft_proto::message::membership::PeerInfo;
+use hayloft_proto::message::{Class, Message, decode_request};
 use hayloft_proto::roster::identity::Identity;
 use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::handshake::hello::{Member, Role, RpcSecret};
@@ -133,18 +135,18 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) async fn tls(member: Member, limits: Limits) -> Self {
-        let secure = Arc::new(TlsSecure::new(&Identity::generate().unwrap()).unwrap());
-        Self::start(Env::real(), secure, "127.0.0.1:0", member, limits).await
+        Self::tls_as(&Identity::generate().unwrap(), member, limits).await
     }
 
-    pub(crate) async fn start(
-        env: Env,
-        secure: Arc<dyn Secure>,
-        addr: &str,
-        member: Member,
-        limits: Limits,
-    ) -> Self {
-        Self::start_with(env, secure, addr, member, limits, None).await
+    pub(crate) async fn tls_as(identity: &Identity, member: Member, limits: Limits) -> Self {
+        let secure = Arc::new(TlsSecure::new(identity).unwrap());
+        Self::start_with(Env::real(), secure, "127.0.0.1:0", member, limits, None).await
+    }
+
+    /// Storage node `n` of the cluster with secret 1, without TLS.
+    pub(crate) async fn in_memory(env: &Env, n: u8, addr: &str, limits: Limits) -> Self {
+        Self::start_with(env.clone(), Arc::new(Plaintext(NodeId([n; 32]))), addr, member(1), limits, None)
+            .await
     }
 
     /// Listens on `local` too.
@@ -186,8 +188,7 @@ pub(crate) fn options(class: Class) -> CallOptions {
 
 /// Two storage nodes of one cluster over TLS; the first knows the second.
 pub(crate) async fn tls_pair(limits: Limits) -> (Node, Node) {
-    let member = || Member::new(secret(1), Role::Storage);
-    let (a, b) = (Node::tls(member(), limits.clone()).await, Node::tls(member(), limits).await);
+    let (a, b) = (Node::tls(member(1), limits.clone()).await, Node::tls(member(1), limits).await);
     a.knows(&b);
     (a, b)
 }
@@ -195,18 +196,49 @@ pub(crate) async fn tls_pair(limits: Limits) -> (Node, Node) {
 /// As [`tls_pair`], over in-memory streams with small buffers.
 pub(crate) async fn memory_pair(limits: Limits) -> (Node, Node) {
     let env = memory_env();
-    let member = || Member::new(secret(1), Role::Storage);
-    let node = |n: u8| {
-        let secure = Arc::new(Plaintext(NodeId([n; 32])));
-        Node::start(env.clone(), secure, if n == 1 { "a" } else { "b" }, member(), limits.clone())
-    };
-    let (a, b) = (node(1).await, node(2).await);
+    let a = Node::in_memory(&env, 1, "a", limits.clone()).await;
+    let b = Node::in_memory(&env, 2, "b", limits).await;
     a.knows(&b);
     (a, b)
 }
 
 pub(crate) fn memory_env() -> Env {
     Env { net: Arc::new(MemoryNet::default()), ..Env::real() }
+}
+
+/// Serves `handler` without TLS until the test ends.
+pub(crate) async fn serve_at(env: &Env, addr: &str, id: NodeId, member: Member, handler: Arc<dyn Handler>) {
+    let listener = env.net.listen(addr).await.unwrap();
+    serve(env.clone(), listener, None, Arc::new(Plaintext(id)), member, handler, quick_limits());
+}
+
+pub(crate) fn gateway_pool(env: &Env) -> Pool {
+    let gateway = Member::new(secret(1), Role::Gateway);
+    Pool::new(env.clone(), Arc::new(Plaintext(NodeId([9; 32]))), gateway, quick_limits())
+}
+
+/// A view of the cluster that does not store its layouts.
+pub(crate) fn cluster_of(env: &Env, pool: Arc<Pool>, layout: ActiveLayout) -> Arc<Cluster> {
+    Cluster::new(env.clone(), pool, None, ConsistencyMode::Consistent, layout, Arc::new(NoLayoutStore))
+}
+
+pub(crate) fn peer_info(id: NodeId, addr: &str, incarnation: u64) -> PeerInfo {
+    let addresses = vec![addr.to_owned()];
+    PeerInfo { id, addresses, hostname: String::new(), program: String::new(), incarnation }
+}
+
+pub(crate) fn message_of<M: Message>(call: &Incoming) -> Result<M, RpcError> {
+    Ok(decode_request::<M>(&call.head)?.message)
+}
+
+/// Polls `done`, and fails the test after a minute.
+pub(crate) async fn until(done: impl Fn() -> bool) {
+    let wait = async {
+        while !done() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_mins(1), wait).await.expect("the condition never held");
 }
 
 /// The layout after `before`, with three copies of 16 partitions on these nodes, each given with its zone.
