@@ -53,7 +53,6 @@ use hayloft_proto::transport::handshake::hello::{Member, Role};
 use hayloft_proto::transport::pool::Pool;
 use hayloft_proto::transport::secure::Secure;
 use hayloft_proto::transport::secure::tls::TlsSecure;
-use std::future::Future;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;

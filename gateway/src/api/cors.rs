@@ -2,6 +2,7 @@
 
 use crate::data::{DomainError, Gateway};
 use crate::http::body::ResponseBody;
+use crate::http::response::set_header;
 use hayloft_common::schema::setting::{Cors, CorsRule};
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
@@ -49,10 +50,10 @@ pub(crate) async fn preflight(
     let out = response.headers_mut();
     admit(rule, origin, out);
     if !wanted.is_empty() {
-        set(out, ACCESS_CONTROL_ALLOW_HEADERS, &wanted.join(", ").to_ascii_lowercase());
+        set_header(out, ACCESS_CONTROL_ALLOW_HEADERS, &wanted.join(", ").to_ascii_lowercase());
     }
     if let Some(seconds) = rule.max_age {
-        set(out, ACCESS_CONTROL_MAX_AGE, &seconds.to_string());
+        set_header(out, ACCESS_CONTROL_MAX_AGE, &seconds.to_string());
     }
     Ok(response)
 }
@@ -97,19 +98,12 @@ fn admit(rule: &CorsRule, origin: &str, out: &mut HeaderMap) {
     if rule.allows_any_origin() {
         out.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     } else {
-        set(out, ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        set_header(out, ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         out.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
     }
-    set(out, ACCESS_CONTROL_ALLOW_METHODS, &rule.methods.join(", "));
+    set_header(out, ACCESS_CONTROL_ALLOW_METHODS, &rule.methods.join(", "));
     if !rule.exposed.is_empty() {
-        set(out, ACCESS_CONTROL_EXPOSE_HEADERS, &rule.exposed.join(", "));
+        set_header(out, ACCESS_CONTROL_EXPOSE_HEADERS, &rule.exposed.join(", "));
     }
     out.insert(VARY, VARIES_BY);
-}
-
-/// Sets a header, unless the text is not a valid header value.
-fn set(out: &mut HeaderMap, name: HeaderName, text: &str) {
-    if let Ok(value) = HeaderValue::from_str(text) {
-        out.insert(name, value);
-    }
 }

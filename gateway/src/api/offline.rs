@@ -6,8 +6,7 @@
 use crate::data::{Gateway, OfflineReads};
 use crate::http::body::{RequestBody, ResponseBody};
 use crate::http::query::Query;
-use crate::http::server::{Handler, Refusal, RequestInfo};
-use futures::future::BoxFuture;
+use crate::http::server::{Handler, Refusal, RequestInfo, ResponseFuture};
 use futures::stream;
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::quorum::reachable::Outage;
@@ -179,11 +178,7 @@ impl<H: BucketHandler> WithOfflineReads<H> {
 }
 
 impl<H: BucketHandler> Handler for WithOfflineReads<H> {
-    fn handle(
-        &self,
-        request: Request<RequestBody>,
-        info: RequestInfo,
-    ) -> BoxFuture<'_, Response<ResponseBody>> {
+    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_> {
         let (head, body) = request.into_parts();
         let control = &self.offline.ordinary.control;
         let bucket = self.ordinary.bucket_name(&head);

@@ -12,7 +12,7 @@ use crate::http::observe::Endpoint;
 use crate::http::percent::{self, PercentError};
 use crate::http::proxies::ForwardedHost;
 use crate::http::query::Query;
-use crate::http::server::{Handler, Refusal, RequestInfo};
+use crate::http::server::{Handler, Refusal, RequestInfo, ResponseFuture};
 use futures::future::BoxFuture;
 use hayloft_common::env::Env;
 use http::request::Parts;
@@ -217,11 +217,7 @@ pub(crate) fn host_of(parts: &Parts) -> String {
 }
 
 impl<A: Api> Handler for Pipeline<A> {
-    fn handle(
-        &self,
-        request: Request<RequestBody>,
-        info: RequestInfo,
-    ) -> BoxFuture<'_, Response<ResponseBody>> {
+    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_> {
         Box::pin(async move {
             let (parts, body) = request.into_parts();
             let (path, method, id) = (parts.uri.path().to_owned(), parts.method.clone(), info.id.clone());

@@ -12,13 +12,12 @@ use crate::data::Gateway;
 use crate::http::body::{RequestBody, ResponseBody};
 use crate::http::observe::Endpoint;
 use crate::http::query::Query;
-use crate::http::server::{Handler, Refusal, RequestInfo};
+use crate::http::response::typed_response;
+use crate::http::server::{Handler, Refusal, RequestInfo, ResponseFuture};
 use crate::http::{access_log, date, percent};
 use futures::StreamExt as _;
-use futures::future::BoxFuture;
 use hayloft_common::env::Env;
-use hayloft_common::policy::ACCOUNT;
-use hayloft_common::policy::arn_of_key;
+use hayloft_common::policy::{ACCOUNT, arn_of_key};
 use hayloft_common::schema::KeyRow;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
@@ -27,6 +26,7 @@ use std::sync::Arc;
 
 /// Longest request, in bytes.
 const MAX_BODY: usize = 64 << 10;
+const NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 /// The allowed and default lifetimes, in seconds.
 const ROLE: (RangeInclusive<u64>, u64) = (900..=43_200, 3600);
 const TOKEN: (RangeInclusive<u64>, u64) = (900..=129_600, 43_200);
@@ -57,7 +57,7 @@ impl<H: Handler> WithSts<H> {
         while let Some(piece) = body.next().await {
             let piece = piece.map_err(|e| S3Error::new(Code::IncompleteBody, e.to_string()))?;
             if text.len() + piece.len() > MAX_BODY {
-                return Err(S3Error::new(Code::InvalidRequest, "The request is too long."));
+                return Err(S3Error::invalid_request("The request is too long."));
             }
             text.extend_from_slice(&piece);
         }
@@ -69,11 +69,8 @@ impl<H: Handler> WithSts<H> {
         let path = percent::decode(parts.uri.path(), false).map_err(PipelineError::from)?;
         // These are never signed, so the refusal must come before authentication.
         let form = Query::parse(&String::from_utf8_lossy(&text)).unwrap_or_default();
-        if let Some(name) = [&form, &query]
-            .into_iter()
-            .filter_map(|form| form.get("Action"))
-            .find(|name| name.starts_with("AssumeRoleWith"))
-        {
+        let mut actions = form.get("Action").into_iter().chain(query.get("Action"));
+        if let Some(name) = actions.find(|name| name.starts_with("AssumeRoleWith")) {
             return Err(S3Error::not_implemented(format_args!(
                 "`{name}` (sign AssumeRole with an access key instead)"
             )));
@@ -95,27 +92,22 @@ impl<H: Handler> WithSts<H> {
 
         if proof != Proof::Header {
             let text = "A presigned URL does not sign the request's body. Use the Authorization header.";
-            return Err(S3Error::new(Code::AccessDenied, text));
+            return Err(S3Error::access_denied(text));
         }
 
         // Parameters may be in the URL too. Ignoring one, such as a policy, would grant more than was requested.
         let in_url = parts.uri.query().unwrap_or_default();
         let form =
             String::from_utf8(text).ok().and_then(|text| Query::parse(&format!("{in_url}&{text}")).ok());
-        let form = form.ok_or_else(|| {
-            S3Error::new(Code::InvalidRequest, "The request body is not a valid URL-encoded form.")
-        })?;
+        let form = form
+            .ok_or_else(|| S3Error::invalid_request("The request body is not a valid URL-encoded form."))?;
         if let Some(name) = form.duplicate() {
-            return Err(S3Error::argument(
-                name,
-                "",
-                format!("The parameter `{name}` is given more than once."),
-            ));
+            let text = format!("The parameter `{name}` is given more than once.");
+            return Err(S3Error::argument(name, "", text));
         }
         let ask = StsRequest { form, key: &key, now_secs, id: &info.id };
         let only_keys = || match session {
-            Some(_) => Err(S3Error::new(
-                Code::AccessDenied,
+            Some(_) => Err(S3Error::access_denied(
                 "Temporary credentials cannot be used to request new credentials. Use an access key.",
             )),
             None => Ok(()),
@@ -150,10 +142,7 @@ struct StsRequest<'a> {
 
 impl StsRequest<'_> {
     fn document(&self, action: &str, result: impl FnOnce(&mut XmlWriter)) -> XmlWriter {
-        let mut xml = XmlWriter::in_namespace(
-            &format!("{action}Response"),
-            "https://sts.amazonaws.com/doc/2011-06-15/",
-        );
+        let mut xml = XmlWriter::in_namespace(&format!("{action}Response"), NAMESPACE);
         let element = format!("{action}Result");
         xml.open(&element);
         result(&mut xml);
@@ -237,11 +226,7 @@ fn refusal(error: &S3Error, id: &str) -> XmlWriter {
 }
 
 impl<H: Handler> Handler for WithSts<H> {
-    fn handle(
-        &self,
-        request: Request<RequestBody>,
-        info: RequestInfo,
-    ) -> BoxFuture<'_, Response<ResponseBody>> {
+    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_> {
         let kind = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
         let is_ours = request.method() == Method::POST
             && request.uri().path() == "/"
@@ -259,9 +244,8 @@ impl<H: Handler> Handler for WithSts<H> {
                     (status, refusal(&error, &info.id))
                 }
             };
-            let mut response = Response::new(ResponseBody::from(xml.finish()));
+            let mut response = typed_response("text/xml", xml.finish());
             *response.status_mut() = status;
-            response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/xml"));
             response.extensions_mut().insert(Endpoint(action));
             response
         })

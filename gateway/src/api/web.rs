@@ -9,22 +9,22 @@ use crate::api::cors;
 use crate::api::offline::BucketHandler;
 use crate::api::pipeline::{self, PipelineError};
 use crate::api::s3::actions::{self, Call};
-use crate::api::s3::conceal;
-use crate::api::s3::error::{Code, S3Error};
+use crate::api::s3::error::{Code, S3Error, S3Result};
 use crate::api::s3::headers::REDIRECT;
 use crate::api::s3::op::read_response;
 use crate::api::s3::operation::GET_OBJECT;
+use crate::api::s3::{S3Response, conceal};
 use crate::data::{DomainError, Gateway, OpenObject};
 use crate::http::body::{RequestBody, ResponseBody};
 use crate::http::observe::Endpoint;
 use crate::http::query::Query;
-use crate::http::server::{Handler, Refusal, RequestInfo};
+use crate::http::response::{set_header, typed_response};
+use crate::http::server::{Handler, Refusal, RequestInfo, ResponseFuture};
 use crate::http::{percent, vhost};
-use futures::future::BoxFuture;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{Protocol, RedirectTarget, Website};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use std::sync::Arc;
 
 /// The handler of the website port.
@@ -44,26 +44,6 @@ struct WebRequest<'a> {
     bucket: &'a str,
     site: Website,
     requester: Requester,
-}
-
-/// A redirect or error instead of a page.
-enum RedirectOrError {
-    Redirect(RedirectTarget),
-    /// A verbatim `Location`.
-    Location(StatusCode, String),
-    Error(S3Error),
-}
-
-impl From<S3Error> for RedirectOrError {
-    fn from(error: S3Error) -> Self {
-        Self::Error(error)
-    }
-}
-
-impl From<DomainError> for RedirectOrError {
-    fn from(error: DomainError) -> Self {
-        Self::Error(error.into())
-    }
 }
 
 impl Web {
@@ -90,9 +70,7 @@ impl Web {
         };
         match visit.page(&key).await {
             Ok(response) => response,
-            Err(RedirectOrError::Redirect(to)) => redirect(&visit, &to),
-            Err(RedirectOrError::Location(status, to)) => moved(status, &to),
-            Err(RedirectOrError::Error(error)) => visit.error_page(&key, error).await,
+            Err(error) => visit.error_page(&key, error).await,
         }
     }
 
@@ -104,8 +82,7 @@ impl Web {
         bucket: &'a str,
     ) -> Result<WebRequest<'a>, S3Error> {
         if ![Method::GET, Method::HEAD].contains(&parts.method) {
-            let text = "The specified method is not allowed against this resource.";
-            return Err(S3Error::new(Code::MethodNotAllowed, text));
+            return Err(S3Error::method_not_allowed());
         }
         let access = self.gateway.control.bucket_access(None, bucket, false).await?;
         let settings = self.gateway.control.settings(access.bucket.id()).await?;
@@ -120,34 +97,34 @@ impl Web {
 }
 
 impl WebRequest<'_> {
-    async fn page(&self, path: &str) -> Result<Response<ResponseBody>, RedirectOrError> {
+    async fn page(&self, path: &str) -> S3Result<S3Response> {
         if let Some(to) = self.site.redirect(path, None) {
-            return Err(RedirectOrError::Redirect(to));
+            return Ok(redirect(self, &to));
         }
         let key = self.site.key_of(path);
         match self.open(&key).await {
             Ok((open, permit)) => {
                 if let Some(to) = open.head.metadata().header(REDIRECT) {
-                    return Err(RedirectOrError::Location(StatusCode::MOVED_PERMANENTLY, to.to_owned()));
+                    return Ok(moved(StatusCode::MOVED_PERMANENTLY, to));
                 }
-                Ok(self.response(&self.parts.headers, open, &permit).await?)
+                self.response(&self.parts.headers, open, &permit).await
             }
             Err(error) if [Code::NoSuchKey, Code::AccessDenied].contains(&error.code) && key == path => {
                 // The path may be a folder without its trailing slash.
                 let folder = format!("{path}/");
                 match self.open(&self.site.key_of(&folder)).await {
-                    Ok(_) => Err(RedirectOrError::Location(StatusCode::FOUND, folder_location(&folder))),
-                    Err(_) => Err(error.into()),
+                    Ok(_) => Ok(moved(StatusCode::FOUND, &folder_location(&folder))),
+                    Err(_) => Err(error),
                 }
             }
-            Err(error) => Err(error.into()),
+            Err(error) => Err(error),
         }
     }
 
     /// Opens an object as an anonymous GetObject would.
     async fn open(&self, key: &str) -> Result<(OpenObject, Permit), S3Error> {
         let refusal = |error| match error {
-            NotAuthorized::Denied { .. } => S3Error::new(Code::AccessDenied, "Access Denied"),
+            NotAuthorized::Denied { .. } => S3Error::access_denied("Access Denied"),
             NotAuthorized::Failed(_) => conceal::refusal(&self.requester, error),
         };
         let wanted =
@@ -188,12 +165,7 @@ impl WebRequest<'_> {
     }
 
     /// The response with an object. The query is ignored: visitors must not choose its headers by `response-*`.
-    async fn response(
-        &self,
-        asked: &HeaderMap,
-        open: OpenObject,
-        permit: &Permit,
-    ) -> Result<Response<ResponseBody>, S3Error> {
+    async fn response(&self, asked: &HeaderMap, open: OpenObject, permit: &Permit) -> S3Result<S3Response> {
         let mut response = read_response(&self.parts.method, asked, &Query::default(), open).await?;
         conceal::headers(permit, &mut response);
         Ok(response)
@@ -229,9 +201,7 @@ fn folder_location(folder: &str) -> String {
 
 fn moved(status: StatusCode, to: &str) -> Response<ResponseBody> {
     let mut response = pipeline::empty(status);
-    if let Ok(to) = HeaderValue::from_str(to) {
-        response.headers_mut().insert(header::LOCATION, to);
-    }
+    set_header(response.headers_mut(), header::LOCATION, to);
     response
 }
 
@@ -245,9 +215,8 @@ fn page(error: &S3Error, info: &RequestInfo) -> Response<ResponseBody> {
          <ul><li>Code: {code}</li><li>Message: {message}</li><li>RequestId: {}</li></ul></body></html>\n",
         text(&info.id)
     );
-    let mut response = Response::new(ResponseBody::from(html.into_bytes()));
+    let mut response = typed_response("text/html; charset=utf-8", html.into_bytes());
     *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
     response
 }
 
@@ -262,11 +231,7 @@ impl BucketHandler for Web {
 }
 
 impl Handler for Web {
-    fn handle(
-        &self,
-        request: Request<RequestBody>,
-        info: RequestInfo,
-    ) -> BoxFuture<'_, Response<ResponseBody>> {
+    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_> {
         Box::pin(async move {
             let (parts, _) = request.into_parts();
             let mut response = self.answer(&parts, &info).await;

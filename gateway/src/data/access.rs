@@ -100,11 +100,8 @@ impl Rules {
         if given.owner && POLICY_ACTIONS.contains(&query.action) {
             return allowed(Basis::KeyRights);
         }
-        let verdict = self
-            .policy
-            .as_ref()
-            .map_or(Verdict::NoMatch, |policy| policy.evaluate(policy.bucket(), query, request));
-        match verdict {
+        let verdict = self.policy.as_ref().map(|policy| policy.evaluate(policy.bucket(), query, request));
+        match verdict.unwrap_or(Verdict::NoMatch) {
             Verdict::Denied => return (Answer::No, None),
             _ if is_enough => return allowed(Basis::KeyRights),
             Verdict::Allowed if !self.is_restricted(given) => return allowed(Basis::Policy),
@@ -221,14 +218,8 @@ mod tests {
         object: Option<&str>,
     ) -> Answer {
         let is_enough = given.read && matches!(action, "s3:GetObject" | "s3:ListBucket");
-        rules
-            .evaluate(
-                &PolicyQuery { key, action, object },
-                given,
-                is_enough,
-                &Evaluation::new(&Nothing, MAX_STEPS),
-            )
-            .0
+        let evaluation = Evaluation::new(&Nothing, MAX_STEPS);
+        rules.evaluate(&PolicyQuery { key, action, object }, given, is_enough, &evaluation).0
     }
 
     fn policy(effect: &str, action: &str) -> Policy {

@@ -45,22 +45,16 @@ impl Events {
     pub fn changed(&self, who: &str, what: String) {
         let now_ms = self.env.wall_millis();
         let mark = format!("{:08x}", self.env.random_u64() as u32);
-        self.note(
-            now_ms,
-            &mark,
-            Event { at: write_iso(now_ms), kind: EventKind::Change, who: Some(who.to_owned()), what },
-        );
+        let event = Event { at: write_iso(now_ms), kind: EventKind::Change, who: Some(who.to_owned()), what };
+        self.note(now_ms, &mark, event);
     }
 
     /// Records an event that other gateways may observe too.
     pub fn seen(&self, kind: EventKind, what: String) {
         let now_ms = self.env.wall_millis();
         let mark = Hash::of(format!("{kind:?} {what}").as_bytes()).to_string();
-        self.note(
-            now_ms / DEDUP_WINDOW_MS * DEDUP_WINDOW_MS,
-            &mark[..8],
-            Event { at: write_iso(now_ms), kind, who: None, what },
-        );
+        let window_start_ms = now_ms / DEDUP_WINDOW_MS * DEDUP_WINDOW_MS;
+        self.note(window_start_ms, &mark[..8], Event { at: write_iso(now_ms), kind, who: None, what });
     }
 
     fn note(&self, place_ms: u64, mark: &str, event: Event) {

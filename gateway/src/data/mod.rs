@@ -149,17 +149,8 @@ impl Gateway {
         let blocks = Arc::new(Blocks::new(rows.clone(), memory.clone(), config));
         let objects = Objects::new(rows, blocks, control.clone());
         let overlay = Overlay::new(env.clone(), objects.clone(), control.clone(), items.clone());
-        Arc::new(Self {
-            control,
-            objects,
-            overlay,
-            items,
-            events,
-            feed,
-            memory,
-            env,
-            workers: Workers::default(),
-        })
+        let workers = Workers::default();
+        Arc::new(Self { control, objects, overlay, items, events, feed, memory, env, workers })
     }
 
     /// Claims memory for a body of which `received` bytes have arrived. Nothing is claimed for the declared length, so an idle connection holds

@@ -79,30 +79,22 @@ impl Stream for IncomingStream {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
-            match Pin::new(&mut self.body).poll_frame(cx) {
-                Poll::Ready(frame) => {
-                    self.ended.note(frame.is_none() || self.body.is_end_stream());
-                    match frame {
-                        None => return Poll::Ready(None),
-                        Some(Err(error)) => {
-                            return Poll::Ready(Some(Err(ReadError::Broken(error.to_string()))));
-                        }
-                        Some(Ok(frame)) => match frame.into_data() {
-                            Ok(data) if !data.is_empty() => {
-                                self.timer.moved(data.len());
-                                self.ended.0.bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
-                                return Poll::Ready(Some(Ok(data)));
-                            }
-                            // S3 does not use HTTP trailers.
-                            _ => {}
-                        },
-                    }
-                }
-                Poll::Pending => {
-                    self.ended.0.is_awaited.store(true, Ordering::Relaxed);
-                    ready!(self.timer.poll(cx));
-                    return Poll::Ready(Some(Err(ReadError::Stalled(self.stall.as_secs()))));
-                }
+            let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
+                self.ended.0.is_awaited.store(true, Ordering::Relaxed);
+                ready!(self.timer.poll(cx));
+                return Poll::Ready(Some(Err(ReadError::Stalled(self.stall.as_secs()))));
+            };
+            self.ended.note(frame.is_none() || self.body.is_end_stream());
+            let frame = match frame {
+                None => return Poll::Ready(None),
+                Some(Err(error)) => return Poll::Ready(Some(Err(ReadError::Broken(error.to_string())))),
+                Some(Ok(frame)) => frame,
+            };
+            // Other frames are HTTP trailers, which S3 does not use.
+            if let Some(data) = frame.into_data().ok().filter(|data| !data.is_empty()) {
+                self.timer.moved(data.len());
+                self.ended.0.bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
+                return Poll::Ready(Some(Ok(data)));
             }
         }
     }

@@ -21,11 +21,6 @@ pub enum Verdict {
 }
 
 impl Conditions {
-    /// Whether none is given.
-    pub fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// Evaluates the conditions on an existing object. `etag` has no quotes. `modified_secs` is in whole seconds since the epoch, like HTTP
     /// dates.
     pub fn evaluate(&self, etag: &str, modified_secs: u64) -> Verdict {

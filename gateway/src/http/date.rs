@@ -32,17 +32,9 @@ pub fn parse_amz(text: &str) -> Option<u64> {
             .then(|| piece.iter().fold(0i16, |n, b| n.wrapping_mul(10).wrapping_add(i16::from(b - b'0'))))
     };
     let small = |range| digits(range).and_then(|n| i8::try_from(n).ok());
-    let date = jiff::civil::DateTime::new(
-        digits(0..4)?,
-        small(4..6)?,
-        small(6..8)?,
-        small(9..11)?,
-        small(11..13)?,
-        small(13..15)?,
-        0,
-    )
-    .ok()?;
-    seconds(date)
+    let (year, month, day) = (digits(0..4)?, small(4..6)?, small(6..8)?);
+    let (hour, minute, second) = (small(9..11)?, small(11..13)?, small(13..15)?);
+    seconds(jiff::civil::DateTime::new(year, month, day, hour, minute, second, 0).ok()?)
 }
 
 /// Parses the three HTTP date formats (RFC 9110 §5.6.7) or ISO 8601 to seconds since the epoch.

@@ -14,6 +14,7 @@ pub mod io;
 pub mod observe;
 pub mod proxies;
 pub mod range;
+pub(crate) mod response;
 pub mod server;
 mod stall;
 pub mod tls;

@@ -11,12 +11,14 @@ use super::date;
 use super::io::{Active, ConnectionIo, Limits};
 use super::observe::{Endpoint, Finished, Observer};
 use super::proxies;
+use super::response::set_header;
 use super::tls::{ACME_ALPN, Tls};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hayloft_common::env::{Accepted, BoxStream, Env, Listener, Socket};
 use hayloft_common::network::Network;
 use hayloft_common::telemetry;
+use http::request::Parts;
 use http::{HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -24,7 +26,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
 use std::convert::Infallible;
-use std::future::Future;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -130,24 +131,17 @@ impl Refusal {
     }
 }
 
+pub type ResponseFuture<'a> = BoxFuture<'a, Response<ResponseBody>>;
+
 /// Handles the requests of a port. The future is dropped if the client disconnects.
 ///
 /// Not an `async_trait`: its added lifetimes make the compiler prove again that every nested future is `Send`, which takes seconds per API in
 /// every build.
 pub trait Handler: Send + Sync + 'static {
-    fn handle(
-        &self,
-        request: Request<RequestBody>,
-        info: RequestInfo,
-    ) -> BoxFuture<'_, Response<ResponseBody>>;
+    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_>;
 
     /// The response to a request that the server refuses.
-    fn refuse(
-        &self,
-        request: &http::request::Parts,
-        info: &RequestInfo,
-        why: Refusal,
-    ) -> Response<ResponseBody>;
+    fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody>;
 }
 
 /// A bound port.
@@ -440,13 +434,9 @@ async fn serve_request(
         // The next bytes could be the rest of this body or, after `Expect: 100-continue`, a new request. Closing avoids confusing them.
         headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
-    if let Ok(id) = HeaderValue::from_str(&id) {
-        headers.insert(REQUEST_ID, id);
-    }
+    set_header(headers, REQUEST_ID, &id);
     headers.insert(header::SERVER, HeaderValue::from_static("Hayloft"));
-    if let Ok(now) = HeaderValue::from_str(&date::http(shared.env.wall_millis())) {
-        headers.insert(header::DATE, now);
-    }
+    set_header(headers, header::DATE, &date::http(shared.env.wall_millis()));
     if let Some(Endpoint(name)) = response.extensions().get::<Endpoint>() {
         report.finished.endpoint = name;
     }
@@ -462,7 +452,7 @@ async fn serve_request(
     response.map(|inner| TrackedBody { inner, report })
 }
 
-fn access_record(parts: &http::request::Parts, info: &RequestInfo) -> Record {
+fn access_record(parts: &Parts, info: &RequestInfo) -> Record {
     let user_agent = parts
         .headers
         .get(header::USER_AGENT)
@@ -473,7 +463,7 @@ fn access_record(parts: &http::request::Parts, info: &RequestInfo) -> Record {
 }
 
 /// The approximate size of the request headers in HTTP/1.1.
-fn head_bytes(parts: &http::request::Parts) -> usize {
+fn head_bytes(parts: &Parts) -> usize {
     let uri = parts.uri.path_and_query().map_or(0, |p| p.as_str().len());
     parts.headers.iter().fold(uri, |sum, (name, value)| sum + name.as_str().len() + value.len() + 4)
 }

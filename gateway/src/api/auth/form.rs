@@ -80,13 +80,8 @@ impl<'a> Signed<'a> {
         if credential.service != "s3" || day.as_deref() != Some(credential.date.as_str()) {
             return Err(malformed("The date in `x-amz-credential` does not match `x-amz-date`."));
         }
-        Ok(Some(Self {
-            access_key: credential.access_key.clone(),
-            kind: Kind::Version4(credential),
-            signature,
-            policy,
-            token,
-        }))
+        let access_key = credential.access_key.clone();
+        Ok(Some(Self { access_key, kind: Kind::Version4(credential), signature, policy, token }))
     }
 
     /// Verifies the signature and returns the signer.
@@ -179,11 +174,8 @@ pub fn check(fields: &Fields, bucket: &str, now_ms: u64) -> Result<RangeInclusiv
             _ => return Err(FormError::Malformed(format!("unknown condition `{kind}`"))),
         };
         if !holds {
-            return Err(FormError::Failed(if names_customer_key(&name) {
-                name
-            } else {
-                condition.to_string()
-            }));
+            let redacted = if names_customer_key(&name) { name } else { condition.to_string() };
+            return Err(FormError::Failed(redacted));
         }
         named.push(name);
     }

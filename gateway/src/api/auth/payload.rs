@@ -131,13 +131,10 @@ impl Stream for Verified {
             match ready!(this.raw.as_mut().poll_next(cx)) {
                 Some(Ok(data)) => this.pending = data,
                 Some(Err(error)) => break read_fault(&error),
-                None => match this.end() {
-                    Ok(()) => {
-                        this.over = true;
-                        return Poll::Ready(None);
-                    }
-                    Err(error) => break error,
-                },
+                None => {
+                    this.over = true;
+                    return Poll::Ready(this.end().err().map(Err));
+                }
             }
         };
         this.over = true;

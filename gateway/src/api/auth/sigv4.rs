@@ -19,15 +19,11 @@ pub struct Authorization {
 }
 
 impl Authorization {
-    /// Parses the header.
     pub fn parse(header: &str) -> Result<Self, AuthError> {
-        let Some(rest) = header.strip_prefix(ALGORITHM) else {
+        let Some(rest) = header.strip_prefix(ALGORITHM).filter(|rest| rest.starts_with([' ', '\t'])) else {
             return Err(AuthError::UnsupportedMechanism);
         };
         let malformed = |what: &str| AuthError::MalformedHeader(what.to_owned());
-        if !rest.starts_with([' ', '\t']) {
-            return Err(AuthError::UnsupportedMechanism);
-        }
         let (mut credential, mut signed_headers, mut signature) = (None, None, None);
         for piece in rest.split(',') {
             let (name, value) =

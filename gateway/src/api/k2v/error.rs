@@ -7,6 +7,7 @@ use crate::api::s3::error::S3Error;
 use crate::data::DomainError;
 use crate::data::ItemError;
 use crate::http::body::ResponseBody;
+use crate::http::response::{set_header, typed_response};
 use hayloft_common::k2v::{MarkerError, TokenError};
 use hayloft_proto::admin::ErrorBody;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
@@ -53,13 +54,12 @@ impl K2vFailure {
             location: None,
         };
         let json = serde_json::to_vec(&body).unwrap_or_default();
-        let mut response = Response::new(ResponseBody::from(json));
+        let mut response = typed_response("application/json", json);
         *response.status_mut() =
             StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        if let Some(Ok(token)) = self.token.as_deref().map(HeaderValue::from_str) {
-            headers.insert(TOKEN, token);
+        if let Some(token) = &self.token {
+            set_header(headers, TOKEN, token);
         }
         if self.status == 503 {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));

@@ -169,13 +169,8 @@ pub struct Poll {
 
 impl Poll {
     pub fn into_poll(self, partition_key: String) -> RangePoll {
-        RangePoll {
-            partition_key,
-            prefix: self.prefix,
-            start: self.start,
-            end: self.end,
-            marker: self.seen_marker,
-        }
+        let Self { prefix, start, end, seen_marker: marker, .. } = self;
+        RangePoll { partition_key, prefix, start, end, marker }
     }
 }
 
@@ -240,17 +235,16 @@ impl Serialize for ReadBatchResponse<'_> {
     }
 }
 
-pub struct PollRangeResponse<'a>(pub &'a RangeSeen);
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PollRangeResponse<'a> {
+    seen_marker: &'a str,
+    items: Entries<'a>,
+}
 
-impl Serialize for PollRangeResponse<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        #[derive(Serialize)]
-        #[serde(rename_all = "camelCase")]
-        struct Fields<'a> {
-            seen_marker: &'a str,
-            items: Entries<'a>,
-        }
-        Fields { seen_marker: &self.0.marker, items: Entries(&self.0.items) }.serialize(serializer)
+impl<'a> PollRangeResponse<'a> {
+    pub fn new(seen: &'a RangeSeen) -> Self {
+        Self { seen_marker: &seen.marker, items: Entries(&seen.items) }
     }
 }
 
@@ -264,43 +258,36 @@ pub struct IndexQuestion<'a> {
     pub reverse: bool,
 }
 
-/// The ReadIndex response.
-pub struct Index<'a>(pub IndexQuestion<'a>, pub &'a IndexPage);
+#[derive(Serialize)]
+struct PartitionCounts<'a> {
+    pk: &'a str,
+    entries: u64,
+    conflicts: u64,
+    values: u64,
+    bytes: u64,
+}
 
-impl Serialize for Index<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        #[derive(Serialize)]
-        struct Counted<'a> {
-            pk: &'a str,
-            entries: u64,
-            conflicts: u64,
-            values: u64,
-            bytes: u64,
-        }
-        #[derive(Serialize)]
-        #[serde(rename_all = "camelCase")]
-        struct Fields<'a> {
-            #[serde(flatten)]
-            question: &'a IndexQuestion<'a>,
-            partition_keys: Vec<Counted<'a>>,
-            more: bool,
-            next_start: Option<&'a str>,
-        }
-        let counted = self.1.entries.iter().map(|(pk, counts)| Counted {
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct IndexResponse<'a> {
+    #[serde(flatten)]
+    parameters: IndexQuestion<'a>,
+    partition_keys: Vec<PartitionCounts<'a>>,
+    more: bool,
+    next_start: Option<&'a str>,
+}
+
+impl<'a> IndexResponse<'a> {
+    pub fn new(parameters: IndexQuestion<'a>, page: &'a IndexPage) -> Self {
+        let partitions = page.entries.iter().map(|(pk, counts)| PartitionCounts {
             pk,
             entries: counts.entries,
             conflicts: counts.conflicts,
             values: counts.values,
             bytes: counts.bytes,
         });
-        let next = self.1.next.as_deref();
-        let fields = Fields {
-            question: &self.0,
-            partition_keys: counted.collect(),
-            more: next.is_some(),
-            next_start: next,
-        };
-        fields.serialize(serializer)
+        let next_start = page.next.as_deref();
+        Self { parameters, partition_keys: partitions.collect(), more: next_start.is_some(), next_start }
     }
 }
 

@@ -8,10 +8,11 @@ use super::route::Operation;
 use crate::api::pipeline::empty;
 use crate::data::{Bucket, Claimed, DomainError, Gateway, K2vDelete, K2vSearch};
 use crate::http::body::ResponseBody;
+use crate::http::response::{set_header, typed_response};
 use crate::limits::{K2V_INDEX_PAGE, MAX_K2V_INDEX_PAGE};
 use bytes::Bytes;
 use hayloft_common::k2v::{Context, Item};
-use http::{HeaderValue, Response, StatusCode, header};
+use http::{Response, StatusCode};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -70,9 +71,7 @@ fn poll_time(asked: Option<u64>) -> Duration {
 }
 
 fn json_response(body: Bytes) -> Response<ResponseBody> {
-    let mut response = Response::new(ResponseBody::from(body));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
+    typed_response("application/json", body)
 }
 
 /// Returns an item in the negotiated format.
@@ -90,22 +89,19 @@ fn item_response(item: Claimed<Item>, form: Form) -> Answer {
             json_response(item.into_bytes(|item| json::write(&json::Values(&item), size)))
         }
         (Form::Raw | Form::Either, Some(is_value)) => {
-            let mut response = empty(StatusCode::NO_CONTENT);
+            let mut response = typed_response("application/octet-stream", ResponseBody::Empty);
             if is_value {
-                *response.status_mut() = StatusCode::OK;
                 let value =
                     |item: Item| item.values().into_iter().flatten().next().cloned().unwrap_or_default();
                 *response.body_mut() = ResponseBody::from(item.into_bytes(value));
+            } else {
+                *response.status_mut() = StatusCode::NO_CONTENT;
             }
-            let kind = HeaderValue::from_static("application/octet-stream");
-            response.headers_mut().insert(header::CONTENT_TYPE, kind);
             response
         }
     };
     // Cannot fail: a token is base64.
-    if let Ok(token) = HeaderValue::from_str(&token) {
-        response.headers_mut().insert(TOKEN, token);
-    }
+    set_header(response.headers_mut(), TOKEN, &token);
     Ok(response)
 }
 
@@ -196,7 +192,7 @@ impl Call<'_> {
         let most = most.min(MAX_K2V_INDEX_PAGE);
         let page = self.gateway.items.index(self.bucket, prefix, (start, end), most, reverse).await?;
         let question = json::IndexQuestion { prefix, start, end, limit, reverse };
-        Ok(json_response(json::write(&json::Index(question, &page), 256).into()))
+        Ok(json_response(json::write(&json::IndexResponse::new(question, &page), 256).into()))
     }
 
     fn max_batch(&self) -> usize {
@@ -261,12 +257,10 @@ impl Call<'_> {
         // Without a marker it is a read of the whole range: an ordinary request.
         let waits = poll.marker.is_some();
         let polled = self.gateway.items.poll_range(self.bucket, &poll, timeout);
-        match self.waiting(&request, waits, polled).await? {
-            Some(seen) => {
-                Ok(json_response(seen.into_bytes(|seen| json::write(&json::PollRangeResponse(&seen), 4096))))
-            }
-            None => Ok(empty(StatusCode::NOT_MODIFIED)),
-        }
+        let Some(seen) = self.waiting(&request, waits, polled).await? else {
+            return Ok(empty(StatusCode::NOT_MODIFIED));
+        };
+        Ok(json_response(seen.into_bytes(|seen| json::write(&json::PollRangeResponse::new(&seen), 4096))))
     }
 }
 

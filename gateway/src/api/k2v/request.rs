@@ -64,14 +64,8 @@ impl K2vRequest {
         times: usize,
     ) -> K2vResult<Claimed<Vec<u8>>> {
         let length = self.announced_length()?;
-        let md5 = match header_text(&self.headers, "content-md5")? {
-            None => None,
-            Some(text) => Some(
-                STANDARD
-                    .decode(text)
-                    .map_err(|_| K2vFailure::new(400, "InvalidDigest", "the Content-MD5 is not base64"))?,
-            ),
-        };
+        let md5 = header_text(&self.headers, "content-md5")?.map(|text| STANDARD.decode(text)).transpose();
+        let md5 = md5.map_err(|_| K2vFailure::new(400, "InvalidDigest", "the Content-MD5 is not base64"))?;
         let raw: RequestBody = std::mem::replace(self.body.get_mut(), Box::pin(futures::stream::empty()));
         let payload = std::mem::replace(&mut self.payload, Payload::Unsigned);
         let body: Body = payload::verified(raw, payload, length.unwrap_or_default(), None);

@@ -77,11 +77,8 @@ impl Target {
         let partition_key = key.filter(|key| !key.is_empty() || names_items).map(decode).transpose()?;
         let bucket = decode(bucket)?;
         if bucket.is_empty() {
-            return Err(K2vFailure::new(
-                400,
-                "InvalidBucketName",
-                "the path has no bucket: use /BUCKET/PARTITION-KEY",
-            ));
+            let text = "the path has no bucket: use /BUCKET/PARTITION-KEY";
+            return Err(K2vFailure::new(400, "InvalidBucketName", text));
         }
         Ok(Self { bucket, partition_key })
     }

@@ -169,11 +169,8 @@ impl Derived<'_> {
     }
 
     fn listing(&mut self, query: &Query) {
-        for (fact, name) in [
-            (ConditionKey::Prefix, "prefix"),
-            (ConditionKey::Delimiter, "delimiter"),
-            (ConditionKey::MaxKeys, "max-keys"),
-        ] {
+        use ConditionKey::{Delimiter, MaxKeys, Prefix};
+        for (fact, name) in [(Prefix, "prefix"), (Delimiter, "delimiter"), (MaxKeys, "max-keys")] {
             if let Some(value) = query.get(name) {
                 self.value(fact, value);
             }
@@ -281,10 +278,8 @@ impl Derived<'_> {
             let remaining_secs = (retention.until_ms / 1000).saturating_sub(self.request.requester.now_secs);
             self.value(ConditionKey::LockMode, mode);
             self.value(ConditionKey::LockRetainUntilDate, write_iso(retention.until_ms));
-            self.value(
-                ConditionKey::LockRemainingRetentionDays,
-                remaining_secs.div_ceil(DAY_SECS).to_string(),
-            );
+            let remaining_days = remaining_secs.div_ceil(DAY_SECS);
+            self.value(ConditionKey::LockRemainingRetentionDays, remaining_days.to_string());
         }
         if let Some(hold) = lock.legal_hold {
             self.value(ConditionKey::LockLegalHold, if hold { "ON" } else { "OFF" });

@@ -52,7 +52,7 @@ pub(super) fn check(method: &Method, level: Level, query: &Query, headers: &Head
         return Ok(());
     }
     let text = format!("The path of the request does not name its bucket. If the host name does, {ADVICE}");
-    Err(S3Error::new(Code::InvalidRequest, text))
+    Err(S3Error::invalid_request(text))
 }
 
 /// Whether an error can result from mistaking a key for a bucket, or a bucket for the service.

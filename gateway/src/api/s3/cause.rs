@@ -15,11 +15,8 @@ pub(super) fn of(operation: &str, request: &S3Request) -> S3Result<Cause> {
         None => false,
         // The holder of a presigned URL can add headers that its signer never saw.
         Some(value) if matches!(requester.caller.proof, Proof::Query { .. }) => {
-            return Err(S3Error::argument(
-                REPLICA,
-                value,
-                "This header cannot be used with a presigned URL.",
-            ));
+            let text = "This header cannot be used with a presigned URL.";
+            return Err(S3Error::argument(REPLICA, value, text));
         }
         Some("true") => true,
         Some(value) => return Err(S3Error::argument(REPLICA, value, "The only valid value is `true`.")),

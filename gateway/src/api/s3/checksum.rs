@@ -106,8 +106,7 @@ pub fn of_body(headers: &HeaderMap, trailers: bool) -> S3Result<BodyChecksum> {
     let announced = announced_trailer(headers, trailers)?;
     let found = match (in_header, announced) {
         (Some(_), Some(_)) => {
-            return Err(S3Error::new(
-                Code::InvalidRequest,
+            return Err(S3Error::invalid_request(
                 "Expecting a single x-amz-checksum- header or trailer, not both.",
             ));
         }
@@ -130,12 +129,10 @@ pub fn of_body(headers: &HeaderMap, trailers: bool) -> S3Result<BodyChecksum> {
     };
     let actual = found.request.as_ref().map(|r| r.algorithm);
     match stated {
-        Some(_) if actual.is_none() => Err(S3Error::new(
-            Code::InvalidRequest,
+        Some(_) if actual.is_none() => Err(S3Error::invalid_request(
             "x-amz-sdk-checksum-algorithm specified, but no corresponding x-amz-checksum-* or x-amz-trailer headers were found.",
         )),
-        Some(stated) if Some(stated) != actual => Err(S3Error::new(
-            Code::InvalidRequest,
+        Some(stated) if Some(stated) != actual => Err(S3Error::invalid_request(
             "Value for x-amz-sdk-checksum-algorithm header is invalid: the checksum sent is of another algorithm.",
         )),
         _ => Ok(found),
@@ -171,8 +168,7 @@ pub fn header_value(headers: &HeaderMap) -> S3Result<Option<(ChecksumAlgorithm, 
         let Some(algorithm) = by_header(name.as_str()) else { continue };
         let text = value.to_str().map_err(|_| bad_value(algorithm))?;
         if found.replace((algorithm, text.trim().to_owned())).is_some() {
-            return Err(S3Error::new(
-                Code::InvalidRequest,
+            return Err(S3Error::invalid_request(
                 "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed.",
             ));
         }
@@ -196,8 +192,7 @@ fn announced_trailer(headers: &HeaderMap, trailers: bool) -> S3Result<Option<Che
     }
     let algorithm = by_header(&text);
     if values.next().is_some() || algorithm.is_none() {
-        return Err(S3Error::new(
-            Code::InvalidRequest,
+        return Err(S3Error::invalid_request(
             "The value specified in the x-amz-trailer header is not supported: expecting one x-amz-checksum-* name.",
         ));
     }
@@ -211,8 +206,7 @@ pub fn of_upload(headers: &HeaderMap) -> S3Result<Option<(ChecksumAlgorithm, Che
     let Some(algorithm) = algorithm else {
         return match kind {
             None => Ok(None),
-            Some(_) => Err(S3Error::new(
-                Code::InvalidRequest,
+            Some(_) => Err(S3Error::invalid_request(
                 "The x-amz-checksum-type header can only be used with the x-amz-checksum-algorithm header.",
             )),
         };
@@ -226,10 +220,10 @@ pub fn of_upload(headers: &HeaderMap) -> S3Result<Option<(ChecksumAlgorithm, Che
         (None, _) => Some(ChecksumKind::Composite),
     };
     let kind = kind.ok_or_else(|| {
-        S3Error::new(
-            Code::InvalidRequest,
-            format!("The checksum type can't be used with the {} algorithm.", algorithm.name()),
-        )
+        S3Error::invalid_request(format!(
+            "The checksum type can't be used with the {} algorithm.",
+            algorithm.name()
+        ))
     })?;
     Ok(Some((algorithm, kind)))
 }

@@ -21,7 +21,7 @@ pub fn refusal(requester: &Requester, error: NotAuthorized) -> S3Error {
     match error {
         NotAuthorized::Denied { .. } if requester.is_anonymous() => AuthError::Anonymous.into(),
         NotAuthorized::Denied { ref bucket, .. } => {
-            S3Error::new(Code::AccessDenied, error.to_string()).with("BucketName", bucket)
+            S3Error::access_denied(error.to_string()).with("BucketName", bucket)
         }
         NotAuthorized::Failed(error) => without_internals(requester, error.into()),
     }

@@ -79,10 +79,7 @@ fn parse_size(name: &str, text: &str) -> S3Result<u64> {
 
 /// Seconds since the epoch. S3's model prescribes an HTTP date, but listings give ISO 8601 and some clients send that back.
 fn parse_time(name: &str, text: &str) -> S3Result<u64> {
-    let iso = || u64::try_from(text.parse::<jiff::Timestamp>().ok()?.as_second()).ok();
-    date::parse_http(text)
-        .or_else(iso)
-        .ok_or_else(|| S3Error::argument(name, text, "Expecting an HTTP date."))
+    date::parse_http(text).ok_or_else(|| S3Error::argument(name, text, "Expecting an HTTP date."))
 }
 
 #[cfg(test)]

@@ -6,12 +6,13 @@ use super::error::{Code, S3Error, S3Result};
 use super::headers::text_of;
 use super::operation::Operation;
 use crate::data::{DomainError, EncryptionStatus};
+use crate::http::response::set_header;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hayloft_common::crypt::CustomerKey;
 use hayloft_common::schema::setting::{DefaultEncryption, EncryptionRule, SseAlgorithm};
 use hayloft_common::schema::{Encryption, KmsLabel};
-use http::{HeaderMap, HeaderValue};
+use http::HeaderMap;
 use md5::{Digest as _, Md5};
 use std::collections::BTreeMap;
 
@@ -79,11 +80,8 @@ impl Requested {
                 requested.bucket_key = bucket_key(headers)?;
             }
             "GetObject" | "HeadObject" if headers.contains_key(METHOD) => {
-                return Err(S3Error::argument(
-                    METHOD,
-                    "",
-                    format!("The header {METHOD} is not valid on a read."),
-                ));
+                let text = format!("The header {METHOD} is not valid on a read.");
+                return Err(S3Error::argument(METHOD, "", text));
             }
             "GetObject" | "HeadObject" | "GetObjectAttributes" | "ListParts" => {}
             _ if operation.creates().is_some() => {}
@@ -127,11 +125,8 @@ impl Requested {
         let algorithm = self.method.as_ref().or(default).map(|method| method.algorithm);
         if algorithm != Some(SseAlgorithm::Kms) {
             if self.context.is_some() {
-                return Err(S3Error::argument(
-                    CONTEXT,
-                    "",
-                    "An encryption context requires the algorithm aws:kms.",
-                ));
+                let text = "An encryption context requires the algorithm aws:kms.";
+                return Err(S3Error::argument(CONTEXT, "", text));
             }
             return Ok(algorithm.map(|_| Encryption::Aes256));
         }
@@ -169,11 +164,7 @@ impl Requested {
         status: &EncryptionStatus,
         disks_are_encrypted: bool,
     ) {
-        let mut set = |name: &'static str, value: &str| {
-            if let Ok(value) = HeaderValue::from_str(value) {
-                headers.insert(name, value);
-            }
-        };
+        let mut set = |name: &'static str, value: &str| set_header(headers, name, value);
         match &status.mode {
             Some(Encryption::Customer(check)) => {
                 set(CUSTOMER[0], AES256);
@@ -212,7 +203,7 @@ pub(super) fn upload_error(error: DomainError) -> S3Error {
         }
         error => return error.into(),
     };
-    S3Error::new(Code::InvalidRequest, text)
+    S3Error::invalid_request(text)
 }
 
 /// Most clients show only an error's message, so that names the header too.
@@ -284,7 +275,7 @@ fn sent_key(headers: &HeaderMap, names: KeyHeaders) -> S3Result<Option<SentKey>>
 mod tests {
     use super::*;
     use crate::api::s3::operations;
-    use http::HeaderName;
+    use http::{HeaderName, HeaderValue};
 
     const KMS: (&str, &str) = (METHOD, "aws:kms");
 

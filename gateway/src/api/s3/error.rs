@@ -7,6 +7,7 @@ use crate::api::pipeline::{ErrorContext, PipelineError};
 use crate::data::{BodyFault, DomainError, NotEncrypted};
 use crate::http::body::ResponseBody;
 use crate::http::date;
+use crate::http::response::{set_header, typed_response};
 use hayloft_common::schema::setting::Refusal as SettingRefusal;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
@@ -146,6 +147,18 @@ impl S3Error {
         Self::new(Code::NotImplemented, format!("This server does not implement {what}; nothing was done."))
     }
 
+    pub fn invalid_request(message: impl Into<String>) -> Self {
+        Self::new(Code::InvalidRequest, message)
+    }
+
+    pub fn access_denied(message: impl Into<String>) -> Self {
+        Self::new(Code::AccessDenied, message)
+    }
+
+    pub fn method_not_allowed() -> Self {
+        Self::new(Code::MethodNotAllowed, "The specified method is not allowed against this resource.")
+    }
+
     /// 400 for the parameter or header `name`. The value of an SSE-C key is left out.
     pub fn argument(name: &str, value: &str, message: impl Into<String>) -> Self {
         let value = if names_customer_key(name) { "" } else { value };
@@ -176,9 +189,7 @@ impl S3Error {
         let mut response = if context.is_head {
             Response::new(ResponseBody::Empty)
         } else {
-            let mut response = Response::new(ResponseBody::from(self.document(context).finish()));
-            response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
-            response
+            typed_response("application/xml", self.document(context).finish())
         };
         *response.status_mut() =
             StatusCode::from_u16(self.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -187,15 +198,11 @@ impl S3Error {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
         for (name, value) in &self.headers {
-            if let Ok(value) = HeaderValue::from_str(value) {
-                headers.insert(name, value);
-            }
+            set_header(headers, name, value);
         }
         // A HEAD response has no body to carry the region, and SDKs look for this header.
-        if context.is_head
-            && let Ok(region) = HeaderValue::from_str(context.region)
-        {
-            headers.insert("x-amz-bucket-region", region);
+        if context.is_head {
+            set_header(headers, "x-amz-bucket-region", context.region);
         }
         response
     }
@@ -326,7 +333,7 @@ const OUTCOME_UNKNOWN: &str =
 
 /// 405 for a request that names a delete marker by its version.
 fn delete_marker(version: String, modified_ms: u64) -> S3Error {
-    S3Error::new(Code::MethodNotAllowed, "The specified method is not allowed against this resource.")
+    S3Error::method_not_allowed()
         .with("Method", "GET")
         .with("ResourceType", "DeleteMarker")
         .with_header(header::ALLOW, "DELETE")

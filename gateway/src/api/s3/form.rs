@@ -14,6 +14,7 @@ use crate::api::auth::form::{self, Fields, FormError, Signed, field};
 use crate::api::auth::{KeyLookup, Payload};
 use crate::http::body::{ReadError, RequestBody, ResponseBody};
 use crate::http::percent;
+use crate::http::response::set_header;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::schema::setting::Tagging;
@@ -92,15 +93,11 @@ pub(super) async fn unpack(
     if let Some(signed) = Signed::of(&fields)? {
         request.requester.caller =
             signed.authenticate(&config.auth, request.requester.now_secs, keys).await?;
-        let sizes =
-            form::check(&fields, &request.bucket, request.requester.now_secs * 1000).map_err(|error| {
-                let is_malformed = matches!(error, FormError::Malformed(_));
-                S3Error::new(
-                    if is_malformed { Code::InvalidPolicyDocument } else { Code::AccessDenied },
-                    error.to_string(),
-                )
-            })?;
-        request.allowed_sizes = Some(sizes);
+        let sizes = form::check(&fields, &request.bucket, request.requester.now_secs * 1000);
+        request.allowed_sizes = Some(sizes.map_err(|error| match error {
+            FormError::Malformed(_) => S3Error::new(Code::InvalidPolicyDocument, error.to_string()),
+            _ => S3Error::access_denied(error.to_string()),
+        })?);
     }
     request.headers = headers_of(&fields, &request.headers)?;
     request.payload = Payload::Unsigned;
@@ -236,8 +233,7 @@ impl Reply {
             }
             _ => StatusCode::NO_CONTENT,
         };
-        head.headers
-            .extend(HeaderValue::from_bytes(location.as_bytes()).ok().map(|to| (header::LOCATION, to)));
+        set_header(&mut head.headers, header::LOCATION, &location);
         Response::from_parts(head, body)
     }
 }

@@ -88,13 +88,9 @@ fn joined(headers: &HeaderMap, name: &str) -> S3Result<Option<String>> {
     if !has(headers, name) {
         return Ok(None);
     }
-    let mut values = Vec::new();
-    for value in headers.get_all(name) {
-        let text = std::str::from_utf8(value.as_bytes())
-            .map_err(|_| S3Error::argument(name, "", "The header is not UTF-8."))?;
-        values.push(text);
-    }
-    Ok((!values.is_empty()).then(|| values.join(",")))
+    let values = headers.get_all(name).iter().map(|value| std::str::from_utf8(value.as_bytes()));
+    let values: Result<Vec<&str>, _> = values.collect();
+    Ok(Some(values.map_err(|_| S3Error::argument(name, "", "The header is not UTF-8."))?.join(",")))
 }
 
 /// Removes `aws-chunked`, which only describes the transfer. Other encodings are kept.

@@ -7,10 +7,10 @@ use super::answer::{Running, S3Response};
 use super::error::S3Result;
 use crate::api::pipeline::ErrorContext;
 use crate::http::body::ResponseBody;
+use crate::http::response::typed_response;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream;
-use http::{HeaderValue, Response, header};
 use std::io;
 use std::time::Duration;
 
@@ -56,9 +56,7 @@ pub(super) async fn respond(mut running: Running, context: RequestDetails) -> S3
     });
     let first = stream::iter([Ok(Bytes::from_static(DECLARATION))]);
     let body = ResponseBody::Stream { stream: first.chain(rest).boxed(), left: None };
-    let mut response = Response::new(body);
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
-    Ok(response)
+    Ok(typed_response("application/xml", body))
 }
 
 #[cfg(test)]
@@ -86,7 +84,7 @@ mod tests {
     fn document() -> S3Response {
         let mut xml = XmlWriter::document();
         xml.open("Done").close("Done");
-        Response::new(ResponseBody::from(xml.finish()))
+        S3Response::new(ResponseBody::from(xml.finish()))
     }
 
     #[tokio::test(start_paused = true)]

@@ -45,7 +45,7 @@ pub use polls::Polls;
 use crate::api::auth::{Payload, PublicUrl};
 use crate::api::authorize::Requester;
 use crate::api::offline::BucketHandler;
-use crate::api::pipeline::{Accepted, Api, ErrorContext, Head, Pipeline};
+use crate::api::pipeline::{Accepted, Api, ErrorContext, Head, Pipeline, PipelineError};
 use crate::data::Gateway;
 use crate::http::query::Query;
 use crate::http::server::RequestInfo;
@@ -139,12 +139,8 @@ impl Api for S3 {
         if !head.hoisted.is_empty() {
             hoist(&head.hoisted, headers.insert(head.headers.clone()))?;
         }
-        let row = route::route(
-            &head.method,
-            target.level(),
-            &head.query,
-            headers.as_ref().unwrap_or(&head.headers),
-        )?;
+        let all_headers = headers.as_ref().unwrap_or(&head.headers);
+        let row = route::route(&head.method, target.level(), &head.query, all_headers)?;
         if target.level() == Level::Object && target.bucket.is_empty() {
             return Err(S3Error::new(Code::InvalidBucketName, "The specified bucket is not valid."));
         }
@@ -213,7 +209,7 @@ impl Api for S3 {
                 && let Some(hint) = self.addressing_hint(key.as_deref(), &head.host, &head.path).await
             {
                 let text = format!("The request has an object's metadata, but would create a bucket. {hint}");
-                return Err(S3Error::new(Code::InvalidRequest, text));
+                return Err(S3Error::invalid_request(text));
             }
             let mut done =
                 op::run(self.gateway.clone(), self.config.clone(), request, operation, &row.function).await;
@@ -247,11 +243,7 @@ struct Target {
 impl Target {
     fn of(raw_path: &str, host: &str, root_domain: Option<&str>) -> S3Result<Self> {
         let rest = raw_path.strip_prefix('/').unwrap_or(raw_path);
-        let decode = |text: &str| {
-            percent::decode(text, false).map_err(|e| {
-                S3Error::new(Code::InvalidURI, format!("Couldn't parse the specified URI: {e}."))
-            })
-        };
+        let decode = |text: &str| percent::decode(text, false).map_err(PipelineError::Uri);
         if let Some(bucket) = vhost::bucket_of_host(host, root_domain) {
             return Ok(Self { bucket, object: decode(rest)? });
         }
@@ -284,14 +276,10 @@ fn hoist(parameters: &[(String, String)], headers: &mut HeaderMap) -> S3Result<(
         let invalid = || S3Error::argument(name, value, "The query parameter is not a valid HTTP header.");
         let header = HeaderName::try_from(name).map_err(|_| invalid())?;
         let content = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
-        match headers.get(&header) {
-            Some(sent) if *sent != content => {
-                return Err(S3Error::argument(name, value, "The header and the query parameter differ."));
-            }
-            _ => {
-                headers.insert(header, content);
-            }
+        if headers.get(&header).is_some_and(|sent| *sent != content) {
+            return Err(S3Error::argument(name, value, "The header and the query parameter differ."));
         }
+        headers.insert(header, content);
     }
     Ok(())
 }

@@ -115,11 +115,7 @@ impl S3Request {
 
     /// `partNumber` of a part that is written.
     pub fn part_to_write(&self) -> S3Result<u32> {
-        let number = self.number("partNumber")?.ok_or_else(|| self.bad_part_number())?;
-        if (1..=u64::from(MAX_PARTS)).contains(&number) {
-            return Ok(number as u32);
-        }
-        Err(self.bad_part_number())
+        self.part_to_read()?.map(u32::from).ok_or_else(|| self.bad_part_number())
     }
 
     fn bad_part_number(&self) -> S3Error {
@@ -175,10 +171,9 @@ impl S3Request {
             return Err(DomainError::EntityTooLarge { size, max: MAX_PUT_SIZE }.into());
         }
         let sum = checksum::of_body(&self.headers, self.has_trailers())?;
-        Ok((
-            BodyChecks { length, md5: self.content_md5()?, checksum: sum.request, customer_key: None },
-            sum.trailer,
-        ))
+        let checks =
+            BodyChecks { length, md5: self.content_md5()?, checksum: sum.request, customer_key: None };
+        Ok((checks, sum.trailer))
     }
 
     /// The data of an object or part, verified as it streams.
@@ -202,7 +197,7 @@ impl S3Request {
         let is_signed = !matches!(self.payload, Payload::Unsigned | Payload::Chunked { signer: None, .. });
         if digest_needed && md5.is_none() && sum.request.is_none() && !is_signed {
             let text = "Missing required header for this request: Content-MD5 OR x-amz-checksum-*";
-            return Err(S3Error::new(Code::InvalidRequest, text));
+            return Err(S3Error::invalid_request(text));
         }
         let length = self.announced_length()?;
         if length.is_some_and(|l| l > limit as u64) {
@@ -235,12 +230,8 @@ impl S3Request {
                 Expected::Unknown => found.clone(),
             };
             if expected != found {
-                return Err(DomainError::BadChecksum {
-                    algorithm: request.algorithm,
-                    expected: checksum::encode(&expected),
-                    found: checksum::encode(&found),
-                }
-                .into());
+                let (expected, found) = (checksum::encode(&expected), checksum::encode(&found));
+                return Err(DomainError::BadChecksum { algorithm: request.algorithm, expected, found }.into());
             }
         }
         Ok(data)

@@ -5,7 +5,7 @@
 //! subresource. Other unknown parameters are ignored, as in S3, because applications add their own to URLs.
 
 use super::addressing;
-use super::error::{Code, S3Error, S3Result};
+use super::error::{S3Error, S3Result};
 use super::operation::{Level, Operation};
 use super::operations::{self, Row, SUB_RESOURCES};
 use crate::http::query::Query;
@@ -68,9 +68,7 @@ fn wrong_method(method: &Method, level: Level) -> S3Error {
     let mut allowed: Vec<&str> = operations::all().filter(|o| o.level == level).map(|o| o.method).collect();
     allowed.sort_unstable();
     allowed.dedup();
-    S3Error::new(Code::MethodNotAllowed, "The specified method is not allowed against this resource.")
-        .with("Method", method.as_str())
-        .with_header(ALLOW, allowed.join(", "))
+    S3Error::method_not_allowed().with("Method", method.as_str()).with_header(ALLOW, allowed.join(", "))
 }
 
 /// The error for a supported method and level with an unsupported query.
@@ -82,6 +80,7 @@ fn unknown(method: &Method, query: &Query) -> S3Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::s3::error::Code;
     use crate::api::s3::operations::{NEVER_SET, OPERATIONS, SETTINGS};
     use http::{HeaderName, HeaderValue};
 

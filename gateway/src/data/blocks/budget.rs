@@ -30,15 +30,13 @@ impl Memory {
     /// Half of `bytes` for uploads, half for downloads.
     pub(crate) fn new(bytes: usize) -> Self {
         let half = bytes / 2;
+        let documents_full = "request bodies: no buffer memory is free";
         Self {
             uploads: Budget::new(half - half / 4, "uploads: no buffer memory is free"),
             small: Budget::new(half / 4, "small uploads: no buffer memory is free"),
             downloads: Budget::new(half, "downloads: no buffer memory is free"),
-            documents: Budget::new(DOCUMENT_MEMORY, "request bodies: no buffer memory is free"),
-            anonymous_documents: Budget::new(
-                ANONYMOUS_DOCUMENT_MEMORY,
-                "request bodies: no buffer memory is free",
-            ),
+            documents: Budget::new(DOCUMENT_MEMORY, documents_full),
+            anonymous_documents: Budget::new(ANONYMOUS_DOCUMENT_MEMORY, documents_full),
         }
     }
 }

@@ -250,9 +250,8 @@ impl Plan {
                 return Ok(None);
             }
             if self.chunk >= self.chunks {
-                return Err(DomainError::Damaged {
-                    detail: format!("the block list of version {} is truncated", self.version),
-                });
+                let detail = format!("the block list of version {} is truncated", self.version);
+                return Err(DomainError::Damaged { detail });
             }
             let mut blocks =
                 VecDeque::from(blocks.read_object_manifest(self.version, self.chunk, &self.digests).await?);

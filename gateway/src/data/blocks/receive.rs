@@ -255,8 +255,8 @@ pub(crate) async fn receive(
 }
 
 fn check_length(size: u64, announced: Option<u64>) -> Result<(), DomainError> {
-    if announced.is_some_and(|l| size > l) {
-        let reason = format!("the body is longer than the declared {} bytes", announced.unwrap_or_default());
+    if let Some(length) = announced.filter(|length| size > *length) {
+        let reason = format!("the body is longer than the declared {length} bytes");
         return Err(BodyError { fault: BodyFault::TooLarge, reason }.into());
     }
     if size > MAX_PUT_SIZE {
@@ -432,10 +432,8 @@ impl<'a> Receiver<'a> {
             envelope.drain(..block::OVERHEAD);
             let mut digesting = Digester::new(self.target.algorithm);
             digesting.update(&envelope);
-            return Ok((
-                digesting.finish(),
-                Content::Inline(self.blocks.inline(envelope, self.customer_key)),
-            ));
+            let data = self.blocks.inline(envelope, self.customer_key);
+            return Ok((digesting.finish(), Content::Inline(data)));
         }
         // Boxed, to keep the future of a small upload small.
         Box::pin(self.finish_blocks(last)).await

@@ -60,11 +60,8 @@ fn renewal_failed(error: &DomainError) -> DomainError {
 
 impl Blocks {
     /// Builds a live reference to a block, dated now.
-    pub(crate) fn reference(
-        &self,
-        Referrer { version, owner, class }: Referrer<'_>,
-        block: Hash,
-    ) -> RowBytes {
+    pub(crate) fn reference(&self, referrer: Referrer<'_>, block: Hash) -> RowBytes {
+        let Referrer { version, owner, class } = referrer;
         let created_ms = self.rows.env.wall_millis();
         row_bytes(&BlockRefRow { block, version, created_ms, owner: owner.clone(), deleted: false, class })
     }
@@ -206,14 +203,10 @@ impl Blocks {
     ) -> Result<(), DomainError> {
         let rows: Vec<_> = (0u32..)
             .zip(blocks.chunks(MANIFEST_CHUNK))
-            .map(|(chunk, blocks)| ManifestRow {
-                version,
-                chunk,
-                blocks: blocks.to_vec(),
-                deleted: false,
-                sealed: None,
+            .map(|(chunk, blocks)| {
+                let blocks = blocks.to_vec();
+                row_bytes(&ManifestRow { version, chunk, blocks, deleted: false, sealed: None })
             })
-            .map(|row| row_bytes(&row))
             .collect();
         // Eight chunks fit easily in a frame: each has 36 KiB, or 80 KiB with keys.
         let batches: Vec<Vec<RowBytes>> = rows.chunks(8).map(<[_]>::to_vec).collect();

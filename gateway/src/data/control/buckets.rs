@@ -10,13 +10,13 @@
 use super::shards::{check_count, default_count, spreading_id};
 use super::types::{
     Bucket, BucketCounters, BucketEntry, BucketInfo, BucketKey, CallerAccess, NewBucket, bucket_name,
+    empty_row,
 };
 use super::usage::count_objects;
 use super::{Control, Source};
 use crate::data::error::DomainError;
 use crate::data::rows::all;
 use crate::data::store::row_bytes;
-use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::{
     BucketRow, KeyId, KeyRow, Permissions, Quotas, TableId, control_partition_key, place_of,
@@ -143,12 +143,8 @@ impl Control {
         let mut out = Vec::new();
         for (row, permissions) in rows.into_iter().flatten() {
             let names = row.names().into_iter().chain(local.remove(&row.id).unwrap_or_default());
-            out.extend(names.map(|name| BucketEntry {
-                id: row.id,
-                name,
-                created_ms: row.created_ms,
-                permissions,
-            }));
+            let BucketRow { id, created_ms, .. } = row;
+            out.extend(names.map(|name| BucketEntry { id, name, created_ms, permissions }));
         }
         out.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(out)
@@ -195,16 +191,7 @@ impl Control {
             self.check_free(name).await?;
         }
         let (id, index_shards) = self.place_index(new.index_shards);
-        let row = BucketRow {
-            id,
-            created_ms: self.rows.env.wall_millis(),
-            index_shards,
-            deleted: false,
-            aliases: LwwMap::new(),
-            monotonic_reads: Lww::default(),
-            quotas: Lww::default(),
-            tag: None,
-        };
+        let row = BucketRow { created_ms: self.rows.env.wall_millis(), index_shards, ..empty_row(id) };
         self.rows.write_merge(&row).await?;
         if let Some((key, permissions)) = &new.allow {
             self.allow(row.id, key, *permissions).await?;

@@ -15,6 +15,11 @@ const SETTLE: Duration = Duration::from_millis(50);
 const MAX_ATTEMPTS: usize = 10;
 
 impl Control {
+    /// Bypasses the cache, because another gateway may have just taken a snapshot.
+    pub(crate) async fn read_snapshots(&self, bucket: BucketId) -> Result<Snapshots, DomainError> {
+        Ok(self.read_settings(bucket).await?.get::<Snapshots>()?.unwrap_or_default())
+    }
+
     /// Takes a snapshot of the present, or of the past time `at_ms`. Four round trips plus 200 ms, for a bucket of any size.
     pub async fn take_snapshot(
         &self,
@@ -31,8 +36,7 @@ impl Control {
         let take = |kept: &mut Snapshots| match kept.named(&snapshot.name) {
             Some(have) if *have == snapshot => Ok(false),
             Some(_) => {
-                let reason = format!("snapshot `{}` already exists", snapshot.name);
-                Err(DomainError::InvalidArgument { reason })
+                Err(DomainError::invalid_argument(format!("snapshot `{}` already exists", snapshot.name)))
             }
             None => {
                 kept.snapshots.push(snapshot.clone());
@@ -49,16 +53,13 @@ impl Control {
     /// A name from the time: in seconds, or with milliseconds if that is taken.
     async fn free_name(&self, bucket: BucketId, at_ms: u64) -> Result<String, DomainError> {
         let name = Snapshot::of("", at_ms).name;
-        let kept = self.read_settings(bucket).await?.get::<Snapshots>()?;
-        let is_free = kept.is_none_or(|kept| kept.named(&name).is_none());
+        let is_free = self.read_snapshots(bucket).await?.named(&name).is_none();
         Ok(if is_free { name } else { format!("{name}.{:03}", at_ms % 1000) })
     }
 
     pub async fn drop_snapshot(&self, bucket: BucketId, name: &str) -> Result<(), DomainError> {
-        if self.read_settings(bucket).await?.get::<Snapshots>()?.is_none_or(|kept| kept.named(name).is_none())
-        {
-            let reason = format!("snapshot `{name}` does not exist");
-            return Err(DomainError::InvalidArgument { reason });
+        if self.read_snapshots(bucket).await?.named(name).is_none() {
+            return Err(DomainError::invalid_argument(format!("snapshot `{name}` does not exist")));
         }
         let drop = |kept: &mut Snapshots| {
             let before = kept.snapshots.len();
@@ -92,7 +93,7 @@ impl Control {
         change: impl Fn(&mut Snapshots) -> Result<bool, DomainError> + Send + Sync,
     ) -> Result<(), DomainError> {
         for _ in 0..MAX_ATTEMPTS {
-            let mut kept = self.read_settings(bucket).await?.get::<Snapshots>()?.unwrap_or_default();
+            let mut kept = self.read_snapshots(bucket).await?;
             if !change(&mut kept)? {
                 return Ok(());
             }

@@ -1,6 +1,7 @@
 //! Requests and results about keys and buckets. No HTTP, no XML: an API translates to and from these.
 
 use crate::data::access::Rules;
+use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::{BucketRow, KeyId, Permissions, index_shard};
 use hayloft_proto::quorum::k2v::K2vCounts;
@@ -36,17 +37,7 @@ pub struct Bucket {
 impl Bucket {
     /// A bucket for the cluster's own items. It has no row and no name, so clients cannot reach it.
     pub(crate) fn system(id: BucketId) -> Self {
-        let row = BucketRow {
-            id,
-            created_ms: 0,
-            index_shards: 1,
-            deleted: false,
-            aliases: [].into(),
-            monotonic_reads: hayloft_common::crdt::Lww::default(),
-            quotas: hayloft_common::crdt::Lww::default(),
-            tag: None,
-        };
-        Self { name: String::new(), row }
+        Self { name: String::new(), row: empty_row(id) }
     }
 
     pub fn id(&self) -> BucketId {
@@ -56,6 +47,20 @@ impl Bucket {
     /// The index shard that holds `key`.
     pub fn shard_of(&self, key: &str) -> u16 {
         index_shard(key, self.row.index_shards)
+    }
+}
+
+/// The row of a bucket with one index shard, and no name, quota or creation date.
+pub(super) fn empty_row(id: BucketId) -> BucketRow {
+    BucketRow {
+        id,
+        created_ms: 0,
+        index_shards: 1,
+        deleted: false,
+        aliases: LwwMap::new(),
+        monotonic_reads: Lww::default(),
+        quotas: Lww::default(),
+        tag: None,
     }
 }
 

@@ -136,11 +136,8 @@ impl Items {
                 pages[*index].next.clone_from(&searches[*index].start);
             }
             for (index, (key, item)) in group.iter().zip(found) {
-                pages[*index].items = item
-                    .filter(|item| searches[*index].shows(item))
-                    .map(|item| (key, item))
-                    .into_iter()
-                    .collect();
+                let item = item.filter(|item| searches[*index].shows(item));
+                pages[*index].items.extend(item.map(|item| (key, item)));
             }
         }
         Ok(())

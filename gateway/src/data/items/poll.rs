@@ -151,7 +151,14 @@ impl Items {
             }
             Err(error) => Err(error.into()),
             Ok(None) => {
-                let watched = WatchedRange::new(id, &poll.partition_key, &range, text, monotonic);
+                let watched = WatchedRange {
+                    bucket: id,
+                    partition_key: poll.partition_key.clone(),
+                    from: range.from.clone(),
+                    to: range.to.as_ref().map(|to| to.to_vec()),
+                    marker: text.clone(),
+                    monotonic,
+                };
                 let begin = || self.range_wait(&watched, &range, &marker);
                 let _counted = self.polls.count();
                 self.polls.ranges.wait(&watched, timeout, begin).await

@@ -9,7 +9,7 @@ use crate::data::store::items::TOO_MANY_POLLS;
 use crate::limits::K2V_POLL_MEMORY;
 use futures::future::{BoxFuture, FutureExt as _, Shared, WeakShared};
 use hayloft_common::id::BucketId;
-use hayloft_common::k2v::{Item, KeyRange};
+use hayloft_common::k2v::Item;
 use hayloft_common::map::HashMap;
 use hayloft_proto::quorum::k2v::RangeChanges;
 use parking_lot::Mutex;
@@ -45,36 +45,14 @@ pub(crate) struct WatchedRange {
     pub(crate) monotonic: bool,
 }
 
-impl WatchedRange {
-    pub(crate) fn new(
-        bucket: BucketId,
-        partition_key: &str,
-        range: &KeyRange,
-        marker: &str,
-        monotonic: bool,
-    ) -> Self {
-        Self {
-            bucket,
-            partition_key: partition_key.to_owned(),
-            from: range.from.clone(),
-            to: range.to.as_ref().map(|to| to.to_vec()),
-            marker: marker.to_owned(),
-            monotonic,
-        }
-    }
-}
-
-type ItemPolls = SharedPolls<WatchedItem, Item>;
-type RangePolls = SharedPolls<WatchedRange, RangeChanges>;
-
 /// A gateway's waiting polls.
 pub(super) struct Polls {
     /// The budget for their keys, tokens and markers.
     pub(super) memory: Budget,
     /// The part of `memory` that anonymous S3 callers can hold.
     pub(super) anonymous_memory: Budget,
-    pub(super) items: ItemPolls,
-    pub(super) ranges: RangePolls,
+    pub(super) items: SharedPolls<WatchedItem, Item>,
+    pub(super) ranges: SharedPolls<WatchedRange, RangeChanges>,
     waiting: Arc<AtomicUsize>,
 }
 

@@ -412,12 +412,8 @@ impl Objects {
     /// A new version id without any speculative references.
     fn no_speculative_refs(&self, target: &UploadRef) -> SpeculativeRefs {
         let version = version_of(target.upload, self.rows.env.random_u64());
-        SpeculativeRefs {
-            version,
-            parts: BTreeMap::new(),
-            lacking: Vec::new(),
-            since: Moment::now(&self.rows.env),
-        }
+        let since = Moment::now(&self.rows.env);
+        SpeculativeRefs { version, parts: BTreeMap::new(), lacking: Vec::new(), since }
     }
 
     /// Lists the object's blocks in order, adds the references that `early` lacks, and writes manifest rows if the list

@@ -6,7 +6,7 @@
 
 use super::delete_batch::Entry;
 use super::displace::{id_written, is_in_order, new_version_row};
-use super::row::{check_key, object_row, shard_of};
+use super::row::{check_key, empty_version, object_row, shard_of};
 use super::types::{DeleteOutcome, Deleted, Deletion, VersionKind, VersionName};
 use super::{Objects, change};
 use crate::data::control::types::{Bucket, VersioningMode};
@@ -21,7 +21,7 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{
-    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, VersionExtension,
+    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::RowBytes;
@@ -30,23 +30,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A delete marker is stored as a version without data. Its empty `ETag` identifies it.
 pub(super) fn delete_marker(id: VersionId, modified_ms: u64) -> ObjectVersion {
     let data = ObjectData::Inline(Vec::new());
-    let detail = ObjectDetail {
-        metadata: ObjectMetadata::default(),
-        checksum: None,
-        parts: Vec::new(),
-        data,
-        sealed: None,
-    };
-    let (etag, detail) = (String::new(), Some(Box::new(detail)));
-    ObjectVersion {
-        id,
-        modified_ms,
-        size: 0,
-        etag,
-        checksum: None,
-        detail,
-        extension: VersionExtension::default(),
-    }
+    let metadata = ObjectMetadata::default();
+    let detail = ObjectDetail { metadata, checksum: None, parts: Vec::new(), data, sealed: None };
+    ObjectVersion { modified_ms, detail: Some(Box::new(detail)), ..empty_version(id) }
 }
 
 fn tombstone(bucket: &Bucket, key: &str, stamp: Stamp) -> RowBytes {

@@ -12,7 +12,6 @@ use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
 use crate::data::rows::all;
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
-use hayloft_common::schema::setting::Snapshots;
 use hayloft_common::schema::{ObjectRow, ObjectState, ObjectVersion};
 use std::iter;
 
@@ -139,9 +138,7 @@ impl Objects {
         let reads = names.iter().map(|name| self.stored_under(bucket, key, *name, current));
         let mut stored: Vec<ObjectRow> = all(reads.collect()).await?.into_iter().flatten().collect();
         write.restore_on_abort(stored.clone());
-        // Bypass the cache: another gateway may have just taken a snapshot.
-        let snapshots = self.control.read_settings(bucket.id()).await?.get::<Snapshots>()?;
-        if snapshots.is_some_and(|snapshots| !snapshots.snapshots.is_empty()) {
+        if !self.control.read_snapshots(bucket.id()).await?.snapshots.is_empty() {
             return Ok(Vec::new());
         }
         let latest = if let Some(object) = write.row().and_then(ObjectRow::live) {

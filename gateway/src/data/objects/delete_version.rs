@@ -230,11 +230,8 @@ impl Objects {
                 let is_above =
                     |next| version.live().is_some_and(|version| created_at(version) > created_at(next));
                 let is_latest = object.is_some() || is_marker && next.is_none_or(is_above);
-                let object = next.filter(|next| !next.is_marker());
-                (
-                    is_latest,
-                    object.map_or(ObjectState::Tombstone, |next| ObjectState::Live(Box::new(next.clone()))),
-                )
+                let promoted = next.filter(|next| !next.is_marker()).cloned().map(Box::new);
+                (is_latest, promoted.map_or(ObjectState::Tombstone, ObjectState::Live))
             }
         };
         let mut rows = vec![object_row(bucket, key, stamp, state)];

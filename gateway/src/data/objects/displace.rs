@@ -30,12 +30,8 @@ pub(super) fn new_version_row(
 
 /// The object's row as it is, with the attempt's stamp. Writing it orders a change of noncurrent versions among the key's other changes.
 pub(super) fn unchanged_row(bucket: &Bucket, key: &str, write: &ConditionalWrite) -> ObjectRow {
-    object_row(
-        bucket,
-        key,
-        write.stamp(),
-        write.row().map_or(ObjectState::Tombstone, |row| row.state.clone()),
-    )
+    let state = write.row().map_or(ObjectState::Tombstone, |row| row.state.clone());
+    object_row(bucket, key, write.stamp(), state)
 }
 
 /// The version's own row, if it has Object Lock settings. It is sent with the write that deletes the version, so that a
@@ -158,11 +154,7 @@ impl Objects {
             }
         };
         let detail = Some(Box::new(ObjectDetail { data, ..old.clone() }));
-        Ok(ObjectVersion {
-            id,
-            detail,
-            extension: VersionExtension::of_class(version.class()),
-            ..version.clone()
-        })
+        let extension = VersionExtension::of_class(version.class());
+        Ok(ObjectVersion { id, detail, extension, ..version.clone() })
     }
 }

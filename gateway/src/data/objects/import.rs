@@ -71,13 +71,8 @@ impl Plan for AddNoncurrent<'_, '_> {
                 Step::Abort(not_fresh())
             }
             Ok(true) => {
-                let imported = new_version_row(
-                    bucket,
-                    key,
-                    slot,
-                    stamp,
-                    ObjectState::Live(Box::new(self.version.clone())),
-                );
+                let state = ObjectState::Live(Box::new(self.version.clone()));
+                let imported = new_version_row(bucket, key, slot, stamp, state);
                 Step::commit(&[unchanged_row(bucket, key, write), imported])
             }
         })
@@ -148,15 +143,8 @@ impl Objects {
         }
         let detail =
             Some(Box::new(ObjectDetail { metadata, checksum: None, parts: Vec::new(), data, sealed: None }));
-        let version = ObjectVersion {
-            id,
-            modified_ms: at.modified_ms,
-            size,
-            etag,
-            checksum: None,
-            detail,
-            extension: VersionExtension::of_class(class),
-        };
+        let (modified_ms, extension) = (at.modified_ms, VersionExtension::of_class(class));
+        let version = ObjectVersion { id, modified_ms, size, etag, checksum: None, detail, extension };
         self.write_noncurrent(&bucket, &key, version, referred, at).await
     }
 

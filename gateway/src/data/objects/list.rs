@@ -252,7 +252,7 @@ pub(super) fn token_of(position: &[u8]) -> String {
 pub(super) fn position_of(token: &str) -> Result<Vec<u8>, DomainError> {
     URL_SAFE_NO_PAD
         .decode(token)
-        .map_err(|_| DomainError::InvalidArgument { reason: "the continuation token is invalid".into() })
+        .map_err(|_| DomainError::invalid_argument("the continuation token is invalid"))
 }
 
 impl Objects {

@@ -233,20 +233,13 @@ fn after_marker(entries: Vec<VersionEntry>, behind: Option<VersionName>) -> Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::objects::row::empty_version;
     use hayloft_common::id::BucketId;
-    use hayloft_common::schema::{ObjectState, VersionExtension};
+    use hayloft_common::schema::ObjectState;
 
     fn object(micros: u64, writer: u64) -> ObjectRow {
         let stamp = Stamp { micros, writer: writer << 32 };
-        let version = ObjectVersion {
-            id: VersionId::kept(stamp),
-            modified_ms: 0,
-            size: 0,
-            etag: "etag".into(),
-            checksum: None,
-            detail: None,
-            extension: VersionExtension::default(),
-        };
+        let version = ObjectVersion { etag: "etag".into(), ..empty_version(VersionId::kept(stamp)) };
         ObjectRow::current(BucketId::default(), 0, "key".into(), stamp, ObjectState::Live(version.into()))
     }
 

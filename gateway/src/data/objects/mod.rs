@@ -31,7 +31,7 @@ pub(crate) mod parts;
 pub(crate) mod purge;
 mod put;
 mod restore;
-mod row;
+pub(crate) mod row;
 mod shard_reads;
 mod snapshot;
 pub(crate) mod transition;

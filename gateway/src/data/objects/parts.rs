@@ -100,13 +100,13 @@ pub(crate) fn part_info(row: &PartRow) -> Option<PartInfo> {
 fn wanted(
     upload: Option<(ChecksumAlgorithm, ChecksumKind)>,
     named: Option<ChecksumAlgorithm>,
-) -> Result<Option<ChecksumAlgorithm>, DomainError> {
+) -> Result<ChecksumAlgorithm, DomainError> {
     match (upload, named) {
         (Some((wanted, _)), Some(named)) if wanted != named => {
             Err(DomainError::ChecksumMismatch { wanted: Some(wanted) })
         }
-        (Some((wanted, _)), _) => Ok(Some(wanted)),
-        (None, named) => Ok(Some(named.unwrap_or(DEFAULT_CHECKSUM))),
+        (Some((wanted, _)), _) => Ok(wanted),
+        (None, named) => Ok(named.unwrap_or(DEFAULT_CHECKSUM)),
     }
 }
 
@@ -134,16 +134,14 @@ impl Objects {
             },
         };
         let algorithm = wanted(known.flatten(), named)?;
-        if let (None, Some(algorithm)) = (&checks.checksum, algorithm) {
-            checks.checksum = Some(ChecksumRequest { algorithm, expected: Expected::Unknown });
-        }
+        checks.checksum.get_or_insert(ChecksumRequest { algorithm, expected: Expected::Unknown });
         let target = Target {
             version: self.new_version(),
             owner: part_owner(&upload, number),
             class: StorageClass::Standard,
             inline_max: 0,
             holds_back_block: false,
-            algorithm,
+            algorithm: Some(algorithm),
         };
         let look = async {
             let open = self.open_upload(&upload).await?;
@@ -281,13 +279,8 @@ impl Objects {
             Either::Right((digests, store)) => (store.await?, digests?),
         };
         let (md5, encryption) = (stored_md5(md5, verified.as_ref()), self.encryption_of_new(&open.metadata));
-        self.commit_part(
-            &upload,
-            open.class,
-            number,
-            NewPart { id, size, md5, checksum, referred, encryption },
-        )
-        .await
+        let part = NewPart { id, size, md5, checksum, referred, encryption };
+        self.commit_part(&upload, open.class, number, part).await
     }
 
     /// Gives a part the bytes of a range. Whole blocks only get references; partial blocks and inline data are stored as new blocks.

@@ -130,12 +130,7 @@ impl Objects {
     ) -> Result<(Vec<Key>, Option<String>), DomainError> {
         let (mut keys, mut open) = (Vec::new(), None);
         loop {
-            let list = ListVersions {
-                prefix: prefix.to_owned(),
-                start,
-                max: MAX_LIST_PAGE,
-                ..ListVersions::default()
-            };
+            let list = ListVersions { prefix: prefix.to_owned(), start, delimiter: None, max: MAX_LIST_PAGE };
             let page = self.list_versions(bucket, list).await?;
             let mut last = None;
             for listed in page.entries {

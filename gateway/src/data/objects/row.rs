@@ -3,8 +3,9 @@
 use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
 use crate::data::feed::{self, Shard};
+use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_OBJECT_KEY;
-use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectState};
+use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectState, ObjectVersion, VersionExtension};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::ReadRow;
 
@@ -31,6 +32,12 @@ pub(super) fn read_object(bucket: &Bucket, key: &str) -> ReadRow {
 
 pub(super) fn object_row(bucket: &Bucket, key: &str, stamp: Stamp, state: ObjectState) -> ObjectRow {
     ObjectRow::current(bucket.id(), bucket.shard_of(key), key.to_owned(), stamp, state)
+}
+
+/// A version with only an id, for the caller to fill in.
+pub(crate) fn empty_version(id: VersionId) -> ObjectVersion {
+    let (etag, extension) = (String::new(), VersionExtension::default());
+    ObjectVersion { id, modified_ms: 0, size: 0, etag, checksum: None, detail: None, extension }
 }
 
 /// The smallest sort key above `sort_key`.

@@ -12,7 +12,6 @@ use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
 use crate::data::rows::read::Consistency;
 use hayloft_common::limits::MAX_LIST_PAGE;
-use hayloft_common::schema::setting::Snapshots;
 use hayloft_common::schema::{ObjectRow, ObjectVersion};
 use hayloft_common::stamp::Stamp;
 
@@ -96,12 +95,8 @@ impl Objects {
         row: &ObjectRow,
         current: Option<&ObjectRow>,
     ) -> Result<(), DomainError> {
-        // Bypass the cache: another gateway may have just taken a snapshot.
-        let snapshots = self.control.read_settings(bucket.id()).await?.get::<Snapshots>()?;
-        let (Some(snapshots), Some(version)) = (snapshots.filter(|s| !s.snapshots.is_empty()), row.live())
-        else {
-            return Ok(());
-        };
+        let snapshots = self.control.read_snapshots(bucket.id()).await?;
+        let Some(version) = row.live().filter(|_| !snapshots.snapshots.is_empty()) else { return Ok(()) };
         let replaced_ms = self.replaced_ms(bucket, &row.key, version, current).await?;
         match snapshots.containing(version.modified_ms, replaced_ms) {
             None => Ok(()),

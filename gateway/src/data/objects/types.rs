@@ -59,7 +59,7 @@ impl FromStr for VersionName {
         match (text, id) {
             ("null", _) => Ok(Self::Null),
             (_, Some(id)) => Ok(Self::Kept(id)),
-            _ => Err(DomainError::InvalidArgument { reason: "Invalid version id specified".into() }),
+            _ => Err(DomainError::invalid_argument("Invalid version id specified")),
         }
     }
 }

@@ -219,22 +219,14 @@ impl Overlay {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::objects::row::empty_version;
     use crate::data::objects::types::VersionName;
     use hayloft_common::id::VersionId;
-    use hayloft_common::schema::VersionExtension;
     use hayloft_common::stamp::Stamp;
 
     fn version(etag: &str, modified_ms: u64, position: u64) -> ObjectVersion {
         let id = VersionId::kept(Stamp { micros: position, writer: 0 });
-        ObjectVersion {
-            id,
-            modified_ms,
-            size: 0,
-            etag: etag.to_owned(),
-            checksum: None,
-            detail: None,
-            extension: VersionExtension::default(),
-        }
+        ObjectVersion { modified_ms, etag: etag.to_owned(), ..empty_version(id) }
     }
 
     fn entry(version: ObjectVersion) -> VersionEntry {

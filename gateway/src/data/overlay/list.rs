@@ -202,25 +202,16 @@ fn behind(after: &str, prefix: &str, delimiter: Option<&str>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::objects::row::empty_version;
     use hayloft_common::id::VersionId;
     use hayloft_common::schema::ObjectVersion;
-    use hayloft_common::schema::VersionExtension;
 
     fn entries(names: &[&str], size: u64) -> Vec<Listed<ObjectEntry>> {
         let entry = |name: &&str| {
             if name.ends_with('/') {
                 return Listed::Prefix((*name).to_owned());
             }
-            let (id, etag) = (VersionId::default(), "e".to_owned());
-            let version = ObjectVersion {
-                id,
-                modified_ms: 0,
-                size,
-                etag,
-                checksum: None,
-                detail: None,
-                extension: VersionExtension::default(),
-            };
+            let version = ObjectVersion { size, etag: "e".into(), ..empty_version(VersionId::default()) };
             Listed::Entry(ObjectEntry { key: (*name).to_owned(), version })
         };
         names.iter().map(entry).collect()

@@ -5,8 +5,7 @@ use crate::data::objects::types::{ListStart, Listed, Listing, ObjectEntry, Objec
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use hayloft_common::schema::setting::AccessList;
-use hayloft_common::schema::setting::TagSet;
+use hayloft_common::schema::setting::{AccessList, TagSet};
 use hayloft_common::schema::{ObjectVersion, setting};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -115,16 +115,8 @@ impl Whiteouts {
             Err(ItemError::NoSuchItem) => Context::new(),
             Err(error) => return Err(domain(error)),
         };
-        self.items
-            .insert(
-                &self.home,
-                &partition,
-                key,
-                replaced,
-                Some(Bytes::copy_from_slice(&date_ms.to_be_bytes())),
-            )
-            .await
-            .map_err(domain)
+        let value = Bytes::copy_from_slice(&date_ms.to_be_bytes());
+        self.items.insert(&self.home, &partition, key, replaced, Some(value)).await.map_err(domain)
     }
 
     /// The whiteouts under `prefix` from `first` on, in order, for as long as `wanted` holds.

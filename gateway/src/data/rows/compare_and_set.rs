@@ -190,9 +190,7 @@ impl Rows {
                 StepOutcome::Row => operation.fail().await?,
                 StepOutcome::Finished(End::Written(_)) => return Ok(Ended::Written),
                 StepOutcome::Finished(End::Failed) => return Ok(Ended::Failed(operation.row().cloned())),
-                StepOutcome::Finished(End::Unknown) => {
-                    return Err(DomainError::Overtaken);
-                }
+                StepOutcome::Finished(End::Unknown) => return Err(DomainError::Overtaken),
             };
         }
     }

@@ -97,11 +97,8 @@ impl<F: Fn(Stamp) -> RowBytes + Send> Plan for Remove<F> {
     type Abort = Infallible;
 
     async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<Infallible>, DomainError> {
-        Ok(Step::Commit {
-            rows: vec![(self.make)(write.stamp())],
-            etag: None,
-            changes: vec![self.change.clone()],
-        })
+        let rows = vec![(self.make)(write.stamp())];
+        Ok(Step::Commit { rows, etag: None, changes: vec![self.change.clone()] })
     }
 
     fn repeated(&self, _: &ConditionalWrite, _: Stamp) -> Option<Change> {
@@ -282,11 +279,8 @@ impl ConditionalWrite {
                 Step::Commit { rows, etag, changes } => {
                     let events = self.outbox.attempt(self.stamp(), changes);
                     if self.accept(rows, events, etag.as_deref()).await? == Status::Committed {
-                        let by = if self.written == Some(self.stamp()) {
-                            Committed::Last
-                        } else {
-                            Committed::Earlier
-                        };
+                        let is_last = self.written == Some(self.stamp());
+                        let by = if is_last { Committed::Last } else { Committed::Earlier };
                         return Ok(Outcome::Committed(by));
                     }
                 }

@@ -31,13 +31,11 @@ use hayloft_proto::message::table::{
     RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply,
 };
 use hayloft_proto::quorum::cas::{self, CasCause, CasError, Operation, StepOutcome};
-use hayloft_proto::quorum::distance;
-use hayloft_proto::quorum::fetch;
 use hayloft_proto::quorum::k2v::K2v;
 use hayloft_proto::quorum::references::{self, RefPurpose};
 use hayloft_proto::quorum::relay::Relay;
 use hayloft_proto::quorum::stragglers::Stragglers;
-use hayloft_proto::quorum::{self, EarlyRead, QuorumError, Verdict};
+use hayloft_proto::quorum::{self, EarlyRead, QuorumError, Verdict, distance, fetch};
 use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
 use serde_bytes::ByteBuf;
@@ -69,14 +67,8 @@ impl ClusterStore {
         let relay = Relay::new(cluster.clone(), config.block_relay, Arc::new(stragglers));
         let k2v = K2v::new(cluster.clone(), config.k2v.max_polls);
         let feeds = ClusterFeeds::new(cluster.clone());
-        Self {
-            cluster,
-            relay,
-            k2v,
-            feeds,
-            local_reader: LocalBlockReader::default(),
-            whole_from: AtomicU64::new(0),
-        }
+        let local_reader = LocalBlockReader::default();
+        Self { cluster, relay, k2v, feeds, local_reader, whole_from: AtomicU64::new(0) }
     }
 
     /// Fetches a valid copy of a block of at most `max` plain bytes, or rebuilds it from fragments, and decodes it with `open`.
@@ -119,8 +111,7 @@ impl LayoutAtRead {
     }
 
     fn replies<R>(&self, all: Vec<R>) -> Replies<R> {
-        let lasting = self.is_lasting(all.len());
-        Replies { all, lasting }
+        Replies { lasting: self.is_lasting(all.len()), all }
     }
 
     /// See [`Replies::lasting`]. If the epoch is unchanged, the read used this layout.

@@ -4,7 +4,7 @@ use super::{Context, empty, owner, xml_response};
 use crate::api::auth::{AuthError, KeyLookup as _};
 use crate::api::s3::S3Response;
 use crate::api::s3::error::{Code, S3Error, S3Result};
-use crate::api::s3::headers::{ACL as HEADER, ALL_USERS as EVERYBODY, AUTHENTICATED_USERS as KEYS, text_of};
+use crate::api::s3::headers::{ACL as HEADER, ALL_USERS, AUTHENTICATED_USERS, text_of};
 use crate::api::s3::xml::{self, Element, XmlWriter};
 use crate::data::access::AclRefusal;
 use crate::data::{Bucket, DomainError};
@@ -45,20 +45,18 @@ fn of_request(headers: &HeaderMap, owner: &str) -> S3Result<Option<AccessList>> 
         })?),
     };
     let mut grants = Vec::new();
-    let mut is_granted = false;
     for (name, allows) in GRANTS {
         let Some(grantees) = text_of(headers, name)? else { continue };
-        is_granted = true;
         for grantee in grantees.split(',').map(str::trim) {
             let (kind, value) = grantee.split_once('=').unwrap_or((grantee, ""));
             let to = grantee_of(kind.trim(), value.trim().trim_matches('"'))?;
             grants.push(Grant { to, allows });
         }
     }
-    match (canned, is_granted) {
+    let has_grants = !grants.is_empty();
+    match (canned, has_grants) {
         (Some(_), true) => {
-            let text = "Specifying both Canned ACLs and Header Grants is not allowed";
-            Err(S3Error::new(Code::InvalidRequest, text))
+            Err(S3Error::invalid_request("Specifying both Canned ACLs and Header Grants is not allowed"))
         }
         (canned, false) => Ok(canned.map(AccessList::Canned)),
         (None, true) => of_grants(owner, grants).map(Some),
@@ -69,8 +67,8 @@ fn grantee_of(kind: &str, value: &str) -> S3Result<Grantee> {
     match (kind.to_ascii_lowercase().as_str(), value) {
         ("id", id) if is_id(id) => Ok(Grantee::Key(id.to_owned())),
         ("id", id) => Err(no_such_id(id)),
-        ("uri", EVERYBODY) => Ok(Grantee::AllUsers),
-        ("uri", KEYS) => Ok(Grantee::Keys),
+        ("uri", ALL_USERS) => Ok(Grantee::AllUsers),
+        ("uri", AUTHENTICATED_USERS) => Ok(Grantee::Keys),
         ("uri", uri) => Err(S3Error::argument("uri", uri, "Invalid group uri")),
         ("emailaddress", address) => {
             let text = "The e-mail address you provided does not match any account on record.";
@@ -238,7 +236,7 @@ async fn check(cx: &Context, acl: &AccessList) -> S3Result<()> {
                 S3Error::new(Code::AccessControlListNotSupported, "The bucket does not allow ACLs")
             }
             AclRefusal::Public => {
-                S3Error::new(Code::AccessDenied, "The bucket's public access block refuses public ACLs")
+                S3Error::access_denied("The bucket's public access block refuses public ACLs")
             }
         })?;
     }
@@ -270,8 +268,8 @@ async fn response(
     for Grant { to, allows } in grants {
         xml.open("Grant");
         match &to {
-            Grantee::AllUsers => xml.raw_open(GROUP).text("URI", EVERYBODY),
-            Grantee::Keys => xml.raw_open(GROUP).text("URI", KEYS),
+            Grantee::AllUsers => xml.raw_open(GROUP).text("URI", ALL_USERS),
+            Grantee::Keys => xml.raw_open(GROUP).text("URI", AUTHENTICATED_USERS),
             Grantee::BucketOwner => {
                 xml.raw_open(USER).text("ID", &bucket_owner.id).text("DisplayName", &bucket_owner.name)
             }
@@ -324,12 +322,8 @@ async fn wanted(cx: &mut Context, owner: &str) -> S3Result<AccessList> {
 pub(in crate::api::s3) async fn put_bucket(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let owner = Owner::of_bucket(&cx).await?;
     let canned = wanted(&mut cx, &owner.id).await?;
-    let document = if canned == AccessList::PRIVATE {
-        None
-    } else {
-        let document = setting::encode(&Acl { canned });
-        Some(document.map_err(|error| DomainError::Internal(error.to_string()))?)
-    };
+    let document = (canned != AccessList::PRIVATE).then(|| setting::encode(&Acl { canned })).transpose();
+    let document = document.map_err(|error| DomainError::Internal(error.to_string()))?;
     cx.gateway.control.set_setting(bucket.id(), Acl::NUMBER, document).await?;
     Ok(empty(StatusCode::OK))
 }

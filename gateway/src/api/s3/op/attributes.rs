@@ -1,7 +1,7 @@
 //! GetObjectAttributes.
 
 use super::{Context, set, xml_response};
-use crate::api::s3::error::{Code, S3Error, S3Result};
+use crate::api::s3::error::{S3Error, S3Result};
 use crate::api::s3::xml::XmlWriter;
 use crate::api::s3::{S3Response, checksum};
 use crate::data::{Bucket, ObjectHead};
@@ -9,6 +9,7 @@ use crate::http::date;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use std::sync::Arc;
 
+const HEADER: &str = "x-amz-object-attributes";
 const KNOWN: [&str; 5] = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"];
 
 /// A page of parts: the marker and the limit.
@@ -20,19 +21,15 @@ struct Page {
 pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let request = &cx.request;
     let mut wanted = Vec::new();
-    for value in request.headers.get_all("x-amz-object-attributes") {
+    for value in request.headers.get_all(HEADER) {
         wanted.extend(value.to_str().unwrap_or_default().split(',').map(str::trim).filter(|a| !a.is_empty()));
     }
     if wanted.is_empty() {
         let text = "The x-amz-object-attributes header specifying the attributes to be retrieved is either missing or empty";
-        return Err(S3Error::new(Code::InvalidRequest, text));
+        return Err(S3Error::invalid_request(text));
     }
     if let Some(unknown) = wanted.iter().find(|a| !KNOWN.contains(*a)) {
-        return Err(S3Error::argument(
-            "x-amz-object-attributes",
-            unknown,
-            "Invalid attribute name specified.",
-        ));
+        return Err(S3Error::argument(HEADER, unknown, "Invalid attribute name specified."));
     }
     let page = Page {
         after: number(&cx, "x-amz-part-number-marker")?.unwrap_or(0),

@@ -119,7 +119,7 @@ impl Context {
             |(name, _): (&str, &str)| name.starts_with("response-") && request.operation.knows(name);
         if request.requester.is_anonymous() && request.query.iter().any(overrides) {
             let text = "Request specific response headers cannot be used for anonymous GET requests.";
-            return Err(S3Error::new(Code::InvalidRequest, text));
+            return Err(S3Error::invalid_request(text));
         }
         let wanted = self.access_request(&self.document)?;
         if wanted.snapshot.is_some() {
@@ -130,8 +130,7 @@ impl Context {
             authorize::authorize(&self.gateway, wanted).await.map_err(|error| self.refusal(error))?;
         let (operation, is_anonymous) = (self.request.operation, self.request.requester.is_anonymous());
         if is_anonymous && operation.selected_by == ["policy"] {
-            let text = "The specified method is not allowed against this resource.";
-            return Err(S3Error::new(Code::MethodNotAllowed, text).with("Method", operation.method));
+            return Err(S3Error::method_not_allowed().with("Method", operation.method));
         }
         if permit.is_create_only() {
             self.request.headers.insert(header::IF_NONE_MATCH, HeaderValue::from_static("*"));

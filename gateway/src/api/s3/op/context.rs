@@ -8,13 +8,13 @@ use crate::api::s3::request::S3Request;
 use crate::api::s3::xml::XmlWriter;
 use crate::api::s3::{S3Response, checksum};
 use crate::data::{Bucket, Checksum, DomainError, ObjectHead, VersionName, VersioningMode};
-use crate::http::body::ResponseBody;
+use crate::http::response::{set_header, typed_response};
 use crate::limits::CONTROL_PROPAGATION;
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_OBJECT_KEY;
 use hayloft_common::policy::ACCOUNT;
 use hayloft_common::schema::ObjectMetadata;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, header};
+use http::{HeaderMap, HeaderName};
 
 impl Context {
     /// Fails if the object's ACL or tags deny the caller access.
@@ -121,17 +121,13 @@ pub(super) fn set_expiry(headers: &mut HeaderMap, expiry: Option<&str>) {
 
 /// Reports a failed precondition as a denial, for a create-only caller.
 pub(super) fn deny_overwrite(running: Running) -> Running {
-    Box::pin(async move {
-        running
-            .await
-            .map_err(|error| if error.code == Code::PreconditionFailed { overwrite_denied() } else { error })
-    })
-}
-
-/// The error for a create-only caller.
-fn overwrite_denied() -> S3Error {
-    let text = "Access Denied: you may only create new objects, and this key already exists.";
-    S3Error::new(Code::AccessDenied, text)
+    let deny = |error: S3Error| match error.code {
+        Code::PreconditionFailed => S3Error::access_denied(
+            "Access Denied: you may only create new objects, and this key already exists.",
+        ),
+        _ => error,
+    };
+    Box::pin(async move { running.await.map_err(deny) })
 }
 
 /// A denial that reveals nothing.
@@ -139,7 +135,7 @@ fn denied(request: &S3Request) -> S3Error {
     if request.requester.caller.key.is_none() {
         return AuthError::Anonymous.into();
     }
-    S3Error::new(Code::AccessDenied, "Access Denied").with("BucketName", &request.bucket)
+    S3Error::access_denied("Access Denied").with("BucketName", &request.bucket)
 }
 
 /// Denies a request whose expected bucket owner does not match.
@@ -158,16 +154,12 @@ pub(super) async fn after_propagation(response: S3Response) -> S3Result<S3Respon
 
 /// 200 with a document.
 pub(super) fn xml_response(xml: XmlWriter) -> S3Response {
-    let mut response = Response::new(ResponseBody::from(xml.finish()));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
-    response
+    typed_response("application/xml", xml.finish())
 }
 
 /// Sets a header, unless the text is not a valid header value.
 pub(super) fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
-    if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
-        headers.insert(HeaderName::from_static(name), value);
-    }
+    set_header(headers, HeaderName::from_static(name), value);
 }
 
 pub(super) fn set_etag(headers: &mut HeaderMap, etag: &str) {

@@ -7,7 +7,7 @@ use super::{
 use crate::api::authorize::Permit;
 use crate::api::s3::copy_source::{COPY_SOURCE, CopySource, parse_copy_source};
 use crate::api::s3::encryption::upload_error;
-use crate::api::s3::error::{Code, S3Error, S3Result, precondition_failed};
+use crate::api::s3::error::{S3Error, S3Result, precondition_failed};
 use crate::api::s3::headers::{self, REDIRECT};
 use crate::api::s3::xml::XmlWriter;
 use crate::api::s3::{S3Response, checksum, conceal, storage_class};
@@ -32,7 +32,7 @@ async fn open_source(cx: &Context) -> S3Result<(Permit, CopySource, ObjectHead)>
     let mut head = head.await.map_err(|error| {
         let error = match error {
             // A delete marker can't be a source.
-            DomainError::DeleteMarker { .. } => S3Error::new(Code::InvalidRequest, error.to_string()),
+            DomainError::DeleteMarker { .. } => S3Error::invalid_request(error.to_string()),
             error => error.into(),
         };
         conceal::error(&permit, error)
@@ -78,8 +78,7 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let class = storage_class::requested(&request.headers)?;
     let changes_storage = class.is_some() || changes_encryption(&cx, &head, mode.as_ref());
     if to_itself && !replace && redirect.is_none() && !changes_storage {
-        return Err(S3Error::new(
-            Code::InvalidRequest,
+        return Err(S3Error::invalid_request(
             "This copy request is illegal because it is trying to copy an object to itself without changing the object's metadata, storage class, website redirect location or encryption attributes.",
         ));
     }

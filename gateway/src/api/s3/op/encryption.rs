@@ -70,7 +70,7 @@ impl Context {
         {
             let text = "Access Denied: this bucket blocks uploads with customer-provided keys (SSE-C). Its owner can allow them \
                         by setting BlockedEncryptionTypes to NONE.";
-            return Err(S3Error::new(Code::AccessDenied, text).with("BucketName", &bucket.name));
+            return Err(S3Error::access_denied(text).with("BucketName", &bucket.name));
         }
         Ok(())
     }

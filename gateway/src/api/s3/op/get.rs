@@ -107,7 +107,7 @@ fn prepare(cx: &Context) -> S3Result<Option<u16>> {
     let part = request.part_to_read()?;
     if part.is_some() && request.headers.contains_key("range") {
         let text = "Cannot specify both Range header and partNumber query parameter";
-        return Err(S3Error::new(Code::InvalidRequest, text));
+        return Err(S3Error::invalid_request(text));
     }
     Ok(part)
 }

@@ -34,7 +34,7 @@ pub(in crate::api::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Resul
         Some(VARYING_MINIMUM) => (VARYING_MINIMUM, Some(format!("\"{VARYING_MINIMUM}\"").into_bytes())),
         Some(other) => {
             let text = format!("Invalid TransitionDefaultMinimumObjectSize found: {other}");
-            return Err(S3Error::new(Code::InvalidRequest, text));
+            return Err(S3Error::invalid_request(text));
         }
     };
     let (gateway, id) = (cx.gateway.clone(), bucket.id());

@@ -273,19 +273,14 @@ fn write_upload(xml: &mut XmlWriter, page: &Page, entry: &UploadEntry, request: 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::objects::row::empty_version;
     use hayloft_common::id::VersionId;
-    use hayloft_common::schema::{ChecksumAlgorithm, ChecksumKind, ObjectVersion, VersionExtension};
+    use hayloft_common::schema::{ChecksumAlgorithm, ChecksumKind, ObjectVersion};
 
     fn entry(key: &str) -> Listed<ObjectEntry> {
-        let version = ObjectVersion {
-            id: VersionId::default(),
-            modified_ms: 0,
-            size: 3,
-            etag: "e".into(),
-            checksum: Some((ChecksumAlgorithm::Crc32, ChecksumKind::FullObject)),
-            detail: None,
-            extension: VersionExtension::default(),
-        };
+        let checksum = Some((ChecksumAlgorithm::Crc32, ChecksumKind::FullObject));
+        let version =
+            ObjectVersion { size: 3, etag: "e".into(), checksum, ..empty_version(VersionId::default()) };
         Listed::Entry(ObjectEntry { key: key.into(), version })
     }
 

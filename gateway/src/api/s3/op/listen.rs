@@ -6,7 +6,7 @@
 use super::{Context, set};
 use crate::api::auth::SignatureVersion;
 use crate::api::s3::S3Response;
-use crate::api::s3::error::{Code, S3Error, S3Result};
+use crate::api::s3::error::{S3Error, S3Result};
 use crate::api::s3::event_record::{self, Message, Source};
 use crate::api::s3::request::S3Request;
 use crate::data::items::poll::PollPermit;
@@ -34,7 +34,7 @@ pub(in crate::api::s3) async fn listen(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let request = &cx.request;
     if request.requester.caller.signature == Some(SignatureVersion::V2) {
         // Version 2 does not sign `events`, so a presigned listing could be turned into this call.
-        return Err(S3Error::new(Code::InvalidRequest, "Listening for events requires signature version 4."));
+        return Err(S3Error::invalid_request("Listening for events requires signature version 4."));
     }
     let (filter, ping_interval) = (Arc::new(filter(request)?), ping_interval(request)?);
     let count = usize::from(bucket.row.index_shards);

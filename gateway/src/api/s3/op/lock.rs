@@ -58,7 +58,7 @@ async fn configuration(cx: &Context, bucket: &Bucket) -> S3Result<Option<ObjectL
 
 /// Fails unless the bucket has Object Lock enabled.
 async fn check_bucket(cx: &Context, bucket: &Bucket) -> S3Result<ObjectLock> {
-    let missing = || S3Error::new(Code::InvalidRequest, "Bucket is missing Object Lock Configuration");
+    let missing = || S3Error::invalid_request("Bucket is missing Object Lock Configuration");
     configuration(cx, bucket).await?.ok_or_else(missing)
 }
 

@@ -5,10 +5,10 @@ use crate::api::s3::S3Response;
 use crate::api::s3::error::{Code, S3Error, S3Result};
 use crate::api::s3::xml::XmlWriter;
 use crate::data::{Bucket, DomainError};
-use crate::http::body::ResponseBody;
-use hayloft_common::policy::{MAX_POLICY, PolicyError};
+use crate::http::response::typed_response;
+use hayloft_common::policy::MAX_POLICY;
 use hayloft_common::schema::setting::{self, BucketPolicy, Setting as _};
-use http::{HeaderValue, Response, StatusCode, header};
+use http::StatusCode;
 use std::sync::Arc;
 
 fn none(bucket: &Bucket) -> S3Error {
@@ -16,15 +16,9 @@ fn none(bucket: &Bucket) -> S3Error {
         .with("BucketName", &bucket.name)
 }
 
-fn malformed(error: &PolicyError) -> S3Error {
-    S3Error::new(Code::MalformedPolicy, error.to_string())
-}
-
 pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let policy = cx.gateway.control.setting::<BucketPolicy>(&bucket).await?.ok_or_else(|| none(&bucket))?;
-    let mut response = Response::new(ResponseBody::from(policy.policy.into_bytes()));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    Ok(response)
+    Ok(typed_response("application/json", policy.policy.into_bytes()))
 }
 
 pub(in crate::api::s3) async fn put(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
@@ -33,7 +27,7 @@ pub(in crate::api::s3) async fn put(mut cx: Context, bucket: Arc<Bucket>) -> S3R
         S3Error::new(Code::MalformedPolicy, "The policy is not valid UTF-8. Save it in that encoding.")
     })?;
     let document = BucketPolicy { bucket: bucket.name.clone(), policy: text };
-    let policy = document.read().map_err(|error| malformed(&error))?;
+    let policy = document.read().map_err(|error| S3Error::new(Code::MalformedPolicy, error.to_string()))?;
     for key in policy.keys() {
         let key = hayloft_common::schema::KeyId(key.to_owned());
         match cx.gateway.control.key(&key).await {
@@ -45,10 +39,7 @@ pub(in crate::api::s3) async fn put(mut cx: Context, bucket: Arc<Bucket>) -> S3R
         };
     }
     if cx.access.as_ref().is_some_and(|access| !access.rules.permits_policy(&policy)) {
-        return Err(S3Error::new(
-            Code::AccessDenied,
-            "The bucket's public access block refuses public policies",
-        ));
+        return Err(S3Error::access_denied("The bucket's public access block refuses public policies"));
     }
     let document = setting::encode(&document)?;
     cx.gateway.control.set_setting(bucket.id(), BucketPolicy::NUMBER, Some(document)).await?;

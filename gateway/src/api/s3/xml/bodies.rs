@@ -43,12 +43,15 @@ pub(super) fn root(bytes: &[u8], name: &str) -> S3Result<Element> {
     Err(S3Error::malformed_xml(format!("the root element is not {name}")))
 }
 
+fn check_children(element: &Element, known: &[&str]) -> S3Result<()> {
+    let unknown = element.unknown_child(known);
+    unknown.map_or(Ok(()), |name| Err(S3Error::malformed_xml(format!("unknown element {name}"))))
+}
+
 /// Parses the body of DeleteObjects.
 pub fn parse_delete(bytes: &[u8]) -> S3Result<DeleteRequest> {
     let root = root(bytes, "Delete")?;
-    if let Some(name) = root.unknown_child(&["Object", "Quiet"]) {
-        return Err(S3Error::malformed_xml(format!("unknown element {name}")));
-    }
+    check_children(&root, &["Object", "Quiet"])?;
     let has_quiet = root.children.iter().any(|c| c.name == "Quiet");
     let quiet = match root.child_text("Quiet").map(str::trim) {
         Some("true") => true,
@@ -58,9 +61,7 @@ pub fn parse_delete(bytes: &[u8]) -> S3Result<DeleteRequest> {
     };
     let mut objects = Vec::new();
     for object in root.children.iter().filter(|c| c.name == "Object") {
-        if let Some(name) = object.unknown_child(&["Key", "VersionId", "ETag", "Size", "LastModifiedTime"]) {
-            return Err(S3Error::malformed_xml(format!("unknown element {name}")));
-        }
+        check_children(object, &["Key", "VersionId", "ETag", "Size", "LastModifiedTime"])?;
         let version = match object.child_text("VersionId").map(str::trim) {
             Some("") => None,
             Some(text) => Some(
@@ -83,12 +84,8 @@ pub fn parse_delete(bytes: &[u8]) -> S3Result<DeleteRequest> {
             text => Ok(text),
         };
         let condition = condition::of_entry(field("ETag")?, field("Size")?, field("LastModifiedTime")?)?;
-        objects.push(DeletedObject {
-            key: key.to_owned(),
-            version,
-            holds: condition,
-            etag: field("ETag")?.map(str::to_owned),
-        });
+        let etag = field("ETag")?.map(str::to_owned);
+        objects.push(DeletedObject { key: key.to_owned(), version, holds: condition, etag });
     }
     if objects.is_empty() || objects.len() > MAX_LIST_PAGE {
         return Err(S3Error::malformed_xml("it must name 1 to 1000 objects"));
@@ -99,9 +96,7 @@ pub fn parse_delete(bytes: &[u8]) -> S3Result<DeleteRequest> {
 /// Parses the body of CompleteMultipartUpload.
 pub fn parse_complete(bytes: &[u8]) -> S3Result<Vec<CompletedPart>> {
     let root = root(bytes, "CompleteMultipartUpload")?;
-    if let Some(name) = root.unknown_child(&["Part"]) {
-        return Err(S3Error::malformed_xml(format!("unknown element {name}")));
-    }
+    check_children(&root, &["Part"])?;
     if root.children.is_empty() || root.children.len() > usize::from(MAX_PARTS) {
         return Err(S3Error::malformed_xml("it must name 1 to 10000 parts"));
     }

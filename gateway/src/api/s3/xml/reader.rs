@@ -51,8 +51,7 @@ pub fn parse(bytes: &[u8]) -> Result<Element, XmlError> {
     loop {
         let event = reader.read_event().map_err(|e| XmlError::Syntax(e.to_string()))?;
         match event {
-            Event::Start(start) | Event::Empty(start) if root.is_some() && stack.is_empty() => {
-                let _ = start;
+            Event::Start(_) | Event::Empty(_) if root.is_some() && stack.is_empty() => {
                 return Err(XmlError::Rule("there is more than one root element"));
             }
             Event::Start(start) => {
@@ -115,10 +114,8 @@ fn add_text(stack: &mut [Element], text: &str) -> Result<(), XmlError> {
 }
 
 fn resolve(reference: &BytesRef<'_>) -> Result<char, XmlError> {
-    match reference.resolve_char_ref() {
-        Ok(Some(c)) => return Ok(c),
-        Ok(None) => {}
-        Err(error) => return Err(XmlError::Syntax(error.to_string())),
+    if let Some(c) = reference.resolve_char_ref().map_err(|e| XmlError::Syntax(e.to_string()))? {
+        return Ok(c);
     }
     let name: &str = reference;
     match name {

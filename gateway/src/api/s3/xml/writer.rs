@@ -20,16 +20,12 @@ impl XmlWriter {
 
     pub fn in_namespace(name: &str, namespace: &str) -> Self {
         let mut writer = Self::document();
-        for piece in ["<", name, " xmlns=\"", namespace, "\">"] {
-            writer.0.push_str(piece);
-        }
+        writer.0.extend(["<", name, " xmlns=\"", namespace, "\">"]);
         writer
     }
 
     pub fn open(&mut self, name: &str) -> &mut Self {
-        self.0.push('<');
-        self.0.push_str(name);
-        self.0.push('>');
+        self.0.extend(["<", name, ">"]);
         self
     }
 
@@ -39,21 +35,13 @@ impl XmlWriter {
     }
 
     pub fn close(&mut self, name: &str) -> &mut Self {
-        self.0.push_str("</");
-        self.open_end(name)
-    }
-
-    fn open_end(&mut self, name: &str) -> &mut Self {
-        self.0.push_str(name);
-        self.0.push('>');
+        self.0.extend(["</", name, ">"]);
         self
     }
 
     /// `<name>text</name>`.
     pub fn text(&mut self, name: &str, text: &str) -> &mut Self {
-        self.open(name);
-        escape(&mut self.0, text);
-        self.close(name)
+        self.open(name).content(text).close(name)
     }
 
     /// Text inside the element that is open.
@@ -80,7 +68,6 @@ impl XmlWriter {
         self.text("ETag", &format!("\"{etag}\""))
     }
 
-    /// The document.
     pub fn finish(self) -> String {
         self.0
     }
