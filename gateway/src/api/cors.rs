@@ -1,6 +1,6 @@
 //! CORS: matches cross-origin requests against a bucket's rules and sets the response headers.
 
-use crate::data::{DomainError, Gateway};
+use crate::data::{DomainError, DomainResult, Gateway};
 use crate::http::body::ResponseBody;
 use crate::http::response::set_header;
 use hayloft_common::schema::setting::{Cors, CorsRule};
@@ -86,7 +86,7 @@ impl Page {
     }
 }
 
-async fn rules(gateway: &Gateway, bucket: &str) -> Result<Option<Cors>, DomainError> {
+async fn rules(gateway: &Gateway, bucket: &str) -> DomainResult<Option<Cors>> {
     match gateway.control.bucket_access(None, bucket, false).await {
         Ok(access) => gateway.control.settings(access.bucket.id()).await?.get(),
         Err(DomainError::NoSuchBucket { .. }) => Ok(None),

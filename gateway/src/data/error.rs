@@ -4,6 +4,8 @@ use crate::data::blocks::body::BodyError;
 use crate::data::blocks::checksum::ChecksumAlgorithm;
 use hayloft_common::capability::UpgradeRequired;
 
+pub type DomainResult<T> = Result<T, DomainError>;
+
 /// Why an operation failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum DomainError {

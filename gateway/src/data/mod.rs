@@ -30,7 +30,7 @@ pub use control::storage_class::ClassConversion;
 pub use control::subscribers::SubscriberKind;
 pub use control::tokens::TokenChange;
 pub use control::types::*;
-pub use error::DomainError;
+pub use error::{DomainError, DomainResult};
 pub use events::Events;
 pub use feed::{
     Backlog, Batch, Cause, Change, ChangeKind, Cursor, Event, Feed, Gap, Reader, Retention, Shard, Trimmed,
@@ -159,7 +159,7 @@ impl Gateway {
         &self,
         body_memory: &mut BodyMemory,
         received: usize,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         if received <= body_memory.bytes.max(IN_LINE_BYTES) {
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! Runs a job on each bucket that has a given setting, so that one bucket's failure does not stop the others.
 
-use crate::data::{DomainError, Gateway};
+use crate::data::{DomainError, DomainResult, Gateway};
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::worker::{Host as _, Report};
 
@@ -20,10 +20,7 @@ pub(super) enum Work {
 }
 
 /// `None` while the cluster is unavailable. That is a note and no error of the job, because health reports it.
-pub(super) fn unless_unavailable<T>(
-    report: &Report,
-    result: Result<T, DomainError>,
-) -> Result<Option<T>, DomainError> {
+pub(super) fn unless_unavailable<T>(report: &Report, result: DomainResult<T>) -> DomainResult<Option<T>> {
     match result {
         Err(error) if error.is_retryable() => {
             report.notes(vec![format!("waiting for the cluster: {error}")]);
@@ -38,7 +35,7 @@ pub(super) fn unless_unavailable<T>(
 
 /// Visits each bucket that has the document `number`. Every failure is counted. The last one fails the step, unless the backoff would
 /// delay another bucket's pending work.
-pub(super) async fn for_each<F: Future<Output = Result<Work, DomainError>>>(
+pub(super) async fn for_each<F: Future<Output = DomainResult<Work>>>(
     gateway: &Gateway,
     report: &Report,
     number: u16,

@@ -8,7 +8,7 @@
 //! Both are advisory: two gateways can hold the same lease at once. The work itself must be safe to run concurrently.
 
 use crate::data::control::known::read_record;
-use crate::data::{DomainError, Gateway, Shard};
+use crate::data::{DomainError, DomainResult, Gateway, Shard};
 use hayloft_common::env::BackOff;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::SettingsRow;
@@ -72,13 +72,13 @@ impl<R: LeaseRecord> Lease<R> {
     }
 
     /// Takes or extends the lease, and publishes its record.
-    pub(crate) async fn renew(&mut self, gateway: &Gateway) -> Result<(), DomainError> {
+    pub(crate) async fn renew(&mut self, gateway: &Gateway) -> DomainResult<()> {
         self.record.set_renewed_ms(gateway.env().wall_millis());
         gateway.control.set_record(self.bucket, self.number, &self.record).await
     }
 
     /// Publishes the record as expired, so that any gateway can continue at once.
-    pub(crate) async fn release(&mut self, gateway: &Gateway) -> Result<(), DomainError> {
+    pub(crate) async fn release(&mut self, gateway: &Gateway) -> DomainResult<()> {
         self.record.set_renewed_ms(0);
         gateway.control.set_record(self.bucket, self.number, &self.record).await
     }
@@ -104,16 +104,16 @@ impl NodeLease<'_> {
     const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
     /// Takes or renews the lease, and keeps the previous status. Returns false if another gateway has it.
-    pub(crate) async fn take(self) -> Result<bool, DomainError> {
+    pub(crate) async fn take(self) -> DomainResult<bool> {
         self.take_with(Vec::new()).await
     }
 
     /// As [`NodeLease::take`], but replaces the status.
-    pub(crate) async fn publish(self, status: &impl Serialize) -> Result<bool, DomainError> {
+    pub(crate) async fn publish(self, status: &impl Serialize) -> DomainResult<bool> {
         self.take_with(serde_json::to_vec(status).map_err(|e| DomainError::Internal(e.to_string()))?).await
     }
 
-    async fn take_with(self, status: Vec<u8>) -> Result<bool, DomainError> {
+    async fn take_with(self, status: Vec<u8>) -> DomainResult<bool> {
         let action = LeaseAction::Take { status: status.into() };
         Ok(self.gateway.feed.use_lease(self.shard, self.name, action).await?.is_yours)
     }
@@ -125,7 +125,7 @@ impl NodeLease<'_> {
     }
 
     /// The last status that any holder published. An unreadable one counts as none, because it is only advisory.
-    pub(crate) async fn status<S: DeserializeOwned + Default>(self) -> Result<S, DomainError> {
+    pub(crate) async fn status<S: DeserializeOwned + Default>(self) -> DomainResult<S> {
         let state = self.gateway.feed.use_lease(self.shard, self.name, LeaseAction::Inspect).await?;
         Ok(state.status.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default())
     }
@@ -162,10 +162,7 @@ impl NodeLease<'_> {
     }
 
     /// Runs `work` under the lease, unless another gateway has it.
-    pub(crate) async fn run_if_free(
-        self,
-        work: impl Future<Output = Result<(), DomainError>>,
-    ) -> Result<(), DomainError> {
+    pub(crate) async fn run_if_free(self, work: impl Future<Output = DomainResult<()>>) -> DomainResult<()> {
         if !self.take().await? {
             return Ok(());
         }

@@ -6,7 +6,9 @@
 use crate::data::overlay::history::{History, histories, is_complete, sole_version};
 use crate::data::overlay::local::versions_of;
 use crate::data::overlay::remote::{Tokens, unexpected};
-use crate::data::{Bucket, DomainError, Fetched, Gateway, ListStart, Origin, VersioningMode, bucket_name};
+use crate::data::{
+    Bucket, DomainError, DomainResult, Fetched, Gateway, ListStart, Origin, VersioningMode, bucket_name,
+};
 use crate::jobs::buckets::{self, JobError, Work};
 use crate::jobs::lease::{Lease, LeaseRecord};
 use crate::remote::migration::origin;
@@ -128,7 +130,7 @@ impl Migration {
         Self { me: number_of(name), backoffs: Mutex::default() }
     }
 
-    async fn visit(&self, gateway: &Gateway, report: &Report, id: BucketId) -> Result<Work, DomainError> {
+    async fn visit(&self, gateway: &Gateway, report: &Report, id: BucketId) -> DomainResult<Work> {
         let env = gateway.env();
         let bucket = match gateway.control.bucket_row(id).await {
             Err(DomainError::NoSuchBucket { .. }) => {
@@ -201,7 +203,7 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
-    async fn run(&self) -> Result<Outcome, DomainError> {
+    async fn run(&self) -> DomainResult<Outcome> {
         if self.heartbeat().await?.is_none() {
             return Ok(Outcome::Done);
         }
@@ -248,7 +250,7 @@ impl Round<'_> {
     }
 
     /// Saves this gateway's progress, and returns that of all live gateways. `None`: the origin or the versioning has changed.
-    async fn heartbeat(&self) -> Result<Option<BTreeMap<u16, Progress>>, DomainError> {
+    async fn heartbeat(&self) -> DomainResult<Option<BTreeMap<u16, Progress>>> {
         let current = async || {
             let settings = self.gateway.control.read_settings(self.bucket.id()).await?;
             let is_same = settings.get::<setting::Origin>()?.as_ref() == Some(&self.setting)
@@ -277,7 +279,7 @@ impl Round<'_> {
     }
 
     /// Current objects first, since clients may be waiting for those.
-    async fn copy_all(&self) -> Result<(), DomainError> {
+    async fn copy_all(&self) -> DomainResult<()> {
         let remote = &*self.origin.remote;
         let has_versions = if self.is_versioned { remote.keeps_versions().await } else { Ok(false) };
         // Versioning guarantees that an overwrite or deletion can be undone, even if the object was not migrated yet.
@@ -305,7 +307,7 @@ impl Round<'_> {
     }
 
     /// Copies what is missing of these keys: their whole histories, or only the objects of keys that have nothing here.
-    async fn copy_page(&self, mut page: BTreeMap<String, History>, whole: bool) -> Result<(), DomainError> {
+    async fn copy_page(&self, mut page: BTreeMap<String, History>, whole: bool) -> DomainResult<()> {
         let keys = page.keys().cloned().collect();
         let local = versions_of(&self.gateway.objects, &self.bucket, keys).await?;
         page.retain(|key, history| local.get(key).is_none_or(|local| whole && !is_complete(history, local)));

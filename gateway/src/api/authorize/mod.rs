@@ -14,7 +14,7 @@ mod request;
 pub use request::{AccessRequest, Action, Requester};
 
 use crate::data::access::Answer;
-use crate::data::{Bucket, CallerAccess, DomainError, Gateway, Right, VersionName};
+use crate::data::{Bucket, CallerAccess, DomainError, DomainResult, Gateway, Right, VersionName};
 use crate::limits::CONTROL_REFRESH;
 use hayloft_common::policy::{ConditionKey, Evaluation, Policy, PolicyQuery, Verdict};
 use hayloft_common::schema::setting::{Permission, Snapshot, Snapshots, Tag};
@@ -259,11 +259,7 @@ impl Decision {
     }
 
     /// Resolves the snapshot to a version, and reads that version's tags if a policy asks for them.
-    async fn read_stored_values(
-        &mut self,
-        gateway: &Gateway,
-        request: &AccessRequest,
-    ) -> Result<(), DomainError> {
+    async fn read_stored_values(&mut self, gateway: &Gateway, request: &AccessRequest) -> DomainResult<()> {
         let bucket = self.access.bucket.clone();
         if let Some(name) = &request.snapshot {
             let snapshots = gateway.control.setting::<Snapshots>(&bucket).await?;
@@ -294,7 +290,7 @@ impl Decision {
     }
 
     /// Checks the object's ACL, unless the operation will. The origin is never queried for a caller with no other right.
-    async fn read_acl(&self, gateway: &Gateway, request: &AccessRequest) -> Result<(), DomainError> {
+    async fn read_acl(&self, gateway: &Gateway, request: &AccessRequest) -> DomainResult<()> {
         let (bucket, key) = (&self.access.bucket, request.object.as_deref().unwrap_or_default());
         let denied = || request.denied(request.action).into();
         if gateway.overlay.is_only_in_origin(bucket, key).await? {

@@ -5,7 +5,7 @@
 //! Uploads and downloads have separate budgets and cannot starve each other. A stalled client loses its memory when other
 //! requests are waiting for it ([`Budget::wanted`]).
 
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::limits::{ANONYMOUS_DOCUMENT_MEMORY, DOCUMENT_MEMORY, MEMORY_WAIT};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -84,7 +84,7 @@ impl Budget {
     }
 
     /// Waits for `bytes`, in order of arrival; `Overloaded` when the queue has not moved for [`MEMORY_WAIT`].
-    pub(crate) async fn claim(&self, bytes: usize) -> Result<Claim, DomainError> {
+    pub(crate) async fn claim(&self, bytes: usize) -> DomainResult<Claim> {
         if let Some(claim) = self.try_claim(bytes) {
             return Ok(claim);
         }

@@ -6,7 +6,7 @@
 
 use super::Blocks;
 use super::checksum::{Checksum, ChecksumAlgorithm};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::limits::{DIGEST_GATHER, DIGEST_QUEUE, IN_LINE_BYTES};
 use bytes::Bytes;
 use crc_fast::CrcAlgorithm;
@@ -227,13 +227,13 @@ impl DigestTask {
     }
 
     /// Queues the next block. Waits while the queue is full.
-    pub(crate) async fn push(&mut self, block: Bytes, is_last: bool) -> Result<(), DomainError> {
+    pub(crate) async fn push(&mut self, block: Bytes, is_last: bool) -> DomainResult<()> {
         self.pushed += 1;
         self.due.send_replace(if is_last { self.pushed } else { self.pushed.saturating_sub(DIGEST_QUEUE) });
         self.blocks.send(block).await.map_err(|_| DomainError::from(Dropped))
     }
 
-    pub(crate) async fn finish(self) -> Result<Digests, DomainError> {
+    pub(crate) async fn finish(self) -> DomainResult<Digests> {
         drop((self.blocks, self.due));
         let state = self.result.await.map_err(|_| DomainError::from(Dropped))?;
         Ok(state.finish())

@@ -5,7 +5,7 @@
 
 use super::Blocks;
 use super::receive::EncodedBlock;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::block;
 use hayloft_common::crypt::{BlockCipher, CustomerKey, EncryptedBlock, Undecryptable};
 use hayloft_common::hash::Hash;
@@ -50,7 +50,7 @@ pub(super) fn undecryptable(entry: &BlockEntry, error: Undecryptable) -> DomainE
 pub(crate) fn inline_bytes<'a>(
     data: &'a ObjectData,
     customer_key: Option<&CustomerKey>,
-) -> Result<Option<Cow<'a, [u8]>>, DomainError> {
+) -> DomainResult<Option<Cow<'a, [u8]>>> {
     match data {
         ObjectData::Inline(bytes) => Ok(Some(Cow::Borrowed(bytes.as_slice()))),
         ObjectData::InlineBlock { entry, bytes } => {

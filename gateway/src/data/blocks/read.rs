@@ -14,7 +14,7 @@
 use super::Blocks;
 use super::budget::{Claim, hold};
 use super::encrypt::{inline_bytes, undecryptable, unmasked};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::limits::MIN_GET_WINDOW;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -39,7 +39,7 @@ const FETCH_ATTEMPTS: u32 = 4;
 /// A fetch in flight. Dropping it cancels the fetch.
 pub(crate) struct Fetch {
     pub(crate) piece: Piece,
-    result: oneshot::Receiver<Result<(Bytes, Claim), DomainError>>,
+    result: oneshot::Receiver<DomainResult<(Bytes, Claim)>>,
     task: TaskHandle,
 }
 
@@ -63,7 +63,7 @@ impl Fetch {
     }
 
     /// The plain bytes of the piece. `customer_key` is needed if the fetch was started with a masked key.
-    pub(super) async fn wait(mut self, customer_key: Option<&CustomerKey>) -> Result<Bytes, DomainError> {
+    pub(super) async fn wait(mut self, customer_key: Option<&CustomerKey>) -> DomainResult<Bytes> {
         let Ok(fetched) = (&mut self.result).await else {
             return Err(DomainError::Internal("a block fetch was cancelled".into()));
         };
@@ -78,7 +78,7 @@ impl Fetch {
 
 impl Blocks {
     /// The plain bytes of a piece, or its stored bytes if its key is masked, with the memory that they take.
-    async fn fetch(&self, piece: Piece, mut claim: Claim) -> Result<(Bytes, Claim), DomainError> {
+    async fn fetch(&self, piece: Piece, mut claim: Claim) -> DomainResult<(Bytes, Claim)> {
         let stored = piece.stored();
         let wanted = if piece.is_masked() { &stored } else { &piece };
         if stored.is_small() {
@@ -96,7 +96,7 @@ impl Blocks {
     }
 
     /// Fetches a block's plain bytes. Retries while nodes are briefly unreachable.
-    async fn fetch_block(&self, entry: BlockEntry) -> Result<Bytes, DomainError> {
+    async fn fetch_block(&self, entry: BlockEntry) -> DomainResult<Bytes> {
         let (len, mut tries) = (entry.len as usize, 0);
         loop {
             let fetched = match entry.key {
@@ -163,7 +163,7 @@ impl Piece {
     }
 
     /// The bytes of this piece, from those of [`Piece::stored`].
-    fn decrypt(&self, stored: Bytes) -> Result<Bytes, DomainError> {
+    fn decrypt(&self, stored: Bytes) -> DomainResult<Bytes> {
         let Some(key) = self.entry.key else { return Ok(stored) };
         let range = self.from..self.to;
         let plain = if key.stored_range(&range).is_some() {
@@ -241,7 +241,7 @@ impl Plan {
         None
     }
 
-    async fn next(&mut self, blocks: &Arc<Blocks>) -> Result<Option<Piece>, DomainError> {
+    async fn next(&mut self, blocks: &Arc<Blocks>) -> DomainResult<Option<Piece>> {
         loop {
             if let Some(piece) = self.pop() {
                 return Ok(Some(piece));
@@ -275,7 +275,7 @@ pub(crate) async fn pieces(
     version: VersionId,
     data: &ObjectData,
     range: Range<u64>,
-) -> Result<Vec<Piece>, DomainError> {
+) -> DomainResult<Vec<Piece>> {
     let mut plan = Plan::new(version, data, range);
     let mut out = Vec::new();
     while let Some(piece) = plan.next(blocks).await? {
@@ -307,7 +307,7 @@ struct Download {
 impl Download {
     /// The next piece to fetch. `None` at the end, or if a manifest row is needed and the prefetched blocks should be delivered first. A large
     /// window is not drained for that, because the link would be idle for two round trips.
-    async fn next_piece(&mut self) -> Result<Option<Piece>, DomainError> {
+    async fn next_piece(&mut self) -> DomainResult<Option<Piece>> {
         if let Some(piece) = self.held.take().or_else(|| self.plan.pop()) {
             return Ok(Some(piece));
         }
@@ -327,7 +327,7 @@ impl Download {
     }
 
     /// Starts fetches until the window is full.
-    async fn fill(&mut self) -> Result<(), DomainError> {
+    async fn fill(&mut self) -> DomainResult<()> {
         while let Some(planned) = self.next_piece().await? {
             let customer_key = self.customer_key.as_ref();
             let piece = planned.unmasked(customer_key);
@@ -353,7 +353,7 @@ impl Download {
         Ok(())
     }
 
-    async fn next(&mut self) -> Result<Option<Bytes>, DomainError> {
+    async fn next(&mut self) -> DomainResult<Option<Bytes>> {
         if let Some((at, bytes)) = self.given.take() {
             self.read_ahead.consumed(&self.transfer, bytes, self.blocks.rows.env.now().saturating_sub(at));
         }
@@ -373,7 +373,7 @@ pub(crate) fn read(
     range: Range<u64>,
     customer_key: Option<CustomerKey>,
     prefetched: Option<Fetch>,
-) -> BoxStream<'static, Result<Bytes, DomainError>> {
+) -> BoxStream<'static, DomainResult<Bytes>> {
     if range.is_empty() {
         return stream::empty().boxed();
     }

@@ -20,7 +20,7 @@ use super::budget::{Budget, Claim, hold};
 use super::checksum::{Checksum, ChecksumAlgorithm};
 use super::digest::{DigestTask, Digester, Digests};
 use super::references::{ReferencedBlocks, Referrer};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::moment::Moment;
 use crate::limits::{IN_LINE_BYTES, MIN_PROGRESS_BYTES, MIN_PUT_WINDOW, UPLOAD_STALL_TIMEOUT};
 use bytes::{Buf as _, Bytes};
@@ -118,7 +118,7 @@ struct StallGuard {
 
 impl StallGuard {
     /// Reads the next chunk. Aborts a stalled upload when other requests are waiting for the memory that it `holds`.
-    async fn next(&mut self, body: &mut Body, holds: Option<&Budget>) -> Result<Option<Bytes>, DomainError> {
+    async fn next(&mut self, body: &mut Body, holds: Option<&Budget>) -> DomainResult<Option<Bytes>> {
         let piece = loop {
             let wanted = async {
                 match holds {
@@ -156,14 +156,14 @@ impl StallGuard {
 /// The blocks in flight and those already stored.
 #[derive(Default)]
 struct Sends<'a> {
-    calls: FuturesUnordered<BoxFuture<'a, Result<Option<Hash>, DomainError>>>,
+    calls: FuturesUnordered<BoxFuture<'a, DomainResult<Option<Hash>>>>,
     /// Each block's send time, or `None` once it is stored.
     sent: HashMap<Hash, Option<Moment>>,
 }
 
 impl Sends<'_> {
     /// Waits for a send to end. `None` if none is in flight.
-    async fn next(&mut self) -> Option<Result<(), DomainError>> {
+    async fn next(&mut self) -> Option<DomainResult<()>> {
         let sent = self.calls.next().await?;
         Some(sent.map(|block| {
             if let Some(block) = block {
@@ -179,7 +179,7 @@ impl Sends<'_> {
 }
 
 /// Awaits `work` while driving the sends. A failed send aborts it.
-async fn while_sending<T>(sends: &mut Sends<'_>, work: impl Future<Output = T>) -> Result<T, DomainError> {
+async fn while_sending<T>(sends: &mut Sends<'_>, work: impl Future<Output = T>) -> DomainResult<T> {
     let mut work = pin!(work);
     loop {
         // Biased: sends are few and each ends once, so they cannot starve `work`.
@@ -211,7 +211,7 @@ pub(crate) async fn receive(
     target: &Target,
     checks: &BodyChecks,
     mut body: Body,
-) -> Result<Received, DomainError> {
+) -> DomainResult<Received> {
     if let Some(size) = checks.length.filter(|l| *l > MAX_PUT_SIZE) {
         return Err(DomainError::EntityTooLarge { size, max: MAX_PUT_SIZE });
     }
@@ -254,7 +254,7 @@ pub(crate) async fn receive(
     Ok(Received { size, digests, content })
 }
 
-fn check_length(size: u64, announced: Option<u64>) -> Result<(), DomainError> {
+fn check_length(size: u64, announced: Option<u64>) -> DomainResult<()> {
     if let Some(length) = announced.filter(|length| size > *length) {
         let reason = format!("the body is longer than the declared {length} bytes");
         return Err(BodyError { fault: BodyFault::TooLarge, reason }.into());
@@ -265,7 +265,7 @@ fn check_length(size: u64, announced: Option<u64>) -> Result<(), DomainError> {
     Ok(())
 }
 
-fn check_digests(checks: &BodyChecks, digests: &Digests) -> Result<(), DomainError> {
+fn check_digests(checks: &BodyChecks, digests: &Digests) -> DomainResult<()> {
     if checks.md5.is_some_and(|md5| md5 != digests.md5) {
         return Err(DomainError::BadDigest);
     }
@@ -290,11 +290,7 @@ fn check_digests(checks: &BodyChecks, digests: &Digests) -> Result<(), DomainErr
 
 impl<'a> Receiver<'a> {
     /// Reads the next chunk while driving sends and renewals. `holds` is the budget in which the upload has a claim.
-    async fn next_piece(
-        &mut self,
-        body: &mut Body,
-        holds: Option<&Budget>,
-    ) -> Result<Option<Bytes>, DomainError> {
+    async fn next_piece(&mut self, body: &mut Body, holds: Option<&Budget>) -> DomainResult<Option<Bytes>> {
         loop {
             let left = self.renew_at.saturating_sub(self.blocks.rows.env.now());
             // An expired timeout still polls the body first, so an always-ready body would postpone the renewal.
@@ -309,7 +305,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// Renews the references, so that storage nodes do not consider the upload abandoned.
-    async fn renew(&mut self) -> Result<(), DomainError> {
+    async fn renew(&mut self) -> DomainResult<()> {
         let stored: Vec<BlockEntry> = {
             let sent = &self.sends.sent;
             self.entries.iter().filter(|entry| sent.get(&entry.hash) == Some(&None)).copied().collect()
@@ -327,7 +323,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// Claims memory for the next block. `left`: bytes still to come, if known.
-    async fn begin(&mut self, left: Option<u64>) -> Result<BlockBuffer<'a>, DomainError> {
+    async fn begin(&mut self, left: Option<u64>) -> DomainResult<BlockBuffer<'a>> {
         let config = &self.blocks.config;
         let encrypts = self.blocks.encrypts(self.customer_key);
         let most = if encrypts { config.block_size.min(MAX_PLAIN_BLOCK) } else { config.block_size };
@@ -348,7 +344,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// Encodes and sends a block.
-    async fn send(&mut self, filling: Option<BlockBuffer<'_>>, is_last: bool) -> Result<(), DomainError> {
+    async fn send(&mut self, filling: Option<BlockBuffer<'_>>, is_last: bool) -> DomainResult<()> {
         let Some(filling) = filling else { return Ok(()) };
         let EncodedBlock { entry, envelope } = self.encode(filling, is_last).await?;
         self.entries.push(entry);
@@ -359,7 +355,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// Compresses, encrypts and hashes a block.
-    async fn encode(&mut self, filling: BlockBuffer<'_>, is_last: bool) -> Result<EncodedBlock, DomainError> {
+    async fn encode(&mut self, filling: BlockBuffer<'_>, is_last: bool) -> DomainResult<EncodedBlock> {
         let BlockBuffer { envelope, mut claim, .. } = filling;
         let len = envelope.len() - block::OVERHEAD;
         let raw = match claim.split(envelope.len().min(self.blocks.config.block_size)) {
@@ -404,7 +400,7 @@ impl<'a> Receiver<'a> {
         (held < MIN_PUT_WINDOW || self.blocks.memory.uploads.can_spare(0)) && self.window.admits(held, bytes)
     }
 
-    async fn put(&mut self, hash: Hash, envelope: Bytes) -> Result<(), DomainError> {
+    async fn put(&mut self, hash: Hash, envelope: Bytes) -> DomainResult<()> {
         let bytes = envelope.len();
         while !self.has_capacity(bytes) {
             if let Some(sent) = self.sends.next().await {
@@ -422,11 +418,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// Ends the body: returns it inline if it is small, and otherwise sends the rest and waits until all blocks are durable.
-    async fn finish(
-        self,
-        size: u64,
-        last: Option<BlockBuffer<'_>>,
-    ) -> Result<(Digests, Content), DomainError> {
+    async fn finish(self, size: u64, last: Option<BlockBuffer<'_>>) -> DomainResult<(Digests, Content)> {
         if self.entries.is_empty() && size <= self.target.inline_max as u64 {
             let mut envelope = last.map_or_else(|| vec![block::RAW], |filling| filling.envelope);
             envelope.drain(..block::OVERHEAD);
@@ -439,10 +431,7 @@ impl<'a> Receiver<'a> {
         Box::pin(self.finish_blocks(last)).await
     }
 
-    async fn finish_blocks(
-        mut self,
-        last: Option<BlockBuffer<'_>>,
-    ) -> Result<(Digests, Content), DomainError> {
+    async fn finish_blocks(mut self, last: Option<BlockBuffer<'_>>) -> DomainResult<(Digests, Content)> {
         if self.target.holds_back_block
             && self.entries.is_empty()
             && let Some(filling) = last
@@ -465,7 +454,7 @@ impl<'a> Receiver<'a> {
         Ok((digests, Content::Blocks(ReferencedBlocks { blocks: self.entries, since: self.since })))
     }
 
-    async fn finish_digests(&mut self) -> Result<Digests, DomainError> {
+    async fn finish_digests(&mut self) -> DomainResult<Digests> {
         match self.digests.take() {
             Some(task) => task.finish().await,
             None => Ok(Digester::new(self.target.algorithm).finish()),
@@ -480,7 +469,7 @@ impl Blocks {
         referrer: Referrer<'_>,
         block: Hash,
         envelope: Bytes,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         Ok(self.rows.store.put_block(block, self.reference(referrer, block), envelope).await?)
     }
 
@@ -489,7 +478,7 @@ impl Blocks {
         &self,
         referrer: Referrer<'_>,
         EncodedBlock { entry, envelope }: EncodedBlock,
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         let since = Moment::now(&self.rows.env);
         self.put_block(referrer, entry.hash, envelope).await?;
         Ok(ReferencedBlocks { blocks: vec![entry], since })

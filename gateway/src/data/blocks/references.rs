@@ -6,7 +6,7 @@
 
 use super::Blocks;
 use super::budget::hold;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::all;
 use crate::data::rows::moment::Moment;
 use crate::data::store::{RefPurpose, StoreError, row_bytes};
@@ -72,7 +72,7 @@ impl Blocks {
         &self,
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
-    ) -> Result<Vec<BlockEntry>, DomainError> {
+    ) -> DomainResult<Vec<BlockEntry>> {
         Ok(self.write_references(referrer, blocks, RefPurpose::New(referrer.class)).await?)
     }
 
@@ -81,7 +81,7 @@ impl Blocks {
         &self,
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         self.write_references(referrer, blocks, RefPurpose::Renewal).await?;
         Ok(())
     }
@@ -118,7 +118,7 @@ impl Blocks {
         referrer: Referrer<'_>,
         referred: &mut ReferencedBlocks,
         lacking: Vec<BlockEntry>,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         if lacking.is_empty() {
             return Ok(());
         }
@@ -126,7 +126,7 @@ impl Blocks {
         Box::pin(self.while_renewing(referrer, referred, self.transfer_all(referrer, lacking))).await
     }
 
-    async fn transfer_all(&self, referrer: Referrer<'_>, blocks: Vec<BlockEntry>) -> Result<(), DomainError> {
+    async fn transfer_all(&self, referrer: Referrer<'_>, blocks: Vec<BlockEntry>) -> DomainResult<()> {
         let mut transfers = stream::iter(blocks)
             .map(|entry| self.transfer(referrer, entry))
             .buffer_unordered(PUT_AGAIN_BLOCKS_IN_FLIGHT);
@@ -134,7 +134,7 @@ impl Blocks {
         Ok(())
     }
 
-    async fn transfer(&self, referrer: Referrer<'_>, entry: BlockEntry) -> Result<(), DomainError> {
+    async fn transfer(&self, referrer: Referrer<'_>, entry: BlockEntry) -> DomainResult<()> {
         // One claim covers the block and its envelope, so that no transfer waits for memory while it holds some.
         let claim = self.memory.downloads.claim(2 * entry.stored_len() + block::OVERHEAD).await?;
         let stored = self.rows.store.get_block(entry.hash, entry.stored_len()).await?;
@@ -150,7 +150,7 @@ impl Blocks {
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
         since: Moment,
-    ) -> Result<Option<Moment>, DomainError> {
+    ) -> DomainResult<Option<Moment>> {
         let began = Moment::now(&self.rows.env);
         let renewed = match self.write_references(referrer, blocks, RefPurpose::Renewal).await {
             Ok(lacking) => self.transfer_all(referrer, lacking).await,
@@ -175,8 +175,8 @@ impl Blocks {
         &self,
         referrer: Referrer<'_>,
         referred: &mut ReferencedBlocks,
-        work: impl Future<Output = Result<T, DomainError>>,
-    ) -> Result<T, DomainError> {
+        work: impl Future<Output = DomainResult<T>>,
+    ) -> DomainResult<T> {
         let heartbeat = async {
             let mut pause = HEARTBEAT.saturating_sub(referred.since.age(&self.rows.env));
             loop {
@@ -196,11 +196,7 @@ impl Blocks {
     }
 
     /// Writes the manifest rows of a block list too long for its row. One round trip.
-    pub(crate) async fn write_manifest(
-        &self,
-        version: VersionId,
-        blocks: &[BlockEntry],
-    ) -> Result<(), DomainError> {
+    pub(crate) async fn write_manifest(&self, version: VersionId, blocks: &[BlockEntry]) -> DomainResult<()> {
         let rows: Vec<_> = (0u32..)
             .zip(blocks.chunks(MANIFEST_CHUNK))
             .map(|(chunk, blocks)| {
@@ -217,7 +213,7 @@ impl Blocks {
     }
 
     /// One manifest row's blocks. One round trip.
-    async fn read_manifest(&self, version: VersionId, chunk: u32) -> Result<Vec<BlockEntry>, DomainError> {
+    async fn read_manifest(&self, version: VersionId, chunk: u32) -> DomainResult<Vec<BlockEntry>> {
         let row: Option<ManifestRow> =
             self.rows.read(version.0.to_vec(), chunk.to_be_bytes().to_vec()).await?;
         match row {
@@ -234,7 +230,7 @@ impl Blocks {
         version: VersionId,
         chunk: u32,
         digests: &[Hash],
-    ) -> Result<Vec<BlockEntry>, DomainError> {
+    ) -> DomainResult<Vec<BlockEntry>> {
         let blocks = self.read_manifest(version, chunk).await?;
         if ManifestRow::digest(&blocks).as_ref() != digests.get(chunk as usize) {
             let detail = format!("block list {chunk} of version {version} belongs to another object");
@@ -248,7 +244,7 @@ impl Blocks {
         &self,
         version: VersionId,
         chunks: u32,
-    ) -> Result<Vec<BlockEntry>, DomainError> {
+    ) -> DomainResult<Vec<BlockEntry>> {
         let lists = all((0..chunks).map(|chunk| self.read_manifest(version, chunk)).collect()).await?;
         Ok(lists.concat())
     }
@@ -258,7 +254,7 @@ impl Blocks {
         &self,
         referrer: Referrer<'_>,
         blocks: Vec<BlockEntry>,
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         let since = Moment::now(&self.rows.env);
         let manifest = self.write_manifest_if_long(referrer.version, &blocks);
         let (lacking, ()) = tokio::try_join!(self.add_references(referrer, &blocks), manifest)?;
@@ -269,11 +265,7 @@ impl Blocks {
 
     /// As [`Blocks::adopt`], for a version that takes the blocks over from live references of the same class. It is exactly as safe as
     /// those were, so no block is read or moved, and a lost one is no obstacle.
-    pub(crate) async fn inherit(
-        &self,
-        referrer: Referrer<'_>,
-        blocks: &[BlockEntry],
-    ) -> Result<(), DomainError> {
+    pub(crate) async fn inherit(&self, referrer: Referrer<'_>, blocks: &[BlockEntry]) -> DomainResult<()> {
         let references = async { Ok(self.write_references(referrer, blocks, RefPurpose::Renewal).await?) };
         tokio::try_join!(references, self.write_manifest_if_long(referrer.version, blocks)).map(drop)
     }
@@ -282,7 +274,7 @@ impl Blocks {
         &self,
         version: VersionId,
         blocks: &[BlockEntry],
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         if blocks.len() > MAX_ROW_BLOCKS { self.write_manifest(version, blocks).await } else { Ok(()) }
     }
 
@@ -291,7 +283,7 @@ impl Blocks {
         &self,
         referrer: Referrer<'_>,
         referred: &mut ReferencedBlocks,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         *referred = self.adopt(referrer, referred.blocks.clone()).await?;
         if referred.is_fresh(&self.rows.env) { Ok(()) } else { Err(not_fresh()) }
     }

@@ -9,7 +9,7 @@ use super::encrypt::masked;
 use super::read::{Fetch, Piece};
 use super::receive::EncodedBlock;
 use super::references::{ReferencedBlocks, Referrer};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::moment::Moment;
 use crate::limits::{IN_LINE_BYTES, MIN_PUT_WINDOW};
 use bytes::Bytes;
@@ -55,7 +55,7 @@ impl Blocks {
         self: &Arc<Self>,
         to: Destination<'_>,
         mut blocks: Vec<BlockEntry>,
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         if self.must_encrypt(&blocks, to.customer_key) {
             let pieces: Vec<Piece> = blocks.into_iter().map(Piece::whole).collect();
             return Box::pin(self.adopt_pieces(to, &pieces)).await;
@@ -73,7 +73,7 @@ impl Blocks {
         old: Referrer<'_>,
         new: VersionId,
         referred: &mut ReferencedBlocks,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let to = Destination { referrer: Referrer { version: new, ..old }, customer_key: None };
         let work = self.adopt_encrypted(to, referred.blocks.clone());
         // The old references may be all that keeps the plain blocks until they have been read.
@@ -86,7 +86,7 @@ impl Blocks {
         self: &Arc<Self>,
         to: Destination<'_>,
         pieces: &[Piece],
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         let encrypt = self.encrypts(to.customer_key) || pieces.iter().any(|piece| piece.entry.key.is_some());
         let (list, gaps) = plan(pieces, encrypt);
         let shared: Vec<BlockEntry> = list.iter().flatten().copied().collect();
@@ -111,7 +111,7 @@ impl Blocks {
         &self,
         to: Destination<'_>,
         plain: Bytes,
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         if plain.is_empty() {
             return Ok(ReferencedBlocks { blocks: Vec::new(), since: Moment::now(&self.rows.env) });
         }
@@ -127,7 +127,7 @@ impl Blocks {
         pieces: &[Piece],
         shared: &[BlockEntry],
         mut since: Moment,
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         let env = &self.rows.env;
         let mut blocks: Vec<BlockEntry> = Vec::with_capacity(pieces.len());
         let mut renew_at = env.now() + HEARTBEAT;
@@ -176,7 +176,7 @@ impl Blocks {
         encrypt: bool,
         position: usize,
         plain: Bytes,
-    ) -> Result<EncodedBlock, DomainError> {
+    ) -> DomainResult<EncodedBlock> {
         let (len, level) = (plain.len(), self.config.compression);
         let claim = self.memory.uploads.claim(encrypted_len(len) + block::OVERHEAD).await?;
         let secret = encrypt.then(|| self.new_secret(position, to.customer_key));

@@ -14,7 +14,7 @@ use super::types::{
 };
 use super::usage::count_objects;
 use super::{Control, Source};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::all;
 use crate::data::store::row_bytes;
 use hayloft_common::id::BucketId;
@@ -40,7 +40,7 @@ impl Control {
         key: Option<&KeyId>,
         name: &str,
         fresh: bool,
-    ) -> Result<CallerAccess, DomainError> {
+    ) -> DomainResult<CallerAccess> {
         let row = match key {
             None => None,
             Some(id) if fresh => Some(self.key_fresh(id).await?),
@@ -58,7 +58,7 @@ impl Control {
     }
 
     /// Resolves a global name. A name that is not cached is read from a quorum.
-    pub async fn resolve(&self, name: &str) -> Result<Arc<Bucket>, DomainError> {
+    pub async fn resolve(&self, name: &str) -> DomainResult<Arc<Bucket>> {
         if let Some(id) = self.alias_target(name, false).await?
             && let Ok(bucket) = self.bucket_of(id, name, false).await
         {
@@ -78,7 +78,7 @@ impl Control {
         }
     }
 
-    async fn bucket_of(&self, id: BucketId, name: &str, fresh: bool) -> Result<Arc<Bucket>, DomainError> {
+    async fn bucket_of(&self, id: BucketId, name: &str, fresh: bool) -> DomainResult<Arc<Bucket>> {
         let cached = if fresh { None } else { self.buckets.get(self.rows.env.now(), &id) };
         let row = match cached {
             Some(row) => BucketRow::clone(&row),
@@ -96,7 +96,7 @@ impl Control {
 
     /// A live bucket's row, read by quorum.
     #[tracing::instrument(level = "debug", name = "bucket get", skip_all)]
-    pub async fn bucket_row(&self, id: BucketId) -> Result<BucketRow, DomainError> {
+    pub async fn bucket_row(&self, id: BucketId) -> DomainResult<BucketRow> {
         let asked = self.rows.env.now();
         let read = self.control_row::<BucketRow>(&id.0);
         let (row, _) = tokio::try_join!(read, self.read_settings(id))?;
@@ -113,7 +113,7 @@ impl Control {
     }
 
     /// A live bucket, read by quorum. Its id stands in for its name.
-    pub(crate) async fn bucket_by_id(&self, id: BucketId) -> Result<Bucket, DomainError> {
+    pub(crate) async fn bucket_by_id(&self, id: BucketId) -> DomainResult<Bucket> {
         Ok(Bucket { name: id.to_string(), row: self.bucket_row(id).await? })
     }
 
@@ -123,7 +123,7 @@ impl Control {
     }
 
     /// The buckets on which `key` has any permission, under the names it sees, sorted by name.
-    pub async fn list_buckets_of(&self, key: &KeyRow) -> Result<Vec<BucketEntry>, DomainError> {
+    pub async fn list_buckets_of(&self, key: &KeyRow) -> DomainResult<Vec<BucketEntry>> {
         let mut local: BTreeMap<BucketId, Vec<String>> = BTreeMap::new();
         for (name, alias) in &key.local_aliases {
             if let Some(id) = alias.value {
@@ -151,7 +151,7 @@ impl Control {
     }
 
     /// S3's CreateBucket. The key needs the create permission, and gets all permissions on the bucket.
-    pub async fn create_bucket_as(&self, key: &KeyId, name: &str) -> Result<Arc<Bucket>, DomainError> {
+    pub async fn create_bucket_as(&self, key: &KeyId, name: &str) -> DomainResult<Arc<Bucket>> {
         let mut row = self.key(key).await?;
         if !row.create_bucket.value {
             row = self.key_fresh(key).await?;
@@ -183,7 +183,7 @@ impl Control {
 
     /// Creates a bucket with its names and permissions. The global name comes last, so an earlier failure leaves a bucket that is reachable
     /// only by id. If the name is taken, the bucket is deleted.
-    pub async fn create_bucket(&self, new: NewBucket) -> Result<BucketRow, DomainError> {
+    pub async fn create_bucket(&self, new: NewBucket) -> DomainResult<BucketRow> {
         if let Some(shards) = new.index_shards {
             check_count(shards)?;
         }
@@ -242,12 +242,12 @@ impl Control {
     }
 
     /// Turns monotonic reads of a bucket on or off; other gateways follow when they refresh their cache. Two round trips.
-    pub async fn set_monotonic_reads(&self, id: BucketId, on: bool) -> Result<BucketRow, DomainError> {
+    pub async fn set_monotonic_reads(&self, id: BucketId, on: bool) -> DomainResult<BucketRow> {
         self.change_bucket(id, |row| self.overwrite(&mut row.monotonic_reads, on)).await
     }
 
     /// Sets the bucket's quotas; other gateways follow when they refresh their cache. Two round trips.
-    pub async fn set_quotas(&self, id: BucketId, quotas: Quotas) -> Result<BucketRow, DomainError> {
+    pub async fn set_quotas(&self, id: BucketId, quotas: Quotas) -> DomainResult<BucketRow> {
         self.change_bucket(id, |row| self.overwrite(&mut row.quotas, quotas)).await
     }
 
@@ -255,7 +255,7 @@ impl Control {
         &self,
         id: BucketId,
         change: impl FnOnce(&mut BucketRow) + Send,
-    ) -> Result<BucketRow, DomainError> {
+    ) -> DomainResult<BucketRow> {
         let mut row = self.bucket_row(id).await?;
         change(&mut row);
         self.rows.write_merge(&row).await?;
@@ -264,7 +264,7 @@ impl Control {
     }
 
     /// Frees the names of a bucket and marks it as deleted. It must be empty.
-    pub(crate) async fn remove_bucket(&self, row: &BucketRow) -> Result<(), DomainError> {
+    pub(crate) async fn remove_bucket(&self, row: &BucketRow) -> DomainResult<()> {
         for name in row.names() {
             self.release_name(row.id, &name).await?;
         }
@@ -279,12 +279,12 @@ impl Control {
     }
 
     /// All buckets that are not deleted.
-    pub async fn list_buckets(&self) -> Result<Vec<BucketRow>, DomainError> {
+    pub async fn list_buckets(&self) -> DomainResult<Vec<BucketRow>> {
         self.control_rows::<BucketRow>().await
     }
 
     /// A bucket with its keys and counters.
-    pub async fn bucket_info(&self, id: BucketId) -> Result<BucketInfo, DomainError> {
+    pub async fn bucket_info(&self, id: BucketId) -> DomainResult<BucketInfo> {
         let row = self.bucket_row(id).await?;
         let items = async {
             let items = tokio::time::timeout(ITEMS_WAIT, self.rows.store.k2v().totals(id)).await;
@@ -296,7 +296,7 @@ impl Control {
     }
 
     /// The key that has held the owner permission on a bucket for longest. Reads all keys.
-    pub async fn first_owner(&self, bucket: BucketId) -> Result<Option<KeyRow>, DomainError> {
+    pub async fn first_owner(&self, bucket: BucketId) -> DomainResult<Option<KeyRow>> {
         let since = |key: &KeyRow| {
             key.buckets.get(&bucket).filter(|rights| rights.value.owner).map(|rights| rights.stamp)
         };
@@ -304,12 +304,12 @@ impl Control {
         Ok(owners.min_by_key(|(since, _)| *since).map(|(_, key)| key))
     }
 
-    pub async fn counters(&self, row: &BucketRow) -> Result<BucketCounters, DomainError> {
+    pub async fn counters(&self, row: &BucketRow) -> DomainResult<BucketCounters> {
         count_objects(&*self.rows.store, row).await
     }
 
     /// Grants a key the permissions that are set in `give`. Three round trips.
-    pub async fn allow(&self, bucket: BucketId, key: &KeyId, give: Permissions) -> Result<(), DomainError> {
+    pub async fn allow(&self, bucket: BucketId, key: &KeyId, give: Permissions) -> DomainResult<()> {
         self.change_rights(bucket, key, |have| Permissions {
             read: have.read || give.read,
             write: have.write || give.write,
@@ -319,7 +319,7 @@ impl Control {
     }
 
     /// Revokes the permissions that are set in `take`.
-    pub async fn deny(&self, bucket: BucketId, key: &KeyId, take: Permissions) -> Result<(), DomainError> {
+    pub async fn deny(&self, bucket: BucketId, key: &KeyId, take: Permissions) -> DomainResult<()> {
         self.change_rights(bucket, key, |have| Permissions {
             read: have.read && !take.read,
             write: have.write && !take.write,
@@ -333,7 +333,7 @@ impl Control {
         bucket: BucketId,
         key: &KeyId,
         change: impl FnOnce(Permissions) -> Permissions + Send,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         self.bucket_row(bucket).await?;
         self.change_key(key, |row| {
             let rights = row.buckets.entry(bucket).or_default();

@@ -1,7 +1,7 @@
 //! Which server-side encryption the cluster can truthfully confirm, and a bucket's default.
 
 use super::Control;
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{BucketEncryption, EncryptionRule, SseAlgorithm};
 
@@ -32,7 +32,7 @@ impl Control {
     }
 
     /// The bucket's encryption rule, from the cache if possible.
-    pub async fn encryption_rule(&self, bucket: BucketId) -> Result<EncryptionRule, DomainError> {
+    pub async fn encryption_rule(&self, bucket: BucketId) -> DomainResult<EncryptionRule> {
         let setting = self.settings(bucket).await?.get::<BucketEncryption>()?;
         Ok(setting.map(BucketEncryption::into_rule).unwrap_or_default())
     }

@@ -8,7 +8,7 @@
 
 use super::Control;
 use super::types::{KeyChange, NewKey};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::limits::MEMORY_WAIT;
 use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::schema::{KeyId, KeyRow, Row as _};
@@ -20,7 +20,7 @@ impl Control {
     }
 
     /// A live, unexpired key, from the cache if possible; misses are never cached.
-    pub async fn key(&self, id: &KeyId) -> Result<Arc<KeyRow>, DomainError> {
+    pub async fn key(&self, id: &KeyId) -> DomainResult<Arc<KeyRow>> {
         let known = || self.keys.get(self.rows.env.now(), id).filter(|row| self.in_force(row));
         if let Some(row) = known() {
             return Ok(row);
@@ -37,7 +37,7 @@ impl Control {
     }
 
     /// As `key`, but always a quorum read.
-    pub async fn key_fresh(&self, id: &KeyId) -> Result<Arc<KeyRow>, DomainError> {
+    pub async fn key_fresh(&self, id: &KeyId) -> DomainResult<Arc<KeyRow>> {
         let row = Arc::new(self.key_info(id).await?);
         if self.in_force(&row) { Ok(row) } else { Err(Self::no_such_key(id)) }
     }
@@ -53,7 +53,7 @@ impl Control {
 
     /// The key's row, also when it has expired; `NoSuchKeyId` when deleted. Read by quorum.
     #[tracing::instrument(level = "debug", name = "key get", skip_all)]
-    pub async fn key_info(&self, id: &KeyId) -> Result<KeyRow, DomainError> {
+    pub async fn key_info(&self, id: &KeyId) -> DomainResult<KeyRow> {
         let asked = self.rows.env.now();
         match self.control_row::<KeyRow>(id.0.as_bytes()).await? {
             Some(row) if !row.deleted => {
@@ -68,24 +68,24 @@ impl Control {
     }
 
     /// All keys that are not deleted, in order of their ids.
-    pub async fn list_keys(&self) -> Result<Vec<KeyRow>, DomainError> {
+    pub async fn list_keys(&self) -> DomainResult<Vec<KeyRow>> {
         self.control_rows::<KeyRow>().await
     }
 
-    pub async fn create_key(&self, new: NewKey) -> Result<KeyRow, DomainError> {
+    pub async fn create_key(&self, new: NewKey) -> DomainResult<KeyRow> {
         let (id, secret) = (KeyId::generate(&self.rows.env), hex::encode(self.rows.env.random_bytes::<32>()));
         self.write_new_key(id, secret, new).await
     }
 
     /// Imports an existing key. Fails with `KeyExists` if its id was ever used.
-    pub async fn import_key(&self, id: KeyId, secret: String, new: NewKey) -> Result<KeyRow, DomainError> {
+    pub async fn import_key(&self, id: KeyId, secret: String, new: NewKey) -> DomainResult<KeyRow> {
         if self.control_row::<KeyRow>(id.0.as_bytes()).await?.is_some() {
             return Err(DomainError::KeyExists { id: id.to_string() });
         }
         self.write_new_key(id, secret, new).await
     }
 
-    async fn write_new_key(&self, id: KeyId, secret: String, new: NewKey) -> Result<KeyRow, DomainError> {
+    async fn write_new_key(&self, id: KeyId, secret: String, new: NewKey) -> DomainResult<KeyRow> {
         let stamp = self.rows.clock.next();
         let row = KeyRow {
             id,
@@ -109,7 +109,7 @@ impl Control {
         &self,
         id: &KeyId,
         change: impl FnOnce(&mut KeyRow) + Send,
-    ) -> Result<KeyRow, DomainError> {
+    ) -> DomainResult<KeyRow> {
         let mut row = self.key_info(id).await?;
         change(&mut row);
         row.validate().map_err(DomainError::invalid_argument)?;
@@ -118,7 +118,7 @@ impl Control {
         Ok(row)
     }
 
-    pub async fn update_key(&self, id: &KeyId, change: KeyChange) -> Result<KeyRow, DomainError> {
+    pub async fn update_key(&self, id: &KeyId, change: KeyChange) -> DomainResult<KeyRow> {
         self.change_key(id, |row| {
             if let Some(name) = change.name {
                 self.overwrite(&mut row.name, name);
@@ -134,7 +134,7 @@ impl Control {
     }
 
     /// Deletes a key permanently. Its id cannot be reused.
-    pub async fn delete_key(&self, id: &KeyId) -> Result<(), DomainError> {
+    pub async fn delete_key(&self, id: &KeyId) -> DomainResult<()> {
         self.change_key(id, |row| row.deleted = true).await?;
         self.keys.remove(id);
         Ok(())

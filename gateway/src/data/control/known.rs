@@ -2,7 +2,7 @@
 
 use crate::data::access::Rules;
 use crate::data::control::types::VersioningMode;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::{FEED, NO_NULL};
 use hayloft_common::schema::setting::{
@@ -20,7 +20,7 @@ pub struct Settings {
     /// Cached, because every write needs it.
     versioning: OnceLock<VersioningMode>,
     /// Cached, because most requests need it during a migration.
-    origin: OnceLock<Result<Option<Origin>, DomainError>>,
+    origin: OnceLock<DomainResult<Option<Origin>>>,
 }
 
 impl From<SettingsRow> for Settings {
@@ -30,25 +30,25 @@ impl From<SettingsRow> for Settings {
 }
 
 impl Settings {
-    pub fn rules(&self) -> Result<Arc<Rules>, DomainError> {
+    pub fn rules(&self) -> DomainResult<Arc<Rules>> {
         let rules = self.rules.get_or_init(|| Rules::of(&self.row).map(Arc::new));
         rules.clone().map_err(|detail| DomainError::Damaged { detail })
     }
 
     /// The bucket's origin, unless it has been removed. The setting of a removed origin remains until its cleanup is done.
-    pub fn active_origin(&self) -> Result<Option<&Origin>, DomainError> {
+    pub fn active_origin(&self) -> DomainResult<Option<&Origin>> {
         let origin = self.origin.get_or_init(|| Ok(self.get::<Origin>()?.filter(|origin| !origin.is_left)));
         origin.as_ref().map(Option::as_ref).map_err(Clone::clone)
     }
 
-    pub fn versioning_mode(&self) -> Result<VersioningMode, DomainError> {
+    pub fn versioning_mode(&self) -> DomainResult<VersioningMode> {
         match self.versioning.get() {
             Some(versioning) => Ok(*versioning),
             None => self.read_versioning_mode().map(|versioning| *self.versioning.get_or_init(|| versioning)),
         }
     }
 
-    fn read_versioning_mode(&self) -> Result<VersioningMode, DomainError> {
+    fn read_versioning_mode(&self) -> DomainResult<VersioningMode> {
         if self.row.document(ObjectLock::NUMBER).is_some() {
             // Object Lock wins over a concurrent versioning change through another gateway.
             return Ok(VersioningMode::Enabled);
@@ -75,7 +75,7 @@ impl Settings {
     }
 
     /// Rejects a change to `next` that would undermine Object Lock or snapshots.
-    pub(super) fn check_next(&self, next: &Self) -> Result<(), DomainError> {
+    pub(super) fn check_next(&self, next: &Self) -> DomainResult<()> {
         let refuse = |reason| Err(DomainError::BucketState { reason });
         let is_locked = |settings: &Self| settings.row.document(ObjectLock::NUMBER).is_some();
         if is_locked(self) && !is_locked(next) {
@@ -102,13 +102,13 @@ impl Settings {
     }
 
     /// The limits of the bucket's change feed, if that was ever opened.
-    pub(crate) fn feed_record(&self) -> Result<Option<FeedRecord>, DomainError> {
+    pub(crate) fn feed_record(&self) -> DomainResult<Option<FeedRecord>> {
         let damaged = |e| DomainError::Damaged { detail: format!("the limits of the bucket's feed: {e}") };
         self.row.document(FEED).map(serde_json::from_slice).transpose().map_err(damaged)
     }
 
     /// Parses one setting, if it is set.
-    pub fn get<S: Setting>(&self) -> Result<Option<S>, DomainError> {
+    pub fn get<S: Setting>(&self) -> DomainResult<Option<S>> {
         let Some(json) = self.row.document(S::NUMBER) else { return Ok(None) };
         let damaged = |e| DomainError::Damaged { detail: format!("the bucket's setting `{}`: {e}", S::NAME) };
         serde_json::from_slice(json).map(Some).map_err(damaged)

@@ -20,7 +20,7 @@ pub(crate) mod tokens;
 pub(crate) mod types;
 pub(crate) mod usage;
 
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use crate::data::rows::Rows;
 use crate::data::rows::read::Consistency;
 use crate::limits::{CONTROL_REFRESH, DomainConfig, KEY_LOOKUPS};
@@ -104,12 +104,12 @@ impl Control {
     }
 
     /// Reads one row of a control table, which may be a tombstone. One round trip.
-    async fn control_row<R: Row>(&self, sort_key: &[u8]) -> Result<Option<R>, DomainError> {
+    async fn control_row<R: Row>(&self, sort_key: &[u8]) -> DomainResult<Option<R>> {
         self.rows.read(control_partition_key(R::TABLE), sort_key.to_vec()).await
     }
 
     /// All live rows of a control table.
-    async fn control_rows<R: Row>(&self) -> Result<Vec<R>, DomainError> {
+    async fn control_rows<R: Row>(&self) -> DomainResult<Vec<R>> {
         let pk = control_partition_key(R::TABLE);
         let (mut from, mut out) = (Vec::new(), Vec::new());
         loop {

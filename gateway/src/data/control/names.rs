@@ -2,7 +2,7 @@
 
 use super::Control;
 use super::buckets::no_such_bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::compare_and_set::Ended;
 use crate::data::store::row_bytes;
 use hayloft_common::cas::{CasRow, Wanted};
@@ -13,7 +13,7 @@ use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::ReadRow;
 
 /// S3's rules for bucket names, as far as they keep DNS and other tools working.
-pub(crate) fn check_name(name: &str) -> Result<(), DomainError> {
+pub(crate) fn check_name(name: &str) -> DomainResult<()> {
     let bad = |rule| Err(DomainError::InvalidBucketName { name: name.chars().take(100).collect(), rule });
     let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
     if !(3..=63).contains(&name.len()) {
@@ -46,11 +46,7 @@ fn target_of(row: Option<&CasRow>) -> Option<BucketId> {
 
 impl Control {
     /// The bucket that a global name resolves to.
-    pub(crate) async fn alias_target(
-        &self,
-        name: &str,
-        fresh: bool,
-    ) -> Result<Option<BucketId>, DomainError> {
+    pub(crate) async fn alias_target(&self, name: &str, fresh: bool) -> DomainResult<Option<BucketId>> {
         let cached = if fresh { None } else { self.names.get(self.rows.env.now(), &name.to_owned()) };
         match cached {
             Some(id) => Ok(Some(id)),
@@ -59,7 +55,7 @@ impl Control {
     }
 
     /// The alias row of a name, by quorum.
-    pub(crate) async fn read_alias(&self, name: &str) -> Result<Option<AliasRow>, DomainError> {
+    pub(crate) async fn read_alias(&self, name: &str) -> DomainResult<Option<AliasRow>> {
         let asked = self.rows.env.now();
         let row: Option<AliasRow> = self.control_row(name.as_bytes()).await?;
         match row.as_ref().and_then(|r| r.target.value) {
@@ -70,7 +66,7 @@ impl Control {
     }
 
     /// Rejects a name that is invalid or taken.
-    pub(crate) async fn check_free(&self, name: &str) -> Result<(), DomainError> {
+    pub(crate) async fn check_free(&self, name: &str) -> DomainResult<()> {
         check_name(name)?;
         match self.alias_target(name, true).await? {
             Some(_) => Err(DomainError::BucketAlreadyExists { name: name.to_owned() }),
@@ -84,7 +80,7 @@ impl Control {
         name: &str,
         from: Option<BucketId>,
         target: Option<BucketId>,
-    ) -> Result<Option<BucketId>, DomainError> {
+    ) -> DomainResult<Option<BucketId>> {
         let row = |stamp| AliasRow { name: name.to_owned(), target: Lww::new(stamp, target) };
         row(Stamp::ZERO).validate().map_err(DomainError::invalid_argument)?;
         let read = ReadRow {
@@ -104,14 +100,14 @@ impl Control {
     }
 
     /// Adds or removes a name in the bucket's row.
-    async fn record_alias(&self, bucket: BucketId, name: &str, on: bool) -> Result<(), DomainError> {
+    async fn record_alias(&self, bucket: BucketId, name: &str, on: bool) -> DomainResult<()> {
         let change =
             |row: &mut BucketRow| self.overwrite(row.aliases.entry(name.to_owned()).or_default(), on);
         self.change_bucket(bucket, change).await.map(drop)
     }
 
     /// Gives a bucket a global name. The alias row is authoritative: only one of several concurrent requests gets a free name.
-    pub async fn add_global_alias(&self, bucket: BucketId, name: &str) -> Result<(), DomainError> {
+    pub async fn add_global_alias(&self, bucket: BucketId, name: &str) -> DomainResult<()> {
         check_name(name)?;
         self.bucket_row(bucket).await?;
         if self.set_alias(name, None, Some(bucket)).await?.is_some() {
@@ -121,7 +117,7 @@ impl Control {
     }
 
     /// Removes a global name, unless it is the bucket's last name.
-    pub async fn remove_global_alias(&self, bucket: BucketId, name: &str) -> Result<(), DomainError> {
+    pub async fn remove_global_alias(&self, bucket: BucketId, name: &str) -> DomainResult<()> {
         let row = self.bucket_row(bucket).await?;
         if self.alias_target(name, true).await? != Some(bucket) {
             return Err(no_such_bucket(name));
@@ -133,23 +129,18 @@ impl Control {
         self.record_alias(bucket, name, false).await
     }
 
-    async fn has_local_alias(&self, bucket: BucketId) -> Result<bool, DomainError> {
+    async fn has_local_alias(&self, bucket: BucketId) -> DomainResult<bool> {
         let keys = self.list_keys().await?;
         Ok(keys.iter().any(|key| key.local_aliases.values().any(|alias| alias.value == Some(bucket))))
     }
 
     /// Frees a name, if it is still the bucket's.
-    pub(crate) async fn release_name(&self, bucket: BucketId, name: &str) -> Result<(), DomainError> {
+    pub(crate) async fn release_name(&self, bucket: BucketId, name: &str) -> DomainResult<()> {
         self.set_alias(name, Some(bucket), None).await.map(|_| ())
     }
 
     /// Gives a bucket a name that only `key` sees.
-    pub async fn add_local_alias(
-        &self,
-        bucket: BucketId,
-        key: &KeyId,
-        name: &str,
-    ) -> Result<(), DomainError> {
+    pub async fn add_local_alias(&self, bucket: BucketId, key: &KeyId, name: &str) -> DomainResult<()> {
         check_name(name)?;
         self.bucket_row(bucket).await?;
         let row = self.key_info(key).await?;
@@ -160,12 +151,7 @@ impl Control {
     }
 
     /// Removes a name that only `key` sees.
-    pub async fn remove_local_alias(
-        &self,
-        bucket: BucketId,
-        key: &KeyId,
-        name: &str,
-    ) -> Result<(), DomainError> {
+    pub async fn remove_local_alias(&self, bucket: BucketId, key: &KeyId, name: &str) -> DomainResult<()> {
         let row = self.key_info(key).await?;
         if row.local_aliases.get(name).and_then(|a| a.value) != Some(bucket) {
             return Err(no_such_bucket(name));
@@ -173,12 +159,7 @@ impl Control {
         self.set_local_alias(key, name, None).await
     }
 
-    async fn set_local_alias(
-        &self,
-        key: &KeyId,
-        name: &str,
-        target: Option<BucketId>,
-    ) -> Result<(), DomainError> {
+    async fn set_local_alias(&self, key: &KeyId, name: &str, target: Option<BucketId>) -> DomainResult<()> {
         self.change_key(key, |row| {
             self.overwrite(row.local_aliases.entry(name.to_owned()).or_default(), target);
         })

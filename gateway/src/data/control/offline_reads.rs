@@ -2,7 +2,7 @@
 
 use super::Control;
 use super::known::Settings;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::BucketRow;
 use hayloft_common::schema::setting::number::OFFLINE_READS;
@@ -24,7 +24,7 @@ impl Settings {
 
 impl Control {
     /// Turns offline reads of a bucket on or off. Three round trips.
-    pub async fn set_offline_reads(&self, bucket: BucketId, on: bool) -> Result<(), DomainError> {
+    pub async fn set_offline_reads(&self, bucket: BucketId, on: bool) -> DomainResult<()> {
         self.bucket_row(bucket).await?;
         self.set_setting(bucket, OFFLINE_READS, on.then(|| b"{}".to_vec())).await
     }
@@ -37,13 +37,13 @@ impl Control {
     }
 
     /// The setting of the bucket of this global name, from the cache if possible.
-    pub async fn offline_reads(&self, name: &str) -> Result<OfflineReads, DomainError> {
+    pub async fn offline_reads(&self, name: &str) -> DomainResult<OfflineReads> {
         let Some(id) = self.alias_target(name, false).await? else { return Ok(OfflineReads::UnknownName) };
         Ok(if self.settings(id).await?.has_offline_reads() { OfflineReads::On } else { OfflineReads::Off })
     }
 
     /// The row by which a bucket is read without a quorum. Fails unless the bucket has offline reads.
-    pub(super) async fn for_offline_reads(&self, mut row: BucketRow) -> Result<BucketRow, DomainError> {
+    pub(super) async fn for_offline_reads(&self, mut row: BucketRow) -> DomainResult<BucketRow> {
         if !self.settings(row.id).await?.has_offline_reads() {
             return Err(DomainError::unavailable(format!(
                 "no quorum, and bucket {} has no offline reads",

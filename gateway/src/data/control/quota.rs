@@ -16,7 +16,7 @@
 use super::Control;
 use super::types::Bucket;
 use super::usage::{Admitted, Amount, Limits, QuotaCheck, Usage};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::limits::QUOTA_WAIT_TIMEOUT;
 use futures::future::BoxFuture;
 use hayloft_common::schema::{BucketRow, Quotas};
@@ -41,8 +41,8 @@ impl Control {
         &self,
         bucket: &Bucket,
         more: Amount,
-        growth: impl FnOnce() -> BoxFuture<'a, Result<Amount, DomainError>> + Send,
-    ) -> Result<Option<Admitted>, DomainError> {
+        growth: impl FnOnce() -> BoxFuture<'a, DomainResult<Amount>> + Send,
+    ) -> DomainResult<Option<Admitted>> {
         let limits = most(&bucket.row.quotas.value);
         if (0..more.len()).all(|n| more[n] <= 0 || limits[n].is_none()) {
             return Ok(None);
@@ -86,12 +86,7 @@ impl Control {
         }
     }
 
-    async fn count_now(
-        &self,
-        usage: &Arc<Usage>,
-        row: &BucketRow,
-        arrived: Duration,
-    ) -> Result<(), DomainError> {
+    async fn count_now(&self, usage: &Arc<Usage>, row: &BucketRow, arrived: Duration) -> DomainResult<()> {
         let turn = usage.counting.clone().lock_owned().await;
         usage.count(turn, (&self.rows.env, &*self.rows.store), row, arrived).await
     }

@@ -8,7 +8,7 @@ use super::Control;
 use super::known::Settings;
 use super::subscribers::SubscriberKind;
 use super::types::{Bucket, VersioningMode};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::capability::{Capability, Requirement, UpgradeRequired};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::SettingsRow;
@@ -26,7 +26,7 @@ fn is_empty_notification(number: u16, json: &[u8]) -> bool {
 
 impl Control {
     /// The settings in force, from the cache if possible.
-    pub async fn settings(&self, bucket: BucketId) -> Result<Arc<Settings>, DomainError> {
+    pub async fn settings(&self, bucket: BucketId) -> DomainResult<Arc<Settings>> {
         match self.settings.get(self.rows.env.now(), &bucket) {
             Some(settings) => Ok(settings),
             None => self.read_settings(bucket).await,
@@ -34,12 +34,12 @@ impl Control {
     }
 
     /// The bucket's versioning mode, from the cache if possible.
-    pub async fn versioning_mode(&self, bucket: BucketId) -> Result<VersioningMode, DomainError> {
+    pub async fn versioning_mode(&self, bucket: BucketId) -> DomainResult<VersioningMode> {
         self.settings(bucket).await?.versioning_mode()
     }
 
     /// Reads the settings from a quorum. One round trip.
-    pub async fn read_settings(&self, bucket: BucketId) -> Result<Arc<Settings>, DomainError> {
+    pub async fn read_settings(&self, bucket: BucketId) -> DomainResult<Arc<Settings>> {
         let asked = self.rows.env.now();
         let row = self.control_row(&bucket.0).await?;
         let row = row.unwrap_or_else(|| SettingsRow { bucket, ..SettingsRow::default() });
@@ -53,22 +53,22 @@ impl Control {
     }
 
     /// One setting, if it is set. One round trip.
-    pub async fn setting<S: Setting>(&self, bucket: &Bucket) -> Result<Option<S>, DomainError> {
+    pub async fn setting<S: Setting>(&self, bucket: &Bucket) -> DomainResult<Option<S>> {
         self.read_settings(bucket.id()).await?.get()
     }
 
     /// The settings of all buckets that have some.
-    pub async fn all_settings(&self) -> Result<Vec<SettingsRow>, DomainError> {
+    pub async fn all_settings(&self) -> DomainResult<Vec<SettingsRow>> {
         self.control_rows::<SettingsRow>().await
     }
 
     /// Fails, naming the members to upgrade, unless a capability may be used now.
-    pub fn require(&self, capability: Capability) -> Result<(), DomainError> {
+    pub fn require(&self, capability: Capability) -> DomainResult<()> {
         Ok(self.rows.store.require(capability)?)
     }
 
     /// Fails if [`Control::set_setting`] would refuse this value because of old members. One round trip.
-    pub async fn require_for<S: Setting>(&self, bucket: BucketId, value: &S) -> Result<(), DomainError> {
+    pub async fn require_for<S: Setting>(&self, bucket: BucketId, value: &S) -> DomainResult<()> {
         self.require(Capability::BucketSettings)?;
         let stored = self.read_settings(bucket).await?;
         self.require_to_replace(&stored.row, S::NUMBER, value.requirement())
@@ -81,7 +81,7 @@ impl Control {
         stored: &SettingsRow,
         number: u16,
         needed: Option<Requirement>,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let Some(requirement) = needed else { return Ok(()) };
         let in_use = stored.document(number).and_then(|json| setting::requirement(number, json));
         let is_in_use = in_use.is_some_and(|in_use| in_use.capability == requirement.capability);
@@ -103,7 +103,7 @@ impl Control {
         bucket: BucketId,
         number: u16,
         document: Option<Vec<u8>>,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         self.require(Capability::BucketSettings)?;
         let document = document.filter(|json| !is_empty_notification(number, json));
         let known = self.read_settings(bucket).await?;
@@ -144,7 +144,7 @@ impl Control {
         bucket: BucketId,
         number: u16,
         record: &(impl Serialize + Sync),
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let json = serde_json::to_vec(record).map_err(|e| DomainError::Internal(e.to_string()))?;
         self.set_setting(bucket, number, Some(json)).await
     }

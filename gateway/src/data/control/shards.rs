@@ -1,6 +1,6 @@
 //! The index shards of a new bucket: how many it gets, and an id that spreads them evenly over the nodes.
 
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::id::BucketId;
 use hayloft_common::layout::Layout;
 use hayloft_common::limits::MAX_INDEX_SHARDS;
@@ -14,7 +14,7 @@ const PLACEMENTS: u16 = 16_384;
 const LOAD_SCALE: u64 = 1 << 24;
 
 /// Refuses a number of shards that a bucket's row cannot hold.
-pub(super) fn check_count(shards: u16) -> Result<(), DomainError> {
+pub(super) fn check_count(shards: u16) -> DomainResult<()> {
     if shards.is_power_of_two() && shards <= MAX_INDEX_SHARDS {
         return Ok(());
     }

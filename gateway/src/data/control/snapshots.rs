@@ -1,7 +1,7 @@
 //! Bucket snapshots: named points in time (`common::schema::setting::snapshots`).
 
 use super::Control;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::date::write_iso;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Schedule, Setting as _, Snapshot, Snapshots, encode};
@@ -16,7 +16,7 @@ const MAX_ATTEMPTS: usize = 10;
 
 impl Control {
     /// Bypasses the cache, because another gateway may have just taken a snapshot.
-    pub(crate) async fn read_snapshots(&self, bucket: BucketId) -> Result<Snapshots, DomainError> {
+    pub(crate) async fn read_snapshots(&self, bucket: BucketId) -> DomainResult<Snapshots> {
         Ok(self.read_settings(bucket).await?.get::<Snapshots>()?.unwrap_or_default())
     }
 
@@ -26,7 +26,7 @@ impl Control {
         bucket: BucketId,
         name: Option<String>,
         at_ms: Option<u64>,
-    ) -> Result<Snapshot, DomainError> {
+    ) -> DomainResult<Snapshot> {
         let at_ms = at_ms.unwrap_or_else(|| self.rows.env.wall_millis() + AHEAD_MS);
         let name = match name {
             Some(name) => name,
@@ -51,13 +51,13 @@ impl Control {
     }
 
     /// A name from the time: in seconds, or with milliseconds if that is taken.
-    async fn free_name(&self, bucket: BucketId, at_ms: u64) -> Result<String, DomainError> {
+    async fn free_name(&self, bucket: BucketId, at_ms: u64) -> DomainResult<String> {
         let name = Snapshot::of("", at_ms).name;
         let is_free = self.read_snapshots(bucket).await?.named(&name).is_none();
         Ok(if is_free { name } else { format!("{name}.{:03}", at_ms % 1000) })
     }
 
-    pub async fn drop_snapshot(&self, bucket: BucketId, name: &str) -> Result<(), DomainError> {
+    pub async fn drop_snapshot(&self, bucket: BucketId, name: &str) -> DomainResult<()> {
         if self.read_snapshots(bucket).await?.named(name).is_none() {
             return Err(DomainError::invalid_argument(format!("snapshot `{name}` does not exist")));
         }
@@ -69,17 +69,13 @@ impl Control {
         self.change_snapshots(bucket, drop).await
     }
 
-    pub async fn schedule_snapshots(
-        &self,
-        bucket: BucketId,
-        schedule: Option<Schedule>,
-    ) -> Result<(), DomainError> {
+    pub async fn schedule_snapshots(&self, bucket: BucketId, schedule: Option<Schedule>) -> DomainResult<()> {
         let set = |kept: &mut Snapshots| Ok(std::mem::replace(&mut kept.schedule, schedule) != schedule);
         self.change_snapshots(bucket, set).await
     }
 
     /// Creates and deletes a bucket's scheduled snapshots.
-    pub async fn apply_schedule(&self, bucket: BucketId) -> Result<(), DomainError> {
+    pub async fn apply_schedule(&self, bucket: BucketId) -> DomainResult<()> {
         let keep = |kept: &mut Snapshots| {
             Ok(self.rows.env.confirmed_wall_millis().is_some_and(|now_ms| kept.run_schedule(now_ms)))
         };
@@ -90,8 +86,8 @@ impl Control {
     async fn change_snapshots(
         &self,
         bucket: BucketId,
-        change: impl Fn(&mut Snapshots) -> Result<bool, DomainError> + Send + Sync,
-    ) -> Result<(), DomainError> {
+        change: impl Fn(&mut Snapshots) -> DomainResult<bool> + Send + Sync,
+    ) -> DomainResult<()> {
         for _ in 0..MAX_ATTEMPTS {
             let mut kept = self.read_snapshots(bucket).await?;
             if !change(&mut kept)? {

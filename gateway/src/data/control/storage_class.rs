@@ -2,7 +2,7 @@
 
 use super::Control;
 use super::known::{Settings, read_record};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::limits::CONTROL_PROPAGATION;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::StorageClass;
@@ -33,12 +33,12 @@ pub struct ClassConversion {
 
 impl Settings {
     /// The class that the bucket is set to. It applies only while erasure coding is on.
-    pub fn default_class(&self) -> Result<StorageClass, DomainError> {
+    pub fn default_class(&self) -> DomainResult<StorageClass> {
         Ok(self.get::<DefaultClass>()?.map(|setting| setting.class).unwrap_or_default())
     }
 
     /// The conversion that was last requested, unless it was cancelled.
-    pub fn class_conversion(&self) -> Result<Option<ClassConversion>, DomainError> {
+    pub fn class_conversion(&self) -> DomainResult<Option<ClassConversion>> {
         let Some(until_ms) = self.get::<DefaultClass>()?.and_then(|setting| setting.convert_until_ms) else {
             return Ok(None);
         };
@@ -54,7 +54,7 @@ impl Control {
         self.rows.store.has_coding()
     }
 
-    pub(crate) fn require_coding(&self) -> Result<(), DomainError> {
+    pub(crate) fn require_coding(&self) -> DomainResult<()> {
         if self.has_coding() { Ok(()) } else { Err(DomainError::CodingDisabled) }
     }
 
@@ -63,7 +63,7 @@ impl Control {
         &self,
         bucket: BucketId,
         requested: Option<StorageClass>,
-    ) -> Result<StorageClass, DomainError> {
+    ) -> DomainResult<StorageClass> {
         let settings = self.settings(bucket).await?;
         self.class_under(&settings, requested)
     }
@@ -73,7 +73,7 @@ impl Control {
         &self,
         settings: &Settings,
         requested: Option<StorageClass>,
-    ) -> Result<StorageClass, DomainError> {
+    ) -> DomainResult<StorageClass> {
         let class = requested.map_or_else(|| settings.default_class(), Ok)?;
         Ok(if self.has_coding() { class } else { StorageClass::Standard })
     }
@@ -85,7 +85,7 @@ impl Control {
         bucket: BucketId,
         class: StorageClass,
         convert_existing: bool,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         self.bucket_row(bucket).await?;
         match (class, convert_existing) {
             (StorageClass::Standard, false) => self.set_setting(bucket, DefaultClass::NUMBER, None).await,

@@ -4,7 +4,7 @@
 //! mistakes one for a token.
 
 use super::Control;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::capability::Capability;
 use hayloft_common::crdt::Lww;
 use hayloft_common::hash::Hash;
@@ -32,12 +32,12 @@ pub struct TokenChange {
 }
 
 impl Control {
-    pub async fn list_admin_tokens(&self) -> Result<Vec<AdminTokenRow>, DomainError> {
+    pub async fn list_admin_tokens(&self) -> DomainResult<Vec<AdminTokenRow>> {
         self.control_rows::<AdminTokenRow>().await
     }
 
     /// A token by its id, if it was not deleted; it may have expired.
-    pub async fn admin_token(&self, id: &str) -> Result<Option<Arc<AdminTokenRow>>, DomainError> {
+    pub async fn admin_token(&self, id: &str) -> DomainResult<Option<Arc<AdminTokenRow>>> {
         let asked = self.rows.env.now();
         if let Some(row) = self.tokens.get(asked, &id.to_owned()) {
             return Ok(Some(row));
@@ -51,7 +51,7 @@ impl Control {
     }
 
     /// Looks up a token by its text. `None` if it is invalid or expired.
-    pub async fn find_admin_token(&self, text: &str) -> Result<Option<Arc<AdminTokenRow>>, DomainError> {
+    pub async fn find_admin_token(&self, text: &str) -> DomainResult<Option<Arc<AdminTokenRow>>> {
         let Some((id, secret)) = text.split_once('.').filter(|(id, _)| id.len() == 24) else {
             return Ok(None);
         };
@@ -62,7 +62,7 @@ impl Control {
     }
 
     /// Creates a token. Returns it with its text, which cannot be recovered later.
-    pub async fn create_admin_token(&self, new: TokenChange) -> Result<(AdminTokenRow, String), DomainError> {
+    pub async fn create_admin_token(&self, new: TokenChange) -> DomainResult<(AdminTokenRow, String)> {
         self.require(Capability::AdminTokens)?;
         let (id, secret) =
             (hex::encode(self.rows.env.random_bytes::<12>()), self.rows.env.random_bytes::<32>());
@@ -81,7 +81,7 @@ impl Control {
         Ok((row, format!("{id}.{text}")))
     }
 
-    async fn write_admin_token(&self, row: &AdminTokenRow) -> Result<(), DomainError> {
+    async fn write_admin_token(&self, row: &AdminTokenRow) -> DomainResult<()> {
         row.validate().map_err(DomainError::invalid_argument)?;
         self.rows.write_merge(row).await?;
         self.tokens.remove(&row.id);
@@ -92,7 +92,7 @@ impl Control {
         &self,
         row: &AdminTokenRow,
         change: TokenChange,
-    ) -> Result<AdminTokenRow, DomainError> {
+    ) -> DomainResult<AdminTokenRow> {
         let mut row = row.clone();
         if let Some(name) = change.name {
             self.overwrite(&mut row.name, name);
@@ -107,12 +107,12 @@ impl Control {
         Ok(row)
     }
 
-    pub async fn delete_admin_token(&self, row: &AdminTokenRow) -> Result<(), DomainError> {
+    pub async fn delete_admin_token(&self, row: &AdminTokenRow) -> DomainResult<()> {
         self.write_admin_token(&AdminTokenRow { deleted: true, ..row.clone() }).await
     }
 
     /// Ends, on all gateways, the console session of `user` that has this nonce and lasts until `until_secs`.
-    pub async fn sign_out(&self, user: &str, nonce: u64, until_secs: u64) -> Result<(), DomainError> {
+    pub async fn sign_out(&self, user: &str, nonce: u64, until_secs: u64) -> DomainResult<()> {
         self.require(Capability::AdminTokens)?;
         // Stamped with the session's end, so that merging keeps the latest end whatever the order of the writes.
         let stamp = Stamp { micros: until_secs.saturating_mul(1_000_000), writer: 0 };
@@ -130,7 +130,7 @@ impl Control {
     }
 
     /// Whether [`Control::sign_out`] has ended that session. One round trip, not cached, so that a sign-out takes effect at once.
-    pub async fn is_signed_out(&self, user: &str, nonce: u64, until_secs: u64) -> Result<bool, DomainError> {
+    pub async fn is_signed_out(&self, user: &str, nonce: u64, until_secs: u64) -> DomainResult<bool> {
         if self.require(Capability::AdminTokens).is_err() {
             return Ok(false);
         }

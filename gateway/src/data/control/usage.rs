@@ -1,7 +1,7 @@
 //! A gateway's estimate of bucket usage, for quotas: the nodes' last count plus the writes admitted since.
 
 use super::types::BucketCounters;
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use crate::data::rows::all_shards;
 use crate::data::store::Store;
 use crate::limits::QUOTA_COUNT_AGE;
@@ -123,7 +123,7 @@ impl Usage {
         (env, store): (&Env, &dyn Store),
         row: &BucketRow,
         arrived: Duration,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let began = env.now();
         let ended = {
             let numbers = self.numbers.lock();
@@ -141,7 +141,7 @@ impl Usage {
 }
 
 /// Sums the counters of the bucket's index shards.
-pub(super) async fn count_objects(store: &dyn Store, row: &BucketRow) -> Result<BucketCounters, DomainError> {
+pub(super) async fn count_objects(store: &dyn Store, row: &BucketRow) -> DomainResult<BucketCounters> {
     let read = |shard| store.read_counters(index_partition_key(&row.id, shard));
     let shards = all_shards((0..row.index_shards).map(read).collect()).await?;
     let mut sum = BucketCounters::default();
@@ -158,7 +158,7 @@ pub(super) async fn count_objects(store: &dyn Store, row: &BucketRow) -> Result<
 }
 
 /// One round trip to the farthest node.
-async fn count(store: &dyn Store, row: &BucketRow) -> Result<Amount, DomainError> {
+async fn count(store: &dyn Store, row: &BucketRow) -> DomainResult<Amount> {
     let items = async { Ok(store.k2v().totals(row.id).await?) };
     let (objects, items) = tokio::try_join!(count_objects(store, row), items)?;
     let sum = |a: u64, b: u64| i64::try_from(a.saturating_add(b)).unwrap_or(i64::MAX);

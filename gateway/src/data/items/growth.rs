@@ -3,7 +3,7 @@
 use super::Items;
 use crate::data::control::types::Bucket;
 use crate::data::control::usage::{Admitted, Amount, minus, plus};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::limits::{K2V_RANGE_CONCURRENCY, K2V_SINGLES};
 use futures::FutureExt as _;
 use futures::stream::{self, StreamExt as _};
@@ -35,18 +35,14 @@ type Written<'a> = ((&'a str, &'a str), Vec<&'a Insert>);
 
 impl Items {
     /// See [`Control::admit`](crate::data::control::Control::admit).
-    pub(super) async fn admit(
-        &self,
-        bucket: &Bucket,
-        inserts: &[Insert],
-    ) -> Result<Option<Admitted>, DomainError> {
+    pub(super) async fn admit(&self, bucket: &Bucket, inserts: &[Insert]) -> DomainResult<Option<Admitted>> {
         let values = inserts.iter().filter_map(|insert| insert.value.as_ref());
         let more = values.fold([0; 3], |sum, value| plus(sum, [1, value.len() as i64, 0]));
         self.control.admit(bucket, more, || self.growth(bucket, inserts).boxed()).await
     }
 
     /// Reads the affected items, [`K2V_SINGLES`] of a partition key at a time.
-    async fn growth(&self, bucket: &Bucket, inserts: &[Insert]) -> Result<Amount, DomainError> {
+    async fn growth(&self, bucket: &Bucket, inserts: &[Insert]) -> DomainResult<Amount> {
         let mut written: BTreeMap<(&str, &str), Vec<&Insert>> = BTreeMap::new();
         for insert in inserts {
             written.entry((&insert.partition_key, &insert.sort_key)).or_default().push(insert);
@@ -63,7 +59,7 @@ impl Items {
     }
 
     /// The growth of some items of one partition key.
-    async fn group_growth(&self, bucket: &Bucket, group: &[Written<'_>]) -> Result<Amount, DomainError> {
+    async fn group_growth(&self, bucket: &Bucket, group: &[Written<'_>]) -> DomainResult<Amount> {
         let partition_key = group.first().map_or("", |((partition_key, _), _)| partition_key);
         let keys: Vec<String> = group.iter().map(|((_, sort_key), _)| (*sort_key).to_owned()).collect();
         let (mut sum, mut done) = ([0; 3], 0);

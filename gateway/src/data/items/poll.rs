@@ -12,7 +12,7 @@ use super::shared::{Counted, WAIT, Wait, WatchedItem, WatchedRange};
 use super::types::{RangePoll, RangeSeen};
 use crate::data::blocks::budget::{Budget, Claim};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::store::items::TOO_MANY_POLLS;
 use crate::limits::K2V_POLL_MEMORY;
 use futures::FutureExt as _;
@@ -30,7 +30,7 @@ pub struct PollPermit {
 impl Items {
     /// Admits an S3 request that waits like `weight` polls. Anonymous callers get a quarter of the limit, so that visitors of
     /// a public bucket cannot lock out applications.
-    pub fn admit_poll(&self, weight: usize, is_anonymous: bool) -> Result<PollPermit, DomainError> {
+    pub fn admit_poll(&self, weight: usize, is_anonymous: bool) -> DomainResult<PollPermit> {
         let claim = |budget: &Budget| {
             budget.try_claim(weight * K2V_POLL_MEMORY).ok_or(DomainError::Overloaded { what: TOO_MANY_POLLS })
         };

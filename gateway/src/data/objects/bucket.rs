@@ -6,7 +6,7 @@
 use super::Objects;
 use super::types::{ListRequest, ListUploads, ListVersions, UploadRef, UploadStart};
 use crate::data::control::types::{Bucket, VersioningMode};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::Shard;
 use crate::data::rows::all;
 use crate::limits::FAN_OUT;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 impl Objects {
     /// Deletes an empty bucket and all its aliases.
-    pub async fn delete_bucket(&self, bucket: &Bucket) -> Result<(), DomainError> {
+    pub async fn delete_bucket(&self, bucket: &Bucket) -> DomainResult<()> {
         let row = self.control.bucket_row(bucket.id()).await?;
         let bucket = Bucket { name: bucket.name.clone(), row };
         self.check_empty(&bucket).await?;
@@ -35,7 +35,7 @@ impl Objects {
         Ok(())
     }
 
-    async fn check_empty(&self, bucket: &Bucket) -> Result<(), DomainError> {
+    async fn check_empty(&self, bucket: &Bucket) -> DomainResult<()> {
         let is_empty = match self.control.versioning_mode(bucket.id()).await? {
             VersioningMode::Unversioned => {
                 let page = self.list(bucket, ListRequest { max: 1, ..ListRequest::default() });
@@ -54,7 +54,7 @@ impl Objects {
 
     /// Aborts the bucket's uploads that were created before `before_ms`, which frees the blocks of their parts. Returns
     /// their number.
-    pub async fn abort_older(&self, bucket: &Arc<Bucket>, before_ms: u64) -> Result<usize, DomainError> {
+    pub async fn abort_older(&self, bucket: &Arc<Bucket>, before_ms: u64) -> DomainResult<usize> {
         let mut aborted = 0;
         let mut start = UploadStart::Beginning;
         loop {
@@ -86,7 +86,7 @@ impl Objects {
         }
     }
 
-    async fn has_items(&self, bucket: &Bucket) -> Result<bool, DomainError> {
+    async fn has_items(&self, bucket: &Bucket) -> DomainResult<bool> {
         let query = IndexQuery { range: KeyRange::all(), limit: 1 };
         Ok(!self.rows.store.k2v().index(bucket.id(), &query).await?.entries.is_empty())
     }

@@ -31,7 +31,7 @@ use crate::data::blocks::read::data_of;
 use crate::data::blocks::receive::{Content, EncodedBlock};
 use crate::data::blocks::references::{ReferencedBlocks, Referrer};
 use crate::data::control::types::{Bucket, VersioningMode};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::{Change, ChangeKind, Outbox};
 use crate::data::rows::Rows;
 use crate::data::rows::compare_and_set::{PlainWrite, Refused, RetryBudget};
@@ -153,7 +153,7 @@ impl Objects {
         write: Write,
         fresh: impl Fn() -> VersionId + Send + Sync,
         others: impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync,
-    ) -> Result<PutDone, DomainError> {
+    ) -> DomainResult<PutDone> {
         let (bucket, key) = (new.bucket.clone(), std::mem::take(&mut new.key));
         let (checksum, encryption) = (new.checksum.clone(), self.encryption_of_new(&new.metadata));
         let (mut prepared, mut unsent) = self.prepare(&bucket, &key, new);
@@ -236,7 +236,7 @@ impl Objects {
         floor: &mut Stamp,
         EncodedBlock { entry, envelope }: &EncodedBlock,
         others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
-    ) -> Result<bool, DomainError> {
+    ) -> DomainResult<bool> {
         let stamp = self.rows.clock.above(*floor);
         let shard = shard_of(prepared.bucket, prepared.key);
         let (place, mut outbox) = (place_of(&shard.partition_key()), self.rows.feed.outbox(shard));
@@ -260,7 +260,7 @@ impl Objects {
         prepared: &mut Prepared<'_>,
         is_spent: bool,
         fresh: &(impl Fn() -> VersionId + Send + Sync),
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         if is_spent || prepared.referred.as_ref().is_some_and(|r| !r.is_fresh(&self.rows.env)) {
             prepared.version.id = fresh();
             if let Some(referred) = &mut prepared.referred {
@@ -295,7 +295,7 @@ impl Objects {
         floor: Stamp,
         fresh: &(impl Fn() -> VersionId + Send + Sync),
         others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let mut outbox = self.rows.feed.outbox(shard_of(prepared.bucket, prepared.key));
         let mut attempts = self.rows.plain_attempts(floor);
         let mut is_spent = false;
@@ -340,7 +340,7 @@ impl Objects {
         stamp: Stamp,
         write: WriteRows,
         EncodedBlock { entry, envelope }: EncodedBlock,
-    ) -> Result<Option<Refused>, DomainError> {
+    ) -> DomainResult<Option<Refused>> {
         let env = self.rows.env.clone();
         let referred = ReferencedBlocks { blocks: vec![entry], since: Moment::now(&env) };
         prepared.referred = Some(ReferencedBlocks { blocks: vec![entry], ..referred });
@@ -363,7 +363,7 @@ impl Objects {
         &self,
         prepared: &mut Prepared<'_>,
         write: &ConditionalWrite,
-    ) -> Result<Option<ObjectRow>, DomainError> {
+    ) -> DomainResult<Option<ObjectRow>> {
         if prepared.versioning == VersioningMode::Enabled && !is_in_order(prepared.version.id, write) {
             prepared.version.id = VersionId::kept(write.stamp());
             if let Some(referred) = &mut prepared.referred {
@@ -380,7 +380,7 @@ impl Objects {
         prepared: &mut Prepared<'_>,
         write: &ConditionalWrite,
         attempts: &[(Stamp, VersionId)],
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         // If no attempt was sent, an earlier request with the same idempotency token wrote the row. A request that
         // reuses the token with a different body is not a retry of it, and must not report success.
         let earlier = write.row().filter(|row| attempts.is_empty() && write.written() == Some(row.stamp));
@@ -401,7 +401,7 @@ impl Objects {
         prepared: &mut Prepared<'_>,
         fresh: &(impl Fn() -> VersionId + Send + Sync),
         others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let (bucket, key) = (prepared.bucket, prepared.key);
         let rows = |stamp| {
             prepared.version.id = VersionId::kept(stamp);
@@ -421,7 +421,7 @@ impl Objects {
         attempts: Vec<(Stamp, VersionId)>,
         fresh: &(impl Fn() -> VersionId + Send + Sync),
         others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let mut plan = CommitVersion { objects: self, prepared, attempts, fresh, others };
         match write.run(&mut plan).await? {
             Outcome::Committed(_) => self.committed(plan.prepared, &write, &plan.attempts).await,
@@ -448,14 +448,14 @@ where
 {
     type Abort = DomainError;
 
-    async fn before_attempt(&mut self, write: &ConditionalWrite) -> Result<(), DomainError> {
+    async fn before_attempt(&mut self, write: &ConditionalWrite) -> DomainResult<()> {
         // Without versioning, a node that saw an attempt replaced has begun to delete its block references, so the id is spent. A
         // versioned id has a row of its own and stays valid; replacing it could delete an attempt that took effect after all.
         let is_spent = write.was_tried() && !self.prepared.version.id.is_versioned();
         self.objects.make_committable(self.prepared, is_spent, self.fresh).await
     }
 
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<DomainError>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<DomainError>> {
         if let Some(guard) = &self.prepared.guard {
             match guard.allows().await {
                 Ok(true) => {}

@@ -31,7 +31,7 @@ use crate::data::blocks::digest::{combine, composite, multipart_etag};
 use crate::data::blocks::receive::Content;
 use crate::data::blocks::references::{ReferencedBlocks, Referrer};
 use crate::data::control::types::VersioningMode;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::ChangeKind;
 use crate::data::rows::all;
 use crate::data::rows::moment::Moment;
@@ -69,7 +69,7 @@ fn made_by(
     objects: &Objects,
     complete: &CompleteUpload,
     row: Option<&ObjectRow>,
-) -> Result<Option<PutDone>, DomainError> {
+) -> DomainResult<Option<PutDone>> {
     let upload = complete.target.upload;
     let says_so = |version: &ObjectVersion| {
         version.detail.as_ref().is_some_and(|detail| detail.metadata.completed_upload() == Some(upload))
@@ -119,7 +119,7 @@ struct Assembly {
     entries: Vec<PartEntry>,
 }
 
-fn check_order(parts: &[NamedPart]) -> Result<Vec<u16>, DomainError> {
+fn check_order(parts: &[NamedPart]) -> DomainResult<Vec<u16>> {
     if parts.is_empty() {
         return Err(DomainError::NoParts);
     }
@@ -134,7 +134,7 @@ fn choose<'a>(
     named: &[NamedPart],
     numbers: &[u16],
     stored: &'a BTreeMap<u16, PartRow>,
-) -> Result<Vec<(u16, &'a PartVersion)>, DomainError> {
+) -> DomainResult<Vec<(u16, &'a PartVersion)>> {
     let mut chosen = Vec::with_capacity(named.len());
     for (named, &number) in named.iter().zip(numbers) {
         let part = stored
@@ -159,7 +159,7 @@ fn choose<'a>(
 fn checksum_of(
     (algorithm, kind): (ChecksumAlgorithm, ChecksumKind),
     parts: &[(u16, &PartVersion)],
-) -> Result<Checksum, DomainError> {
+) -> DomainResult<Checksum> {
     let sums: Vec<(Vec<u8>, u64)> = parts
         .iter()
         .map(|(number, part)| {
@@ -177,11 +177,7 @@ fn checksum_of(
 }
 
 /// Compares the checksum that the client states with the object's. One that can't be compared is refused, never ignored.
-fn verify(
-    expected: &ExpectedChecksum,
-    found: Option<&Checksum>,
-    parts: &[PartEntry],
-) -> Result<(), DomainError> {
+fn verify(expected: &ExpectedChecksum, found: Option<&Checksum>, parts: &[PartEntry]) -> DomainResult<()> {
     let Some(found) = found.filter(|found| found.algorithm == expected.algorithm) else {
         return Err(DomainError::UnverifiableChecksum { algorithm: expected.algorithm });
     };
@@ -209,7 +205,7 @@ fn assemble(
     complete: &CompleteUpload,
     open: &OpenUpload,
     parts: &[(u16, &PartVersion)],
-) -> Result<Assembly, DomainError> {
+) -> DomainResult<Assembly> {
     let size: u64 = parts.iter().map(|(_, part)| part.size).sum();
     if size > MAX_OBJECT_SIZE {
         return Err(DomainError::EntityTooLarge { size, max: MAX_OBJECT_SIZE });
@@ -237,7 +233,7 @@ fn assemble(
 impl Objects {
     /// Creates the object from the named parts and discards the others. Retrying a request that succeeded succeeds
     /// again, as long as its object is still current.
-    pub async fn complete_upload(&self, complete: CompleteUpload) -> Result<PutDone, DomainError> {
+    pub async fn complete_upload(&self, complete: CompleteUpload) -> DomainResult<PutDone> {
         self.complete_upload_if(complete, None::<Condition>).await
     }
 
@@ -246,7 +242,7 @@ impl Objects {
         &self,
         complete: CompleteUpload,
         condition: Option<impl Into<Condition> + Send>,
-    ) -> Result<PutDone, DomainError> {
+    ) -> DomainResult<PutDone> {
         let refused = match self.try_complete(&complete, condition.map(Into::into), None).await {
             Err(
                 error @ (DomainError::PreconditionFailed { .. }
@@ -264,7 +260,7 @@ impl Objects {
         complete: &CompleteUpload,
         condition: Option<Condition>,
         import: Option<Import>,
-    ) -> Result<PutDone, DomainError> {
+    ) -> DomainResult<PutDone> {
         let target = &complete.target;
         check_key(&target.key)?;
         let numbers = check_order(&complete.parts)?;
@@ -325,7 +321,7 @@ impl Objects {
 
     /// The current object, if completing this upload created it. The monotonic read makes sure that it is on a write
     /// quorum.
-    async fn made(&self, complete: &CompleteUpload) -> Result<Option<PutDone>, DomainError> {
+    async fn made(&self, complete: &CompleteUpload) -> DomainResult<Option<PutDone>> {
         let target = &complete.target;
         let object = self.row(Consistency::Monotonic, &target.bucket, &target.key).await?;
         self.repeat(complete, object.as_ref()).await
@@ -336,7 +332,7 @@ impl Objects {
         &self,
         complete: &CompleteUpload,
         row: Option<&ObjectRow>,
-    ) -> Result<Option<PutDone>, DomainError> {
+    ) -> DomainResult<Option<PutDone>> {
         let UploadRef { bucket, key, .. } = &complete.target;
         let done = made_by(self, complete, row)?;
         if let Some((row, version)) = row.zip(row.and_then(ObjectRow::live)).filter(|_| done.is_some()) {
@@ -358,7 +354,7 @@ impl Objects {
         &self,
         complete: &CompleteUpload,
         closed: Option<UploadRow>,
-    ) -> Result<PutDone, DomainError> {
+    ) -> DomainResult<PutDone> {
         let target = &complete.target;
         // Read again, because the first read may have preceded the commit that closed the upload. The read is monotonic
         // because success may only be reported for an object that is on a write quorum.
@@ -381,7 +377,7 @@ impl Objects {
         &self,
         target: &UploadRef,
         numbers: &[u16],
-    ) -> Result<BTreeMap<u16, PartRow>, DomainError> {
+    ) -> DomainResult<BTreeMap<u16, PartRow>> {
         let ranges: Vec<_> = numbers.chunks(500).map(|c| c[0]..c[c.len() - 1] + 1).collect();
         let read = |range: Range<u16>| {
             let most = range.len();
@@ -393,11 +389,7 @@ impl Objects {
 
     /// Speculatively adds references to the blocks of the parts in this gateway's cache, before the stored parts are
     /// known.
-    async fn reference_cached(
-        &self,
-        target: &UploadRef,
-        numbers: &[u16],
-    ) -> Result<SpeculativeRefs, DomainError> {
+    async fn reference_cached(&self, target: &UploadRef, numbers: &[u16]) -> DomainResult<SpeculativeRefs> {
         let early = self.no_speculative_refs(target);
         let parts: BTreeMap<_, _> =
             numbers.iter().filter_map(|n| Some((*n, self.parts.take(target.upload, *n)?))).collect();
@@ -424,7 +416,7 @@ impl Objects {
         class: StorageClass,
         parts: &[(u16, &PartVersion)],
         early: SpeculativeRefs,
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         let version = early.version;
         let known = |number: &u16, part: &PartVersion| early.parts.get(number).filter(|k| k.id == part.id);
         let mut calls = Vec::with_capacity(parts.len());

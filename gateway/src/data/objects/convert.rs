@@ -7,7 +7,7 @@ use super::Objects;
 use super::version::commit_rewritten;
 use crate::data::blocks::read::data_of;
 use crate::data::blocks::references::{ReferencedBlocks, Referrer};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::Shard;
 use crate::data::rows::all;
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
@@ -68,7 +68,7 @@ impl Plan for SwapBlocks<'_> {
     type Abort = ();
 
     /// A node that stored an attempt and then saw it replaced deletes that attempt's references, so each attempt needs its own.
-    async fn before_attempt(&mut self, _: &ConditionalWrite) -> Result<(), DomainError> {
+    async fn before_attempt(&mut self, _: &ConditionalWrite) -> DomainResult<()> {
         if self.is_spent || !self.referred.is_fresh(&self.objects.rows.env) {
             (self.blocks_id, self.is_spent) = (self.objects.new_version(), false);
             let referrer = Referrer { version: self.blocks_id, owner: &self.owner, class: self.class };
@@ -78,7 +78,7 @@ impl Plan for SwapBlocks<'_> {
     }
 
     /// An abort restores nothing: an attempt that lingers on some node equals the row that it was built on, except for its blocks.
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<()>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<()>> {
         let stored = self.objects.row_of_version(self.shard, self.key, self.source.id, write.row()).await?;
         let Some(row) = stored.and_then(|row| self.swapped(row)) else { return Ok(Step::Abort(())) };
         // A transition since the version was read has raised only the references of the plain blocks.
@@ -100,7 +100,7 @@ impl Objects {
         shard: u16,
         key: &str,
         slot: Slot,
-    ) -> Result<Conversion, DomainError> {
+    ) -> DomainResult<Conversion> {
         let (asked, partition_key) = (Moment::now(&self.rows.env), index_partition_key(&bucket, shard));
         let row =
             self.rows.read::<ObjectRow>(partition_key.clone(), ObjectRow::sort_key_of(key, slot)).await?;
@@ -133,20 +133,20 @@ impl Objects {
     }
 
     /// Whether a part was uploaded before the cluster was encrypted.
-    pub(crate) async fn is_plain_part(&self, part: &PartVersion) -> Result<bool, DomainError> {
+    pub(crate) async fn is_plain_part(&self, part: &PartVersion) -> DomainResult<bool> {
         let listed: Vec<BlockEntry> = self.blocks.read_part_manifests(part.id, part.manifest_chunks).await?;
         Ok(part.blocks.iter().chain(&listed).any(|block| block.key.is_none()))
     }
 
     /// Whether a part's upload has been neither completed nor aborted.
-    pub(crate) async fn is_upload_open(&self, part: &PartRow) -> Result<bool, DomainError> {
+    pub(crate) async fn is_upload_open(&self, part: &PartRow) -> DomainResult<bool> {
         let sort_key = UploadRow::sort_key_of(&part.key, &part.upload);
         let upload: Option<UploadRow> = self.rows.read(part.partition_key(), sort_key).await?;
         Ok(upload.is_some_and(|upload| upload.is_live()))
     }
 
     /// Merges rows of any tables that were read at `asked` into their replicas, which seals them under the newest key.
-    pub(crate) async fn reseal(&self, asked: Moment, rows: Vec<RowBytes>) -> Result<(), DomainError> {
+    pub(crate) async fn reseal(&self, asked: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
         let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
         for row in rows {
             let place = place_of_row(row.table, &row.bytes);

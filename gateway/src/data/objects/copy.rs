@@ -22,7 +22,7 @@ use crate::data::blocks::read::{self, pieces};
 use crate::data::blocks::receive::Content;
 use crate::data::blocks::references::{ReferencedBlocks, Referrer};
 use crate::data::blocks::rewrite::Destination;
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use crate::data::feed::ChangeKind;
 use crate::data::rows::all;
 use crate::data::rows::precondition::Condition;
@@ -52,7 +52,7 @@ fn metadata_of(source: &ObjectHead, copy: &CopyObject) -> ObjectMetadata {
 
 impl Objects {
     /// Copies a source opened with `head` or `open(..).head`, and unlocked if it has a customer key.
-    pub async fn copy(&self, source: &ObjectHead, copy: CopyObject) -> Result<PutDone, DomainError> {
+    pub async fn copy(&self, source: &ObjectHead, copy: CopyObject) -> DomainResult<PutDone> {
         self.copy_if(source, copy, None::<Condition>).await
     }
 
@@ -62,7 +62,7 @@ impl Objects {
         source: &ObjectHead,
         copy: CopyObject,
         condition: Option<impl Into<Condition> + Send>,
-    ) -> Result<PutDone, DomainError> {
+    ) -> DomainResult<PutDone> {
         source.verified_key()?;
         let metadata = metadata_of(source, &copy);
         let customer_key = VerifiedKey::of(&metadata, copy.encryption.customer_key.as_ref())?;
@@ -76,7 +76,7 @@ impl Objects {
         &self,
         source: &ObjectHead,
         mut copy: CopyObject,
-    ) -> Result<PutDone, DomainError> {
+    ) -> DomainResult<PutDone> {
         copy.encryption.mode = source.metadata().encryption();
         let metadata = metadata_of(source, &copy);
         self.copy_as(source, copy, (metadata, source.version.class()), None, None).await
@@ -90,7 +90,7 @@ impl Objects {
         (metadata, class): (ObjectMetadata, StorageClass),
         customer_key: Option<VerifiedKey>,
         condition: Option<Condition>,
-    ) -> Result<PutDone, DomainError> {
+    ) -> DomainResult<PutDone> {
         check_key(&copy.key)?;
         let etag =
             if source.customer_key.is_some() { source.plain_etag()? } else { source.version.etag.clone() };
@@ -140,7 +140,7 @@ impl Objects {
         source: &ObjectHead,
         copy: &CopyObject,
         to: Destination<'_>,
-    ) -> Result<(Content, Option<Checksum>), DomainError> {
+    ) -> DomainResult<(Content, Option<Checksum>)> {
         let from = source.detail()?;
         let checksum = match copy.checksum {
             None => source.checksum(),
@@ -169,12 +169,12 @@ impl Objects {
         &self,
         source: &ObjectVersion,
         target: Referrer<'_>,
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         let blocks = self.all_blocks(source).await?;
         self.blocks.adopt_encrypted(Destination { referrer: target, customer_key: None }, blocks).await
     }
 
-    pub(super) async fn all_blocks(&self, version: &ObjectVersion) -> Result<Vec<BlockEntry>, DomainError> {
+    pub(super) async fn all_blocks(&self, version: &ObjectVersion) -> DomainResult<Vec<BlockEntry>> {
         let whole = match &detail_of(version)?.data {
             ObjectData::Manifest { chunk_offsets, digests, .. } => {
                 let read = |chunk| self.blocks.read_object_manifest(version.blocks_id(), chunk, digests);
@@ -189,7 +189,7 @@ impl Objects {
         &self,
         source: &ObjectHead,
         range: Range<u64>,
-    ) -> Result<BoxStream<'static, Result<Bytes, DomainError>>, DomainError> {
+    ) -> DomainResult<BoxStream<'static, DomainResult<Bytes>>> {
         let (version, customer_key) = (source.version.blocks_id(), source.customer_key.clone());
         Ok(read::read(self.blocks.clone(), version, &source.detail()?.data, range, customer_key, None))
     }
@@ -200,7 +200,7 @@ impl Objects {
         source: &ObjectHead,
         range: Range<u64>,
         algorithm: Option<ChecksumAlgorithm>,
-    ) -> Result<Digests, DomainError> {
+    ) -> DomainResult<Digests> {
         let mut bytes = self.read_source(source, range)?;
         let mut task = DigestTask::start(&self.blocks, Digester::new(algorithm));
         while let Some(piece) = bytes.next().await {

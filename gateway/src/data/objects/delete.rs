@@ -10,7 +10,7 @@ use super::row::{check_key, empty_version, object_row, shard_of};
 use super::types::{DeleteOutcome, Deleted, Deletion, VersionKind, VersionName};
 use super::{Objects, change};
 use crate::data::control::types::{Bucket, VersioningMode};
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use crate::data::feed::{Change, Shard};
 use crate::data::rows::compare_and_set::PlainWrite;
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
@@ -61,7 +61,7 @@ impl AddMarker<'_> {
 impl Plan for AddMarker<'_> {
     type Abort = ();
 
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<()>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<()>> {
         let Self { objects, bucket, key, versioning, only, .. } = *self;
         let (stamp, current) = (write.stamp(), write.row());
         if only.is_some() && only != current.and_then(ObjectRow::live).map(|version| version.id) {
@@ -100,7 +100,7 @@ impl Plan for AddMarker<'_> {
 
 impl Objects {
     /// Deletes the current object. Succeeds if there is none.
-    pub async fn delete(&self, bucket: &Bucket, key: &str) -> Result<(), DomainError> {
+    pub async fn delete(&self, bucket: &Bucket, key: &str) -> DomainResult<()> {
         self.delete_if(bucket, key, None::<Condition>).await
     }
 
@@ -110,7 +110,7 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         condition: Option<impl Into<Condition> + Send>,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let condition = condition.map(Into::into);
         self.remove(bucket, Deletion { key: key.to_owned(), condition, ..Deletion::default() })
             .await
@@ -118,7 +118,7 @@ impl Objects {
     }
 
     /// Deletes the current object or, if `deletion` names a version, deletes that version permanently.
-    pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> Result<Deleted, DomainError> {
+    pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> DomainResult<Deleted> {
         check_key(&deletion.key)?;
         let versioning = self.control.versioning_mode(bucket.id()).await?;
         if let (VersioningMode::Enabled | VersioningMode::Suspended, Some(name)) =
@@ -153,7 +153,7 @@ impl Objects {
         condition: Option<Condition>,
         versioning: VersioningMode,
         only: Option<VersionId>,
-    ) -> Result<Deleted, DomainError> {
+    ) -> DomainResult<Deleted> {
         let shard = shard_of(bucket, key);
         let mut plan = AddMarker { objects: self, bucket, key, versioning, only, attempts: Vec::new() };
         let mut write = if let Some(condition) = condition {
@@ -180,7 +180,7 @@ impl Objects {
     }
 
     /// Writes tombstones for keys of one shard in one transaction.
-    async fn delete_keys(&self, bucket: &Bucket, index: u16, keys: &[&str]) -> Result<(), DomainError> {
+    async fn delete_keys(&self, bucket: &Bucket, index: u16, keys: &[&str]) -> DomainResult<()> {
         let changes: Vec<Change> = keys.iter().map(|key| change::deleted(key, None)).collect();
         let shard = Shard { bucket: bucket.id(), index };
         self.rows.delete(shard, &changes, |key, stamp| tombstone(bucket, key, stamp)).await
@@ -219,7 +219,7 @@ impl Objects {
         let careful = stream::iter(careful).buffer_unordered(FAN_OUT).concat();
         let (plain, careful) = tokio::join!(join_all(calls), careful);
         let mut careful: BTreeMap<_, _> = careful.into_iter().collect();
-        let plain: BTreeMap<u16, Result<(), DomainError>> = plain.into_iter().collect();
+        let plain: BTreeMap<u16, DomainResult<()>> = plain.into_iter().collect();
         let outcome = |(n, Deletion { key, version, .. }): (usize, Deletion)| {
             let result = careful.remove(&n).unwrap_or_else(|| {
                 check_key(&key)?;

@@ -9,7 +9,7 @@ use super::types::{Deleted, Deletion, VersionName};
 use super::version::{created_at, is_named};
 use super::{Objects, change};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::all;
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use hayloft_common::schema::{ObjectRow, ObjectState, ObjectVersion};
@@ -32,9 +32,9 @@ struct RemoveNoncurrent<'a> {
 }
 
 impl Plan for RemoveNoncurrent<'_> {
-    type Abort = Result<(), DomainError>;
+    type Abort = DomainResult<()>;
 
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<Self::Abort>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<Self::Abort>> {
         let Self { objects, bucket, key, names, .. } = *self;
         let versions = match objects.removable(bucket, key, names, write).await {
             Ok(versions) => versions,
@@ -63,7 +63,7 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         mut entries: Vec<Entry<'_>>,
-    ) -> Vec<(usize, Result<Deleted, DomainError>)> {
+    ) -> Vec<(usize, DomainResult<Deleted>)> {
         // An entry without a version acts on whatever is current, so the order of the request matters.
         let may_reorder = entries.len() > 1 && entries.iter().all(|(_, entry)| entry.version.is_some());
         if may_reorder {
@@ -113,7 +113,7 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         names: &[VersionName],
-    ) -> Result<Vec<ObjectRow>, DomainError> {
+    ) -> DomainResult<Vec<ObjectRow>> {
         if names.len() < 2 {
             return Ok(Vec::new());
         }
@@ -133,7 +133,7 @@ impl Objects {
         key: &str,
         names: &[VersionName],
         write: &mut ConditionalWrite,
-    ) -> Result<Vec<ObjectRow>, DomainError> {
+    ) -> DomainResult<Vec<ObjectRow>> {
         let current = write.row();
         let reads = names.iter().map(|name| self.stored_under(bucket, key, *name, current));
         let mut stored: Vec<ObjectRow> = all(reads.collect()).await?.into_iter().flatten().collect();

@@ -6,7 +6,7 @@ use super::types::{Deleted, Deletion, VersionKind, VersionName};
 use super::version::{created_at, is_named, slot_of};
 use super::{Objects, change};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::compare_and_set::RetryBudget;
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use hayloft_common::planted::PlantedBug;
@@ -60,7 +60,7 @@ struct RemoveVersion<'a> {
 impl Plan for RemoveVersion<'_> {
     type Abort = NotRemoved;
 
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<NotRemoved>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<NotRemoved>> {
         let Self { objects, bucket, name, deletion, only, .. } = *self;
         let stored = match objects.stored_under(bucket, &deletion.key, name, write.row()).await {
             Ok(stored) => stored,
@@ -89,7 +89,7 @@ impl Plan for RemoveVersion<'_> {
 }
 
 /// Fails if a retention or legal hold protects the version. `bypass` overrides a governance retention.
-pub(super) fn check_lock(row: &ObjectRow, now_ms: u64, bypass: bool) -> Result<(), DomainError> {
+pub(super) fn check_lock(row: &ObjectRow, now_ms: u64, bypass: bool) -> DomainResult<()> {
     let detail = row.live().and_then(|version| version.detail.as_ref());
     let why = detail.and_then(|detail| detail.metadata.lock().protection(now_ms, bypass));
     why.map_or(Ok(()), |why| Err(DomainError::Locked { key: row.key.clone(), why }))
@@ -97,7 +97,7 @@ pub(super) fn check_lock(row: &ObjectRow, now_ms: u64, bypass: bool) -> Result<(
 
 impl Objects {
     /// Removes a governance retention early, unless the version is also protected in a way that cannot be bypassed.
-    async fn end_governance(&self, bucket: &Bucket, key: &str, name: VersionName) -> Result<(), DomainError> {
+    async fn end_governance(&self, bucket: &Bucket, key: &str, name: VersionName) -> DomainResult<()> {
         let now_ms = self.rows.env.wall_millis();
         let change = |metadata: &mut ObjectMetadata| {
             let lock = metadata.lock();
@@ -120,7 +120,7 @@ impl Objects {
         name: VersionName,
         deletion: &Deletion,
         only: VersionKind,
-    ) -> Result<Deleted, DomainError> {
+    ) -> DomainResult<Deleted> {
         let mut plan =
             RemoveVersion { objects: self, bucket, name, deletion, only, deleted: Deleted::default() };
         let (began, mut repeats, mut may_be_deleted) = (Instant::now(), RetryBudget::new(&self.rows), false);
@@ -139,7 +139,7 @@ impl Objects {
         }
     }
 
-    async fn try_remove_version(&self, plan: &mut RemoveVersion<'_>) -> Result<Deleted, DomainError> {
+    async fn try_remove_version(&self, plan: &mut RemoveVersion<'_>) -> DomainResult<Deleted> {
         let (bucket, name, deletion) = (plan.bucket, plan.name, plan.deletion);
         let key = &deletion.key;
         let mut write = self.rows.begin_write(shard_of(bucket, key), key).await?;
@@ -173,7 +173,7 @@ impl Objects {
         key: &str,
         write: &ConditionalWrite,
         goes: Option<Slot>,
-    ) -> Result<Option<ObjectRow>, DomainError> {
+    ) -> DomainResult<Option<ObjectRow>> {
         let newest = write.row().and_then(ObjectRow::live).map_or(write.row_stamp(), created_at);
         let is_left = |row: &ObjectRow| {
             Some(row.slot) != goes && row.live().is_some_and(|version| created_at(version) <= newest)
@@ -188,7 +188,7 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         write: &ConditionalWrite,
-    ) -> Result<Option<ObjectRow>, DomainError> {
+    ) -> DomainResult<Option<ObjectRow>> {
         if write.row().is_none_or(|row| row.live().is_some()) {
             return Ok(None);
         }
@@ -206,7 +206,7 @@ impl Objects {
         Deletion { key, condition, bypass, .. }: &Deletion,
         write: &ConditionalWrite,
         version: ObjectRow,
-    ) -> Result<Removal, DomainError> {
+    ) -> DomainResult<Removal> {
         let (stamp, current) = (write.stamp(), write.row());
         if let Some(condition) = condition {
             condition.holds.check(version.live(), key)?;

@@ -7,7 +7,7 @@ use super::types::{ListRequest, detail_of};
 use crate::data::blocks::read::data_of;
 use crate::data::blocks::references::Referrer;
 use crate::data::control::types::{Bucket, VersioningMode};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::conditional::{Always, ConditionalWrite, Step};
 use hayloft_common::id::VersionId;
 use hayloft_common::planted::PlantedBug;
@@ -66,7 +66,7 @@ pub(super) fn id_written(write: &ConditionalWrite, attempts: &[(Stamp, VersionId
 impl Objects {
     /// Records that a bucket has no `null` versions if it is empty, which lets later writes skip the check for one.
     /// Must be called only after all gateways know that versioning is enabled.
-    pub async fn versioning_began(&self, bucket: &Bucket) -> Result<(), DomainError> {
+    pub async fn versioning_began(&self, bucket: &Bucket) -> DomainResult<()> {
         let Some(period) = self.control.settings(bucket.id()).await?.versioning_period() else {
             return Ok(());
         };
@@ -85,7 +85,7 @@ impl Objects {
         key: &str,
         attempts: &[(Stamp, VersionId)],
         id: VersionId,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let mut slots: Vec<Slot> =
             attempts.iter().filter(|(_, of)| *of != id).filter_map(|(_, id)| id.slot()).collect();
         slots.retain(|slot| *slot != Slot::KEPT_NULL);
@@ -116,7 +116,7 @@ impl Objects {
         key: &str,
         versioning: VersioningMode,
         current: Option<&ObjectRow>,
-    ) -> Result<Option<ObjectRow>, DomainError> {
+    ) -> DomainResult<Option<ObjectRow>> {
         let row = |state| Some(new_version_row(bucket, key, Slot::KEPT_NULL, Stamp::ZERO, state));
         match versioning {
             VersioningMode::Unversioned => Ok(None),
@@ -142,7 +142,7 @@ impl Objects {
         key: &str,
         version: &ObjectVersion,
         id: VersionId,
-    ) -> Result<ObjectVersion, DomainError> {
+    ) -> DomainResult<ObjectVersion> {
         let old = detail_of(version)?;
         let data = match &old.data {
             ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => old.data.clone(),

@@ -5,7 +5,7 @@
 
 use super::Objects;
 use super::types::{EncryptionStatus, ObjectHead};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::capability::Capability;
 use hayloft_common::crypt::{CustomerKey, KeyCheck};
 use hayloft_common::hash::Hash;
@@ -20,10 +20,7 @@ pub(crate) struct VerifiedKey {
 
 impl VerifiedKey {
     /// Compares a request's key with the mode in `metadata`. Returns `None` if neither has a customer key.
-    pub(crate) fn of(
-        metadata: &ObjectMetadata,
-        key: Option<&CustomerKey>,
-    ) -> Result<Option<Self>, DomainError> {
+    pub(crate) fn of(metadata: &ObjectMetadata, key: Option<&CustomerKey>) -> DomainResult<Option<Self>> {
         match (metadata.encryption(), key) {
             (Some(Encryption::Customer(check)), Some(key)) if key.matches(&check) => {
                 Ok(Some(Self { key: key.clone(), check }))
@@ -64,7 +61,7 @@ fn map_digest(etag: &str, map: impl FnOnce(&[u8; 16]) -> [u8; 16]) -> String {
 
 impl ObjectHead {
     /// Checks a request's customer key against the object, and keeps it for reading or copying the object's bytes.
-    pub fn unlock(&mut self, key: Option<&CustomerKey>) -> Result<(), DomainError> {
+    pub fn unlock(&mut self, key: Option<&CustomerKey>) -> DomainResult<()> {
         VerifiedKey::of(self.metadata(), key)?;
         self.customer_key = key.cloned();
         Ok(())
@@ -75,12 +72,12 @@ impl ObjectHead {
     }
 
     /// The object's customer key. Fails if it has one and was not unlocked.
-    pub(crate) fn verified_key(&self) -> Result<Option<VerifiedKey>, DomainError> {
+    pub(crate) fn verified_key(&self) -> DomainResult<Option<VerifiedKey>> {
         VerifiedKey::of(self.metadata(), self.customer_key.as_ref())
     }
 
     /// The ETag that the object would have without a customer key.
-    pub(super) fn plain_etag(&self) -> Result<String, DomainError> {
+    pub(super) fn plain_etag(&self) -> DomainResult<String> {
         let etag = &self.version.etag;
         Ok(self.verified_key()?.map_or_else(|| etag.clone(), |key| key.reveal_etag(etag)))
     }
@@ -88,7 +85,7 @@ impl ObjectHead {
 
 impl Objects {
     /// The mode for a new object or upload with this key. Fails while some member of the cluster is too old to read such objects.
-    pub fn customer_encryption(&self, key: &CustomerKey) -> Result<Encryption, DomainError> {
+    pub fn customer_encryption(&self, key: &CustomerKey) -> DomainResult<Encryption> {
         self.rows.store.require(Capability::ServerSideEncryption)?;
         Ok(Encryption::Customer(key.check(self.rows.env.random_bytes())))
     }

@@ -9,7 +9,7 @@ use super::types::{ObjectHead, PartView};
 use crate::data::blocks::Blocks;
 use crate::data::blocks::read::{self, Fetch};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::decode;
 use crate::data::rows::moment::Moment;
 use crate::data::rows::read::Consistency;
@@ -20,7 +20,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Reads a range of an object from outside this cluster.
-type ExternalReader = Box<dyn FnOnce(Range<u64>) -> BoxStream<'static, Result<Bytes, DomainError>> + Send>;
+type ExternalReader = Box<dyn FnOnce(Range<u64>) -> BoxStream<'static, DomainResult<Bytes>> + Send>;
 
 enum Source {
     Stored { blocks: Arc<Blocks>, prefetched: Option<Fetch> },
@@ -45,7 +45,7 @@ impl OpenObject {
     /// Streams the verified bytes of `range`, which is relative to the whole object and clamped to its size. The stream
     /// ends with an error only if every replica of a block is missing, corrupt or unreachable, or if the object has a customer key and
     /// [`ObjectHead::unlock`] was not called.
-    pub fn read(self, range: Range<u64>) -> BoxStream<'static, Result<Bytes, DomainError>> {
+    pub fn read(self, range: Range<u64>) -> BoxStream<'static, DomainResult<Bytes>> {
         let range = range.start..range.end.min(self.head.version.size);
         match (self.source, &self.head.version.detail) {
             (Source::External(reader), _) => reader(range),
@@ -59,7 +59,7 @@ impl OpenObject {
 }
 
 /// The position of part `number` within an object.
-fn part_view(version: &ObjectVersion, number: u16) -> Result<PartView, DomainError> {
+fn part_view(version: &ObjectVersion, number: u16) -> DomainResult<PartView> {
     let parts = version.detail.as_ref().map_or(&[][..], |d| &d.parts);
     if parts.is_empty() && number == 1 {
         return Ok(PartView { number, count: 0, offset: 0, size: version.size });
@@ -80,7 +80,7 @@ impl Objects {
         row: Option<ObjectRow>,
         key: &str,
         part: Option<u16>,
-    ) -> Result<ObjectHead, DomainError> {
+    ) -> DomainResult<ObjectHead> {
         let missing = || DomainError::NoSuchKey { key: key.to_owned() };
         let row = row.ok_or_else(missing)?;
         let ObjectState::Live(version) = row.state else { return Err(missing()) };
@@ -90,12 +90,7 @@ impl Objects {
     }
 
     /// As [`Objects::open_at`], for a caller that will read from the beginning to the end.
-    pub async fn open(
-        &self,
-        bucket: &Bucket,
-        key: &str,
-        part: Option<u16>,
-    ) -> Result<OpenObject, DomainError> {
+    pub async fn open(&self, bucket: &Bucket, key: &str, part: Option<u16>) -> DomainResult<OpenObject> {
         self.open_at(bucket, key, part, Some(0..u64::MAX)).await
     }
 
@@ -108,7 +103,7 @@ impl Objects {
         key: &str,
         part: Option<u16>,
         wanted: Option<Range<u64>>,
-    ) -> Result<OpenObject, DomainError> {
+    ) -> DomainResult<OpenObject> {
         check_key(key)?;
         let asked = Moment::now(&self.rows.env);
         let mut early = self.rows.store.read_row_early(read_object(bucket, key));
@@ -146,12 +141,7 @@ impl Objects {
     }
 
     /// Reads an object's metadata without fetching any blocks.
-    pub async fn head(
-        &self,
-        bucket: &Bucket,
-        key: &str,
-        part: Option<u16>,
-    ) -> Result<ObjectHead, DomainError> {
+    pub async fn head(&self, bucket: &Bucket, key: &str, part: Option<u16>) -> DomainResult<ObjectHead> {
         check_key(key)?;
         self.head_of(self.row(Consistency::of(&bucket.row), bucket, key).await?, key, part)
     }

@@ -6,7 +6,7 @@ use super::Objects;
 use super::types::UploadRef;
 use crate::data::control::types::{Bucket, VersioningMode};
 use crate::data::control::usage::{Admitted, minus};
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use crate::data::rows::read::Consistency;
 use futures::FutureExt as _;
 use hayloft_common::schema::PartRow;
@@ -18,7 +18,7 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         size: u64,
-    ) -> Result<Option<Admitted>, DomainError> {
+    ) -> DomainResult<Option<Admitted>> {
         let more = [1, size as i64, 0];
         let growth = || {
             async move {
@@ -42,7 +42,7 @@ impl Objects {
         upload: &UploadRef,
         number: u16,
         size: u64,
-    ) -> Result<Option<Admitted>, DomainError> {
+    ) -> DomainResult<Option<Admitted>> {
         // The part also counts as bytes of the future object, so that an upload that could not be completed is refused
         // early.
         let more = [0, size as i64, size as i64];
@@ -59,7 +59,7 @@ impl Objects {
         self.control.admit(&upload.bucket, more, growth).await
     }
 
-    async fn size_of(&self, bucket: &Bucket, key: &str) -> Result<Option<i64>, DomainError> {
+    async fn size_of(&self, bucket: &Bucket, key: &str) -> DomainResult<Option<i64>> {
         let row = self.row(Consistency::Plain, bucket, key).await?;
         Ok(row.and_then(|row| row.live().map(|version| version.size as i64)))
     }

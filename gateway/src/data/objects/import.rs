@@ -10,7 +10,7 @@ use crate::data::blocks::read::data_of;
 use crate::data::blocks::receive::{Content, Target, receive};
 use crate::data::blocks::references::{ReferencedBlocks, not_fresh};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::data::rows::precondition::Precondition;
 use async_trait::async_trait;
@@ -28,7 +28,7 @@ const NEIGHBOURS: usize = 16;
 /// later, and applies to the imported version too.
 #[async_trait]
 pub(crate) trait ImportGuard: Send + Sync {
-    async fn allows(&self) -> Result<bool, DomainError>;
+    async fn allows(&self) -> DomainResult<bool>;
 }
 
 /// What makes a write the import of a current object.
@@ -60,7 +60,7 @@ struct AddNoncurrent<'a, 'g> {
 impl Plan for AddNoncurrent<'_, '_> {
     type Abort = DomainError;
 
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<DomainError>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<DomainError>> {
         let Self { objects, bucket, key, .. } = *self;
         let (slot, stamp) = (self.version.id.slot().unwrap_or(Slot::KEPT_NULL), write.stamp());
         write.restore_on_abort(vec![new_version_row(bucket, key, slot, stamp, ObjectState::Tombstone)]);
@@ -81,16 +81,12 @@ impl Plan for AddNoncurrent<'_, '_> {
 
 impl Objects {
     /// Stores a current object. `PreconditionFailed`: the key has an object, or the guard refused.
-    pub(crate) async fn import(&self, put: PutObject, import: Import, body: Body) -> Result<(), DomainError> {
+    pub(crate) async fn import(&self, put: PutObject, import: Import, body: Body) -> DomainResult<()> {
         self.put_as(put, Some(import), Some(Precondition::Absent.into()), false, body).await.map(drop)
     }
 
     /// As [`Objects::import`], for an object that was received in parts.
-    pub(crate) async fn import_parts(
-        &self,
-        complete: &CompleteUpload,
-        import: Import,
-    ) -> Result<(), DomainError> {
+    pub(crate) async fn import_parts(&self, complete: &CompleteUpload, import: Import) -> DomainResult<()> {
         self.try_complete(complete, Some(Precondition::Absent.into()), Some(import)).await.map(drop)
     }
 
@@ -100,7 +96,7 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         at: Noncurrent<'_>,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         check_key(key)?;
         let marker = delete_marker(self.id_at(at.position), at.modified_ms);
         self.write_noncurrent(bucket, key, marker, None, at).await
@@ -113,7 +109,7 @@ impl Objects {
         etag: String,
         at: Noncurrent<'_>,
         body: Body,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let PutObject { bucket, key, metadata, checks, class } = put;
         check_key(&key)?;
         let class = self.control.class_of_new(bucket.id(), class).await?;
@@ -161,7 +157,7 @@ impl Objects {
         version: ObjectVersion,
         referred: Option<ReferencedBlocks>,
         at: Noncurrent<'_>,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let mut plan = AddNoncurrent { objects: self, bucket, key, version, referred, at };
         match self.rows.run_write(shard_of(bucket, key), key, &mut plan).await? {
             Outcome::Committed(_) => Ok(()),
@@ -176,7 +172,7 @@ impl Objects {
         key: &str,
         id: VersionId,
         at: &Noncurrent<'_>,
-    ) -> Result<bool, DomainError> {
+    ) -> DomainResult<bool> {
         let stamp = Stamp { micros: at.position, writer: u64::MAX };
         let from = ObjectRow::sort_key_of(key, Slot::Named { stamp, version: VersionId::default() });
         let (rows, _) = self.version_page(bucket, key, Some(from), NEIGHBOURS).await?;

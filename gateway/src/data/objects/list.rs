@@ -25,7 +25,7 @@ use super::types::{
 };
 use super::{Objects, checksums};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::Shard;
 use crate::data::rows::omitted::{MergedRange, ReadSize};
 use crate::data::rows::read::{Consistency, MergedRow};
@@ -152,11 +152,7 @@ impl Group<'_> {
     }
 
     /// Returns `None` if the prefix certainly has no live row.
-    fn verdict<R: ListedRow>(
-        &self,
-        reading: Consistency,
-        lasting: bool,
-    ) -> Result<Option<Verdict>, DomainError> {
+    fn verdict<R: ListedRow>(&self, reading: Consistency, lasting: bool) -> DomainResult<Option<Verdict>> {
         let Some(named) = self.witnesses.iter().copied().collect::<Option<Vec<&[u8]>>>() else {
             // Some reply has no witness. The prefix is certainly empty only if none has one, and all have the same
             // tombstones.
@@ -185,7 +181,7 @@ fn merge_pages<R: ListedRow>(
     reading: Consistency,
     (from, size): (&[u8], ReadSize),
     replies: &Replies<ListKeysReply>,
-) -> Result<Merged<R>, DomainError> {
+) -> DomainResult<Merged<R>> {
     let count = replies.all.len();
     let bound = replies.all.iter().filter_map(|r| r.next.as_ref()).min().map(|n| n.to_vec());
     let within = |at: &[u8]| bound.as_deref().is_none_or(|b| at < b);
@@ -249,7 +245,7 @@ pub(super) fn token_of(position: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(position)
 }
 
-pub(super) fn position_of(token: &str) -> Result<Vec<u8>, DomainError> {
+pub(super) fn position_of(token: &str) -> DomainResult<Vec<u8>> {
     URL_SAFE_NO_PAD
         .decode(token)
         .map_err(|_| DomainError::invalid_argument("the continuation token is invalid"))
@@ -258,11 +254,7 @@ pub(super) fn position_of(token: &str) -> Result<Vec<u8>, DomainError> {
 impl Objects {
     /// Lists one page of objects, in the byte order of their keys. A truncated page is never empty, so its last name can serve as a
     /// cursor.
-    pub async fn list(
-        &self,
-        bucket: &Bucket,
-        list: ListRequest,
-    ) -> Result<Listing<ObjectEntry>, DomainError> {
+    pub async fn list(&self, bucket: &Bucket, list: ListRequest) -> DomainResult<Listing<ObjectEntry>> {
         let query = Query::new(list.prefix, list.delimiter);
         let from = match &list.start {
             ListStart::Beginning => Some(Vec::new()),
@@ -281,7 +273,7 @@ impl Objects {
         &self,
         bucket: &Bucket,
         list: ListUploads,
-    ) -> Result<Listing<UploadEntry>, DomainError> {
+    ) -> DomainResult<Listing<UploadEntry>> {
         let query = Query::new(list.prefix, list.delimiter);
         let from = match &list.start {
             UploadStart::Beginning => Some(Vec::new()),
@@ -299,7 +291,7 @@ impl Objects {
         from: Option<Vec<u8>>,
         max: usize,
         show: impl Fn(R) -> Option<T>,
-    ) -> Result<Listing<T>, DomainError> {
+    ) -> DomainResult<Listing<T>> {
         let max = max.min(MAX_LIST_PAGE);
         let mut out = Listing { entries: Vec::new(), next: None };
         let Some(from) = from.filter(|_| max > 0) else { return Ok(out) };
@@ -360,7 +352,7 @@ impl Objects {
         reading: Consistency,
         cursors: &mut [Cursor<R>],
         round: Round,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let low: Vec<_> =
             cursors.iter_mut().filter(|c| c.buffer.len() < round.refill_below && !c.done).collect();
         let readers = low.len();
@@ -385,7 +377,7 @@ impl Objects {
         reading: Consistency,
         cursor: &mut Cursor<R>,
         size: ReadSize,
-    ) -> Result<Page<R>, DomainError> {
+    ) -> DomainResult<Page<R>> {
         let (partition_key, from) = (&cursor.partition_key[..], &cursor.from[..]);
         let tombstones = reading == Consistency::Monotonic;
         let request = ListKeys { tombstones, ..query.request::<R>(partition_key, from, size) };
@@ -433,7 +425,7 @@ impl Objects {
         partition_key: &[u8],
         rows: BTreeMap<Vec<u8>, MergedRow<R>>,
         replies: &Replies<ListKeysReply>,
-    ) -> Result<BTreeMap<Vec<u8>, R>, DomainError> {
+    ) -> DomainResult<BTreeMap<Vec<u8>, R>> {
         let sure = |seen: &MergedRow<R>| {
             reading == Consistency::Plain || (replies.lasting && seen.is_agreed(replies.all.len()))
         };
@@ -460,7 +452,7 @@ impl Objects {
         prefix: &str,
         from: &[u8],
         readers: usize,
-    ) -> Result<bool, DomainError> {
+    ) -> DomainResult<bool> {
         let query = Query { prefix: prefix.to_owned(), delimiter: None };
         let mut from = sort_key::prefix(prefix.as_bytes()).max(from.to_vec());
         let (mut round, mut reads) = (Round { limit: 16, refill_below: 1 }, TombstoneReads::new());

@@ -12,7 +12,7 @@ use super::shard_reads::{Round, ShardReads, TombstoneReads};
 use super::types::{ListVersions, Listed, Listing, VersionEntry, VersionName, VersionStart};
 use super::version::created_at;
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::all_shards;
 use crate::data::rows::read::Consistency;
 use hayloft_common::id::VersionId;
@@ -106,7 +106,7 @@ impl Objects {
         &self,
         bucket: &Bucket,
         list: ListVersions,
-    ) -> Result<Listing<VersionEntry>, DomainError> {
+    ) -> DomainResult<Listing<VersionEntry>> {
         let query = Query::new(list.prefix, list.delimiter);
         let max = list.max.min(MAX_LIST_PAGE);
         let mut out = Listing { entries: Vec::new(), next: None };
@@ -184,7 +184,7 @@ impl Objects {
         query: &Query,
         shards: &mut [Shard],
         round: Round,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let to = sort_key::after_prefix(&sort_key::prefix(query.prefix().as_bytes()));
         let lacking: Vec<&mut Shard> = shards
             .iter_mut()

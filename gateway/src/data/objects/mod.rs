@@ -45,7 +45,7 @@ use crate::data::blocks::checksum::ChecksumAlgorithm;
 use crate::data::control::Control;
 use crate::data::control::cache::TtlCache;
 use crate::data::control::types::{Bucket, VersioningMode};
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use crate::data::rows::Rows;
 use crate::data::rows::conditional::ConditionalWrite;
 use crate::data::rows::precondition::Condition;
@@ -89,18 +89,13 @@ impl Objects {
     }
 
     /// Reads the object's row, which may be a tombstone. One round trip, or two for a monotonic read that writes back.
-    async fn row(
-        &self,
-        reading: Consistency,
-        bucket: &Bucket,
-        key: &str,
-    ) -> Result<Option<ObjectRow>, DomainError> {
+    async fn row(&self, reading: Consistency, bucket: &Bucket, key: &str) -> DomainResult<Option<ObjectRow>> {
         let ReadRow { partition_key, sort_key, .. } = row::read_object(bucket, key);
         self.rows.read_as(reading, partition_key, sort_key).await
     }
 
     /// Whether an object is stored under the key.
-    pub(crate) async fn exists(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {
+    pub(crate) async fn exists(&self, bucket: &Bucket, key: &str) -> DomainResult<bool> {
         row::check_key(key)?;
         Ok(self.row(Consistency::of(&bucket.row), bucket, key).await?.is_some_and(|row| row.live().is_some()))
     }
@@ -115,7 +110,7 @@ impl Objects {
         key: &str,
         condition: Option<Condition>,
         versioning: VersioningMode,
-    ) -> Result<Option<ConditionalWrite>, DomainError> {
+    ) -> DomainResult<Option<ConditionalWrite>> {
         let shard = row::shard_of(bucket, key);
         // Boxed, so that these futures do not enlarge that of a plain write.
         match condition {

@@ -27,7 +27,7 @@ use crate::data::blocks::read::pieces;
 use crate::data::blocks::receive::{Content, Target, receive};
 use crate::data::blocks::references::{ReferencedBlocks, Referrer};
 use crate::data::blocks::rewrite::Destination;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::moment::Moment;
 use crate::data::rows::read::Consistency;
 use crate::data::store::{WriteOutcome, row_bytes};
@@ -63,7 +63,7 @@ fn stored_md5(md5: [u8; 16], customer_key: Option<&VerifiedKey>) -> [u8; 16] {
     customer_key.map_or(md5, |key| key.conceal_md5(&md5))
 }
 
-pub(super) fn part_number(number: u32) -> Result<u16, DomainError> {
+pub(super) fn part_number(number: u32) -> DomainResult<u16> {
     u16::try_from(number)
         .ok()
         .filter(|n| (1..=MAX_PARTS).contains(n))
@@ -100,7 +100,7 @@ pub(crate) fn part_info(row: &PartRow) -> Option<PartInfo> {
 fn wanted(
     upload: Option<(ChecksumAlgorithm, ChecksumKind)>,
     named: Option<ChecksumAlgorithm>,
-) -> Result<ChecksumAlgorithm, DomainError> {
+) -> DomainResult<ChecksumAlgorithm> {
     match (upload, named) {
         (Some((wanted, _)), Some(named)) if wanted != named => {
             Err(DomainError::ChecksumMismatch { wanted: Some(wanted) })
@@ -118,7 +118,7 @@ impl Objects {
         number: u32,
         mut checks: BodyChecks,
         body: Body,
-    ) -> Result<PartDone, DomainError> {
+    ) -> DomainResult<PartDone> {
         let number = part_number(number)?;
         let mut _reservation = match checks.length {
             Some(size) => self.admit_part(&upload, number, size).await?,
@@ -166,7 +166,7 @@ impl Objects {
     }
 
     /// The received content as stored blocks. Parts are never stored inline, so only an empty part has inline content.
-    async fn referred(&self, target: &Target, content: Content) -> Result<ReferencedBlocks, DomainError> {
+    async fn referred(&self, target: &Target, content: Content) -> DomainResult<ReferencedBlocks> {
         match content {
             Content::Blocks(referred) => Ok(referred),
             Content::SingleBlock(block) => self.blocks.store_encoded(target.referrer(), block).await,
@@ -182,7 +182,7 @@ impl Objects {
         class: StorageClass,
         number: u16,
         mut part: NewPart,
-    ) -> Result<PartDone, DomainError> {
+    ) -> DomainResult<PartDone> {
         let place = place_of(&upload.partition_key());
         let modified_ms = self.rows.env.wall_millis();
         let owner = part_owner(upload, number);
@@ -243,7 +243,7 @@ impl Objects {
         source: &ObjectHead,
         range: Option<Range<u64>>,
         customer_key: Option<&CustomerKey>,
-    ) -> Result<PartDone, DomainError> {
+    ) -> DomainResult<PartDone> {
         let source_etag = source.plain_etag()?;
         let number = part_number(number)?;
         let total = source.version.size;
@@ -289,7 +289,7 @@ impl Objects {
         to: Destination<'_>,
         source: &ObjectHead,
         range: Range<u64>,
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         let (data, source_key) = (&source.detail()?.data, source.customer_key.as_ref());
         if let Some(bytes) = inline_bytes(data, source_key)? {
             let bytes = bytes.get(range.start as usize..range.end as usize).unwrap_or_default();
@@ -303,12 +303,7 @@ impl Objects {
     }
 
     /// Lists up to `max` parts (at most 1,000) whose numbers are greater than `after`.
-    pub async fn list_parts(
-        &self,
-        upload: &UploadRef,
-        after: u16,
-        max: usize,
-    ) -> Result<PartListing, DomainError> {
+    pub async fn list_parts(&self, upload: &UploadRef, after: u16, max: usize) -> DomainResult<PartListing> {
         let max = max.min(MAX_LIST_PAGE);
         let reading = Consistency::of(&upload.bucket.row);
         let read = self.read_parts(reading, upload, after.saturating_add(1)..u16::MAX, max + 1);
@@ -328,7 +323,7 @@ impl Objects {
         upload: &UploadRef,
         numbers: Range<u16>,
         enough: usize,
-    ) -> Result<Vec<PartRow>, DomainError> {
+    ) -> DomainResult<Vec<PartRow>> {
         let key = |number: u16| PartRow::sort_key_of(&upload.key, &upload.upload, number);
         let end = match numbers.end {
             u16::MAX => sort_key::after_prefix(&UploadRow::sort_key_of(&upload.key, &upload.upload)),
@@ -350,7 +345,7 @@ impl Objects {
     }
 
     /// A part's block list, from its row or from its manifest rows.
-    pub(crate) async fn part_blocks(&self, part: &PartVersion) -> Result<Vec<BlockEntry>, DomainError> {
+    pub(crate) async fn part_blocks(&self, part: &PartVersion) -> DomainResult<Vec<BlockEntry>> {
         if part.manifest_chunks == 0 {
             return Ok(part.blocks.clone());
         }

@@ -20,7 +20,7 @@ use super::types::{PutDone, PutObject};
 use crate::data::blocks::body::Body;
 use crate::data::blocks::receive::{Content, Target, receive};
 use crate::data::control::types::VersioningMode;
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use crate::data::feed::ChangeKind;
 use crate::data::rows::precondition::Condition;
 use hayloft_common::stamp::Stamp;
@@ -28,7 +28,7 @@ use hayloft_common::stamp::Stamp;
 impl Objects {
     /// Stores an object. After an error the previous object remains and nothing of the new one is visible, unless the
     /// error says that the outcome is unknown (`Unavailable`).
-    pub async fn put(&self, put: PutObject, body: Body) -> Result<PutDone, DomainError> {
+    pub async fn put(&self, put: PutObject, body: Body) -> DomainResult<PutDone> {
         self.put_if(put, None::<Condition>, false, body).await
     }
 
@@ -41,7 +41,7 @@ impl Objects {
         condition: Option<impl Into<Condition> + Send>,
         checks_first: bool,
         body: Body,
-    ) -> Result<PutDone, DomainError> {
+    ) -> DomainResult<PutDone> {
         self.put_as(put, None, condition.map(Into::into), checks_first, body).await
     }
 
@@ -52,7 +52,7 @@ impl Objects {
         condition: Option<Condition>,
         checks_first: bool,
         body: Body,
-    ) -> Result<PutDone, DomainError> {
+    ) -> DomainResult<PutDone> {
         check_key(&put.key)?;
         let customer_key = VerifiedKey::of(&put.metadata, put.checks.customer_key.as_ref())?;
         let settings = self.control.settings(put.bucket.id()).await?;

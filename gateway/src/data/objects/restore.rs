@@ -9,7 +9,7 @@ use super::types::{
     VersionName, VersionStart,
 };
 use crate::data::control::types::{Bucket, VersioningMode};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::limits::FAN_OUT;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::id::VersionId;
@@ -86,7 +86,7 @@ impl Key {
 impl Objects {
     /// Restores one batch of the objects under a prefix, from a listing of 1,000 versions or more, and returns where to
     /// continue.
-    pub async fn restore(&self, bucket: &Arc<Bucket>, restore: &Restore) -> Result<Restored, DomainError> {
+    pub async fn restore(&self, bucket: &Arc<Bucket>, restore: &Restore) -> DomainResult<Restored> {
         if self.control.versioning_mode(bucket.id()).await? != VersioningMode::Enabled {
             let reason =
                 "The bucket cannot be restored to an earlier time, because its versioning is not enabled.";
@@ -127,7 +127,7 @@ impl Objects {
         prefix: &str,
         mut start: VersionStart,
         at_ms: u64,
-    ) -> Result<(Vec<Key>, Option<String>), DomainError> {
+    ) -> DomainResult<(Vec<Key>, Option<String>)> {
         let (mut keys, mut open) = (Vec::new(), None);
         loop {
             let list = ListVersions { prefix: prefix.to_owned(), start, delimiter: None, max: MAX_LIST_PAGE };
@@ -160,7 +160,7 @@ impl Objects {
         Key { key, now, .. }: Key,
         change: Change,
         dry_run: bool,
-    ) -> Result<Outcome, DomainError> {
+    ) -> DomainResult<Outcome> {
         let name = match change {
             Change::Remove(_) if dry_run => return Ok(Outcome::Removed),
             Change::Remove(version) => {
@@ -197,7 +197,7 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         name: VersionName,
-    ) -> Result<Option<ObjectHead>, DomainError> {
+    ) -> DomainResult<Option<ObjectHead>> {
         match self.head_version(bucket, key, Some(name), None).await {
             Err(DomainError::NoSuchVersion { .. }) => Ok(None),
             head => head.map(Some),

@@ -1,7 +1,7 @@
 //! Helpers that validate a key, address and build its object's row, and name it as the owner of blocks.
 
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::{self, Shard};
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_OBJECT_KEY;
@@ -10,7 +10,7 @@ use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::ReadRow;
 
 /// Rejects a key that is empty or longer than S3 allows.
-pub(super) fn check_key(key: &str) -> Result<(), DomainError> {
+pub(super) fn check_key(key: &str) -> DomainResult<()> {
     if (1..=MAX_OBJECT_KEY).contains(&key.len()) {
         Ok(())
     } else {

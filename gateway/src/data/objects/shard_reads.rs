@@ -7,7 +7,7 @@
 //! After its first read, a shard is asked to omit tombstones ([`crate::data::rows::omitted`]), four times as many with each read. Where they
 //! arrive nevertheless, because replicas disagree or run an earlier release, the reads themselves grow, up to [`ROUND_BYTES`].
 
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::omitted::{MergedRange, ReadSize};
 use hayloft_common::schema::Row;
 use hayloft_proto::message::table::MAX_OMITTED;
@@ -100,7 +100,7 @@ impl TombstoneReads {
         from: &[u8],
         page: &MergedRange<R>,
         rolled_up: usize,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let has_advanced = page.next.as_deref().is_none_or(|next| next > from);
         if page.is_cut {
             self.full_reads = if has_advanced { 1 } else { self.backoff };

@@ -9,7 +9,7 @@ use super::restore::Key;
 use super::types::{ListRequest, ListStart, Listed, Listing, ObjectEntry, VersionName, VersionStart};
 use super::version::created_at;
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::read::Consistency;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::{ObjectRow, ObjectVersion};
@@ -20,12 +20,7 @@ const PAGE: usize = 1000;
 
 impl Objects {
     /// The version that was current at `at_ms`. One round trip if it still is, otherwise three.
-    pub async fn version_at(
-        &self,
-        bucket: &Bucket,
-        key: &str,
-        at_ms: u64,
-    ) -> Result<VersionName, DomainError> {
+    pub async fn version_at(&self, bucket: &Bucket, key: &str, at_ms: u64) -> DomainResult<VersionName> {
         let was_there = |row: &ObjectRow| row.live().is_some_and(|version| version.modified_ms <= at_ms);
         let row = match self.row(Consistency::of(&bucket.row), bucket, key).await?.filter(was_there) {
             None => self.newest_version(bucket, key, was_there).await?,
@@ -43,7 +38,7 @@ impl Objects {
         bucket: &Bucket,
         list: ListRequest,
         at_ms: u64,
-    ) -> Result<Listing<ObjectEntry>, DomainError> {
+    ) -> DomainResult<Listing<ObjectEntry>> {
         let query = Query::new(list.prefix, list.delimiter);
         let max = list.max.min(MAX_LIST_PAGE);
         let mut out = Listing { entries: Vec::new(), next: None };
@@ -94,7 +89,7 @@ impl Objects {
         bucket: &Bucket,
         row: &ObjectRow,
         current: Option<&ObjectRow>,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let snapshots = self.control.read_snapshots(bucket.id()).await?;
         let Some(version) = row.live().filter(|_| !snapshots.snapshots.is_empty()) else { return Ok(()) };
         let replaced_ms = self.replaced_ms(bucket, &row.key, version, current).await?;
@@ -114,7 +109,7 @@ impl Objects {
         key: &str,
         version: &ObjectVersion,
         current: Option<&ObjectRow>,
-    ) -> Result<Option<u64>, DomainError> {
+    ) -> DomainResult<Option<u64>> {
         let mut next: Option<(Stamp, u64)> = None;
         let mut see = |row: &ObjectRow| {
             let other =

@@ -10,7 +10,7 @@ use super::types::detail_of;
 use super::version::commit_rewritten;
 use crate::data::blocks::references::Referrer;
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::Shard;
 use crate::data::rows::conditional::{Committed, ConditionalWrite, Outcome, Plan, Step};
 use crate::data::rows::read::Consistency;
@@ -39,7 +39,7 @@ impl Plan for MarkCoded<'_> {
     type Abort = ();
 
     /// An abort restores nothing: an attempt that lingers on some node equals the row that it was built on, except for its class.
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<()>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<()>> {
         let stored = self.objects.row_of_version(self.shard, self.key, self.source.id, write.row()).await?;
         let Some(mut row) = stored else { return Ok(Step::Abort(())) };
         match &mut row.state {
@@ -54,12 +54,7 @@ impl Plan for MarkCoded<'_> {
 
 impl Objects {
     /// Makes the version `id` of a key coded, whether it is current or not. Four to six round trips.
-    pub async fn transition(
-        &self,
-        bucket: &Bucket,
-        key: &str,
-        id: VersionId,
-    ) -> Result<Transition, DomainError> {
+    pub async fn transition(&self, bucket: &Bucket, key: &str, id: VersionId) -> DomainResult<Transition> {
         check_key(key)?;
         self.control.require_coding()?;
         let shard = shard_of(bucket, key);
@@ -96,7 +91,7 @@ impl Objects {
         Err(DomainError::Contention)
     }
 
-    async fn raise_references(&self, row: &ObjectRow, version: &ObjectVersion) -> Result<(), DomainError> {
+    async fn raise_references(&self, row: &ObjectRow, version: &ObjectVersion) -> DomainResult<()> {
         let blocks = match detail_of(version)?.data {
             ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => return Ok(()),
             _ => self.all_blocks(version).await?,

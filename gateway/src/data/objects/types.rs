@@ -5,7 +5,7 @@ use super::checksums;
 use crate::data::blocks::body::BodyChecks;
 use crate::data::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::precondition::Condition;
 use hayloft_common::crypt::CustomerKey;
 use hayloft_common::id::{UploadId, VersionId};
@@ -54,7 +54,7 @@ impl fmt::Display for VersionName {
 impl FromStr for VersionName {
     type Err = DomainError;
 
-    fn from_str(text: &str) -> Result<Self, DomainError> {
+    fn from_str(text: &str) -> DomainResult<Self> {
         let id = text.parse().ok().filter(|id: &VersionId| id.is_versioned());
         match (text, id) {
             ("null", _) => Ok(Self::Null),
@@ -124,7 +124,7 @@ impl ObjectHead {
         Self { version, stamp, part: None, is_encrypted: false, customer_key: None }
     }
 
-    pub(crate) fn detail(&self) -> Result<&ObjectDetail, DomainError> {
+    pub(crate) fn detail(&self) -> DomainResult<&ObjectDetail> {
         detail_of(&self.version)
     }
 
@@ -139,7 +139,7 @@ impl ObjectHead {
 }
 
 /// The detail of a version. Rows from listings lack it.
-pub(super) fn detail_of(version: &ObjectVersion) -> Result<&ObjectDetail, DomainError> {
+pub(super) fn detail_of(version: &ObjectVersion) -> DomainResult<&ObjectDetail> {
     let missing = || DomainError::Internal("an object row was read without its detail".into());
     version.detail.as_deref().ok_or_else(missing)
 }
@@ -381,7 +381,7 @@ pub enum VersionKind {
 pub struct DeleteOutcome {
     pub key: String,
     pub version: Option<VersionName>,
-    pub result: Result<Deleted, DomainError>,
+    pub result: DomainResult<Deleted>,
 }
 
 /// Where a listing of versions begins.

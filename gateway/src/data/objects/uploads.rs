@@ -9,7 +9,7 @@ use super::types::{CreateUpload, UploadRef};
 use super::{Objects, checksums};
 use crate::data::blocks::checksum::ChecksumAlgorithm;
 use crate::data::blocks::digest::combines;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::read::Consistency;
 use crate::data::store::row_bytes;
 use hayloft_common::id::UploadId;
@@ -53,7 +53,7 @@ pub(crate) fn closed(row: &UploadRow, completed: Option<Stamp>) -> RowBytes {
 }
 
 impl Objects {
-    pub async fn create_upload(&self, create: CreateUpload) -> Result<UploadId, DomainError> {
+    pub async fn create_upload(&self, create: CreateUpload) -> DomainResult<UploadId> {
         check_key(&create.key)?;
         if let Some((algorithm, ChecksumKind::FullObject)) = create.checksum
             && !combines(algorithm)
@@ -88,7 +88,7 @@ impl Objects {
     }
 
     /// Reads an upload, and fails with `NoSuchUpload` unless it is open. One round trip.
-    pub(crate) async fn open_upload(&self, upload: &UploadRef) -> Result<OpenUpload, DomainError> {
+    pub(crate) async fn open_upload(&self, upload: &UploadRef) -> DomainResult<OpenUpload> {
         self.open_upload_as(Consistency::Plain, upload).await
     }
 
@@ -96,7 +96,7 @@ impl Objects {
         &self,
         reading: Consistency,
         upload: &UploadRef,
-    ) -> Result<OpenUpload, DomainError> {
+    ) -> DomainResult<OpenUpload> {
         let row = self.upload_row(reading, upload).await?.ok_or_else(|| upload.missing())?;
         self.opened(upload, row)
     }
@@ -106,14 +106,14 @@ impl Objects {
         &self,
         reading: Consistency,
         upload: &UploadRef,
-    ) -> Result<Option<UploadRow>, DomainError> {
+    ) -> DomainResult<Option<UploadRow>> {
         check_key(&upload.key)?;
         let sort_key = UploadRow::sort_key_of(&upload.key, &upload.upload);
         self.rows.read_as(reading, upload.partition_key(), sort_key).await
     }
 
     /// Unpacks an upload's row and caches its checksum settings. Fails with `NoSuchUpload` if the upload is closed.
-    pub(crate) fn opened(&self, upload: &UploadRef, row: UploadRow) -> Result<OpenUpload, DomainError> {
+    pub(crate) fn opened(&self, upload: &UploadRef, row: UploadRow) -> DomainResult<OpenUpload> {
         match row.state.clone() {
             UploadState::Open { metadata, checksum, class } => {
                 let checksum = checksums::of_upload(checksum, &metadata);
@@ -124,7 +124,7 @@ impl Objects {
         }
     }
 
-    pub async fn abort_upload(&self, upload: &UploadRef) -> Result<(), DomainError> {
+    pub async fn abort_upload(&self, upload: &UploadRef) -> DomainResult<()> {
         let open = self.open_upload(upload).await?;
         let place = place_of(&upload.partition_key());
         self.rows.write_put(place, Stamp::ZERO, |_| vec![closed(&open.row, None)]).await?;

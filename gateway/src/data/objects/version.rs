@@ -10,7 +10,7 @@ use super::row::{check_key, shard_of, successor};
 use super::types::{ObjectHead, VersionName};
 use super::{Objects, change};
 use crate::data::control::types::{Bucket, VersioningMode};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::{ChangeKind, Shard};
 use crate::data::rows::conditional::{Committed, ConditionalWrite, Outcome, Plan, Step};
 use crate::data::rows::read::Consistency;
@@ -42,7 +42,7 @@ pub(crate) fn created_at(version: &ObjectVersion) -> Stamp {
 }
 
 /// Fails if the row holds a delete marker.
-fn check_object(row: &ObjectRow, name: VersionName) -> Result<(), DomainError> {
+fn check_object(row: &ObjectRow, name: VersionName) -> DomainResult<()> {
     let Some(marker) = row.live().filter(|version| version.is_marker()) else { return Ok(()) };
     let (key, version) = (row.key.clone(), name.to_string());
     Err(DomainError::DeleteMarker { key, version, modified_ms: marker.modified_ms })
@@ -70,10 +70,10 @@ struct UpdateMetadata<'a, F> {
     id: Option<VersionId>,
 }
 
-impl<F: Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync> Plan for UpdateMetadata<'_, F> {
+impl<F: Fn(&mut ObjectMetadata) -> DomainResult<()> + Send + Sync> Plan for UpdateMetadata<'_, F> {
     type Abort = DomainError;
 
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<DomainError>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<DomainError>> {
         let Self { objects, bucket, key, name, .. } = *self;
         let stored = match name {
             Some(name) => objects.stored_under(bucket, key, name, write.row()).await,
@@ -105,17 +105,12 @@ impl Objects {
         shard: Shard,
         key: &str,
         slot: Slot,
-    ) -> Result<Option<ObjectRow>, DomainError> {
+    ) -> DomainResult<Option<ObjectRow>> {
         self.rows.read_as(reading, shard.partition_key(), ObjectRow::sort_key_of(key, slot)).await
     }
 
     /// Reads the row of a version or delete marker. One or two round trips.
-    async fn version_row(
-        &self,
-        bucket: &Bucket,
-        key: &str,
-        name: VersionName,
-    ) -> Result<ObjectRow, DomainError> {
+    async fn version_row(&self, bucket: &Bucket, key: &str, name: VersionName) -> DomainResult<ObjectRow> {
         check_key(key)?;
         let reading = Consistency::of(&bucket.row);
         let holds_it = |row: &ObjectRow| row.live().is_some_and(|version| is_named(version, name));
@@ -138,7 +133,7 @@ impl Objects {
         key: &str,
         name: VersionName,
         current: Option<&ObjectRow>,
-    ) -> Result<Option<ObjectRow>, DomainError> {
+    ) -> DomainResult<Option<ObjectRow>> {
         let is_it = |row: &&ObjectRow| row.live().is_some_and(|version| is_named(version, name));
         match current.filter(is_it) {
             Some(row) => Ok(Some(row.kept().unwrap_or_else(|| row.clone()))),
@@ -153,7 +148,7 @@ impl Objects {
         key: &str,
         id: VersionId,
         current: Option<&ObjectRow>,
-    ) -> Result<Option<ObjectRow>, DomainError> {
+    ) -> DomainResult<Option<ObjectRow>> {
         let holds_it = |row: &ObjectRow| row.live().is_some_and(|version| version.id == id);
         if let Some(row) = current.filter(|row| holds_it(row)) {
             return Ok(Some(row.clone()));
@@ -169,7 +164,7 @@ impl Objects {
         key: &str,
         name: Option<VersionName>,
         part: Option<u16>,
-    ) -> Result<ObjectHead, DomainError> {
+    ) -> DomainResult<ObjectHead> {
         let Some(name) = name else { return self.head(bucket, key, part).await };
         let row = self.version_row(bucket, key, name).await?;
         check_object(&row, name)?;
@@ -183,7 +178,7 @@ impl Objects {
         key: &str,
         name: VersionName,
         part: Option<u16>,
-    ) -> Result<OpenObject, DomainError> {
+    ) -> DomainResult<OpenObject> {
         let head = self.head_version(bucket, key, Some(name), part).await?;
         Ok(OpenObject::of(head, self.blocks.clone()))
     }
@@ -196,7 +191,7 @@ impl Objects {
         key: &str,
         from: Option<Vec<u8>>,
         limit: usize,
-    ) -> Result<(Vec<ObjectRow>, Option<Vec<u8>>), DomainError> {
+    ) -> DomainResult<(Vec<ObjectRow>, Option<Vec<u8>>)> {
         let partition_key = shard_of(bucket, key).partition_key();
         let from = from.unwrap_or_else(|| successor(ObjectRow::current_key(key)));
         let to = sort_key::after_prefix(&sort_key::whole(key.as_bytes()));
@@ -209,7 +204,7 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         counts: impl Fn(&ObjectRow) -> bool + Send + Sync,
-    ) -> Result<Option<ObjectRow>, DomainError> {
+    ) -> DomainResult<Option<ObjectRow>> {
         let is_left = |row: &&ObjectRow| row.live().is_some() && counts(row);
         let mut from = None;
         let newest = loop {
@@ -232,11 +227,7 @@ impl Objects {
     }
 
     /// The key's newest version, if it is a delete marker.
-    pub async fn latest_marker(
-        &self,
-        bucket: &Bucket,
-        key: &str,
-    ) -> Result<Option<ObjectVersion>, DomainError> {
+    pub async fn latest_marker(&self, bucket: &Bucket, key: &str) -> DomainResult<Option<ObjectVersion>> {
         let newest = self.newest_version(bucket, key, |_| true).await?;
         Ok(newest.as_ref().and_then(ObjectRow::live).filter(|version| version.is_marker()).cloned())
     }
@@ -248,8 +239,8 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         name: Option<VersionName>,
-        change: impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync,
-    ) -> Result<VersionId, DomainError> {
+        change: impl Fn(&mut ObjectMetadata) -> DomainResult<()> + Send + Sync,
+    ) -> DomainResult<VersionId> {
         check_key(key)?;
         let versioning = self.control.versioning_mode(bucket.id()).await?;
         let has_changed_lock = AtomicBool::new(false);
@@ -293,8 +284,8 @@ fn changed(
     key: &str,
     name: Option<VersionName>,
     (write, stored): (&ConditionalWrite, Option<ObjectRow>),
-    change: &(impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync),
-) -> Result<Vec<ObjectRow>, DomainError> {
+    change: &(impl Fn(&mut ObjectMetadata) -> DomainResult<()> + Send + Sync),
+) -> DomainResult<Vec<ObjectRow>> {
     let stamp = write.stamp();
     let altered = |row: ObjectRow| {
         let mut row = ObjectRow { stamp, ..row };

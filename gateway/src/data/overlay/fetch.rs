@@ -4,7 +4,7 @@ use super::remote::{Content, Download, RemoteHead, unexpected};
 use super::{Fetched, Origin, Overlay};
 use crate::data::blocks::body::{Body, BodyChecks, BodyError, BodyFault};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::objects::import::{Import, ImportGuard};
 use crate::data::objects::types::{CompleteUpload, CreateUpload, NamedPart, PutObject, UploadRef};
 use async_trait::async_trait;
@@ -27,7 +27,7 @@ struct NotDeleted {
 
 #[async_trait]
 impl ImportGuard for NotDeleted {
-    async fn allows(&self) -> Result<bool, DomainError> {
+    async fn allows(&self) -> DomainResult<bool> {
         Ok(!self.overlay.has_deletion(&self.bucket, &self.key).await?)
     }
 }
@@ -39,7 +39,7 @@ pub(super) fn body_of(content: Content) -> Body {
 }
 
 /// The outcome of an import of `size` bytes. A bad body is the origin's fault, and must not be blamed on the client that asked.
-pub(super) fn outcome(stored: Result<(), DomainError>, size: u64) -> Result<Fetched, DomainError> {
+pub(super) fn outcome(stored: DomainResult<()>, size: u64) -> DomainResult<Fetched> {
     match stored {
         Ok(()) => Ok(Fetched::Stored(size)),
         Err(DomainError::PreconditionFailed { .. }) => Ok(Fetched::Shadowed),
@@ -53,7 +53,7 @@ pub(super) fn outcome(stored: Result<(), DomainError>, size: u64) -> Result<Fetc
 
 impl Overlay {
     /// Fetches an object that is only in the origin, for operations that need it here: copies, conditions, tags and ACLs.
-    pub async fn copy_up(&self, bucket: &Bucket, key: &str) -> Result<(), DomainError> {
+    pub async fn copy_up(&self, bucket: &Bucket, key: &str) -> DomainResult<()> {
         let Some(origin) = self.origin(bucket).await? else { return Ok(()) };
         if self.objects.exists(bucket, key).await? {
             return Ok(());
@@ -69,12 +69,7 @@ impl Overlay {
     }
 
     /// Fetches an object unless its key is shadowed, after any fetch of it that is in progress in this gateway.
-    pub async fn fetch(
-        &self,
-        bucket: &Arc<Bucket>,
-        origin: &Origin,
-        key: &str,
-    ) -> Result<Fetched, DomainError> {
+    pub async fn fetch(&self, bucket: &Arc<Bucket>, origin: &Origin, key: &str) -> DomainResult<Fetched> {
         let _claim = self.in_flight.claim(bucket.id(), key).await;
         self.fetch_claimed(bucket, origin, key).await
     }
@@ -84,7 +79,7 @@ impl Overlay {
         bucket: &Arc<Bucket>,
         origin: &Origin,
         key: &str,
-    ) -> Result<Fetched, DomainError> {
+    ) -> DomainResult<Fetched> {
         if self.is_shadowed(bucket, key).await? {
             return Ok(Fetched::Shadowed);
         }
@@ -114,7 +109,7 @@ impl Overlay {
         key: &str,
         about: &RemoteHead,
         content: Content,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let metadata = self.metadata_for_import(bucket, origin, key, None, about).await?;
         let version = &about.head.version;
         let checks = BodyChecks { length: Some(version.size), md5: about.md5, ..BodyChecks::default() };
@@ -129,7 +124,7 @@ impl Overlay {
         origin: &Origin,
         key: &str,
         about: &RemoteHead,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let metadata = self.metadata_for_import(bucket, origin, key, None, about).await?;
         let create = CreateUpload {
             bucket: bucket.clone(),
@@ -170,7 +165,7 @@ pub(super) async fn open_range(
     key: &str,
     etag: &str,
     range: std::ops::Range<u64>,
-) -> Result<Content, DomainError> {
+) -> DomainResult<Content> {
     let download = origin.remote.open(key, None, Some(range.clone())).await?;
     let download = download.filter(|found| found.range == range && found.about.head.version.etag == etag);
     let changed =

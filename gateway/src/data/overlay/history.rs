@@ -9,7 +9,7 @@ use super::remote::{Download, RemoteBucket, RemoteVersion, Tokens, VersionMarker
 use super::{Fetched, Origin, Overlay};
 use crate::data::blocks::body::BodyChecks;
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use crate::data::objects::created_at;
 use crate::data::objects::import::{ImportGuard, Noncurrent};
 use crate::data::objects::types::{PutObject, VersionEntry};
@@ -36,7 +36,7 @@ pub(crate) struct HistoryCursor {
 pub(crate) async fn histories(
     remote: &dyn RemoteBucket,
     cursor: Option<HistoryCursor>,
-) -> Result<(BTreeMap<String, History>, Option<HistoryCursor>), DomainError> {
+) -> DomainResult<(BTreeMap<String, History>, Option<HistoryCursor>)> {
     let (marker, mut done) = cursor.map_or((None, None), |cursor| (Some(cursor.marker), cursor.done));
     let (mut page, next) = remote.versions("", marker.as_ref(), MAX_LIST_PAGE).await?;
     page.retain(|version| Some(&version.key) != done.as_ref());
@@ -56,7 +56,7 @@ pub(crate) async fn histories(
     Ok((found, next.map(|marker| HistoryCursor { marker, done })))
 }
 
-async fn listed_history(remote: &dyn RemoteBucket, key: &str) -> Result<History, DomainError> {
+async fn listed_history(remote: &dyn RemoteBucket, key: &str) -> DomainResult<History> {
     let (mut history, mut start, mut markers) = (History::new(), None, Tokens::new());
     loop {
         let (page, next) = remote.versions(key, start.as_ref(), MAX_LIST_PAGE).await?;
@@ -70,7 +70,7 @@ async fn listed_history(remote: &dyn RemoteBucket, key: &str) -> Result<History,
 }
 
 /// The history of one key, whether or not the store keeps versions.
-pub(crate) async fn history_of(remote: &dyn RemoteBucket, key: &str) -> Result<History, DomainError> {
+pub(crate) async fn history_of(remote: &dyn RemoteBucket, key: &str) -> DomainResult<History> {
     if remote.keeps_versions().await? {
         return listed_history(remote, key).await;
     }
@@ -138,7 +138,7 @@ struct NoWhiteout<'a> {
 
 #[async_trait]
 impl ImportGuard for NoWhiteout<'_> {
-    async fn allows(&self) -> Result<bool, DomainError> {
+    async fn allows(&self) -> DomainResult<bool> {
         Ok(!self.overlay.whiteouts.contains(self.bucket, self.key).await?)
     }
 }
@@ -153,7 +153,7 @@ impl Overlay {
         key: &str,
         mut history: History,
         stored: &(dyn Fn(u64) + Sync),
-    ) -> Result<Fetched, DomainError> {
+    ) -> DomainResult<Fetched> {
         let guard = NoWhiteout { overlay: self, bucket: bucket.id(), key };
         if !guard.allows().await? {
             return Ok(Fetched::Shadowed);
@@ -196,7 +196,7 @@ impl Overlay {
         origin: &Origin,
         theirs: &RemoteVersion,
         at: Noncurrent<'_>,
-    ) -> Result<Fetched, DomainError> {
+    ) -> DomainResult<Fetched> {
         let RemoteVersion { key, id, version, .. } = theirs;
         if version.is_marker() {
             return outcome(self.objects.import_marker(bucket, key, at).await, 0);

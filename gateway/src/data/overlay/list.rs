@@ -3,7 +3,7 @@
 use super::Overlay;
 use super::remote::RemoteBucket;
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use crate::data::objects::types::{
     ListRequest, ListStart, ListVersions, Listed, Listing, ObjectEntry, VersionStart,
 };
@@ -52,11 +52,7 @@ fn merge(
 
 impl Overlay {
     /// Objects in order of their keys' bytes.
-    pub async fn list(
-        &self,
-        bucket: &Bucket,
-        list: ListRequest,
-    ) -> Result<Listing<ObjectEntry>, DomainError> {
+    pub async fn list(&self, bucket: &Bucket, list: ListRequest) -> DomainResult<Listing<ObjectEntry>> {
         let list = ListRequest { start: start_of(list.start), ..list };
         match self.origin(bucket).await? {
             Some(origin) => Box::pin(self.list_merged(bucket, &*origin.remote, list)).await,
@@ -69,7 +65,7 @@ impl Overlay {
         bucket: &Bucket,
         origin: &dyn RemoteBucket,
         list: ListRequest,
-    ) -> Result<Listing<ObjectEntry>, DomainError> {
+    ) -> DomainResult<Listing<ObjectEntry>> {
         let max = list.max.min(MAX_LIST_PAGE);
         let mut out = Listing { entries: Vec::new(), next: None };
         if max == 0 {
@@ -129,7 +125,7 @@ impl Overlay {
         list: &ListRequest,
         after: &str,
         last: Option<&str>,
-    ) -> Result<BTreeSet<String>, DomainError> {
+    ) -> DomainResult<BTreeSet<String>> {
         let mut deleted = BTreeSet::new();
         let Some(last) = last else { return Ok(deleted) };
         let mut start =
@@ -180,7 +176,7 @@ impl Overlay {
         bucket: &Bucket,
         entry: &Listed<ObjectEntry>,
         deleted: &BTreeSet<String>,
-    ) -> Result<bool, DomainError> {
+    ) -> DomainResult<bool> {
         match entry {
             Listed::Entry(entry) => Ok(!deleted.contains(&entry.key)),
             Listed::Prefix(prefix) if !deleted.contains(prefix) => Ok(true),

@@ -1,7 +1,7 @@
 //! Looking up keys of another store's listing in the local bucket.
 
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::objects::Objects;
 use crate::data::objects::types::{ListVersions, Listed, VersionEntry, VersionStart};
 use hayloft_common::limits::MAX_LIST_PAGE;
@@ -23,7 +23,7 @@ pub(crate) async fn versions_of(
     objects: &Objects,
     bucket: &Bucket,
     keys: BTreeSet<String>,
-) -> Result<BTreeMap<String, Vec<VersionEntry>>, DomainError> {
+) -> DomainResult<BTreeMap<String, Vec<VersionEntry>>> {
     let mut found: BTreeMap<String, Vec<VersionEntry>> = BTreeMap::new();
     let mut start = match keys.first().map(|key| just_before(key)) {
         None => return Ok(found),

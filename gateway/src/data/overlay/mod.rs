@@ -22,7 +22,7 @@ mod write;
 use crate::data::control::Control;
 use crate::data::control::known::Settings;
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use crate::data::items::Items;
 use crate::data::objects::Objects;
 use crate::limits::BACKGROUND_FETCHES;
@@ -105,26 +105,26 @@ impl Overlay {
         self.connector.get_or_init(|| connector);
     }
 
-    fn connector(&self) -> Result<&Arc<dyn Connector>, DomainError> {
+    fn connector(&self) -> DomainResult<&Arc<dyn Connector>> {
         self.connector.get().ok_or_else(|| unexpected("this gateway is still starting"))
     }
 
     /// Opens a bucket of another store.
-    pub fn connect(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+    pub fn connect(&self, to: &setting::Origin) -> DomainResult<Arc<dyn RemoteBucket>> {
         self.connector()?.connect(to)
     }
 
     /// See [`Connector::connect_replica`].
-    pub fn connect_replica(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+    pub fn connect_replica(&self, to: &setting::Origin) -> DomainResult<Arc<dyn RemoteBucket>> {
         self.connector()?.connect_replica(to)
     }
 
     /// The bucket's origin, from the settings cache.
-    pub async fn origin(&self, bucket: &Bucket) -> Result<Option<Origin>, DomainError> {
+    pub async fn origin(&self, bucket: &Bucket) -> DomainResult<Option<Origin>> {
         self.origin_in(&*self.control.settings(bucket.id()).await?)
     }
 
-    pub(crate) fn origin_in(&self, settings: &Settings) -> Result<Option<Origin>, DomainError> {
+    pub(crate) fn origin_in(&self, settings: &Settings) -> DomainResult<Option<Origin>> {
         let Some(setting) = settings.active_origin()? else {
             return Ok(None);
         };
@@ -138,14 +138,14 @@ impl Overlay {
     }
 
     /// Whether a deletion of the key is recorded here. Tombstones do not count: they are collected after minutes.
-    async fn has_deletion(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {
+    async fn has_deletion(&self, bucket: &Bucket, key: &str) -> DomainResult<bool> {
         // In this order, because a marker is removed only after the whiteout is written.
         Ok(self.objects.latest_marker(bucket, key).await?.is_some()
             || self.whiteouts.contains(bucket.id(), key).await?)
     }
 
     /// When the key was last deleted here, in milliseconds, as far as that is recorded.
-    pub(crate) async fn deletion_date(&self, bucket: &Bucket, key: &str) -> Result<Option<u64>, DomainError> {
+    pub(crate) async fn deletion_date(&self, bucket: &Bucket, key: &str) -> DomainResult<Option<u64>> {
         let marker = self.objects.latest_marker(bucket, key).await?;
         Ok(marker.map(|marker| marker.modified_ms).max(self.whiteouts.date(bucket.id(), key).await?))
     }
@@ -155,7 +155,7 @@ impl Overlay {
         our_ms < their_ms && their_ms <= self.env.wall_millis() + CLOCK_TOLERANCE_MS
     }
 
-    async fn is_shadowed(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {
+    async fn is_shadowed(&self, bucket: &Bucket, key: &str) -> DomainResult<bool> {
         // The object is looked for last as well: a write may have replaced a marker in between.
         Ok(self.objects.exists(bucket, key).await?
             || self.has_deletion(bucket, key).await?
@@ -163,13 +163,13 @@ impl Overlay {
     }
 
     /// Whether reading a key would ask the bucket's origin.
-    pub async fn is_only_in_origin(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {
+    pub async fn is_only_in_origin(&self, bucket: &Bucket, key: &str) -> DomainResult<bool> {
         Ok(self.origin(bucket).await?.is_some() && !self.is_shadowed(bucket, key).await?)
     }
 
     /// Whether an export may delete a key from another store: no object is stored here under it. While the bucket has an origin, the
     /// object may just not have arrived, so a recorded deletion is required too. Nothing is taken from a cache.
-    pub async fn is_deleted(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {
+    pub async fn is_deleted(&self, bucket: &Bucket, key: &str) -> DomainResult<bool> {
         let settings = self.control.read_settings(bucket.id()).await?;
         if settings.active_origin()?.is_some() && !self.has_deletion(bucket, key).await? {
             return Ok(false);

@@ -8,7 +8,7 @@ use super::in_flight::FetchClaim;
 use super::remote::{Content, Download};
 use super::{Origin, Overlay};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::objects::get::OpenObject;
 use crate::data::objects::types::{ObjectHead, VersionName};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -29,7 +29,7 @@ impl Overlay {
         key: &str,
         part: Option<u16>,
         wanted: Option<Range<u64>>,
-    ) -> Result<OpenObject, DomainError> {
+    ) -> DomainResult<OpenObject> {
         match self.objects.open_at(bucket, key, part, wanted.clone()).await {
             Err(error @ DomainError::NoSuchKey { .. }) => {
                 Box::pin(self.open_in_origin(bucket, key, part, wanted)).await?.ok_or(error)
@@ -45,7 +45,7 @@ impl Overlay {
         key: &str,
         name: Option<VersionName>,
         part: Option<u16>,
-    ) -> Result<ObjectHead, DomainError> {
+    ) -> DomainResult<ObjectHead> {
         match self.objects.head_version(bucket, key, name, part).await {
             Err(error @ DomainError::NoSuchKey { .. }) if name.is_none() => {
                 Box::pin(self.head_in_origin(bucket, key, part)).await?.ok_or(error)
@@ -59,7 +59,7 @@ impl Overlay {
         bucket: &Bucket,
         key: &str,
         part: Option<u16>,
-    ) -> Result<Option<ObjectHead>, DomainError> {
+    ) -> DomainResult<Option<ObjectHead>> {
         let Some(origin) = self.origin(bucket).await? else { return Ok(None) };
         if self.is_shadowed(bucket, key).await? {
             // It has arrived since the first read, or was deleted here.
@@ -74,7 +74,7 @@ impl Overlay {
         key: &str,
         part: Option<u16>,
         wanted: Option<Range<u64>>,
-    ) -> Result<Option<OpenObject>, DomainError> {
+    ) -> DomainResult<Option<OpenObject>> {
         let Some(origin) = self.origin(bucket).await? else { return Ok(None) };
         let bucket = Arc::new(bucket.clone());
         let mut claim = None;

@@ -1,6 +1,6 @@
 //! A bucket in another S3 store: the trait that [`crate::remote::s3_client`] implements over HTTP.
 
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::objects::types::{ListStart, Listed, Listing, ObjectEntry, ObjectHead};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// The bytes of an object.
-pub type Content = BoxStream<'static, Result<Bytes, DomainError>>;
+pub type Content = BoxStream<'static, DomainResult<Bytes>>;
 
 /// An object's metadata, from the response headers.
 #[derive(Clone)]
@@ -87,33 +87,28 @@ pub trait RemoteBucket: Send + Sync {
         key: &str,
         version: Option<&str>,
         range: Option<Range<u64>>,
-    ) -> Result<Option<Download>, DomainError>;
-    async fn head(&self, key: &str, version: Option<&str>) -> Result<Option<RemoteHead>, DomainError>;
-    async fn tags(&self, key: &str, version: Option<&str>) -> Result<TagSet, DomainError>;
+    ) -> DomainResult<Option<Download>>;
+    async fn head(&self, key: &str, version: Option<&str>) -> DomainResult<Option<RemoteHead>>;
+    async fn tags(&self, key: &str, version: Option<&str>) -> DomainResult<TagSet>;
     /// The ACL; private if the store has no ACLs. `None`: the key may not read it.
-    async fn acl(&self, key: &str, version: Option<&str>) -> Result<Option<RemoteAcl>, DomainError>;
+    async fn acl(&self, key: &str, version: Option<&str>) -> DomainResult<Option<RemoteAcl>>;
     /// Whether the store denies this for an object.
-    async fn denies(&self, permission: ObjectPermission, key: &str) -> Result<bool, DomainError>;
+    async fn denies(&self, permission: ObjectPermission, key: &str) -> DomainResult<bool>;
     /// The bucket's id, if the store is a Hayloft cluster.
-    async fn hayloft_bucket_id(&self) -> Result<Option<String>, DomainError>;
+    async fn hayloft_bucket_id(&self) -> DomainResult<Option<String>>;
     /// Whether the bucket has Object Lock. `None`: the key may not ask.
-    async fn has_object_lock(&self) -> Result<Option<bool>, DomainError>;
+    async fn has_object_lock(&self) -> DomainResult<Option<bool>>;
     /// Whether versioning is enabled or suspended.
-    async fn keeps_versions(&self) -> Result<bool, DomainError>;
+    async fn keeps_versions(&self) -> DomainResult<bool>;
     /// A page of versions, the latest of each key first, and where the listing continues. The page may be empty.
     async fn versions(
         &self,
         prefix: &str,
         start: Option<&VersionMarker>,
         max: usize,
-    ) -> Result<(Vec<RemoteVersion>, Option<VersionMarker>), DomainError>;
+    ) -> DomainResult<(Vec<RemoteVersion>, Option<VersionMarker>)>;
     /// A page of objects in the store's own order. It may be empty: only a missing `next` ends the listing.
-    async fn page(
-        &self,
-        prefix: &str,
-        start: &ListStart,
-        max: usize,
-    ) -> Result<Listing<ObjectEntry>, DomainError>;
+    async fn page(&self, prefix: &str, start: &ListStart, max: usize) -> DomainResult<Listing<ObjectEntry>>;
     /// The entries after `after` in byte order, and whether there are more, for client listings. Completeness depends on noticing
     /// that a store uses another order, so anything that copies, verifies or deletes uses [`RemoteBucket::page`].
     async fn list(
@@ -122,23 +117,23 @@ pub trait RemoteBucket: Send + Sync {
         delimiter: Option<&str>,
         after: &str,
         max: usize,
-    ) -> Result<(Vec<Listed<ObjectEntry>>, bool), DomainError>;
+    ) -> DomainResult<(Vec<Listed<ObjectEntry>>, bool)>;
     /// Uploads an object with its metadata, tags and checksums. If the store refuses this object, as opposed to failing as a whole,
     /// the error is [`DomainError::InvalidArgument`]. The same holds for the other writes.
-    async fn put(&self, key: &str, object: Upload<'_>) -> Result<(), DomainError>;
+    async fn put(&self, key: &str, object: Upload<'_>) -> DomainResult<()>;
     /// Whether the object there was uploaded by [`RemoteBucket::put`] from a version with this ETag, although its own ETag differs.
-    async fn is_copy_of(&self, key: &str, etag: &str) -> Result<bool, DomainError>;
+    async fn is_copy_of(&self, key: &str, etag: &str) -> DomainResult<bool>;
     /// Replaces the tags of the current object.
-    async fn set_tags(&self, key: &str, tags: &TagSet) -> Result<(), DomainError>;
-    async fn delete(&self, key: &str) -> Result<(), DomainError>;
+    async fn set_tags(&self, key: &str, tags: &TagSet) -> DomainResult<()>;
+    async fn delete(&self, key: &str) -> DomainResult<()>;
 }
 
 /// Opens buckets of other stores.
 pub trait Connector: Send + Sync {
-    fn connect(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError>;
+    fn connect(&self, to: &setting::Origin) -> DomainResult<Arc<dyn RemoteBucket>>;
 
     /// As [`Connector::connect`], but writes are marked as replicas, which a Hayloft cluster does not replicate further.
-    fn connect_replica(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+    fn connect_replica(&self, to: &setting::Origin) -> DomainResult<Arc<dyn RemoteBucket>> {
         self.connect(to)
     }
 }
@@ -160,7 +155,7 @@ impl<T: Ord + Clone> Tokens<T> {
         Self(BTreeSet::new())
     }
 
-    pub(crate) fn follow(&mut self, token: T) -> Result<T, DomainError> {
+    pub(crate) fn follow(&mut self, token: T) -> DomainResult<T> {
         if self.0.insert(token.clone()) { Ok(token) } else { Err(repeated_token()) }
     }
 }

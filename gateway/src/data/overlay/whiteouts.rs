@@ -5,7 +5,7 @@
 //! A second partition records which versions were deleted, so that a verification can tell those from versions that were lost.
 
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::items::Items;
 use crate::data::items::error::ItemError;
 use crate::data::items::types::{K2vDelete, K2vSearch};
@@ -66,12 +66,12 @@ impl Whiteouts {
         Self { items, home: Arc::new(Bucket::system(SYSTEM_BUCKET)) }
     }
 
-    pub(crate) async fn contains(&self, bucket: BucketId, key: &str) -> Result<bool, DomainError> {
+    pub(crate) async fn contains(&self, bucket: BucketId, key: &str) -> DomainResult<bool> {
         Ok(self.date(bucket, key).await?.is_some())
     }
 
     /// The date of a key's whiteout, in milliseconds.
-    pub(crate) async fn date(&self, bucket: BucketId, key: &str) -> Result<Option<u64>, DomainError> {
+    pub(crate) async fn date(&self, bucket: BucketId, key: &str) -> DomainResult<Option<u64>> {
         self.read(&bucket.to_string(), key).await
     }
 
@@ -81,7 +81,7 @@ impl Whiteouts {
         bucket: BucketId,
         key: &str,
         version: &Fingerprint,
-    ) -> Result<bool, DomainError> {
+    ) -> DomainResult<bool> {
         Ok(self.read(&versions_partition(bucket), &version.sort_key(key)).await?.is_some())
     }
 
@@ -91,11 +91,11 @@ impl Whiteouts {
         key: &str,
         version: &Fingerprint,
         date_ms: u64,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         self.write(versions_partition(bucket), &version.sort_key(key), date_ms).await
     }
 
-    async fn read(&self, partition: &str, key: &str) -> Result<Option<u64>, DomainError> {
+    async fn read(&self, partition: &str, key: &str) -> DomainResult<Option<u64>> {
         let date = |value: &Bytes| value.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
         match self.items.read(&self.home, partition, key).await {
             Ok(item) => Ok(item.get().values().into_iter().flatten().map(date).max()),
@@ -105,11 +105,11 @@ impl Whiteouts {
     }
 
     /// Writes a whiteout to a quorum, even if one is visible: that one may be from a failed write, and on one node only.
-    pub(super) async fn add(&self, bucket: BucketId, key: &str, date_ms: u64) -> Result<(), DomainError> {
+    pub(super) async fn add(&self, bucket: BucketId, key: &str, date_ms: u64) -> DomainResult<()> {
         self.write(bucket.to_string(), key, date_ms).await
     }
 
-    async fn write(&self, partition: String, key: &str, date_ms: u64) -> Result<(), DomainError> {
+    async fn write(&self, partition: String, key: &str, date_ms: u64) -> DomainResult<()> {
         let replaced = match self.items.read(&self.home, &partition, key).await {
             Ok(item) => item.get().context(),
             Err(ItemError::NoSuchItem) => Context::new(),
@@ -126,7 +126,7 @@ impl Whiteouts {
         prefix: &str,
         first: &str,
         wanted: impl Fn(&str) -> bool,
-    ) -> Result<Vec<String>, DomainError> {
+    ) -> DomainResult<Vec<String>> {
         let mut search = K2vSearch {
             partition_key: bucket.to_string(),
             prefix: Some(prefix.to_owned()),
@@ -149,7 +149,7 @@ impl Whiteouts {
         Ok(keys)
     }
 
-    pub(crate) async fn clear(&self, bucket: BucketId) -> Result<(), DomainError> {
+    pub(crate) async fn clear(&self, bucket: BucketId) -> DomainResult<()> {
         for partition_key in [bucket.to_string(), versions_partition(bucket)] {
             let all = K2vDelete { partition_key, ..K2vDelete::default() };
             self.items.delete_batch(&self.home, &[all]).await.map_err(domain)?;

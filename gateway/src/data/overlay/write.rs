@@ -8,7 +8,7 @@ use super::whiteouts::Fingerprint;
 use super::{Fetched, Origin, Overlay};
 use crate::data::blocks::body::Body;
 use crate::data::control::types::{Bucket, VersioningMode};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::objects::purge::PurgedVersion;
 use crate::data::objects::types::{
     CompleteUpload, CopyObject, DeleteOutcome, Deleted, Deletion, ListRequest, ObjectHead, PutDone,
@@ -29,7 +29,7 @@ impl Overlay {
         condition: Option<Condition>,
         checks_first: bool,
         body: Body,
-    ) -> Result<PutDone, DomainError> {
+    ) -> DomainResult<PutDone> {
         if condition.is_some() {
             self.copy_up(&put.bucket, &put.key).await?;
         }
@@ -41,7 +41,7 @@ impl Overlay {
         source: &ObjectHead,
         copy: CopyObject,
         condition: Option<Condition>,
-    ) -> Result<PutDone, DomainError> {
+    ) -> DomainResult<PutDone> {
         if condition.is_some() {
             self.copy_up(&copy.bucket, &copy.key).await?;
         }
@@ -52,7 +52,7 @@ impl Overlay {
         &self,
         complete: CompleteUpload,
         condition: Option<Condition>,
-    ) -> Result<PutDone, DomainError> {
+    ) -> DomainResult<PutDone> {
         if condition.is_some() {
             self.copy_up(&complete.target.bucket, &complete.target.key).await?;
         }
@@ -64,13 +64,13 @@ impl Overlay {
         bucket: &Bucket,
         key: &str,
         name: Option<VersionName>,
-        change: impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync,
-    ) -> Result<VersionId, DomainError> {
+        change: impl Fn(&mut ObjectMetadata) -> DomainResult<()> + Send + Sync,
+    ) -> DomainResult<VersionId> {
         self.copy_up(bucket, key).await?;
         self.objects.update_metadata(bucket, key, name, change).await
     }
 
-    pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> Result<Deleted, DomainError> {
+    pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> DomainResult<Deleted> {
         if let Some(origin) = self.origin(bucket).await? {
             Box::pin(self.prepare_deletions(bucket, &origin, &deletion.key, &[&deletion])).await?;
         }
@@ -98,18 +98,14 @@ impl Overlay {
         key: &str,
         name: VersionName,
         only: VersionKind,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         if let Some(origin) = self.origin(bucket).await? {
             Box::pin(self.record_deletions(bucket, &origin, key, &[name])).await?;
         }
         self.objects.expire_version(bucket, key, name, only).await
     }
 
-    pub async fn purge_version(
-        &self,
-        version: VersionId,
-        owner: &BlockOwner,
-    ) -> Result<PurgedVersion, DomainError> {
+    pub async fn purge_version(&self, version: VersionId, owner: &BlockOwner) -> DomainResult<PurgedVersion> {
         if let BlockOwner::Object { bucket, key, .. } | BlockOwner::Converted { bucket, key, .. } = owner
             && let Some(origin) = self.origin_in(&*self.control.settings(*bucket).await?)?
             && self.objects.has_blocks(version, owner).await?
@@ -120,7 +116,7 @@ impl Overlay {
         self.objects.purge_version(version, owner).await
     }
 
-    pub async fn delete_bucket(&self, bucket: &Bucket) -> Result<(), DomainError> {
+    pub async fn delete_bucket(&self, bucket: &Bucket) -> DomainResult<()> {
         if self.origin(bucket).await?.is_some()
             && !self.list(bucket, ListRequest { max: 1, ..ListRequest::default() }).await?.entries.is_empty()
         {
@@ -129,7 +125,7 @@ impl Overlay {
         self.objects.delete_bucket(bucket).await
     }
 
-    pub async fn restore(&self, bucket: &Arc<Bucket>, restore: &Restore) -> Result<Restored, DomainError> {
+    pub async fn restore(&self, bucket: &Arc<Bucket>, restore: &Restore) -> DomainResult<Restored> {
         if self.origin(bucket).await?.is_some_and(|origin| !origin.is_filled) {
             let reason = "The bucket is still being migrated, so the versions to restore may not have arrived. Wait until it is filled.";
             return Err(DomainError::BucketState { reason });
@@ -165,7 +161,7 @@ impl Overlay {
         origin: &Origin,
         key: &str,
         deletions: &[&Deletion],
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         if deletions.iter().any(|deletion| deletion.condition.is_some()) {
             self.copy_up(bucket, key).await?;
         }
@@ -180,7 +176,7 @@ impl Overlay {
         origin: &Origin,
         key: &str,
         names: &[VersionName],
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let mut versions = BTreeSet::new();
         for name in names {
             versions.extend(self.fingerprint(bucket, key, *name).await?);
@@ -202,7 +198,7 @@ impl Overlay {
         bucket: &Bucket,
         key: &str,
         name: VersionName,
-    ) -> Result<Option<Fingerprint>, DomainError> {
+    ) -> DomainResult<Option<Fingerprint>> {
         match self.objects.head_version(bucket, key, Some(name), None).await {
             Ok(head) => Ok(Some(Fingerprint::of(&head.version))),
             Err(DomainError::DeleteMarker { modified_ms, .. }) => Ok(Some(Fingerprint::Marker(modified_ms))),
@@ -213,7 +209,7 @@ impl Overlay {
 
     /// Makes a key independent of the origin, so that one of its versions can be deleted. With versioning, its other versions must not
     /// go with it, so they are imported first.
-    async fn detach(&self, bucket: &Bucket, origin: &Origin, key: &str) -> Result<(), DomainError> {
+    async fn detach(&self, bucket: &Bucket, origin: &Origin, key: &str) -> DomainResult<()> {
         let now_ms = self.env.wall_millis();
         if self.control.versioning_mode(bucket.id()).await? != VersioningMode::Enabled {
             return self.whiteouts.add(bucket.id(), key, now_ms).await;
@@ -230,12 +226,7 @@ impl Overlay {
         self.whiteouts.add(bucket.id(), key, now_ms).await
     }
 
-    async fn import_all_versions(
-        &self,
-        bucket: &Bucket,
-        origin: &Origin,
-        key: &str,
-    ) -> Result<(), DomainError> {
+    async fn import_all_versions(&self, bucket: &Bucket, origin: &Origin, key: &str) -> DomainResult<()> {
         let history = history_of(&*origin.remote, key).await?;
         match self.import_history(&Arc::new(bucket.clone()), origin, key, history, &|_| ()).await? {
             Fetched::Stored(_) | Fetched::Shadowed => Ok(()),

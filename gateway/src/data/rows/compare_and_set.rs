@@ -7,7 +7,7 @@
 use super::conditional::{ConditionalWrite, Outcome, Plan};
 use super::precondition::Condition;
 use super::{Rows, all};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::{Change, Outbox, Shard, read_object};
 use crate::data::store::{Put, RefusedWrite, StoreError};
 use crate::limits::MAX_WRITE_ATTEMPTS;
@@ -30,7 +30,7 @@ impl RetryBudget {
 
     /// Uses up one repeat if `error` means that the outcome is unknown because other writers overtook the write.
     /// Returns any other error, and this one too once no repeat is left.
-    pub(crate) fn allow_after(&mut self, error: DomainError) -> Result<(), DomainError> {
+    pub(crate) fn allow_after(&mut self, error: DomainError) -> DomainResult<()> {
         if matches!(error, DomainError::Overtaken) && self.take() { Ok(()) } else { Err(error) }
     }
 
@@ -69,7 +69,7 @@ impl Rows {
         shard: Shard,
         key: &str,
         condition: Condition,
-    ) -> Result<ConditionalWrite, DomainError> {
+    ) -> DomainResult<ConditionalWrite> {
         let read = read_object(shard, key);
         let turn = self.turns.join(&read);
         let operation =
@@ -78,7 +78,7 @@ impl Rows {
     }
 
     /// Starts a write of an object's row that has no condition, but depends on what the row holds. One round trip.
-    pub(crate) async fn begin_write(&self, shard: Shard, key: &str) -> Result<ConditionalWrite, DomainError> {
+    pub(crate) async fn begin_write(&self, shard: Shard, key: &str) -> DomainResult<ConditionalWrite> {
         self.begin_write_after(key, Refused { newest: Stamp::ZERO, tried: None }, self.feed.outbox(shard))
             .await
     }
@@ -89,7 +89,7 @@ impl Rows {
         shard: Shard,
         key: &str,
         plan: &mut P,
-    ) -> Result<Outcome<P::Abort>, DomainError> {
+    ) -> DomainResult<Outcome<P::Abort>> {
         self.begin_write(shard, key).await?.run(plan).await
     }
 
@@ -100,7 +100,7 @@ impl Rows {
         stamp: Stamp,
         rows: Vec<RowBytes>,
         events: Vec<RowBytes>,
-    ) -> Result<Option<Refused>, DomainError> {
+    ) -> DomainResult<Option<Refused>> {
         let place = place_of(&outbox.shard().partition_key());
         Self::end_plain(outbox, stamp, self.store.put_rows(place, stamp, rows, events).await).await
     }
@@ -110,7 +110,7 @@ impl Rows {
         outbox: &mut Outbox,
         stamp: Stamp,
         outcome: Result<Put, StoreError>,
-    ) -> Result<Option<Refused>, DomainError> {
+    ) -> DomainResult<Option<Refused>> {
         match outcome {
             Ok(Put::Done(receipt)) => outbox.commit(stamp, Some((stamp, receipt))).await.map(|()| None),
             Ok(Put::Outdated { newest, tried }) => {
@@ -130,7 +130,7 @@ impl Rows {
         shard: Shard,
         key: &str,
         make: impl FnOnce(Stamp) -> PlainWrite + Send,
-    ) -> Result<(Stamp, Option<ConditionalWrite>), DomainError> {
+    ) -> DomainResult<(Stamp, Option<ConditionalWrite>)> {
         let turn = self.turns.join(&read_object(shard, key));
         let turn_guard = turn.wait().await;
         let (stamp, mut outbox) = (self.clock.next(), self.feed.outbox(shard));
@@ -148,7 +148,7 @@ impl Rows {
         key: &str,
         Refused { newest, tried }: Refused,
         outbox: Outbox,
-    ) -> Result<ConditionalWrite, DomainError> {
+    ) -> DomainResult<ConditionalWrite> {
         let read = read_object(outbox.shard(), key);
         let turn = self.turns.join(&read);
         let mut operation = self.store.conditional(&self.clock, read, Wanted::Anything, newest, tried);
@@ -164,7 +164,7 @@ impl Rows {
         key: &str,
         Refused { newest, tried }: Refused,
         outbox: Outbox,
-    ) -> Result<Option<ConditionalWrite>, DomainError> {
+    ) -> DomainResult<Option<ConditionalWrite>> {
         let read = read_object(outbox.shard(), key);
         let turn = self.turns.join(&read);
         let operation = self.store.conditional(&self.clock, read, Wanted::Anything, newest, tried);
@@ -179,7 +179,7 @@ impl Rows {
         wanted: Wanted,
         condition: impl Fn(Option<&CasRow>) -> bool + Send + Sync,
         make: impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync,
-    ) -> Result<Ended, DomainError> {
+    ) -> DomainResult<Ended> {
         let mut operation = self.store.conditional(&self.clock, read, wanted, Stamp::ZERO, None);
         let mut found = operation.prepare().await?;
         loop {
@@ -202,7 +202,7 @@ impl Rows {
         shard: Shard,
         changes: &[Change],
         tombstone: impl Fn(&str, Stamp) -> RowBytes + Send + Sync,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let mut repeats = RetryBudget::new(self);
         while let Err(error) = self.try_delete(shard, changes, &tombstone).await {
             repeats.allow_after(error)?;
@@ -215,7 +215,7 @@ impl Rows {
         shard: Shard,
         changes: &[Change],
         tombstone: &(impl Fn(&str, Stamp) -> RowBytes + Send + Sync),
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let (mut attempts, mut outbox) = (self.plain_attempts(Stamp::ZERO), self.feed.outbox(shard));
         loop {
             let stamp = attempts.stamp();

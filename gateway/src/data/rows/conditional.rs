@@ -17,7 +17,7 @@
 
 use super::precondition::{Condition, Precondition};
 use super::turns::{self, Turn, TurnGuard};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::{Change, Outbox};
 use crate::data::store::{Conditional, ConditionalError, StoreError, row_bytes};
 use crate::limits::{MAX_WRITE_ATTEMPTS, OUTCOME_POLL_INTERVAL, OUTCOME_TIMEOUT};
@@ -56,10 +56,7 @@ pub(crate) trait Plan: Send {
     type Abort: Send;
 
     /// Work that may take long, and so is done before the attempt waits for its turn.
-    fn before_attempt(
-        &mut self,
-        _write: &ConditionalWrite,
-    ) -> impl Future<Output = Result<(), DomainError>> + Send {
+    fn before_attempt(&mut self, _write: &ConditionalWrite) -> impl Future<Output = DomainResult<()>> + Send {
         async { Ok(()) }
     }
 
@@ -68,7 +65,7 @@ pub(crate) trait Plan: Send {
     fn decide(
         &mut self,
         write: &mut ConditionalWrite,
-    ) -> impl Future<Output = Result<Step<Self::Abort>, DomainError>> + Send;
+    ) -> impl Future<Output = DomainResult<Step<Self::Abort>>> + Send;
 
     /// What an earlier request with the same idempotency token changed, when it wrote the row with `stamp`.
     fn repeated(&self, _write: &ConditionalWrite, _stamp: Stamp) -> Option<Change> {
@@ -82,7 +79,7 @@ pub(crate) struct Always<F>(pub(crate) F);
 impl<F: Fn(&ConditionalWrite) -> Step<Infallible> + Send> Plan for Always<F> {
     type Abort = Infallible;
 
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<Infallible>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<Infallible>> {
         Ok(self.0(write))
     }
 }
@@ -96,7 +93,7 @@ struct Remove<F> {
 impl<F: Fn(Stamp) -> RowBytes + Send> Plan for Remove<F> {
     type Abort = Infallible;
 
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<Infallible>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<Infallible>> {
         let rows = vec![(self.make)(write.stamp())];
         Ok(Step::Commit { rows, etag: None, changes: vec![self.change.clone()] })
     }
@@ -203,7 +200,7 @@ impl ConditionalWrite {
         key: &str,
         turn: Turn,
         outbox: Outbox,
-    ) -> Result<Self, DomainError> {
+    ) -> DomainResult<Self> {
         let call = condition.as_ref().and_then(|condition| condition.call);
         if let Some(call) = call {
             operation.set_token(call);
@@ -236,17 +233,17 @@ impl ConditionalWrite {
     }
 
     /// Ends the write if its first attempt, a plain write, has turned out to have taken effect. Otherwise returns it.
-    pub(super) async fn unless_committed(mut self) -> Result<Option<Self>, DomainError> {
+    pub(super) async fn unless_committed(mut self) -> DomainResult<Option<Self>> {
         if self.status == Status::Open { Ok(Some(self)) } else { self.commit_events().await.map(|()| None) }
     }
 
-    async fn commit_events(&mut self) -> Result<(), DomainError> {
+    async fn commit_events(&mut self) -> DomainResult<()> {
         let receipt = self.operation.receipt().map(|receipt| (self.stamp(), receipt));
         self.outbox.commit(self.effective_attempt(), receipt).await
     }
 
     /// Runs attempts until one commits or the plan aborts.
-    pub(crate) async fn run<P: Plan>(&mut self, plan: &mut P) -> Result<Outcome<P::Abort>, DomainError> {
+    pub(crate) async fn run<P: Plan>(&mut self, plan: &mut P) -> DomainResult<Outcome<P::Abort>> {
         let outcome = self.run_attempts(plan).await;
         self.turn_guard = None;
         match outcome {
@@ -269,7 +266,7 @@ impl ConditionalWrite {
         self.written.or_else(by_version).unwrap_or_else(|| self.row_stamp())
     }
 
-    async fn run_attempts<P: Plan>(&mut self, plan: &mut P) -> Result<Outcome<P::Abort>, DomainError> {
+    async fn run_attempts<P: Plan>(&mut self, plan: &mut P) -> DomainResult<Outcome<P::Abort>> {
         for _ in 0..MAX_WRITE_ATTEMPTS {
             plan.before_attempt(self).await?;
             if self.take_turn().await? == Status::Committed {
@@ -303,7 +300,7 @@ impl ConditionalWrite {
         mut self,
         change: Change,
         make: impl Fn(Stamp) -> RowBytes + Send + Sync,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         self.run(&mut Remove { make, change }).await.map(drop)
     }
 
@@ -314,7 +311,7 @@ impl ConditionalWrite {
     }
 
     /// Waits until no other write of the row has its turn in this gateway, and prepares if that has not been done.
-    async fn take_turn(&mut self) -> Result<Status, DomainError> {
+    async fn take_turn(&mut self) -> DomainResult<Status> {
         if self.status == Status::Open && self.turn_guard.is_none() {
             self.turn_guard = self.turn.wait().await;
             self.check_known()?;
@@ -330,7 +327,7 @@ impl ConditionalWrite {
     }
 
     /// Fails without contacting any node if another write through this gateway has confirmed a state in which the condition is false.
-    fn check_known(&mut self) -> Result<(), DomainError> {
+    fn check_known(&mut self) -> DomainResult<()> {
         let Some(condition) = &self.condition else { return Ok(()) };
         if self.call.is_some() {
             // The known state may be the effect of this very request, sent before.
@@ -344,7 +341,7 @@ impl ConditionalWrite {
         verdict
     }
 
-    async fn prepare(&mut self) -> Result<Status, DomainError> {
+    async fn prepare(&mut self) -> DomainResult<Status> {
         let since = self.turn.now();
         self.is_prepared = true;
         let found = self.operation.prepare().await.map_err(|e| self.failed(e))?;
@@ -358,7 +355,7 @@ impl ConditionalWrite {
         rows: Vec<RowBytes>,
         events: Vec<RowBytes>,
         etag: Option<&str>,
-    ) -> Result<Status, DomainError> {
+    ) -> DomainResult<Status> {
         let since = self.turn.now();
         self.first_sent.get_or_insert(since);
         let mut result = self.operation.write(rows, events).await;
@@ -388,7 +385,7 @@ impl ConditionalWrite {
         mut found: StepOutcome,
         since: u64,
         etag: Option<&str>,
-    ) -> Result<Status, DomainError> {
+    ) -> DomainResult<Status> {
         loop {
             if found == StepOutcome::Row
                 && let Some(slot) = self.own_current_version()
@@ -439,7 +436,7 @@ impl ConditionalWrite {
     }
 
     /// Aborts all attempts but the one whose version is in `slot`.
-    async fn abort_except(&mut self, slot: Slot) -> Result<StepOutcome, DomainError> {
+    async fn abort_except(&mut self, slot: Slot) -> DomainResult<StepOutcome> {
         self.operation.withdraw(self.created.iter().filter(|row| row.slot != slot).cloned().collect());
         let found = self.operation.fail().await.map_err(|e| self.failed(e))?;
         self.operation.withdraw(self.created.to_vec());

@@ -16,7 +16,7 @@ mod repair;
 mod turns;
 mod write;
 
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::Feed;
 use crate::data::store::Store;
 use crate::limits::{FAN_OUT, MAX_REPAIRS};
@@ -51,7 +51,7 @@ impl Rows {
     }
 }
 
-pub(crate) fn decode<R: Row>(bytes: &[u8]) -> Result<R, DomainError> {
+pub(crate) fn decode<R: Row>(bytes: &[u8]) -> DomainResult<R> {
     codec::decode(bytes).map_err(|e| DomainError::Damaged { detail: e.to_string() })
 }
 

@@ -1,6 +1,6 @@
 //! The preconditions that clients can put on a write, and how they are checked against the current object.
 
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::cas::{IdempotencyToken, Wanted};
 use hayloft_common::schema::ObjectVersion;
 
@@ -93,7 +93,7 @@ impl Precondition {
     }
 
     /// Checks the `ETag` conditions only, not size and date. `etag` is `None` if there is no object.
-    pub(super) fn check_etag(&self, etag: Option<&str>, key: &str) -> Result<(), DomainError> {
+    pub(super) fn check_etag(&self, etag: Option<&str>, key: &str) -> DomainResult<()> {
         let (matches, is_excluded) = match self {
             Self::Absent => (true, etag.is_some()),
             Self::Present => (etag.is_some(), false),
@@ -112,7 +112,7 @@ impl Precondition {
     }
 
     /// Checks the whole condition. `object` is `None` if there is no object.
-    pub(crate) fn check(&self, object: Option<&ObjectVersion>, key: &str) -> Result<(), DomainError> {
+    pub(crate) fn check(&self, object: Option<&ObjectVersion>, key: &str) -> DomainResult<()> {
         self.check_etag(object.map(|object| object.etag.as_str()), key)?;
         let (Self::Compound(all), Some(object)) = (self, object) else { return Ok(()) };
         if all.size.is_some_and(|size| size != object.size) {

@@ -4,7 +4,7 @@ use super::moment::Moment;
 use super::omitted::{MergedRange, ReadSize};
 use super::read::{Consistency, MergedRow};
 use super::{Rows, decode};
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use crate::data::store::{Replies, row_bytes};
 use hayloft_common::schema::{Row, TableId, place_of, sort_key};
 use hayloft_proto::message::table::{ReadRange, ReadRangeReply};
@@ -20,7 +20,7 @@ impl Rows {
         mut from: Vec<u8>,
         to: Option<Vec<u8>>,
         limit: usize,
-    ) -> Result<(Vec<R>, Option<Vec<u8>>), DomainError> {
+    ) -> DomainResult<(Vec<R>, Option<Vec<u8>>)> {
         let mut rows: Vec<R> = Vec::new();
         loop {
             let size = ReadSize { limit: (limit - rows.len()).clamp(1, 1000), omit: 0 };
@@ -41,7 +41,7 @@ impl Rows {
         from: &[u8],
         to: Option<&[u8]>,
         size: ReadSize,
-    ) -> Result<MergedRange<R>, DomainError> {
+    ) -> DomainResult<MergedRange<R>> {
         let ask = || ReadRange {
             table: R::TABLE,
             partition_key: partition_key.to_vec(),
@@ -89,7 +89,7 @@ impl Rows {
     }
 }
 
-fn merge<R: Row>(replies: &Replies<ReadRangeReply>) -> Result<MergedRange<R>, DomainError> {
+fn merge<R: Row>(replies: &Replies<ReadRangeReply>) -> DomainResult<MergedRange<R>> {
     // The merge is complete only below the lowest key at which a reply stopped.
     let next = replies.all.iter().filter_map(|r| r.next.as_ref()).min().map(|n| n.to_vec());
     let mut rows: BTreeMap<Vec<u8>, MergedRow<R>> = BTreeMap::new();

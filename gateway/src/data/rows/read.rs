@@ -17,7 +17,7 @@
 
 use super::moment::Moment;
 use super::{Rows, all, decode};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::store::{Replies, StoredRow, row_bytes};
 use crate::limits::FAN_OUT;
 use hayloft_common::schema::{BucketRow, Row, place_of};
@@ -74,7 +74,7 @@ impl<R: Row> MergedRow<R> {
 }
 
 /// Merges the replies of a quorum. The flag is true if they differ, which means that some node needs repair.
-fn merge<R: Row>(replies: &[StoredRow]) -> Result<(Option<R>, bool), DomainError> {
+fn merge<R: Row>(replies: &[StoredRow]) -> DomainResult<(Option<R>, bool)> {
     let differ = replies.windows(2).any(|pair| pair[0] != pair[1]);
     let mut merged: Option<R> = None;
     for bytes in replies.iter().flatten() {
@@ -96,7 +96,7 @@ impl Rows {
         &self,
         partition_key: Vec<u8>,
         sort_key: Vec<u8>,
-    ) -> Result<Option<R>, DomainError> {
+    ) -> DomainResult<Option<R>> {
         // Boxed because most callers hit a cache first. Inline, this future would enlarge theirs, which every request
         // moves.
         Box::pin(self.read_as(Consistency::Plain, partition_key, sort_key)).await
@@ -108,7 +108,7 @@ impl Rows {
         what: Consistency,
         partition_key: Vec<u8>,
         sort_key: Vec<u8>,
-    ) -> Result<Option<R>, DomainError> {
+    ) -> DomainResult<Option<R>> {
         let ask = ReadRow { table: R::TABLE, partition_key, sort_key };
         let mut asked = Moment::now(&self.env);
         let mut replies = self.store.read_row(ask.clone()).await?;
@@ -131,7 +131,7 @@ impl Rows {
         what: Consistency,
         asked: Moment,
         replies: &Replies<StoredRow>,
-    ) -> Result<Option<R>, DomainError> {
+    ) -> DomainResult<Option<R>> {
         let (row, differ) = merge::<R>(&replies.all)?;
         match &row {
             Some(row) if what == Consistency::Monotonic && (differ || !replies.lasting) => {
@@ -149,7 +149,7 @@ impl Rows {
         &self,
         partition_key: &[u8],
         keys: &[Vec<u8>],
-    ) -> Result<Vec<R>, DomainError> {
+    ) -> DomainResult<Vec<R>> {
         let mut out = Vec::with_capacity(keys.len());
         // In groups, so that no read exceeds `REPAIR_MAX_AGE` before it is written back.
         for keys in keys.chunks(8 * FAN_OUT) {
@@ -162,7 +162,7 @@ impl Rows {
         &self,
         partition_key: &[u8],
         keys: &[Vec<u8>],
-    ) -> Result<Vec<R>, DomainError> {
+    ) -> DomainResult<Vec<R>> {
         let read = |sort_key: &Vec<u8>| {
             let ask = ReadRow {
                 table: R::TABLE,

@@ -1,7 +1,7 @@
 //! Read repair: writing the merged result of a quorum read back to the replicas.
 
 use super::{Rows, all};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::moment::Moment;
 use crate::data::store::{WriteOutcome, row_bytes};
 use crate::limits::{WRITE_BACK_BYTES, WRITE_BACK_ROWS};
@@ -38,7 +38,7 @@ impl Rows {
         asked: Moment,
         place: Hash,
         rows: Vec<RowBytes>,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let failed = |detail: String| {
             DomainError::unavailable(format!(
                 "the value read could not be confirmed on enough nodes: {detail}"

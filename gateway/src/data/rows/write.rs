@@ -1,7 +1,7 @@
 //! Plain writes: rows are sent to a write quorum without being read first.
 
 use super::Rows;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::store::{WriteOutcome, row_bytes};
 use crate::limits::MAX_WRITE_ATTEMPTS;
 use hayloft_common::env::BackOff;
@@ -16,7 +16,7 @@ const CONTENTION: BackOff = BackOff { first: Duration::from_millis(10), longest:
 
 impl Rows {
     /// Writes a row that replicas merge with their own, so it cannot be outdated. One round trip.
-    pub(crate) async fn write_merge<R: Row>(&self, row: &R) -> Result<(), DomainError> {
+    pub(crate) async fn write_merge<R: Row>(&self, row: &R) -> DomainResult<()> {
         let place = place_of(&row.partition_key());
         self.store.write_rows(place, WriteMode::Merge, vec![row_bytes(row)]).await?;
         Ok(())
@@ -30,7 +30,7 @@ impl Rows {
         place: Hash,
         floor: Stamp,
         mut make: impl FnMut(Stamp) -> Vec<RowBytes> + Send,
-    ) -> Result<Stamp, DomainError> {
+    ) -> DomainResult<Stamp> {
         let mut attempts = self.plain_attempts(floor);
         loop {
             let stamp = attempts.stamp();
@@ -66,7 +66,7 @@ impl PlainAttempts<'_> {
 
     /// Records a refusal and backs off; fails once the attempts are used up. The first refusal usually means only that
     /// the clock is behind, so it is retried without a pause.
-    pub(crate) async fn retry_above(&mut self, newest: Stamp) -> Result<(), DomainError> {
+    pub(crate) async fn retry_above(&mut self, newest: Stamp) -> DomainResult<()> {
         self.floor = self.floor.max(newest);
         if self.is_retry() {
             tokio::time::sleep(CONTENTION.random(self.refused as u32, self.rows.env.random_u64())).await;

@@ -6,7 +6,7 @@
 use super::job::Job;
 use super::progress::{Progress, Stage, Wait};
 use super::worker::{Next, StageRunner};
-use crate::data::DomainError;
+use crate::data::DomainResult;
 use crate::jobs::lease::{Lease, LeaseRecord};
 use hayloft_common::crypt::Generation;
 use hayloft_common::id::BucketId;
@@ -92,7 +92,7 @@ pub(super) async fn run(job: &Job<'_>) {
 
 impl Holder<'_> {
     /// The lease of another gateway for the same goal, live or expired.
-    async fn other(&self) -> Result<Option<Lease<Record>>, DomainError> {
+    async fn other(&self) -> DomainResult<Option<Lease<Record>>> {
         let settings = self.job.gateway.control.read_settings(BUCKET).await?;
         let is_rival =
             |record: &Record| record.generation == self.job.goal.generation && record.holder != self.id;

@@ -7,7 +7,7 @@ use super::progress::{Amount, Skipped, Stage, Wait};
 use super::space::SpaceBudget;
 use crate::data::rows::decode;
 use crate::data::rows::moment::Moment;
-use crate::data::{Conversion, DomainError};
+use crate::data::{Conversion, DomainError, DomainResult};
 use crate::jobs::lifecycle::Throttle;
 use futures::future::join_all;
 use hayloft_common::id::{NodeId, UploadId, VersionId};
@@ -149,7 +149,7 @@ impl Round<'_> {
         }
     }
 
-    async fn reseal(&mut self, node: NodeId, asked: Moment, rows: Vec<RowBytes>) -> Result<(), DomainError> {
+    async fn reseal(&mut self, node: NodeId, asked: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
         if rows.is_empty() {
             return Ok(());
         }
@@ -161,7 +161,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    async fn encrypt(&mut self, node: NodeId, asked: Moment, rows: Vec<RowBytes>) -> Result<(), DomainError> {
+    async fn encrypt(&mut self, node: NodeId, asked: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
         let objects = &self.job.gateway.objects;
         let (versions, parts): (Vec<_>, Vec<_>) =
             rows.into_iter().partition(|row| row.table == TableId::Object);
@@ -201,7 +201,7 @@ impl Round<'_> {
     }
 
     /// The parts of a closed upload block nothing, because garbage collection releases them.
-    async fn count_parts(&mut self, parts: &[RowBytes]) -> Result<(), DomainError> {
+    async fn count_parts(&mut self, parts: &[RowBytes]) -> DomainResult<()> {
         let objects = &self.job.gateway.objects;
         // The parts of an upload are adjacent.
         let (mut last_upload, mut is_open) = (None, false);
@@ -229,12 +229,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    async fn count_version(
-        &mut self,
-        node: NodeId,
-        row: &ObjectRow,
-        result: Result<Conversion, DomainError>,
-    ) {
+    async fn count_version(&mut self, node: NodeId, row: &ObjectRow, result: DomainResult<Conversion>) {
         let Some(version) = row.live() else { return };
         let amount = Amount { count: 1, bytes: version.size };
         match result {

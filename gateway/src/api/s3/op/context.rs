@@ -7,7 +7,7 @@ use crate::api::s3::error::{Code, DELETE_MARKER, S3Error, S3Result, VERSION_ID};
 use crate::api::s3::request::S3Request;
 use crate::api::s3::xml::XmlWriter;
 use crate::api::s3::{S3Response, checksum};
-use crate::data::{Bucket, Checksum, DomainError, ObjectHead, VersionName, VersioningMode};
+use crate::data::{Bucket, Checksum, DomainError, DomainResult, ObjectHead, VersionName, VersioningMode};
 use crate::http::response::{set_header, typed_response};
 use crate::limits::CONTROL_PROPAGATION;
 use hayloft_common::id::VersionId;
@@ -47,7 +47,7 @@ impl Context {
     pub(super) async fn update_metadata(
         &self,
         bucket: &Bucket,
-        change: impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync,
+        change: impl Fn(&mut ObjectMetadata) -> DomainResult<()> + Send + Sync,
     ) -> S3Result<VersionId> {
         let permit = self.permit()?;
         let checked = |metadata: &mut ObjectMetadata| {
@@ -63,7 +63,7 @@ impl Context {
     }
 
     /// The object's key, checked for length.
-    pub(super) fn object_key(&self) -> Result<&str, DomainError> {
+    pub(super) fn object_key(&self) -> DomainResult<&str> {
         let len = self.request.object.len();
         if len > MAX_OBJECT_KEY {
             return Err(DomainError::KeyLength { len });

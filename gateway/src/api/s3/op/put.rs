@@ -14,7 +14,7 @@ use crate::api::s3::request::S3Request;
 use crate::api::s3::{S3Response, headers, storage_class};
 use crate::data::{
     Body, BodyError, BodyFault, Bucket, ChecksumAlgorithm, ChecksumRequest, DEFAULT_CHECKSUM, DomainError,
-    Expected, Gateway, PutObject,
+    DomainResult, Expected, Gateway, PutObject,
 };
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt as _};
@@ -61,7 +61,7 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
 }
 
 /// Passes the request's body to `store`. If that refuses the request before reading all of it, a short body is drained.
-pub(super) async fn with_body<T, F: Future<Output = Result<T, DomainError>>>(
+pub(super) async fn with_body<T, F: Future<Output = DomainResult<T>>>(
     cx: Context,
     length: u64,
     trailer: Option<TrailerSink>,
