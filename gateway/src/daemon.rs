@@ -114,11 +114,11 @@ pub fn start(parts: Parts) -> Core {
     let gateway = Gateway::with_clock(env.clone(), order, store, domain.clone());
     let stale = gateway.for_offline_reads(env.clone(), reachable, domain);
     let offline = Offline::new(cluster, gateway.clone(), stale);
-    let resealer = Resealer::start(&gateway, membership.clone(), answered(&traffic), planted);
+    let resealer = Resealer::start(&gateway, membership.clone(), request_count(&traffic), planted);
     Core { env, gateway, membership, resealer, offline, traffic }
 }
 
-fn answered(traffic: &Arc<Traffic>) -> lifecycle::RequestCount {
+fn request_count(traffic: &Arc<Traffic>) -> lifecycle::RequestCount {
     let traffic = traffic.clone();
     Arc::new(move || traffic.requests.load(Ordering::Relaxed))
 }
@@ -158,9 +158,9 @@ impl Clock for ClusterClock {
 const OPERATOR_PORTS: [&str; 2] = ["admin", "console"];
 
 /// Records a port's requests in the metrics.
-struct Observed(ApiMetrics, Arc<Traffic>);
+struct MetricsObserver(ApiMetrics, Arc<Traffic>);
 
-impl Observer for Observed {
+impl Observer for MetricsObserver {
     fn finished(&self, request: &Finished) {
         self.0.observe(request.endpoint, request.status, request.latency.as_secs_f64());
         self.0.observe_bytes(request.bytes_received, request.bytes_sent);
@@ -210,7 +210,7 @@ impl Ports {
         if !OPERATOR_PORTS.contains(&api) {
             self.announcer.count(metrics.clone());
         }
-        let observer = Arc::new(Observed(metrics, self.traffic.clone()));
+        let observer = Arc::new(MetricsObserver(metrics, self.traffic.clone()));
         let mut config = server_config(api, &self.limits, &self.proxies);
         config.access_log.clone_from(&self.access_log);
         config.max_connections += more_connections;
@@ -227,13 +227,13 @@ impl Ports {
 
 /// Runs a gateway until `stop`, and applies configuration reloads. Only the operators' ports open before `release` is ready.
 pub async fn run(
-    mut newest: watch::Receiver<Arc<GatewayConfig>>,
+    mut reloads: watch::Receiver<Arc<GatewayConfig>>,
     bandwidth_file: PathBuf,
     env: Env,
     release: impl Future<Output = ()>,
     stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
-    let config = newest.borrow_and_update().clone();
+    let config = reloads.borrow_and_update().clone();
     let config = &*config;
     advise_on_tcp(&*env.net);
     let identity = match &config.identity_file {
@@ -287,7 +287,7 @@ pub async fn run(
     let root_domain = config.s3_api.root_domain.clone();
     let s3 = WithMinioPaths { s3, gateway: core.gateway.clone(), monitor: monitor.clone(), root_domain };
     let delivery = start_background_work(config, &core, &ports, monitor.clone());
-    operator_ports(config, &core, &ports, tls.clone(), setup, monitor.clone(), newest).await?;
+    operator_ports(config, &core, &ports, tls.clone(), setup, monitor.clone(), reloads).await?;
     let released = async {
         release.await;
         monitor.set_held(false);
@@ -374,8 +374,8 @@ fn start_background_work(
 ) -> Delivery {
     let (env, gateway, instance) = (&core.env, &core.gateway, instance_name(config));
     gateway.overlay.set_connector(Arc::new(S3Connector::new(env.clone())));
-    worker::start(gateway, lifecycle::LifecycleRules(answered(&core.traffic)));
-    worker::start(gateway, lifecycle::Converter::new(env, &answered(&core.traffic)));
+    worker::start(gateway, lifecycle::LifecycleRules(request_count(&core.traffic)));
+    worker::start(gateway, lifecycle::Converter::new(env, &request_count(&core.traffic)));
     worker::start(gateway, snapshots::ScheduledSnapshots);
     worker::start(gateway, migration::Migration::new(&instance));
     worker::start(gateway, event_log::EventLog);
@@ -404,7 +404,7 @@ fn instance_name(config: &GatewayConfig) -> String {
     format!("{:?} {} {}", config.zone, machine.nodename().to_string_lossy(), config.s3_api.api_bind_addr)
 }
 
-/// Opens the admin and console ports, if configured. Their reloadable settings follow `newest`.
+/// Opens the admin and console ports, if configured. Their reloadable settings follow `reloads`.
 async fn operator_ports(
     config: &GatewayConfig,
     core: &Core,
@@ -412,7 +412,7 @@ async fn operator_ports(
     tls: Option<Arc<Tls>>,
     s3: S3Config,
     monitor: Arc<Monitor>,
-    mut newest: watch::Receiver<Arc<GatewayConfig>>,
+    mut reloads: watch::Receiver<Arc<GatewayConfig>>,
 ) -> anyhow::Result<()> {
     let (admin_addr, console_addr) = (&config.admin.api_bind_addr, &config.console.bind_addr);
     if admin_addr.is_none() && console_addr.is_none() {
@@ -441,8 +441,8 @@ async fn operator_ports(
         tracing::info!(addr, tls = secure, "console port is open");
     }
     env.spawn("admin access", async move {
-        while newest.changed().await.is_ok() {
-            let access = Access::from(&newest.borrow_and_update().admin);
+        while reloads.changed().await.is_ok() {
+            let access = Access::from(&reloads.borrow_and_update().admin);
             admin.access.store(Arc::new(access));
         }
     });
@@ -557,9 +557,9 @@ fn sample_cluster(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig)
         let (uploads, downloads) = admin.gateway.free_memory();
         buffers.ram_buffer_free_kb.set(as_i64((uploads + downloads) / 1024));
         polls.set(as_i64(admin.gateway.items.waiting_polls()));
-        let ends = admin.tls.as_ref().and_then(|tls| tls.expires_secs());
-        if let (Some(certificate), Some(ends)) = (&certificate, ends) {
-            certificate.set(i64::try_from(ends).unwrap_or(i64::MAX));
+        let expiry = admin.tls.as_ref().and_then(|tls| tls.expires_secs());
+        if let (Some(certificate), Some(expiry)) = (&certificate, expiry) {
+            certificate.set(i64::try_from(expiry).unwrap_or(i64::MAX));
         }
         let pool = admin.membership.cluster().pool();
         let now = admin.membership.cluster().env().now();
@@ -567,9 +567,9 @@ fn sample_cluster(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig)
             let (stats, capacity) = (pool.peer_stats(*node), role.capacity.to_string());
             let labels = [&node.to_string(), &capacity, "0", &role.zone];
             gauges.layout_node_connected.with_label_values(&labels).set(i64::from(stats.connected));
-            let heard = stats.last_received.filter(|_| !stats.connected);
-            let gone = heard.map_or(Duration::ZERO, |heard| now.saturating_sub(heard));
-            gauges.layout_node_disconnected_time.with_label_values(&labels).set(gone.as_secs_f64());
+            let last_seen = stats.last_received.filter(|_| !stats.connected);
+            let downtime = last_seen.map_or(Duration::ZERO, |last_seen| now.saturating_sub(last_seen));
+            gauges.layout_node_disconnected_time.with_label_values(&labels).set(downtime.as_secs_f64());
         }
         for info in admin.membership.peers() {
             if let Some(time) = pool.peer_stats(info.id).srtt {

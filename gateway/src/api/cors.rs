@@ -13,7 +13,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 
 /// The `Vary` header of CORS responses.
-const VARIES_BY: HeaderValue =
+const VARY_VALUE: HeaderValue =
     HeaderValue::from_static("Origin, Access-Control-Request-Headers, Access-Control-Request-Method");
 
 /// Why a preflight is refused.
@@ -42,15 +42,16 @@ pub(crate) async fn preflight(
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
     let origin = text(ORIGIN).ok_or(CorsError::NoOrigin)?;
     let method = text(ACCESS_CONTROL_REQUEST_METHOD).ok_or(CorsError::NoMethod)?;
-    let wanted = text(ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default();
-    let wanted: Vec<&str> = wanted.split(',').map(str::trim).filter(|name| !name.is_empty()).collect();
+    let header_names = text(ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default();
+    let header_names: Vec<&str> =
+        header_names.split(',').map(str::trim).filter(|name| !name.is_empty()).collect();
     let cors = rules(gateway, bucket.ok_or(CorsError::NotEnabled)?).await?.ok_or(CorsError::NotEnabled)?;
-    let rule = cors.rule_for(origin, method, &wanted).ok_or(CorsError::NotAllowed)?;
+    let rule = cors.rule_for(origin, method, &header_names).ok_or(CorsError::NotAllowed)?;
     let mut response = Response::new(ResponseBody::Empty);
     let out = response.headers_mut();
-    admit(rule, origin, out);
-    if !wanted.is_empty() {
-        set_header(out, ACCESS_CONTROL_ALLOW_HEADERS, &wanted.join(", ").to_ascii_lowercase());
+    apply_rule(rule, origin, out);
+    if !header_names.is_empty() {
+        set_header(out, ACCESS_CONTROL_ALLOW_HEADERS, &header_names.join(", ").to_ascii_lowercase());
     }
     if let Some(seconds) = rule.max_age {
         set_header(out, ACCESS_CONTROL_MAX_AGE, &seconds.to_string());
@@ -59,28 +60,28 @@ pub(crate) async fn preflight(
 }
 
 /// The origin and method of a cross-origin request.
-pub(crate) struct Page {
+pub(crate) struct CorsRequest {
     origin: String,
     method: String,
 }
 
-impl Page {
+impl CorsRequest {
     pub(crate) fn of(request: &Parts) -> Option<Self> {
         let origin = request.headers.get(ORIGIN)?.to_str().ok()?.to_owned();
         // S3 matches rules against this header on any request. Scripts in a browser cannot set it.
-        let named =
+        let declared =
             request.headers.get(ACCESS_CONTROL_REQUEST_METHOD).and_then(|method| method.to_str().ok());
-        let method = named.unwrap_or(request.method.as_str()).to_owned();
+        let method = declared.unwrap_or(request.method.as_str()).to_owned();
         (request.method != Method::OPTIONS).then_some(Self { origin, method })
     }
 
     /// Adds CORS headers to a response, even an error, if a bucket rule matches.
-    pub(crate) async fn admit(&self, gateway: &Gateway, bucket: &str, out: &mut HeaderMap) {
+    pub(crate) async fn add_headers(&self, gateway: &Gateway, bucket: &str, out: &mut HeaderMap) {
         // Without rules no headers are set, so the browser hides the response.
         if let Ok(Some(cors)) = rules(gateway, bucket).await {
-            out.insert(VARY, VARIES_BY);
+            out.insert(VARY, VARY_VALUE);
             if let Some(rule) = cors.rule_for(&self.origin, &self.method, &[]) {
-                admit(rule, &self.origin, out);
+                apply_rule(rule, &self.origin, out);
             }
         }
     }
@@ -94,7 +95,7 @@ async fn rules(gateway: &Gateway, bucket: &str) -> DomainResult<Option<Cors>> {
     }
 }
 
-fn admit(rule: &CorsRule, origin: &str, out: &mut HeaderMap) {
+fn apply_rule(rule: &CorsRule, origin: &str, out: &mut HeaderMap) {
     if rule.allows_any_origin() {
         out.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     } else {
@@ -105,5 +106,5 @@ fn admit(rule: &CorsRule, origin: &str, out: &mut HeaderMap) {
     if !rule.exposed.is_empty() {
         set_header(out, ACCESS_CONTROL_EXPOSE_HEADERS, &rule.exposed.join(", "));
     }
-    out.insert(VARY, VARIES_BY);
+    out.insert(VARY, VARY_VALUE);
 }

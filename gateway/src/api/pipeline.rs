@@ -42,7 +42,7 @@ pub trait Api: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Response<ResponseBody>, Self::Failure>>;
 
     /// Renders an error response.
-    fn answer(&self, failure: Self::Failure, context: ErrorContext<'_>) -> Response<ResponseBody>;
+    fn error_response(&self, failure: Self::Failure, context: ErrorContext<'_>) -> Response<ResponseBody>;
 }
 
 /// Why the pipeline rejects a request.
@@ -150,10 +150,10 @@ impl<A: Api> Pipeline<A> {
         if parts.method == Method::OPTIONS {
             *endpoint = "Preflight";
             let bucket = self.api.bucket(&host, parts.uri.path());
-            let answer = Box::pin(cors::preflight(&self.gateway, bucket.as_deref(), &parts.headers)).await;
-            return Ok(answer.map_err(PipelineError::from)?);
+            let result = Box::pin(cors::preflight(&self.gateway, bucket.as_deref(), &parts.headers)).await;
+            return Ok(result.map_err(PipelineError::from)?);
         }
-        let known = parts.extensions.get::<Preauthenticated>().cloned();
+        let preauthenticated = parts.extensions.get::<Preauthenticated>().cloned();
         let mut query = signed_query.clone();
         let hoisted = if presigned::is_presigned(&query) {
             presigned::hoisted(&mut query)
@@ -176,7 +176,7 @@ impl<A: Api> Pipeline<A> {
             host: &head.host,
         };
         let now_secs = self.env.wall_millis() / 1000;
-        let caller = match known {
+        let caller = match preauthenticated {
             Some(Preauthenticated(caller)) => caller,
             None => auth::authenticate(&self.auth, now_secs, signed, self.gateway.as_ref())
                 .await
@@ -186,7 +186,7 @@ impl<A: Api> Pipeline<A> {
         self.api.run(Accepted { operation, caller, now_secs, head, body, info }).await
     }
 
-    pub(crate) fn answer(
+    pub(crate) fn error_response(
         &self,
         failure: A::Failure,
         path: &str,
@@ -194,7 +194,7 @@ impl<A: Api> Pipeline<A> {
         method: &Method,
     ) -> Response<ResponseBody> {
         let (region, is_head) = (self.auth.region.as_str(), *method == Method::HEAD);
-        self.api.answer(failure, ErrorContext { path, request_id, region, is_head })
+        self.api.error_response(failure, ErrorContext { path, request_id, region, is_head })
     }
 }
 
@@ -221,22 +221,23 @@ impl<A: Api> Handler for Pipeline<A> {
         Box::pin(async move {
             let (parts, body) = request.into_parts();
             let (path, method, id) = (parts.uri.path().to_owned(), parts.method.clone(), info.id.clone());
-            let page = cors::Page::of(&parts).map(|page| (page, self.bucket(&parts)));
+            let cors_request =
+                cors::CorsRequest::of(&parts).map(|cors_request| (cors_request, self.bucket(&parts)));
             let mut endpoint = "Unknown";
-            let done = self.serve(parts, body, info, &mut endpoint).await;
-            let mut response = done.unwrap_or_else(|failure| {
+            let result = self.serve(parts, body, info, &mut endpoint).await;
+            let mut response = result.unwrap_or_else(|failure| {
                 tracing::debug!(error = %failure, "request refused");
-                self.answer(failure, &path, &id, &method)
+                self.error_response(failure, &path, &id, &method)
             });
             response.extensions_mut().insert(Endpoint(endpoint));
-            if let Some((page, Some(bucket))) = page {
-                Box::pin(page.admit(&self.gateway, &bucket, response.headers_mut())).await;
+            if let Some((cors_request, Some(bucket))) = cors_request {
+                Box::pin(cors_request.add_headers(&self.gateway, &bucket, response.headers_mut())).await;
             }
             response
         })
     }
 
     fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {
-        self.answer(PipelineError::from(why).into(), request.uri.path(), &info.id, &request.method)
+        self.error_response(PipelineError::from(why).into(), request.uri.path(), &info.id, &request.method)
     }
 }

@@ -28,8 +28,8 @@ use std::sync::Arc;
 const MAX_BODY: usize = 64 << 10;
 const NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 /// The allowed and default lifetimes, in seconds.
-const ROLE: (RangeInclusive<u64>, u64) = (900..=43_200, 3600);
-const TOKEN: (RangeInclusive<u64>, u64) = (900..=129_600, 43_200);
+const ROLE_LIFETIME: (RangeInclusive<u64>, u64) = (900..=43_200, 3600);
+const TOKEN_LIFETIME: (RangeInclusive<u64>, u64) = (900..=129_600, 43_200);
 
 /// The handler of the S3 port, which serves both S3 and STS.
 pub struct WithSts<H> {
@@ -46,7 +46,7 @@ impl<H: Handler> WithSts<H> {
         Self { s3, gateway, env, auth: AuthConfig { service: "sts", version_2: false, ..auth.clone() } }
     }
 
-    async fn answer(
+    async fn serve(
         &self,
         mut parts: Parts,
         mut body: RequestBody,
@@ -105,27 +105,27 @@ impl<H: Handler> WithSts<H> {
             let text = format!("The parameter `{name}` is given more than once.");
             return Err(S3Error::argument(name, "", text));
         }
-        let ask = StsRequest { form, key: &key, now_secs, id: &info.id };
-        let only_keys = || match session {
+        let call = StsRequest { form, key: &key, now_secs, id: &info.id };
+        let require_access_key = || match session {
             Some(_) => Err(S3Error::access_denied(
                 "Temporary credentials cannot be used to request new credentials. Use an access key.",
             )),
             None => Ok(()),
         };
-        match ask.form.get("Action").unwrap_or_default() {
+        match call.form.get("Action").unwrap_or_default() {
             "GetCallerIdentity" => {
                 *action = "GetCallerIdentity";
-                Ok(ask.identity())
+                Ok(call.identity())
             }
             "AssumeRole" => {
                 *action = "AssumeRole";
-                only_keys()?;
-                ask.assume_role()
+                require_access_key()?;
+                call.assume_role()
             }
             "GetSessionToken" => {
                 *action = "GetSessionToken";
-                only_keys()?;
-                ask.session_token()
+                require_access_key()?;
+                call.session_token()
             }
             other => Err(S3Error::not_implemented(format_args!("the action `{other}`"))),
         }
@@ -165,8 +165,8 @@ impl StsRequest<'_> {
                 format!("GetSessionToken does not accept `{name}`. Use AssumeRole to restrict credentials.");
             return Err(S3Error::new(Code::InvalidArgument, text));
         }
-        let (made, until_secs) = self.credentials(&TOKEN, String::new())?;
-        Ok(self.document("GetSessionToken", |xml| write(xml, &made, until_secs)))
+        let (issued, until_secs) = self.credentials(&TOKEN_LIFETIME, String::new())?;
+        Ok(self.document("GetSessionToken", |xml| write(xml, &issued, until_secs)))
     }
 
     fn assume_role(&self) -> S3Result<XmlWriter> {
@@ -178,10 +178,10 @@ impl StsRequest<'_> {
         if let Some((name, _)) = self.form.iter().find(|(name, _)| name.starts_with("PolicyArns.")) {
             return Err(S3Error::not_implemented(format_args!("`{name}` (use an inline `Policy` instead)")));
         }
-        let (made, until_secs) = self.credentials(&ROLE, policy.to_owned())?;
+        let (issued, until_secs) = self.credentials(&ROLE_LIFETIME, policy.to_owned())?;
         let name = self.form.get("RoleSessionName").unwrap_or("session");
         Ok(self.document("AssumeRole", |xml| {
-            write(xml, &made, until_secs);
+            write(xml, &issued, until_secs);
             let arn = format!("arn:aws:sts::{ACCOUNT}:assumed-role/{}/{name}", self.key.id);
             xml.open("AssumedRoleUser").text("Arn", &arn);
             xml.text("AssumedRoleId", &format!("{}:{name}", self.key.id)).close("AssumedRoleUser");
@@ -190,14 +190,16 @@ impl StsRequest<'_> {
 
     fn credentials(
         &self,
-        (lasts, usual): &(RangeInclusive<u64>, u64),
+        (allowed, default_secs): &(RangeInclusive<u64>, u64),
         policy: String,
     ) -> S3Result<(Credentials, u64)> {
         let wanted = self.form.get("DurationSeconds").map(str::parse).transpose();
-        let seconds =
-            wanted.ok().map(|wanted| wanted.unwrap_or(*usual)).filter(|seconds| lasts.contains(seconds));
+        let seconds = wanted
+            .ok()
+            .map(|wanted| wanted.unwrap_or(*default_secs))
+            .filter(|seconds| allowed.contains(seconds));
         let seconds = seconds.ok_or_else(|| {
-            let text = format!("DurationSeconds must be {} to {}.", lasts.start(), lasts.end());
+            let text = format!("DurationSeconds must be {} to {}.", allowed.start(), allowed.end());
             S3Error::new(Code::InvalidArgument, text)
         })?;
         let session = Session { key: self.key.id.0.clone(), until_secs: self.now_secs + seconds, policy };
@@ -206,17 +208,17 @@ impl StsRequest<'_> {
     }
 }
 
-fn write(xml: &mut XmlWriter, made: &Credentials, until_secs: u64) {
+fn write(xml: &mut XmlWriter, issued: &Credentials, until_secs: u64) {
     xml.open("Credentials")
-        .text("AccessKeyId", &made.id)
-        .text("SecretAccessKey", &made.secret)
-        .text("SessionToken", &made.token)
+        .text("AccessKeyId", &issued.id)
+        .text("SecretAccessKey", &issued.secret)
+        .text("SessionToken", &issued.token)
         .text("Expiration", &date::iso(until_secs * 1000))
         .close("Credentials");
 }
 
 /// An error in STS's format.
-fn refusal(error: &S3Error, id: &str) -> XmlWriter {
+fn error_document(error: &S3Error, id: &str) -> XmlWriter {
     let mut xml = XmlWriter::document();
     xml.open("ErrorResponse").open("Error");
     xml.text("Type", if error.code.status() < 500 { "Sender" } else { "Receiver" });
@@ -228,20 +230,20 @@ fn refusal(error: &S3Error, id: &str) -> XmlWriter {
 impl<H: Handler> Handler for WithSts<H> {
     fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_> {
         let kind = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-        let is_ours = request.method() == Method::POST
+        let is_sts = request.method() == Method::POST
             && request.uri().path() == "/"
             && kind.starts_with(b"application/x-www-form-urlencoded");
-        if !is_ours {
+        if !is_sts {
             return self.s3.handle(request, info);
         }
         Box::pin(async move {
             let (parts, body) = request.into_parts();
             let mut action = "Unknown";
-            let (status, xml) = match self.answer(parts, body, &info, &mut action).await {
+            let (status, xml) = match self.serve(parts, body, &info, &mut action).await {
                 Ok(xml) => (StatusCode::OK, xml),
                 Err(error) => {
                     let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::BAD_REQUEST);
-                    (status, refusal(&error, &info.id))
+                    (status, error_document(&error, &info.id))
                 }
             };
             let mut response = typed_response("text/xml", xml.finish());

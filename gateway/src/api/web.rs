@@ -48,19 +48,19 @@ struct WebRequest<'a> {
 
 impl Web {
     fn bucket(&self, host: &str) -> String {
-        let below = vhost::bucket_of_host(host, self.root_domain.as_deref());
-        below.unwrap_or_else(|| vhost::without_port(host).trim_end_matches('.').to_ascii_lowercase())
+        let subdomain = vhost::bucket_of_host(host, self.root_domain.as_deref());
+        subdomain.unwrap_or_else(|| vhost::without_port(host).trim_end_matches('.').to_ascii_lowercase())
     }
 
-    async fn answer(&self, parts: &Parts, info: &RequestInfo) -> Response<ResponseBody> {
+    async fn serve(&self, parts: &Parts, info: &RequestInfo) -> Response<ResponseBody> {
         let host = pipeline::host_of(parts);
         let bucket = self.bucket(&host);
         if parts.method == Method::OPTIONS {
-            let answer = cors::preflight(&self.gateway, Some(&bucket), &parts.headers).await;
-            return answer.unwrap_or_else(|error| page(&PipelineError::from(error).into(), info));
+            let result = cors::preflight(&self.gateway, Some(&bucket), &parts.headers).await;
+            return result.unwrap_or_else(|error| page(&PipelineError::from(error).into(), info));
         }
-        let visit = match self.begin(parts, info, &host, &bucket).await {
-            Ok(visit) => visit,
+        let web_request = match self.begin(parts, info, &host, &bucket).await {
+            Ok(web_request) => web_request,
             Err(error) => return page(&error, info),
         };
         let path = parts.uri.path();
@@ -68,9 +68,9 @@ impl Web {
             Ok(key) => key,
             Err(error) => return page(&PipelineError::Uri(error).into(), info),
         };
-        match visit.page(&key).await {
+        match web_request.page(&key).await {
             Ok(response) => response,
-            Err(error) => visit.error_page(&key, error).await,
+            Err(error) => web_request.error_page(&key, error).await,
         }
     }
 
@@ -105,7 +105,7 @@ impl WebRequest<'_> {
         match self.open(&key).await {
             Ok((open, permit)) => {
                 if let Some(to) = open.head.metadata().header(REDIRECT) {
-                    return Ok(moved(StatusCode::MOVED_PERMANENTLY, to));
+                    return Ok(redirect_to(StatusCode::MOVED_PERMANENTLY, to));
                 }
                 self.response(&self.parts.headers, open, &permit).await
             }
@@ -113,7 +113,7 @@ impl WebRequest<'_> {
                 // The path may be a folder without its trailing slash.
                 let folder = format!("{path}/");
                 match self.open(&self.site.key_of(&folder)).await {
-                    Ok(_) => Ok(moved(StatusCode::FOUND, &folder_location(&folder))),
+                    Ok(_) => Ok(redirect_to(StatusCode::FOUND, &folder_location(&folder))),
                     Err(_) => Err(error),
                 }
             }
@@ -127,9 +127,9 @@ impl WebRequest<'_> {
             NotAuthorized::Denied { .. } => S3Error::access_denied("Access Denied"),
             NotAuthorized::Failed(_) => conceal::refusal(&self.requester, error),
         };
-        let wanted =
+        let requested =
             actions::access_request(self.requester.clone(), Call::plain(&GET_OBJECT, self.bucket, key))?;
-        let permit = authorize::authorize(self.gateway, wanted).await.map_err(refusal)?;
+        let permit = authorize::authorize(self.gateway, requested).await.map_err(refusal)?;
         let mut open = match self.gateway.overlay.open(permit.bucket(), key, None, Some(0..u64::MAX)).await {
             Ok(open) => open,
             // Unlike the S3 port, a website says that a page is missing if the page would be public.
@@ -165,23 +165,23 @@ impl WebRequest<'_> {
     }
 
     /// The response with an object. The query is ignored: visitors must not choose its headers by `response-*`.
-    async fn response(&self, asked: &HeaderMap, open: OpenObject, permit: &Permit) -> S3Result<S3Response> {
-        let mut response = read_response(&self.parts.method, asked, &Query::default(), open).await?;
+    async fn response(&self, sent: &HeaderMap, open: OpenObject, permit: &Permit) -> S3Result<S3Response> {
+        let mut response = read_response(&self.parts.method, sent, &Query::default(), open).await?;
         conceal::headers(permit, &mut response);
         Ok(response)
     }
 }
 
-fn redirect(visit: &WebRequest<'_>, to: &RedirectTarget) -> Response<ResponseBody> {
+fn redirect(web_request: &WebRequest<'_>, to: &RedirectTarget) -> Response<ResponseBody> {
     let protocol = match to.protocol {
         Some(Protocol::Https) => "https",
-        None if visit.info.tls => "https",
+        None if web_request.info.tls => "https",
         Some(Protocol::Http) | None => "http",
     };
-    let host = to.host.as_deref().unwrap_or(visit.host);
+    let host = to.host.as_deref().unwrap_or(web_request.host);
     let status = StatusCode::from_u16(to.code).unwrap_or(StatusCode::MOVED_PERMANENTLY);
     let (start, rest) = (url_text(&to.replacement), percent::encode(&to.key, false));
-    moved(status, &format!("{protocol}://{host}/{start}{rest}"))
+    redirect_to(status, &format!("{protocol}://{host}/{start}{rest}"))
 }
 
 /// A rule's text, with only the characters encoded that are invalid in a URL.
@@ -199,7 +199,7 @@ fn folder_location(folder: &str) -> String {
     }
 }
 
-fn moved(status: StatusCode, to: &str) -> Response<ResponseBody> {
+fn redirect_to(status: StatusCode, to: &str) -> Response<ResponseBody> {
     let mut response = pipeline::empty(status);
     set_header(response.headers_mut(), header::LOCATION, to);
     response
@@ -234,14 +234,14 @@ impl Handler for Web {
     fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_> {
         Box::pin(async move {
             let (parts, _) = request.into_parts();
-            let mut response = self.answer(&parts, &info).await;
+            let mut response = self.serve(&parts, &info).await;
             if parts.method == Method::HEAD {
                 *response.body_mut() = ResponseBody::Empty;
             }
             response.extensions_mut().insert(Endpoint("Website"));
-            if let Some(page) = cors::Page::of(&parts) {
+            if let Some(cors_request) = cors::CorsRequest::of(&parts) {
                 let bucket = self.bucket(&pipeline::host_of(&parts));
-                page.admit(&self.gateway, &bucket, response.headers_mut()).await;
+                cors_request.add_headers(&self.gateway, &bucket, response.headers_mut()).await;
             }
             response
         })

@@ -48,7 +48,7 @@ pub struct Rules {
 pub enum Answer {
     Yes,
     No,
-    /// Allowed if the object's own ACL grants it ([`Rules::opens`]).
+    /// Allowed if the object's own ACL grants it ([`Rules::acl_grants`]).
     CheckObjectAcl,
     /// Allowed if it overwrites nothing, as with `If-None-Match: *`.
     IfNew,
@@ -88,12 +88,12 @@ impl Rules {
         })
     }
 
-    /// Decides one action, and says what allows it. `given`: the rights of the key; `is_enough`: whether they cover the action.
+    /// Decides one action, and says what allows it. `given`: the rights of the key; `has_right`: whether they cover the action.
     pub fn evaluate(
         &self,
         query: &PolicyQuery<'_>,
         given: Permissions,
-        is_enough: bool,
+        has_right: bool,
         request: &Evaluation<'_>,
     ) -> (Answer, Option<Basis>) {
         let allowed = |basis| (Answer::Yes, Some(basis));
@@ -103,14 +103,15 @@ impl Rules {
         let verdict = self.policy.as_ref().map(|policy| policy.evaluate(policy.bucket(), query, request));
         match verdict.unwrap_or(Verdict::NoMatch) {
             Verdict::Denied => return (Answer::No, None),
-            _ if is_enough => return allowed(Basis::KeyRights),
+            _ if has_right => return allowed(Basis::KeyRights),
             Verdict::Allowed if !self.is_restricted(given) => return allowed(Basis::Policy),
             Verdict::Allowed | Verdict::NoMatch => {}
         }
         let of_bucket = BUCKET_ACL_ACTIONS.iter().find(|(action, _)| *action == query.action);
         if self.without_acls {
             (Answer::No, None)
-        } else if of_bucket.is_some_and(|(_, permission)| self.opens(&self.acl, *permission, query.key)) {
+        } else if of_bucket.is_some_and(|(_, permission)| self.acl_grants(&self.acl, *permission, query.key))
+        {
             allowed(Basis::BucketAcl)
         } else if OBJECT_ACL_ACTIONS.contains(&query.action)
             && (query.key.is_some() || !self.block.ignore_public_acls)
@@ -129,7 +130,7 @@ impl Rules {
     /// Whether the policy or the bucket's ACL could allow this, on some object and with some condition values.
     pub fn could_allow(&self, query: &PolicyQuery<'_>) -> bool {
         let by_acl = |(action, permission): &(&str, Permission)| {
-            *action == query.action && self.opens(&self.acl, *permission, query.key)
+            *action == query.action && self.acl_grants(&self.acl, *permission, query.key)
         };
         self.policy_could_allow(query)
             || BUCKET_ACL_ACTIONS.iter().any(by_acl)
@@ -137,7 +138,7 @@ impl Rules {
     }
 
     pub fn acl_allows_writes(&self, key: Option<&str>) -> bool {
-        self.opens(&self.acl, Permission::Write, key)
+        self.acl_grants(&self.acl, Permission::Write, key)
     }
 
     pub fn policy_could_allow(&self, query: &PolicyQuery<'_>) -> bool {
@@ -157,7 +158,7 @@ impl Rules {
     }
 
     /// Whether `acl` grants `permission` to `key`, which is `None` for an anonymous caller.
-    pub fn opens(&self, acl: &AccessList, permission: Permission, key: Option<&str>) -> bool {
+    pub fn acl_grants(&self, acl: &AccessList, permission: Permission, key: Option<&str>) -> bool {
         !self.without_acls
             && if self.block.ignore_public_acls {
                 acl.without_public().allows(permission, key)
@@ -217,9 +218,9 @@ mod tests {
         action: &str,
         object: Option<&str>,
     ) -> Answer {
-        let is_enough = given.read && matches!(action, "s3:GetObject" | "s3:ListBucket");
+        let has_right = given.read && matches!(action, "s3:GetObject" | "s3:ListBucket");
         let evaluation = Evaluation::new(&Nothing, MAX_STEPS);
-        rules.evaluate(&PolicyQuery { key, action, object }, given, is_enough, &evaluation).0
+        rules.evaluate(&PolicyQuery { key, action, object }, given, has_right, &evaluation).0
     }
 
     fn policy(effect: &str, action: &str) -> Policy {
@@ -238,9 +239,9 @@ mod tests {
         assert_eq!(evaluate(&rules, Some("k"), NONE, "s3:ListBucket", None), Answer::No);
         assert_eq!(evaluate(&rules, None, NONE, "s3:PutObject", Some("a")), Answer::No);
         assert_eq!(evaluate(&rules, None, NONE, "s3:GetObject", Some("a")), Answer::CheckObjectAcl);
-        let opens = |acl, key| rules.opens(&AccessList::Canned(acl), Permission::Read, key);
-        assert!(!opens(CannedAcl::Private, Some("k")));
-        assert!(opens(CannedAcl::PublicRead, None));
+        let acl_grants = |acl, key| rules.acl_grants(&AccessList::Canned(acl), Permission::Read, key);
+        assert!(!acl_grants(CannedAcl::Private, Some("k")));
+        assert!(acl_grants(CannedAcl::PublicRead, None));
     }
 
     #[test]
@@ -275,11 +276,11 @@ mod tests {
         let writer = Permissions { write: true, ..NONE };
         assert_eq!(evaluate(&closed, Some("k"), writer, "s3:GetObject", Some("a")), Answer::Yes);
         let public = AccessList::Canned(CannedAcl::PublicRead);
-        assert!(!closed.opens(&public, Permission::Read, None));
+        assert!(!closed.acl_grants(&public, Permission::Read, None));
         assert_eq!(closed.check_acl(&public), Err(AclRefusal::Public));
         assert_eq!(closed.check_acl(&AccessList::PRIVATE), Ok(()));
         let chosen: AccessList = "grants:READ=k".parse().unwrap();
-        assert!(closed.opens(&chosen, Permission::Read, Some("k")), "he was chosen");
+        assert!(closed.acl_grants(&chosen, Permission::Read, Some("k")), "he was chosen");
         assert_eq!(closed.check_acl(&chosen), Ok(()));
         assert!(!closed.permits_policy(&policy("Allow", "s3:GetObject")));
         let enforced = Rules { without_acls: true, ..open() };

@@ -31,61 +31,61 @@ const DEDUP_WINDOW_MS: u64 = 60_000;
 /// A gateway's event queue.
 pub struct Events {
     env: Env,
-    waiting: Mutex<VecDeque<(String, Event)>>,
+    queue: Mutex<VecDeque<(String, Event)>>,
     /// Held during a flush. Holds the time of the last expiry.
     writing: tokio::sync::Mutex<Option<Duration>>,
 }
 
 impl Events {
     pub(crate) fn new(env: Env) -> Self {
-        Self { env, waiting: Mutex::default(), writing: tokio::sync::Mutex::default() }
+        Self { env, queue: Mutex::default(), writing: tokio::sync::Mutex::default() }
     }
 
     /// Records an administrative change.
     pub fn changed(&self, who: &str, what: String) {
         let now_ms = self.env.wall_millis();
-        let mark = format!("{:08x}", self.env.random_u64() as u32);
+        let suffix = format!("{:08x}", self.env.random_u64() as u32);
         let event = Event { at: write_iso(now_ms), kind: EventKind::Change, who: Some(who.to_owned()), what };
-        self.note(now_ms, &mark, event);
+        self.enqueue(now_ms, &suffix, event);
     }
 
     /// Records an event that other gateways may observe too.
     pub fn seen(&self, kind: EventKind, what: String) {
         let now_ms = self.env.wall_millis();
-        let mark = Hash::of(format!("{kind:?} {what}").as_bytes()).to_string();
+        let suffix = Hash::of(format!("{kind:?} {what}").as_bytes()).to_string();
         let window_start_ms = now_ms / DEDUP_WINDOW_MS * DEDUP_WINDOW_MS;
-        self.note(window_start_ms, &mark[..8], Event { at: write_iso(now_ms), kind, who: None, what });
+        self.enqueue(window_start_ms, &suffix[..8], Event { at: write_iso(now_ms), kind, who: None, what });
     }
 
-    fn note(&self, place_ms: u64, mark: &str, event: Event) {
+    fn enqueue(&self, key_time_ms: u64, suffix: &str, event: Event) {
         tracing::info!(kind = ?event.kind, who = event.who, "event: {}", event.what);
-        let mut waiting = self.waiting.lock();
-        if waiting.len() >= MAX_QUEUED {
-            waiting.pop_front();
+        let mut queue = self.queue.lock();
+        if queue.len() >= MAX_QUEUED {
+            queue.pop_front();
         }
-        waiting.push_back((format!("{} {mark}", write_iso(place_ms)), event));
+        queue.push_back((format!("{} {suffix}", write_iso(key_time_ms)), event));
     }
 
     /// Flushes the queue, and deletes expired events.
     pub async fn write(&self, items: &Items) -> ItemResult<()> {
-        let mut forgotten = self.writing.lock().await;
-        let home = Bucket::system(SYSTEM_BUCKET);
+        let mut last_pruned = self.writing.lock().await;
+        let bucket = Bucket::system(SYSTEM_BUCKET);
         loop {
-            let Some((key, event)) = self.waiting.lock().front().cloned() else { break };
+            let Some((key, event)) = self.queue.lock().front().cloned() else { break };
             let json = Bytes::from(serde_json::to_vec(&event).unwrap_or_default());
-            items.insert(&home, PARTITION, &key, Context::new(), Some(json)).await?;
-            self.waiting.lock().pop_front_if(|(first, _)| *first == key);
+            items.insert(&bucket, PARTITION, &key, Context::new(), Some(json)).await?;
+            self.queue.lock().pop_front_if(|(first, _)| *first == key);
         }
         let now = self.env.now();
-        if forgotten.is_none_or(|at| now.saturating_sub(at) >= PRUNE_INTERVAL) {
+        if last_pruned.is_none_or(|at| now.saturating_sub(at) >= PRUNE_INTERVAL) {
             let end = self.env.wall_millis().saturating_sub(RETENTION.as_millis() as u64);
             let old = K2vDelete {
                 partition_key: PARTITION.into(),
                 end: Some(write_iso(end)),
                 ..K2vDelete::default()
             };
-            items.delete_batch(&home, &[old]).await?;
-            *forgotten = Some(now);
+            items.delete_batch(&bucket, &[old]).await?;
+            *last_pruned = Some(now);
         }
         Ok(())
     }
@@ -127,8 +127,8 @@ async fn read_into(
         let written =
             item.values().into_iter().flatten().filter_map(|json| serde_json::from_slice(json).ok());
         if let Some(event) = written.min_by(|a: &Event, b| a.at.cmp(&b.at)) {
-            let mark = key.rsplit(' ').next().unwrap_or_default();
-            found.insert(format!("{} {mark}", event.at), event);
+            let suffix = key.rsplit(' ').next().unwrap_or_default();
+            found.insert(format!("{} {suffix}", event.at), event);
         }
     }
     Ok(page.next.clone())

@@ -9,7 +9,7 @@
 //! - Such a client has a timeout for sending too, and is woken only when a third of its send buffer has drained. If the link is too slow for
 //!   that, the receive buffer is enlarged to take the rest of a part. The client then only waits for the response.
 
-use super::body::ReadToEnd;
+use super::body::ReadProgress;
 use super::io::Activity;
 use hayloft_common::env::Socket;
 use std::convert::Infallible;
@@ -38,13 +38,14 @@ impl<'a> Backpressure<'a> {
         Self { activity, accepts_interim, is_interim_open: false }
     }
 
-    pub(super) async fn watch(mut self, body: &ReadToEnd, socket: &Socket) -> Infallible {
+    pub(super) async fn watch(mut self, body: &ReadProgress, socket: &Socket) -> Infallible {
         let (mut read, mut checks, mut unread_checks, mut is_enlarged) = (0, 0, 0, false);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             checks += 1;
             let has_moved = std::mem::replace(&mut read, body.bytes()) != read;
-            unread_checks = if has_moved || body.get() || body.is_awaited() { 0 } else { unread_checks + 1 };
+            unread_checks =
+                if has_moved || body.has_ended() || body.is_awaited() { 0 } else { unread_checks + 1 };
             if body.is_awaited() {
                 self.activity.limit_receive_buffer(socket, None);
                 continue;

@@ -31,7 +31,7 @@ pub type RequestBody = BoxStream<'static, Result<Bytes, ReadError>>;
 
 /// The progress of reading a request body. It outlives the body.
 #[derive(Debug, Clone, Default)]
-pub struct ReadToEnd(Arc<ReadState>);
+pub struct ReadProgress(Arc<ReadState>);
 
 #[derive(Debug, Default)]
 struct ReadState {
@@ -40,8 +40,8 @@ struct ReadState {
     bytes: AtomicU64,
 }
 
-impl ReadToEnd {
-    pub fn get(&self) -> bool {
+impl ReadProgress {
+    pub fn has_ended(&self) -> bool {
         self.0.has_ended.load(Ordering::Relaxed)
     }
 
@@ -54,22 +54,25 @@ impl ReadToEnd {
         self.0.is_awaited.load(Ordering::Relaxed)
     }
 
-    fn note(&self, ended: bool) {
+    fn record_frame(&self, is_last: bool) {
         self.0.is_awaited.store(false, Ordering::Relaxed);
-        self.0.has_ended.fetch_or(ended, Ordering::Relaxed);
+        self.0.has_ended.fetch_or(is_last, Ordering::Relaxed);
     }
 }
 
 /// Wraps a request body from hyper. It fails if too little arrives within `stall`.
-pub fn incoming(body: Incoming, stall: Duration) -> (RequestBody, ReadToEnd) {
-    let ended = ReadToEnd::default();
-    ended.note(body.is_end_stream());
-    (Box::pin(IncomingStream { body, ended: ended.clone(), stall, timer: StallTimer::new(stall) }), ended)
+pub fn incoming(body: Incoming, stall: Duration) -> (RequestBody, ReadProgress) {
+    let progress = ReadProgress::default();
+    progress.record_frame(body.is_end_stream());
+    (
+        Box::pin(IncomingStream { body, progress: progress.clone(), stall, timer: StallTimer::new(stall) }),
+        progress,
+    )
 }
 
 struct IncomingStream {
     body: Incoming,
-    ended: ReadToEnd,
+    progress: ReadProgress,
     stall: Duration,
     timer: StallTimer,
 }
@@ -80,11 +83,11 @@ impl Stream for IncomingStream {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
             let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
-                self.ended.0.is_awaited.store(true, Ordering::Relaxed);
+                self.progress.0.is_awaited.store(true, Ordering::Relaxed);
                 ready!(self.timer.poll(cx));
                 return Poll::Ready(Some(Err(ReadError::Stalled(self.stall.as_secs()))));
             };
-            self.ended.note(frame.is_none() || self.body.is_end_stream());
+            self.progress.record_frame(frame.is_none() || self.body.is_end_stream());
             let frame = match frame {
                 None => return Poll::Ready(None),
                 Some(Err(error)) => return Poll::Ready(Some(Err(ReadError::Broken(error.to_string())))),
@@ -93,7 +96,7 @@ impl Stream for IncomingStream {
             // Other frames are HTTP trailers, which S3 does not use.
             if let Some(data) = frame.into_data().ok().filter(|data| !data.is_empty()) {
                 self.timer.moved(data.len());
-                self.ended.0.bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
+                self.progress.0.bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
                 return Poll::Ready(Some(Ok(data)));
             }
         }

@@ -19,28 +19,29 @@ pub(super) const CLOSE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 struct Connections {
     next: u64,
     all: HashMap<u64, (Option<u128>, Arc<Activity>)>,
-    of: HashMap<u128, usize>,
+    per_address: HashMap<u128, usize>,
 }
 
 impl Connections {
-    /// The connections that have not been asked to close, restricted to the address `of` if one is given.
-    fn staying(&self, of: Option<u128>) -> impl Iterator<Item = &Arc<Activity>> {
-        let is_meant = move |origin: Option<u128>| of.is_none() || of == origin;
+    /// The connections that have not been asked to close, restricted to the address `only_from` if one is given.
+    fn not_closing(&self, only_from: Option<u128>) -> impl Iterator<Item = &Arc<Activity>> {
+        let is_included = move |address: Option<u128>| only_from.is_none() || only_from == address;
         let all =
-            self.all.values().filter(move |(origin, _)| is_meant(*origin)).map(|(_, activity)| activity);
+            self.all.values().filter(move |(address, _)| is_included(*address)).map(|(_, activity)| activity);
         all.filter(|activity| !activity.closing.is_cancelled())
     }
 
     /// Asks the connection that has been idle for longest to close. Returns false if none is idle.
-    fn evict_idle(&self, of: Option<u128>) -> bool {
-        let idle = self.staying(of).filter_map(|activity| Some((activity.idle_since()?, activity)));
+    fn evict_idle(&self, only_from: Option<u128>) -> bool {
+        let idle =
+            self.not_closing(only_from).filter_map(|activity| Some((activity.idle_since()?, activity)));
         let longest = idle.min_by_key(|(since, _)| *since);
         longest.inspect(|(_, activity)| activity.closing.cancel()).is_some()
     }
 
     /// Whether one more connection fits within the limit `limit`. If necessary, this evicts an idle connection.
-    fn try_admit(&self, limit: usize, open: usize, of: Option<u128>) -> bool {
-        open < limit || self.staying(of).count() < limit || self.evict_idle(of)
+    fn try_admit(&self, limit: usize, open: usize, only_from: Option<u128>) -> bool {
+        open < limit || self.not_closing(only_from).count() < limit || self.evict_idle(only_from)
     }
 }
 
@@ -70,23 +71,24 @@ impl ConnectionLimiter {
     /// Acquires a slot for a connection from `peer`, waiting if the port is at its limit and no connection is idle. Returns `None` if
     /// the peer's address is at its own limit and all its connections are busy.
     pub(super) async fn acquire(self: &Arc<Self>, peer: &str) -> Option<ConnectionPermit> {
-        let origin = if proxies::is_trusted_proxy(&self.proxies, peer) { None } else { rate_limit_key(peer) };
+        let address =
+            if proxies::is_trusted_proxy(&self.proxies, peer) { None } else { rate_limit_key(peer) };
         loop {
             let changed = self.changed.notified();
             {
                 let mut open = self.open.lock();
                 let from_address =
-                    origin.and_then(|origin| open.of.get(&origin).copied()).unwrap_or_default();
-                if origin.is_some() && !open.try_admit(self.per_address_limit, from_address, origin) {
+                    address.and_then(|address| open.per_address.get(&address).copied()).unwrap_or_default();
+                if address.is_some() && !open.try_admit(self.per_address_limit, from_address, address) {
                     return None;
                 }
                 // An evicted connection closes soon, so its replacement is admitted at once. Twice the limit is the hard cap.
                 if open.all.len() < 2 * self.limit && open.try_admit(self.limit, open.all.len(), None) {
                     let (number, activity) = (open.next, Arc::new(Activity::new(self.changed.clone())));
                     open.next += 1;
-                    open.all.insert(number, (origin, activity.clone()));
-                    if let Some(origin) = origin {
-                        *open.of.entry(origin).or_default() += 1;
+                    open.all.insert(number, (address, activity.clone()));
+                    if let Some(address) = address {
+                        *open.per_address.entry(address).or_default() += 1;
                     }
                     return Some(ConnectionPermit { limiter: self.clone(), number, activity });
                 }
@@ -104,12 +106,12 @@ impl ConnectionLimiter {
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut open = self.limiter.open.lock();
-        if let Some((Some(origin), _)) = open.all.remove(&self.number)
-            && let Some(count) = open.of.get_mut(&origin)
+        if let Some((Some(address), _)) = open.all.remove(&self.number)
+            && let Some(count) = open.per_address.get_mut(&address)
         {
             *count -= 1;
             if *count == 0 {
-                open.of.remove(&origin);
+                open.per_address.remove(&address);
             }
         }
         drop(open);

@@ -198,9 +198,10 @@ impl ConnectionIo {
     }
 
     /// Compares the first bytes with [`HTTP_2`].
-    fn match_preface(&mut self, came: &[u8]) {
+    fn match_preface(&mut self, received: &[u8]) {
         if self.begun == 0 && self.preface_matched < HTTP_2.len() {
-            let same = came.iter().zip(&HTTP_2[self.preface_matched..]).take_while(|(a, b)| a == b).count();
+            let same =
+                received.iter().zip(&HTTP_2[self.preface_matched..]).take_while(|(a, b)| a == b).count();
             self.preface_matched += same;
         }
     }
@@ -253,9 +254,9 @@ impl AsyncRead for ConnectionIo {
             return result;
         }
         if result.is_ready() {
-            let came = &buf.filled()[before..];
-            this.match_preface(came);
-            if !came.is_empty() && !this.is_http_2() {
+            let received = &buf.filled()[before..];
+            this.match_preface(received);
+            if !received.is_empty() && !this.is_http_2() {
                 this.head.arm();
             }
             return result;

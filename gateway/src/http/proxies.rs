@@ -78,16 +78,16 @@ mod tests {
 
     #[test]
     fn only_trusted_proxies_are_believed() {
-        let said = [
+        let forwarded = [
             ("x-forwarded-for", "198.51.100.1, 192.0.2.7"),
             ("x-forwarded-for", "10.3.3.3"),
             ("x-forwarded-proto", "https"),
             ("x-forwarded-host", "s3.example.org"),
         ];
-        assert_eq!(seen("192.0.2.1:5", &said), ("192.0.2.1:5".into(), false, None));
+        assert_eq!(seen("192.0.2.1:5", &forwarded), ("192.0.2.1:5".into(), false, None));
         let host = Some("s3.example.org".to_owned());
-        assert_eq!(seen("10.1.1.1:5", &said), ("192.0.2.7:0".into(), true, host.clone()));
-        assert_eq!(seen("[::1]:5", &said[2..]), ("[::1]:5".into(), true, host));
+        assert_eq!(seen("10.1.1.1:5", &forwarded), ("192.0.2.7:0".into(), true, host.clone()));
+        assert_eq!(seen("[::1]:5", &forwarded[2..]), ("[::1]:5".into(), true, host));
     }
 
     #[test]

@@ -95,28 +95,28 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn ask(header: &str, size: u64) -> Option<Result<(u64, u64), Unsatisfiable>> {
+    fn resolved(header: &str, size: u64) -> Option<Result<(u64, u64), Unsatisfiable>> {
         parse(header).map(|spec| resolve(spec, size).map(|r| (r.first, r.last)))
     }
 
     #[test]
     fn ranges_are_met_as_rfc_9110_says() {
-        assert_eq!(ask("bytes=0-0", 10), Some(Ok((0, 0))));
-        assert_eq!(ask("bytes=5-", 10), Some(Ok((5, 9))));
-        assert_eq!(ask("bytes=5-100", 10), Some(Ok((5, 9))));
-        assert_eq!(ask("bytes=-3", 10), Some(Ok((7, 9))));
-        assert_eq!(ask("bytes=-30", 10), Some(Ok((0, 9))));
-        assert_eq!(ask("Bytes=2-3", 10), Some(Ok((2, 3))));
-        assert_eq!(ask("bytes=0-99999999999999999999999", 10), Some(Ok((0, 9))));
+        assert_eq!(resolved("bytes=0-0", 10), Some(Ok((0, 0))));
+        assert_eq!(resolved("bytes=5-", 10), Some(Ok((5, 9))));
+        assert_eq!(resolved("bytes=5-100", 10), Some(Ok((5, 9))));
+        assert_eq!(resolved("bytes=-3", 10), Some(Ok((7, 9))));
+        assert_eq!(resolved("bytes=-30", 10), Some(Ok((0, 9))));
+        assert_eq!(resolved("Bytes=2-3", 10), Some(Ok((2, 3))));
+        assert_eq!(resolved("bytes=0-99999999999999999999999", 10), Some(Ok((0, 9))));
     }
 
     #[test]
     fn ranges_outside_of_the_object_are_refused() {
         for header in ["bytes=10-", "bytes=10-11", "bytes=-0", "bytes=99999999999999999999999-"] {
-            assert_eq!(ask(header, 10), Some(Err(Unsatisfiable { size: 10 })), "{header}");
+            assert_eq!(resolved(header, 10), Some(Err(Unsatisfiable { size: 10 })), "{header}");
         }
-        assert_eq!(ask("bytes=0-", 0), Some(Err(Unsatisfiable { size: 0 })));
-        assert_eq!(ask("bytes=-5", 0), Some(Err(Unsatisfiable { size: 0 })));
+        assert_eq!(resolved("bytes=0-", 0), Some(Err(Unsatisfiable { size: 0 })));
+        assert_eq!(resolved("bytes=-5", 0), Some(Err(Unsatisfiable { size: 0 })));
     }
 
     #[test]
@@ -133,7 +133,7 @@ mod tests {
             "bytes=+1-2",
             "bytes= -1",
         ] {
-            assert_eq!(ask(header, 10), None, "{header}");
+            assert_eq!(resolved(header, 10), None, "{header}");
         }
     }
 
@@ -148,7 +148,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_met_range_lies_inside(header in ".{0,40}|bytes=[0-9]{0,3}-[0-9]{0,3}", size in 0u64..200) {
-            if let Some(Ok((first, last))) = ask(&header, size) {
+            if let Some(Ok((first, last))) = resolved(&header, size) {
                 prop_assert!(first <= last && last < size);
             }
         }

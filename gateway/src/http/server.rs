@@ -5,7 +5,7 @@
 
 use super::access_log::{self, AccessLog, Details, Record};
 use super::backpressure::Backpressure;
-use super::body::{self, ReadToEnd, RequestBody, ResponseBody};
+use super::body::{self, ReadProgress, RequestBody, ResponseBody};
 use super::connection_limit::{CLOSE_GRACE_PERIOD, ConnectionLimiter, ConnectionPermit};
 use super::date;
 use super::io::{Active, ConnectionIo, Limits};
@@ -200,9 +200,9 @@ impl Server {
                 Ok((accepted, Some(admission))) => {
                     let tls = tls.as_ref().map(|t| t.current());
                     // Child tokens avoid contention: each poll of the connection takes their lock.
-                    let (ours, stop, kill) = (Arc::clone(&shared), stop.child_token(), kill.child_token());
+                    let (state, stop, kill) = (Arc::clone(&shared), stop.child_token(), kill.child_token());
                     let task = connections.track_future(async move {
-                        let serve = serve_connection(ours, accepted, tls, (&admission, stop));
+                        let serve = serve_connection(state, accepted, tls, (&admission, stop));
                         tokio::select! {
                             biased; // See above.
                             () = kill.cancelled() => {}
@@ -391,7 +391,7 @@ async fn serve_request(
             bytes_received: 0,
         },
         record: config.access_log.as_ref().map(|_| access_record(&parts, &info)),
-        read: ReadToEnd::default(),
+        read: ReadProgress::default(),
         _slot: info.slot.clone(),
         _active: active,
     };
@@ -413,24 +413,24 @@ async fn serve_request(
     }
     let id = info.id.clone();
     let is_http_1 = parts.version <= http::Version::HTTP_11;
-    let (body, read_to_end) = body::incoming(body, config.stall_timeout);
-    report.read = read_to_end.clone();
+    let (body, progress) = body::incoming(body, config.stall_timeout);
+    report.read = progress.clone();
     let mut response = if head_bytes(&parts) > config.max_header_bytes {
         shared.handler.refuse(&parts, &info, Refusal::HeadersTooLarge)
     } else if let Ok(permit) = Arc::clone(&shared.requests).try_acquire_owned() {
         *info.slot.0.lock() = Some(permit);
         let request = Request::from_parts(parts, body);
-        let has_body = is_http_1 && !read_to_end.get();
+        let has_body = is_http_1 && !progress.has_ended();
         tokio::select! {
             biased; // The watch only runs timers.
             response = access_log::with_record(report.record.clone(), shared.handler.handle(request, info)).instrument(span.clone()) => response,
-            never = Backpressure::new(&connection, accepts_interim).watch(&read_to_end, &socket), if has_body => match never {},
+            never = Backpressure::new(&connection, accepts_interim).watch(&progress, &socket), if has_body => match never {},
         }
     } else {
         shared.handler.refuse(&parts, &info, Refusal::Overloaded)
     };
     let headers = response.headers_mut();
-    if is_http_1 && !read_to_end.get() {
+    if is_http_1 && !progress.has_ended() {
         // The next bytes could be the rest of this body or, after `Expect: 100-continue`, a new request. Closing avoids confusing them.
         headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
@@ -474,7 +474,7 @@ struct Report {
     began: Duration,
     finished: Finished,
     record: Option<Record>,
-    read: ReadToEnd,
+    read: ReadProgress,
     _slot: Slot, // Held until the response is sent, unless the handler releases it.
     _active: Active,
 }

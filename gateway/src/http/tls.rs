@@ -56,7 +56,7 @@ pub struct Tls {
     renewal: Mutex<Renewal>,
     current: ArcSwap<ServerConfig>,
     /// When the certificate expires, in seconds since the epoch.
-    ends: AtomicU64,
+    expiry: AtomicU64,
     /// The hash of the files, if the certificate comes from files.
     fingerprint: Mutex<Option<Hash>>,
 }
@@ -64,10 +64,10 @@ pub struct Tls {
 impl Tls {
     /// Reads the files for the first time.
     pub async fn load(env: &Env, files: TlsFiles) -> Result<Arc<Self>, TlsError> {
-        let Pair { config, fingerprint, ends } = read(env, &files).await?;
+        let Pair { config, fingerprint, expiry } = read(env, &files).await?;
         Ok(Arc::new(Self {
             renewal: Mutex::default(),
-            ends: AtomicU64::new(ends),
+            expiry: AtomicU64::new(expiry),
             current: ArcSwap::from_pointee(config),
             fingerprint: Mutex::new(Some(fingerprint)),
         }))
@@ -79,7 +79,7 @@ impl Tls {
         config.alpn_protocols = HTTP_ALPN.into_iter().chain([ACME_ALPN]).map(Vec::from).collect();
         Ok(Arc::new(Self {
             renewal: Mutex::new(Renewal::Automatic { failure: None }),
-            ends: AtomicU64::new(0),
+            expiry: AtomicU64::new(0),
             current: ArcSwap::from_pointee(config),
             fingerprint: Mutex::default(),
         }))
@@ -93,8 +93,8 @@ impl Tls {
         *self.renewal.lock() = renewal;
     }
 
-    pub(crate) fn set_expires_secs(&self, ends: u64) {
-        self.ends.store(ends, Ordering::Relaxed);
+    pub(crate) fn set_expires_secs(&self, expiry: u64) {
+        self.expiry.store(expiry, Ordering::Relaxed);
     }
 
     /// The configuration for the next connection.
@@ -104,17 +104,17 @@ impl Tls {
 
     /// When the certificate expires, in seconds since the epoch. `None` if unknown, or if there is none yet.
     pub fn expires_secs(&self) -> Option<u64> {
-        Some(self.ends.load(Ordering::Relaxed)).filter(|ends| *ends > 0)
+        Some(self.expiry.load(Ordering::Relaxed)).filter(|expiry| *expiry > 0)
     }
 
     /// Reloads the files. Returns true if they changed and are now in use.
     pub async fn reload(&self, env: &Env, files: &TlsFiles) -> Result<bool, TlsError> {
-        let Pair { config, fingerprint, ends } = read(env, files).await?;
+        let Pair { config, fingerprint, expiry } = read(env, files).await?;
         if self.fingerprint.lock().replace(fingerprint) == Some(fingerprint) {
             return Ok(false);
         }
         self.current.store(Arc::new(config));
-        self.set_expires_secs(ends);
+        self.set_expires_secs(expiry);
         Ok(true)
     }
 
@@ -155,7 +155,7 @@ impl Tls {
 struct Pair {
     config: ServerConfig,
     fingerprint: Hash,
-    ends: u64,
+    expiry: u64,
 }
 
 async fn read(env: &Env, files: &TlsFiles) -> Result<Pair, TlsError> {
@@ -169,8 +169,8 @@ async fn read(env: &Env, files: &TlsFiles) -> Result<Pair, TlsError> {
         }
         let fingerprint = Hash::of(&[Hash::of(&certificate).0, Hash::of(&key).0].concat());
         let first = CertificateDer::from_pem_slice(&certificate).ok();
-        let ends = first.and_then(|certificate| expiry_of(&certificate)).unwrap_or(0);
-        Ok(Pair { config: configure(&files, &certificate, &key)?, fingerprint, ends })
+        let expiry = first.and_then(|certificate| expiry_of(&certificate)).unwrap_or(0);
+        Ok(Pair { config: configure(&files, &certificate, &key)?, fingerprint, expiry })
     })
     .await
     .map_err(|_| TlsError::Stopping)?
@@ -217,8 +217,8 @@ mod tests {
 
     /// A fresh self-signed certificate and its key, as PEM.
     fn pair() -> (String, String) {
-        let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
-        (made.cert.pem(), made.signing_key.serialize_pem())
+        let generated = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
+        (generated.cert.pem(), generated.signing_key.serialize_pem())
     }
 
     fn write(dir: &tempfile::TempDir, certificate: &str, key: &str) -> TlsFiles {

@@ -87,7 +87,7 @@ fn relevant(settings: &SettingsRow) -> Vec<Option<Vec<u8>>> {
 
 pub struct Migration {
     /// The number of this gateway's progress record.
-    me: u16,
+    own_number: u16,
     backoffs: Mutex<BTreeMap<BucketId, Backoff>>,
 }
 
@@ -127,7 +127,7 @@ impl Worker<Gateway> for Migration {
 impl Migration {
     /// `name` is stable across restarts, so that a restarted gateway keeps its assigned keys.
     pub fn new(name: &str) -> Self {
-        Self { me: number_of(name), backoffs: Mutex::default() }
+        Self { own_number: number_of(name), backoffs: Mutex::default() }
     }
 
     async fn visit(&self, gateway: &Gateway, report: &Report, id: BucketId) -> DomainResult<Work> {
@@ -152,10 +152,19 @@ impl Migration {
             self.backoffs.lock().insert(id, Backoff { settings: relevant(&settings.row), ..*backoff });
             return Ok(Work::Done);
         }
-        let progress = progress::of_gateways(&settings.row).remove(&self.me).unwrap_or_default();
+        let progress = progress::of_gateways(&settings.row).remove(&self.own_number).unwrap_or_default();
         let state = Mutex::new(State { progress, ..State::default() });
         let is_versioned = settings.versioning_mode()? == VersioningMode::Enabled;
-        let round = Round { gateway, report, bucket, origin, setting, is_versioned, me: self.me, state };
+        let round = Round {
+            gateway,
+            report,
+            bucket,
+            origin,
+            setting,
+            is_versioned,
+            own_number: self.own_number,
+            state,
+        };
         match round.run().await? {
             Outcome::Done => Ok(Work::Done),
             Outcome::Continues => Ok(Work::Pending),
@@ -198,7 +207,7 @@ struct Round<'a> {
     origin: Origin,
     setting: setting::Origin,
     is_versioned: bool,
-    me: u16,
+    own_number: u16,
     state: Mutex<State>,
 }
 
@@ -260,11 +269,11 @@ impl Round<'_> {
         if current().await?.is_none() {
             return Ok(None);
         }
-        let mut mine = Lease::new(self.bucket.id(), self.me, self.state.lock().progress.clone());
-        mine.renew(self.gateway).await?;
+        let mut own_lease = Lease::new(self.bucket.id(), self.own_number, self.state.lock().progress.clone());
+        own_lease.renew(self.gateway).await?;
         let Some(settings) = current().await? else { return Ok(None) };
-        let mut alive = live_progress(&settings.row, mine.record.seen_ms);
-        alive.insert(self.me, mine.record);
+        let mut alive = live_progress(&settings.row, own_lease.record.seen_ms);
+        alive.insert(self.own_number, own_lease.record);
         let state = &mut *self.state.lock();
         state.members_changed |= !state.members.iter().eq(alive.keys());
         state.members = alive.keys().copied().collect();
@@ -275,7 +284,7 @@ impl Round<'_> {
     fn is_mine(&self, key: &str) -> bool {
         let members = &self.state.lock().members;
         let index = usize::from(Hash::of(key.as_bytes()).as_bytes()[0]) % members.len().max(1);
-        members.get(index) == Some(&self.me)
+        members.get(index) == Some(&self.own_number)
     }
 
     /// Current objects first, since clients may be waiting for those.

@@ -61,11 +61,11 @@ impl ChunkSigner {
     }
 
     fn advance(&mut self, string_to_sign: &str, signature: &str) -> Result<(), ChunkError> {
-        let ours = self.key.sign(string_to_sign);
-        if !sigv4::equal(&ours, signature) {
+        let expected = self.key.sign(string_to_sign);
+        if !sigv4::equal(&expected, signature) {
             return Err(ChunkError::BadSignature);
         }
-        self.previous = ours;
+        self.previous = expected;
         Ok(())
     }
 }
@@ -93,9 +93,9 @@ enum State {
 pub struct ChunkDecoder {
     signer: Option<ChunkSigner>,
     /// Names that `x-amz-trailer` announced, in lower case; `None`: the encoding has no trailers.
-    announced: Option<Vec<String>>,
+    declared_trailers: Option<Vec<String>>,
     /// Payload bytes remaining.
-    left: u64,
+    remaining: u64,
     state: State,
     line: Vec<u8>,
     hash: Sha256,
@@ -107,11 +107,11 @@ pub struct ChunkDecoder {
 
 impl ChunkDecoder {
     /// A decoder of `length` bytes of payload.
-    pub fn new(signer: Option<ChunkSigner>, announced: Option<Vec<String>>, length: u64) -> Self {
+    pub fn new(signer: Option<ChunkSigner>, declared_trailers: Option<Vec<String>>, length: u64) -> Self {
         Self {
             signer,
-            announced,
-            left: length,
+            declared_trailers,
+            remaining: length,
             state: State::Head,
             line: Vec::new(),
             hash: Sha256::new(),
@@ -124,14 +124,14 @@ impl ChunkDecoder {
     /// Consumes `input` until it yields payload. `None` once it is exhausted.
     pub fn decode(&mut self, input: &mut Bytes) -> Result<Option<Bytes>, ChunkError> {
         while !input.is_empty() {
-            if let State::Data(left) = self.state {
-                let take = usize::try_from(left).unwrap_or(usize::MAX).min(input.len());
+            if let State::Data(remaining) = self.state {
+                let take = usize::try_from(remaining).unwrap_or(usize::MAX).min(input.len());
                 let data = input.split_to(take);
                 if self.signer.is_some() {
                     self.hash.update(&data);
                 }
-                let left = left - take as u64;
-                self.state = if left == 0 { State::DataEnd } else { State::Data(left) };
+                let remaining = remaining - take as u64;
+                self.state = if remaining == 0 { State::DataEnd } else { State::Data(remaining) };
                 return Ok(Some(data));
             }
             if let Some(line) = self.take_line(input)? {
@@ -151,7 +151,7 @@ impl ChunkDecoder {
                 self.state = State::Done;
             }
         }
-        if self.state != State::Done || self.left > 0 {
+        if self.state != State::Done || self.remaining > 0 {
             return Err(ChunkError::Incomplete);
         }
         Ok(self.trailers)
@@ -225,13 +225,13 @@ impl ChunkDecoder {
             (None, Some(_)) => return Err(ChunkError::Malformed("a chunk header has an unknown extension")),
             (None, None) => {}
         }
-        self.left = self.left.checked_sub(size).ok_or(ChunkError::TooLong)?;
+        self.remaining = self.remaining.checked_sub(size).ok_or(ChunkError::TooLong)?;
         if size > 0 {
             self.state = State::Data(size);
             return Ok(());
         }
         self.check_chunk()?;
-        self.state = if self.announced.is_some() { State::Trailers } else { State::LastLine };
+        self.state = if self.declared_trailers.is_some() { State::Trailers } else { State::LastLine };
         Ok(())
     }
 
@@ -255,8 +255,10 @@ impl ChunkDecoder {
             self.trailer_signature = Some(signature);
             return Ok(());
         }
-        let announced = self.announced.as_ref().is_some_and(|a| a.contains(&name));
-        if !announced || self.trailers.len() >= MAX_TRAILERS || self.trailers.iter().any(|(n, _)| *n == name)
+        let declared_trailers = self.declared_trailers.as_ref().is_some_and(|a| a.contains(&name));
+        if !declared_trailers
+            || self.trailers.len() >= MAX_TRAILERS
+            || self.trailers.iter().any(|(n, _)| *n == name)
         {
             return Err(ChunkError::Trailer("a trailer is not declared in x-amz-trailer, or is repeated"));
         }
@@ -269,7 +271,8 @@ impl ChunkDecoder {
     }
 
     fn end_trailers(&mut self) -> Result<(), ChunkError> {
-        let missing = self.announced.iter().flatten().any(|a| !self.trailers.iter().any(|(n, _)| n == a));
+        let missing =
+            self.declared_trailers.iter().flatten().any(|a| !self.trailers.iter().any(|(n, _)| n == a));
         if missing {
             return Err(ChunkError::Trailer("a trailer declared in x-amz-trailer is missing"));
         }
@@ -408,8 +411,8 @@ mod tests {
             (with_trailer.replace("sOO8", "tOO8"), SEED_TRAILER, Some(crc32c())),
             (with_trailer.replace("d81f82", "d81f83"), SEED_TRAILER, Some(crc32c())),
         ];
-        for (i, (wire, seed, announced)) in cases.into_iter().enumerate() {
-            let decoder = ChunkDecoder::new(Some(signer(seed)), announced, 66560);
+        for (i, (wire, seed, declared_trailers)) in cases.into_iter().enumerate() {
+            let decoder = ChunkDecoder::new(Some(signer(seed)), declared_trailers, 66560);
             assert_eq!(decode(decoder, wire.as_bytes(), 4096), Err(ChunkError::BadSignature), "{i}");
         }
     }

@@ -135,57 +135,57 @@ pub fn check(fields: &Fields, bucket: &str, now_ms: u64) -> Result<RangeInclusiv
     let conditions =
         policy["conditions"].as_array().ok_or_else(|| malformed("its conditions are missing"))?;
     let mut size = 0..=u64::MAX;
-    let mut named = Vec::new();
+    let mut covered_fields = Vec::new();
     let value_of = |name: &str| if name == "bucket" { Some(bucket) } else { field(fields, name) };
     for condition in conditions {
-        let (kind, name, wanted) = match condition {
+        let (kind, name, expected) = match condition {
             Value::Object(pair) if pair.len() == 1 => {
-                let (name, wanted) = pair.iter().next().ok_or_else(|| malformed("a condition is empty"))?;
-                ("eq".to_owned(), name.to_ascii_lowercase(), wanted)
+                let (name, expected) = pair.iter().next().ok_or_else(|| malformed("a condition is empty"))?;
+                ("eq".to_owned(), name.to_ascii_lowercase(), expected)
             }
             Value::Array(parts) => match &parts[..] {
                 [Value::String(kind), from, to] if kind.eq_ignore_ascii_case("content-length-range") => {
                     let number = |value: &Value| value.as_u64().or_else(|| value.as_str()?.parse().ok());
-                    let ends = number(from).zip(number(to));
+                    let bounds = number(from).zip(number(to));
                     let (from, to) =
-                        ends.ok_or_else(|| malformed("content-length-range requires two numbers"))?;
+                        bounds.ok_or_else(|| malformed("content-length-range requires two numbers"))?;
                     size = from.max(*size.start())..=to.min(*size.end());
                     continue;
                 }
-                [Value::String(kind), Value::String(name), wanted] => {
+                [Value::String(kind), Value::String(name), expected] => {
                     let name = name
                         .strip_prefix('$')
                         .ok_or_else(|| malformed("a condition's field name must start with `$`"))?;
-                    (kind.to_ascii_lowercase(), name.to_ascii_lowercase(), wanted)
+                    (kind.to_ascii_lowercase(), name.to_ascii_lowercase(), expected)
                 }
                 _ => return Err(malformed("a condition must have three elements")),
             },
             _ => return Err(malformed("a condition is neither an object with one field nor a list")),
         };
-        let wanted = wanted.as_str().ok_or_else(|| malformed("a condition's value must be a string"))?;
-        let found = value_of(&name).unwrap_or_default();
-        let holds = match kind.as_str() {
-            "eq" => found == wanted,
+        let expected = expected.as_str().ok_or_else(|| malformed("a condition's value must be a string"))?;
+        let actual = value_of(&name).unwrap_or_default();
+        let is_met = match kind.as_str() {
+            "eq" => actual == expected,
             // The field may list several content types.
             "starts-with" if name == "content-type" => {
-                found.split(',').all(|one| one.trim().starts_with(wanted))
+                actual.split(',').all(|one| one.trim().starts_with(expected))
             }
-            "starts-with" => found.starts_with(wanted),
+            "starts-with" => actual.starts_with(expected),
             _ => return Err(FormError::Malformed(format!("unknown condition `{kind}`"))),
         };
-        if !holds {
+        if !is_met {
             let redacted = if names_customer_key(&name) { name } else { condition.to_string() };
             return Err(FormError::Failed(redacted));
         }
-        named.push(name);
+        covered_fields.push(name);
     }
     // A checksum can only make the upload fail.
-    let is_free = |name: &str| {
+    let is_exempt = |name: &str| {
         EXEMPT_FIELDS.contains(&name) || name.starts_with("x-ignore-") || name.starts_with("x-amz-checksum-")
     };
     // A policy that names no bucket would be valid for all buckets of its key.
     let mut names = fields.iter().map(|(name, _)| name.as_str()).chain(["bucket"]);
-    match names.find(|name| !is_free(name) && !named.iter().any(|other| other == name)) {
+    match names.find(|name| !is_exempt(name) && !covered_fields.iter().any(|other| other == name)) {
         Some(name) => Err(FormError::Extra(name.to_owned())),
         None => Ok(size),
     }
@@ -202,7 +202,7 @@ mod tests {
         fields.chain([("policy".to_owned(), BASE64.encode(policy))]).collect()
     }
 
-    fn judge(conditions: &str, fields: &[(&str, &str)]) -> Result<RangeInclusive<u64>, FormError> {
+    fn evaluate(conditions: &str, fields: &[(&str, &str)]) -> Result<RangeInclusive<u64>, FormError> {
         let policy = format!(r#"{{"expiration": "2030-01-01T00:00:00.000Z", "conditions": [{conditions}]}}"#);
         check(&form(&policy, fields), "photos", NOW)
     }
@@ -212,22 +212,22 @@ mod tests {
         let conditions = r#"{"bucket": "photos"}, ["starts-with", "$key", "user/"], {"acl": "public-read"},
             ["starts-with", "$Content-Type", "image/"], ["content-length-range", 1, "100"]"#;
         let fields = [("key", "user/a"), ("acl", "public-read"), ("content-type", "image/png")];
-        assert_eq!(judge(conditions, &fields), Ok(1..=100));
+        assert_eq!(evaluate(conditions, &fields), Ok(1..=100));
         let other = |name: &str, value: &'static str| {
-            judge(conditions, &fields.map(|(n, v)| if n == name { (n, value) } else { (n, v) }))
+            evaluate(conditions, &fields.map(|(n, v)| if n == name { (n, value) } else { (n, v) }))
         };
         for (name, value) in [("key", "other/a"), ("acl", "private"), ("content-type", "text/html")] {
             assert!(matches!(other(name, value), Err(FormError::Failed(_))), "{name}");
         }
         assert_eq!(
-            judge(r#"{"key": "a"}"#, &[("key", "a"), ("x-amz-meta-a", "1")]),
+            evaluate(r#"{"key": "a"}"#, &[("key", "a"), ("x-amz-meta-a", "1")]),
             Err(FormError::Extra("x-amz-meta-a".into()))
         );
         assert!(
-            judge(r#"{"bucket": "photos"}, {"key": "a"}"#, &[("key", "a"), ("x-ignore-me", "1")]).is_ok()
+            evaluate(r#"{"bucket": "photos"}, {"key": "a"}"#, &[("key", "a"), ("x-ignore-me", "1")]).is_ok()
         );
-        assert_eq!(judge(r#"{"key": "a"}"#, &[("key", "a")]), Err(FormError::Extra("bucket".into())));
-        assert!(matches!(judge(r#"{"bucket": "videos"}"#, &[]), Err(FormError::Failed(_))));
+        assert_eq!(evaluate(r#"{"key": "a"}"#, &[("key", "a")]), Err(FormError::Extra("bucket".into())));
+        assert!(matches!(evaluate(r#"{"bucket": "videos"}"#, &[]), Err(FormError::Failed(_))));
     }
 
     #[test]

@@ -55,7 +55,7 @@ pub fn verified(raw: RequestBody, payload: Payload, length: u64, trailer: Option
             Check::Chunks(Box::new(ChunkDecoder::new(signer, announced, length)))
         }
     };
-    Box::pin(Verified { raw, check, pending: Bytes::new(), trailer, over: false })
+    Box::pin(Verified { raw, check, pending: Bytes::new(), trailer, is_finished: false })
 }
 
 enum Check {
@@ -70,7 +70,7 @@ struct Verified {
     /// Read from the network, not yet decoded.
     pending: Bytes,
     trailer: Option<TrailerSink>,
-    over: bool,
+    is_finished: bool,
 }
 
 impl Verified {
@@ -119,7 +119,7 @@ impl Stream for Verified {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        if this.over {
+        if this.is_finished {
             return Poll::Ready(None);
         }
         let error = loop {
@@ -132,12 +132,12 @@ impl Stream for Verified {
                 Some(Ok(data)) => this.pending = data,
                 Some(Err(error)) => break read_fault(&error),
                 None => {
-                    this.over = true;
+                    this.is_finished = true;
                     return Poll::Ready(this.end().err().map(Err));
                 }
             }
         };
-        this.over = true;
+        this.is_finished = true;
         Poll::Ready(Some(Err(error)))
     }
 }

@@ -101,16 +101,16 @@ impl Link<'_> {
             region: self.region.to_owned(),
             service: "s3".to_owned(),
         };
-        let named = format!("{id}/{}", credential.scope());
+        let credential_text = format!("{id}/{}", credential.scope());
         let seconds = self.seconds.clamp(1, MAX_EXPIRES).to_string();
-        let ours = [
+        let auth_parameters = [
             ("X-Amz-Algorithm", ALGORITHM),
-            ("X-Amz-Credential", &named),
+            ("X-Amz-Credential", &credential_text),
             ("X-Amz-Date", &date),
             ("X-Amz-Expires", &seconds),
             ("X-Amz-SignedHeaders", "host"),
         ];
-        let pairs = self.query.iter().chain(&ours);
+        let pairs = self.query.iter().chain(&auth_parameters);
         let pairs = pairs
             .map(|(name, value)| format!("{}={}", percent::encode(name, true), percent::encode(value, true)));
         let text = pairs.collect::<Vec<_>>().join("&");

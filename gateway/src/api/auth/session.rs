@@ -40,7 +40,7 @@ pub struct Credentials {
 pub struct UnverifiedToken<'a> {
     pub session: Session,
     text: &'a str,
-    code: &'a str,
+    mac: &'a str,
 }
 
 /// A verified session, with its policy parsed.
@@ -53,17 +53,17 @@ pub struct SessionScope {
 /// Derives the MAC, access key id and secret for a token's text.
 fn derive(secret: &str, text: &str) -> (String, String, String) {
     let sign = |purpose: &str| hmac(&hmac(secret.as_bytes(), purpose.as_bytes()), text.as_bytes());
-    let code = BASE64.encode(&sign("hayloft session")[..24]);
+    let mac = BASE64.encode(&sign("hayloft session")[..24]);
     let id = format!("ASIA{}", hex::encode_upper(&sign("hayloft session id")[..8]));
-    (code, id, hex::encode(sign("hayloft session secret")))
+    (mac, id, hex::encode(sign("hayloft session secret")))
 }
 
 impl Session {
     /// Derives the credentials from the parent key's `secret`.
     pub fn credentials(&self, secret: &str) -> Credentials {
         let text = BASE64.encode(serde_json::to_vec(self).unwrap_or_default());
-        let (code, id, secret) = derive(secret, &text);
-        Credentials { id, secret, token: format!("{FORMAT_VERSION}.{text}.{code}") }
+        let (mac, id, secret) = derive(secret, &text);
+        Credentials { id, secret, token: format!("{FORMAT_VERSION}.{text}.{mac}") }
     }
 
     /// Parses the session policy.
@@ -76,19 +76,19 @@ impl Session {
 impl<'a> UnverifiedToken<'a> {
     pub fn parse(token: &'a str) -> Option<Self> {
         let mut parts = token.split('.');
-        let (FORMAT_VERSION, text, code, None) = (parts.next()?, parts.next()?, parts.next()?, parts.next())
+        let (FORMAT_VERSION, text, mac, None) = (parts.next()?, parts.next()?, parts.next()?, parts.next())
         else {
             return None;
         };
         let session: Session = serde_json::from_slice(&BASE64.decode(text).ok()?).ok()?;
         // The holder of a key can make tokens without STS.
-        (session.policy.len() <= MAX_POLICY).then_some(Self { session, text, code })
+        (session.policy.len() <= MAX_POLICY).then_some(Self { session, text, mac })
     }
 
     /// The session's secret, if the token was issued with the parent key's `secret` for this id.
     pub fn secret(&self, secret: &str, id: &str) -> Option<String> {
-        let (code, real_id, derived) = derive(secret, self.text);
-        (equal(&code, self.code) && real_id == id).then_some(derived)
+        let (mac, real_id, derived) = derive(secret, self.text);
+        (equal(&mac, self.mac) && real_id == id).then_some(derived)
     }
 }
 
@@ -111,16 +111,16 @@ mod tests {
     #[test]
     fn a_token_tells_the_secret_to_who_knows_the_keys() {
         let session = Session { key: "k".into(), until_secs: 7, policy: String::new() };
-        let made = session.credentials("secret");
-        let claimed = UnverifiedToken::parse(&made.token).unwrap();
+        let issued = session.credentials("secret");
+        let claimed = UnverifiedToken::parse(&issued.token).unwrap();
         assert_eq!(claimed.session, session);
-        assert_eq!(claimed.secret("secret", &made.id), Some(made.secret.clone()));
-        assert_eq!(claimed.secret("other", &made.id), None);
+        assert_eq!(claimed.secret("secret", &issued.id), Some(issued.secret.clone()));
+        assert_eq!(claimed.secret("other", &issued.id), None);
         assert_eq!(claimed.secret("secret", "ASIA0000000000000000"), None);
         let longer = Session { until_secs: 8, ..session }.credentials("?").token;
-        let code = made.token.rsplit_once('.').unwrap().1;
-        let forged = format!("{}.{code}", longer.rsplit_once('.').unwrap().0);
-        assert_eq!(UnverifiedToken::parse(&forged).unwrap().secret("secret", &made.id), None);
+        let mac = issued.token.rsplit_once('.').unwrap().1;
+        let forged = format!("{}.{mac}", longer.rsplit_once('.').unwrap().0);
+        assert_eq!(UnverifiedToken::parse(&forged).unwrap().secret("secret", &issued.id), None);
     }
 
     proptest! {

@@ -85,18 +85,19 @@ impl Claim {
 
     /// Verifies the signature. `bucket` is the virtual-hosted bucket, if any.
     pub fn is_signed_by(&self, secret: &str, request: Signable<'_>, bucket: Option<&str>) -> bool {
-        let holds = |request, is_signed| {
+        let verifies = |request, is_signed| {
             let text = string_to_sign(request, self.expires, bucket, is_signed);
             super::sigv4::equal(&sign(secret, &text), &self.signature)
         };
-        let holds_for = |request| {
-            holds(request, is_sub_resource) || (self.expires.is_none() && holds(request, is_always_signed))
+        let verifies_any = |request| {
+            verifies(request, is_sub_resource)
+                || (self.expires.is_none() && verifies(request, is_always_signed))
         };
         // botocore sends `/bucket` and signs `/bucket/`; both name the bucket.
         let name = request.raw_path.strip_prefix('/').filter(|name| !name.is_empty() && !name.contains('/'));
         let with_slash = name.filter(|_| bucket.is_none()).map(|name| format!("/{name}/"));
-        holds_for(request)
-            || with_slash.as_deref().is_some_and(|raw_path| holds_for(Signable { raw_path, ..request }))
+        verifies_any(request)
+            || with_slash.as_deref().is_some_and(|raw_path| verifies_any(Signable { raw_path, ..request }))
     }
 }
 
@@ -186,8 +187,8 @@ fn string_to_sign(
         None if headers.contains_key("x-amz-date") => String::new(),
         None => value(headers, "date"),
     };
-    let (md5, kind) = (value(headers, "content-md5"), value(headers, "content-type"));
-    let mut text = format!("{}\n{md5}\n{kind}\n{date}\n", request.method);
+    let (md5, content_type) = (value(headers, "content-md5"), value(headers, "content-type"));
+    let mut text = format!("{}\n{md5}\n{content_type}\n{date}\n", request.method);
     let mut names: Vec<&str> =
         headers.keys().map(HeaderName::as_str).filter(|n| n.starts_with("x-amz-")).collect();
     names.sort_unstable();

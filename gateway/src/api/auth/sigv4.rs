@@ -85,8 +85,8 @@ impl Default for SigningKeys {
 impl SigningKeys {
     /// As [`SigningKey::derive`].
     pub fn derive(&self, secret: &str, credential: &Credential) -> SigningKey {
-        if let Some((of, key)) = self.0.lock().get(credential)
-            && of == secret
+        if let Some((cached_secret, key)) = self.0.lock().get(credential)
+            && cached_secret == secret
         {
             return key.clone();
         }

@@ -64,11 +64,12 @@ pub(super) fn action_within(
     }
     let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object };
     if let Some(policy) = session(request) {
-        let called = &access.bucket.name;
+        let requested_name = &access.bucket.name;
         // A denial applies under every name of the bucket; otherwise an alias would bypass it.
-        let is_denied =
-            |name: &String| name != called && policy.evaluate(name, &query, evaluation) == Verdict::Denied;
-        if policy.evaluate(called, &query, evaluation) != Verdict::Allowed
+        let is_denied = |name: &String| {
+            name != requested_name && policy.evaluate(name, &query, evaluation) == Verdict::Denied
+        };
+        if policy.evaluate(requested_name, &query, evaluation) != Verdict::Allowed
             || names(access, request).any(is_denied)
         {
             return (Answer::No, None);
@@ -79,8 +80,8 @@ pub(super) fn action_within(
     let is_part_of_write = is_upload
         && matches!(action.name, "s3:PutObjectAcl" | "s3:PutObjectTagging")
         && access.rules.acl_allows_writes(query.key);
-    let is_given = action.right.is_in(access.given) || is_part_of_write;
-    match access.rules.evaluate(&query, access.given, is_given, evaluation) {
+    let has_right = action.right.is_in(access.given) || is_part_of_write;
+    match access.rules.evaluate(&query, access.given, has_right, evaluation) {
         // The ACL of the object that an upload replaces does not apply to the new one.
         (Answer::CheckObjectAcl, _) if is_upload => (Answer::No, None),
         answer => answer,

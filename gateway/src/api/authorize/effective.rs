@@ -45,10 +45,10 @@ const OPERATIONS: [&[(&str, Action)]; 4] = [
 pub fn grants(access: &CallerAccess, key: Option<&Arc<KeyRow>>) -> Vec<AccessGrant> {
     let mut all = Vec::new();
     for group in OPERATIONS {
-        let mut each = group.iter().map(|(name, action)| Probe::new(access, key, *action).grants(name));
-        let main = each.next().unwrap_or_default();
+        let mut per_action = group.iter().map(|(name, action)| Probe::new(access, key, *action).grants(name));
+        let main = per_action.next().unwrap_or_default();
         let further: Vec<_> =
-            each.flatten().filter(|grant| !main.iter().any(|it| covers(it, grant))).collect();
+            per_action.flatten().filter(|grant| !main.iter().any(|it| covers(it, grant))).collect();
         all.extend(main.into_iter().chain(further));
     }
     all
@@ -126,8 +126,8 @@ impl<'a> Probe<'a> {
                 rank(Some(known)) == rank(Some(outcome)) && contains(wider) && !except.iter().any(contains)
             });
             if !is_implied {
-                let less = outcomes.iter().filter(|(_, other)| rank(other.as_ref()) < rank(Some(outcome)));
-                let except = less.map(|(other, _)| *other);
+                let weaker = outcomes.iter().filter(|(_, other)| rank(other.as_ref()) < rank(Some(outcome)));
+                let except = weaker.map(|(other, _)| *other);
                 let except =
                     except.filter(|other| other.is_excluded && other.may_overlap(region) && !contains(other));
                 found.push((region, outcome, except.collect()));
@@ -184,22 +184,22 @@ struct SimulatedValues<'a> {
 }
 
 impl PolicyContext for SimulatedValues<'_> {
-    fn values(&self, fact: &ConditionKey) -> Vec<String> {
+    fn values(&self, condition_key: &ConditionKey) -> Vec<String> {
         let action = self.request.action;
-        let own = match fact {
+        let own = match condition_key {
             ConditionKey::Prefix => self.sample.filter(|_| is_listing(action.name)),
             ConditionKey::ObjectCreationOperation => (action == PUT).then_some("true"),
             ConditionKey::Header("if-none-match") => self.if_new.then_some("*"),
             _ => {
                 return Values { request: self.request, version: None, existing_tags: &[], assumed: None }
-                    .values(fact);
+                    .values(condition_key);
             }
         };
         own.map(str::to_owned).into_iter().collect()
     }
 
-    fn is_unknown(&self, fact: &ConditionKey) -> bool {
-        let is_unknown = match fact {
+    fn is_unknown(&self, condition_key: &ConditionKey) -> bool {
+        let is_unknown = match condition_key {
             ConditionKey::Username
             | ConditionKey::UserId
             | ConditionKey::PrincipalArn
@@ -216,7 +216,7 @@ impl PolicyContext for SimulatedValues<'_> {
             _ => true,
         };
         if is_unknown {
-            self.unknown.borrow_mut().insert(fact.to_string());
+            self.unknown.borrow_mut().insert(condition_key.to_string());
         }
         is_unknown
     }

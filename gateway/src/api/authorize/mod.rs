@@ -263,7 +263,7 @@ impl Decision {
         let bucket = self.access.bucket.clone();
         if let Some(name) = &request.snapshot {
             let snapshots = gateway.control.setting::<Snapshots>(&bucket).await?;
-            let at_ms = snapshots.as_ref().and_then(|kept| kept.named(name)).map(Snapshot::at_ms);
+            let at_ms = snapshots.as_ref().and_then(|config| config.named(name)).map(Snapshot::at_ms);
             let at_ms =
                 at_ms.ok_or_else(|| DomainError::NoSuchBucket { name: format!("{}@{name}", bucket.name) })?;
             self.snapshot_ms = Some(at_ms);
@@ -318,7 +318,7 @@ impl Decision {
         };
         let is_allowed = match answer {
             Answer::CheckObjectAcl => {
-                self.access.rules.opens(&metadata.acl(), permission, request.requester.key_id())
+                self.access.rules.acl_grants(&metadata.acl(), permission, request.requester.key_id())
             }
             answer => answer != Answer::No,
         };

@@ -83,10 +83,10 @@ impl Requester {
         self.caller.key.is_none() && !self.is_operator()
     }
 
-    fn value(&self, fact: &ConditionKey) -> Option<String> {
+    fn value(&self, condition: &ConditionKey) -> Option<String> {
         let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
         let key = self.caller.key.as_deref();
-        match fact {
+        match condition {
             ConditionKey::SourceIp => self.ip().map(|ip| ip.to_string()),
             ConditionKey::SecureTransport => Some(self.tls.to_string()),
             ConditionKey::TlsVersion => self.tls_version.map(str::to_owned),
@@ -171,10 +171,10 @@ impl AccessRequest {
 
     /// Whether it creates an object regardless of what exists under the key.
     pub(super) fn overwrites(&self) -> bool {
-        let has = |wanted: ConditionKey| self.values.iter().any(|(fact, _)| *fact == wanted);
+        let has = |wanted: ConditionKey| self.values.iter().any(|(condition, _)| *condition == wanted);
         self.values
             .iter()
-            .any(|(fact, value)| *fact == ConditionKey::ObjectCreationOperation && value == "true")
+            .any(|(condition, value)| *condition == ConditionKey::ObjectCreationOperation && value == "true")
             && !has(ConditionKey::Header("if-none-match"))
             && !has(ConditionKey::Header("if-match"))
     }
@@ -192,26 +192,26 @@ pub(super) struct Values<'a> {
 }
 
 impl PolicyContext for Values<'_> {
-    fn values(&self, fact: &ConditionKey) -> Vec<String> {
-        match (fact, self.assumed) {
-            (_, Some((assumed, value))) if assumed == fact => vec![value.to_owned()],
+    fn values(&self, condition: &ConditionKey) -> Vec<String> {
+        match (condition, self.assumed) {
+            (_, Some((assumed, value))) if assumed == condition => vec![value.to_owned()],
             (ConditionKey::VersionId, _) => self.version.iter().map(ToString::to_string).collect(),
             (ConditionKey::ExistingObjectTag(key), _) => {
                 let tags = self.existing_tags.iter().filter(|tag| tag.key == *key);
                 tags.map(|tag| tag.value.clone()).collect()
             }
             _ => {
-                let own = self.request.values.iter().filter(|(other, _)| other == fact);
-                own.map(|(_, value)| value.clone()).chain(self.request.requester.value(fact)).collect()
+                let own = self.request.values.iter().filter(|(other, _)| other == condition);
+                own.map(|(_, value)| value.clone()).chain(self.request.requester.value(condition)).collect()
             }
         }
     }
 
     /// Only CreateMultipartUpload has these headers, so a policy that requires them would deny every part.
-    fn was_checked(&self, fact: &ConditionKey) -> bool {
+    fn was_checked(&self, condition: &ConditionKey) -> bool {
         self.request.continues_upload
             && matches!(
-                fact,
+                condition,
                 ConditionKey::Header(
                     "x-amz-server-side-encryption" | "x-amz-server-side-encryption-aws-kms-key-id"
                 )

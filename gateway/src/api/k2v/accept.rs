@@ -4,7 +4,7 @@ use http::{HeaderMap, header};
 
 /// The formats that a client accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub enum Format {
     /// A JSON list of all values.
     Json,
     /// The single raw value.
@@ -14,16 +14,16 @@ pub enum Form {
 }
 
 /// `None` if neither is acceptable (406). The default is JSON. Media ranges such as `*/*` are honoured (RFC 9110, 12.5.1).
-pub fn form(headers: &HeaderMap) -> Option<Form> {
+pub fn form(headers: &HeaderMap) -> Option<Format> {
     let mut values = headers.get_all(header::ACCEPT).iter().peekable();
     if values.peek().is_none() {
-        return Some(Form::Json);
+        return Some(Format::Json);
     }
     let (mut json, mut raw) = (false, false);
     for entry in values.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(',')) {
         let mut parts = entry.split(';').map(str::trim);
         let media = parts.next().unwrap_or_default().to_ascii_lowercase();
-        if parts.any(refuses) {
+        if parts.any(is_zero_weight) {
             continue;
         }
         let any = media == "*/*" || media == "application/*";
@@ -31,15 +31,15 @@ pub fn form(headers: &HeaderMap) -> Option<Form> {
         raw |= any || media == "application/octet-stream";
     }
     match (json, raw) {
-        (true, true) => Some(Form::Either),
-        (true, false) => Some(Form::Json),
-        (false, true) => Some(Form::Raw),
+        (true, true) => Some(Format::Either),
+        (true, false) => Some(Format::Json),
+        (false, true) => Some(Format::Raw),
         (false, false) => None,
     }
 }
 
 /// Whether the parameter is `q=0`: not acceptable.
-fn refuses(parameter: &str) -> bool {
+fn is_zero_weight(parameter: &str) -> bool {
     let weight = parameter.split_once('=').filter(|(name, _)| name.trim().eq_ignore_ascii_case("q"));
     weight.is_some_and(|(_, value)| value.trim().parse::<f32>().is_ok_and(|weight| weight <= 0.0))
 }
@@ -52,13 +52,13 @@ mod tests {
     #[test]
     fn the_forms_follow_the_header() {
         for (accept, wanted) in [
-            ("application/json", Some(Form::Json)),
-            ("application/octet-stream", Some(Form::Raw)),
-            ("application/json, application/octet-stream", Some(Form::Either)),
-            ("Application/Octet-Stream;q=0.5,application/JSON;charset=utf-8", Some(Form::Either)),
-            ("*/*", Some(Form::Either)),
-            ("text/html, */*;q=0.1", Some(Form::Either)),
-            ("application/json, application/octet-stream;q=0", Some(Form::Json)),
+            ("application/json", Some(Format::Json)),
+            ("application/octet-stream", Some(Format::Raw)),
+            ("application/json, application/octet-stream", Some(Format::Either)),
+            ("Application/Octet-Stream;q=0.5,application/JSON;charset=utf-8", Some(Format::Either)),
+            ("*/*", Some(Format::Either)),
+            ("text/html, */*;q=0.1", Some(Format::Either)),
+            ("application/json, application/octet-stream;q=0", Some(Format::Json)),
             ("text/html", None),
             ("", None),
         ] {
@@ -66,10 +66,10 @@ mod tests {
             headers.insert("accept", HeaderValue::from_static(accept));
             assert_eq!(form(&headers), wanted, "{accept}");
         }
-        assert_eq!(form(&HeaderMap::new()), Some(Form::Json));
+        assert_eq!(form(&HeaderMap::new()), Some(Format::Json));
         let mut two = HeaderMap::new();
         two.append("accept", HeaderValue::from_static("application/json"));
         two.append("accept", HeaderValue::from_static("application/octet-stream"));
-        assert_eq!(form(&two), Some(Form::Either));
+        assert_eq!(form(&two), Some(Format::Either));
     }
 }

@@ -250,7 +250,7 @@ impl<'a> PollRangeResponse<'a> {
 
 /// The ReadIndex parameters that the response echoes.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
-pub struct IndexQuestion<'a> {
+pub struct IndexParameters<'a> {
     pub prefix: Option<&'a str>,
     pub start: Option<&'a str>,
     pub end: Option<&'a str>,
@@ -271,14 +271,14 @@ struct PartitionCounts<'a> {
 #[serde(rename_all = "camelCase")]
 pub struct IndexResponse<'a> {
     #[serde(flatten)]
-    parameters: IndexQuestion<'a>,
+    parameters: IndexParameters<'a>,
     partition_keys: Vec<PartitionCounts<'a>>,
     more: bool,
     next_start: Option<&'a str>,
 }
 
 impl<'a> IndexResponse<'a> {
-    pub fn new(parameters: IndexQuestion<'a>, page: &'a IndexPage) -> Self {
+    pub fn new(parameters: IndexParameters<'a>, page: &'a IndexPage) -> Self {
         let partitions = page.entries.iter().map(|(pk, counts)| PartitionCounts {
             pk,
             entries: counts.entries,

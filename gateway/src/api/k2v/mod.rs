@@ -76,42 +76,42 @@ impl Api for K2v {
             check_headers(&head.headers)?;
             let payload = std::mem::replace(&mut caller.payload, Payload::Unsigned);
             let requester = Requester::new(caller, &head.headers, &info, now_secs);
-            let wanted = AccessRequest::new(requester, &target.bucket, operation.action());
-            if wanted.snapshot.is_some() {
+            let access = AccessRequest::new(requester, &target.bucket, operation.action());
+            if access.snapshot.is_some() {
                 // Items have no versions.
                 return Err(DomainError::NoSuchBucket { name: target.bucket }.into());
             }
             let permit =
-                Arc::new(authorize::authorize(&self.gateway, wanted).await.map_err(DomainError::from)?);
+                Arc::new(authorize::authorize(&self.gateway, access).await.map_err(DomainError::from)?);
             let Head { query, headers, .. } = head;
             let (body, slot) = (body.into(), info.slot);
             let request =
                 K2vRequest { operation, target, query, headers, payload, body, slot, permit: permit.clone() };
             let call = op::Call { gateway: &self.gateway, bucket: permit.bucket(), stop: &self.stop };
-            let answer = call.run(request).await?;
+            let response = call.run(request).await?;
             if !operation.writes() {
                 // A poll may have waited for minutes: its result is only for callers who may read it now.
                 permit.confirm(&self.gateway).await.map_err(DomainError::from)?;
             }
-            Ok(answer)
+            Ok(response)
         })
     }
 
-    fn answer(&self, failure: K2vFailure, context: ErrorContext<'_>) -> Response<ResponseBody> {
+    fn error_response(&self, failure: K2vFailure, context: ErrorContext<'_>) -> Response<ResponseBody> {
         failure.response(context.path, context.region)
     }
 }
 
 /// Rejects preconditions and checksums, which K2V would not verify. Other headers pass, as in S3, because signers and proxies add their own.
 fn check_headers(headers: &HeaderMap) -> K2vResult<()> {
-    let asks = |name: &str| {
+    let is_unsupported = |name: &str| {
         name.starts_with("x-amz-checksum-")
             || matches!(
                 name,
                 "x-amz-trailer" | "if-match" | "if-none-match" | "if-modified-since" | "if-unmodified-since"
             )
     };
-    match headers.keys().find(|name| asks(name.as_str())) {
+    match headers.keys().find(|name| is_unsupported(name.as_str())) {
         Some(name) => Err(K2vFailure::not_implemented(format_args!("the header `{name}` in K2V"))),
         None => Ok(()),
     }

@@ -1,6 +1,6 @@
 //! The K2V operations. Each parses its parameters, calls `data` and responds.
 
-use super::accept::{self, Form};
+use super::accept::{self, Format};
 use super::error::{K2vFailure, K2vResult, TOKEN};
 use super::json;
 use super::request::{K2vRequest, header_text};
@@ -24,7 +24,7 @@ const MAX_POLL_BODY: usize = 128 << 10;
 /// Copies of a JSON body in memory: the text, the parsed form, and the messages to nodes.
 const JSON_MEMORY_FACTOR: usize = 3;
 
-type Answer = K2vResult<Response<ResponseBody>>;
+type OpResult = K2vResult<Response<ResponseBody>>;
 
 /// An authorized operation on a bucket.
 pub(super) struct Call<'a> {
@@ -57,7 +57,7 @@ impl K2vRequest {
         number.map(Some).ok_or_else(|| K2vFailure::invalid(format!("`{name}` is not a whole number")))
     }
 
-    fn form(&self) -> K2vResult<Form> {
+    fn form(&self) -> K2vResult<Format> {
         accept::form(&self.headers).ok_or_else(|| {
             let text = "the Accept header must allow application/json or application/octet-stream";
             K2vFailure::new(406, "NotAcceptable", text)
@@ -66,8 +66,8 @@ impl K2vRequest {
 }
 
 /// A poll's timeout. Capping it is safe, because a poll may always end early.
-fn poll_time(asked: Option<u64>) -> Duration {
-    Duration::from_secs(asked.unwrap_or(POLL_SECS).min(MAX_POLL_SECS))
+fn poll_timeout(seconds: Option<u64>) -> Duration {
+    Duration::from_secs(seconds.unwrap_or(POLL_SECS).min(MAX_POLL_SECS))
 }
 
 fn json_response(body: Bytes) -> Response<ResponseBody> {
@@ -75,20 +75,20 @@ fn json_response(body: Bytes) -> Response<ResponseBody> {
 }
 
 /// Returns an item in the negotiated format.
-fn item_response(item: Claimed<Item>, form: Form) -> Answer {
+fn item_response(item: Claimed<Item>, form: Format) -> OpResult {
     let token = item.get().context().to_token();
     let values = item.get().values();
     let single = <[_; 1]>::try_from(&values[..]).ok().map(|[value]: [Option<&Bytes>; 1]| value.is_some());
     let mut response = match (form, single) {
-        (Form::Raw, None) => {
+        (Format::Raw, None) => {
             let text = "the item has several concurrent values: accept application/json to read them";
             return Err(K2vFailure { token: Some(token), ..K2vFailure::new(409, "Conflict", text) });
         }
-        (Form::Json, _) | (Form::Either, None) => {
+        (Format::Json, _) | (Format::Either, None) => {
             let size = item.get().value_bytes() / 3 * 4 + 64;
             json_response(item.into_bytes(|item| json::write(&json::Values(&item), size)))
         }
-        (Form::Raw | Form::Either, Some(is_value)) => {
+        (Format::Raw | Format::Either, Some(is_value)) => {
             let mut response = typed_response("application/octet-stream", ResponseBody::Empty);
             if is_value {
                 let value =
@@ -106,7 +106,7 @@ fn item_response(item: Claimed<Item>, form: Form) -> Answer {
 }
 
 impl Call<'_> {
-    pub(super) async fn run(&self, request: K2vRequest) -> Answer {
+    pub(super) async fn run(&self, request: K2vRequest) -> OpResult {
         match request.operation {
             Operation::ReadItem => self.read_item(&request).await,
             Operation::PollItem => self.poll_item(&request).await,
@@ -120,14 +120,14 @@ impl Call<'_> {
         }
     }
 
-    async fn read_item(&self, request: &K2vRequest) -> Answer {
+    async fn read_item(&self, request: &K2vRequest) -> OpResult {
         let form = request.form()?;
         let item = self.gateway.items.read(self.bucket, request.partition_key(), request.sort_key()?).await?;
         item_response(item, form)
     }
 
     /// Runs a poll, ending it on shutdown. Releases the request slot if it `waits`.
-    async fn waiting<T, E: Into<K2vFailure>>(
+    async fn run_poll<T, E: Into<K2vFailure>>(
         &self,
         request: &K2vRequest,
         waits: bool,
@@ -143,20 +143,20 @@ impl Call<'_> {
         }
     }
 
-    async fn poll_item(&self, request: &K2vRequest) -> Answer {
+    async fn poll_item(&self, request: &K2vRequest) -> OpResult {
         let form = request.form()?;
         let seen = Context::from_token(request.query.get("causality_token").unwrap_or_default())?;
-        let timeout = poll_time(request.number("timeout")?);
+        let timeout = poll_timeout(request.number("timeout")?);
         let sort_key = request.sort_key()?;
         let poll =
             self.gateway.items.poll_item(self.bucket, request.partition_key(), sort_key, seen, timeout);
-        match self.waiting(request, true, poll).await? {
+        match self.run_poll(request, true, poll).await? {
             Some(item) => item_response(item, form),
             None => Ok(empty(StatusCode::NOT_MODIFIED)),
         }
     }
 
-    async fn insert_item(&self, mut request: K2vRequest) -> Answer {
+    async fn insert_item(&self, mut request: K2vRequest) -> OpResult {
         let seen = request.token()?.unwrap_or_default();
         let sort_key = request.sort_key()?.to_owned();
         let value = request.receive(self.gateway, self.gateway.items.limits().max_value_size, 1).await?;
@@ -165,7 +165,7 @@ impl Call<'_> {
         Ok(empty(StatusCode::NO_CONTENT))
     }
 
-    async fn delete_item(&self, request: &K2vRequest) -> Answer {
+    async fn delete_item(&self, request: &K2vRequest) -> OpResult {
         let sort_key = request.sort_key()?;
         let seen = request.token()?.filter(|seen| !seen.is_empty()).ok_or_else(|| {
             K2vFailure::invalid(format!(
@@ -176,7 +176,7 @@ impl Call<'_> {
         Ok(empty(StatusCode::NO_CONTENT))
     }
 
-    async fn read_index(&self, request: &K2vRequest) -> Answer {
+    async fn read_index(&self, request: &K2vRequest) -> OpResult {
         let query = &request.query;
         let reverse = match query.get("reverse") {
             None | Some("false") => false,
@@ -188,18 +188,18 @@ impl Call<'_> {
             return Err(K2vFailure::invalid("`limit` must be at least 1"));
         }
         let (prefix, start, end) = (query.get("prefix"), query.get("start"), query.get("end"));
-        let most = limit.map_or(K2V_INDEX_PAGE, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
-        let most = most.min(MAX_K2V_INDEX_PAGE);
-        let page = self.gateway.items.index(self.bucket, prefix, (start, end), most, reverse).await?;
-        let question = json::IndexQuestion { prefix, start, end, limit, reverse };
-        Ok(json_response(json::write(&json::IndexResponse::new(question, &page), 256).into()))
+        let page_size = limit.map_or(K2V_INDEX_PAGE, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
+        let page_size = page_size.min(MAX_K2V_INDEX_PAGE);
+        let page = self.gateway.items.index(self.bucket, prefix, (start, end), page_size, reverse).await?;
+        let parameters = json::IndexParameters { prefix, start, end, limit, reverse };
+        Ok(json_response(json::write(&json::IndexResponse::new(parameters, &page), 256).into()))
     }
 
     fn max_batch(&self) -> usize {
         self.gateway.items.limits().max_batch_size
     }
 
-    async fn insert_batch(&self, mut request: K2vRequest) -> Answer {
+    async fn insert_batch(&self, mut request: K2vRequest) -> OpResult {
         let body = request.receive(self.gateway, self.max_batch(), JSON_MEMORY_FACTOR).await?;
         let items: Vec<json::BatchItem> = json::parse(body.get())?;
         let delete = Operation::DeleteItem.action();
@@ -220,24 +220,24 @@ impl Call<'_> {
         Ok(empty(StatusCode::NO_CONTENT))
     }
 
-    async fn read_batch(&self, mut request: K2vRequest) -> Answer {
+    async fn read_batch(&self, mut request: K2vRequest) -> OpResult {
         let body = request.receive(self.gateway, self.max_batch(), JSON_MEMORY_FACTOR).await?;
         let searches: Vec<json::Search> = json::parse(body.get())?;
         let claimed = body.map(drop);
-        let wanted: Vec<K2vSearch> = searches.iter().map(Into::into).collect();
-        let found = self.gateway.items.read_batch(self.bucket, &wanted).await?;
-        drop(wanted);
+        let queries: Vec<K2vSearch> = searches.iter().map(Into::into).collect();
+        let found = self.gateway.items.read_batch(self.bucket, &queries).await?;
+        drop(queries);
         let body = found.into_bytes(|pages| json::write(&json::ReadBatchResponse(&searches, &pages), 4096));
         drop(claimed);
         Ok(json_response(body))
     }
 
-    async fn delete_batch(&self, mut request: K2vRequest) -> Answer {
+    async fn delete_batch(&self, mut request: K2vRequest) -> OpResult {
         let body = request.receive(self.gateway, self.max_batch(), JSON_MEMORY_FACTOR).await?;
         let ranges: Vec<json::Delete> = json::parse(body.get())?;
         let claimed = body.map(drop);
-        let wanted: Vec<K2vDelete> = ranges.iter().map(Into::into).collect();
-        let counts = self.gateway.items.delete_batch(self.bucket, &wanted).await?;
+        let queries: Vec<K2vDelete> = ranges.iter().map(Into::into).collect();
+        let counts = self.gateway.items.delete_batch(self.bucket, &queries).await?;
         let deleted: Vec<json::Deleted> = ranges
             .into_iter()
             .zip(counts)
@@ -247,17 +247,17 @@ impl Call<'_> {
         Ok(json_response(json::write(&deleted, 256).into()))
     }
 
-    async fn poll_range(&self, mut request: K2vRequest) -> Answer {
+    async fn poll_range(&self, mut request: K2vRequest) -> OpResult {
         let body = request.receive(self.gateway, MAX_POLL_BODY, 1).await?;
         let poll: json::Poll =
             if body.get().is_empty() { json::Poll::default() } else { json::parse(body.get())? };
         drop(body);
-        let timeout = poll_time(poll.timeout);
+        let timeout = poll_timeout(poll.timeout);
         let poll = poll.into_poll(request.partition_key().to_owned());
         // Without a marker it is a read of the whole range: an ordinary request.
         let waits = poll.marker.is_some();
         let polled = self.gateway.items.poll_range(self.bucket, &poll, timeout);
-        let Some(seen) = self.waiting(&request, waits, polled).await? else {
+        let Some(seen) = self.run_poll(&request, waits, polled).await? else {
             return Ok(empty(StatusCode::NOT_MODIFIED));
         };
         Ok(json_response(seen.into_bytes(|seen| json::write(&json::PollRangeResponse::new(&seen), 4096))))
@@ -271,6 +271,6 @@ mod tests {
     #[test]
     fn a_poll_lasts_five_minutes_unless_it_says_and_ten_at_most() {
         let times = [None, Some(0), Some(600), Some(601), Some(u64::MAX)];
-        assert_eq!(times.map(|asked| poll_time(asked).as_secs()), [300, 0, 600, 600, 600]);
+        assert_eq!(times.map(|seconds| poll_timeout(seconds).as_secs()), [300, 0, 600, 600, 600]);
     }
 }

@@ -56,12 +56,12 @@ impl K2vRequest {
             .ok_or_else(|| K2vFailure::invalid(format!("the header `{name}` is not a valid length")))
     }
 
-    /// Reads the body, at most `max` bytes, and verifies it; `times` as in [`crate::data::Items::receive`].
+    /// Reads the body, at most `max` bytes, and verifies it; `memory_factor` as in [`crate::data::Items::receive`].
     pub(super) async fn receive(
         &mut self,
         gateway: &Gateway,
         max: usize,
-        times: usize,
+        memory_factor: usize,
     ) -> K2vResult<Claimed<Vec<u8>>> {
         let length = self.announced_length()?;
         let md5 = header_text(&self.headers, "content-md5")?.map(|text| STANDARD.decode(text)).transpose();
@@ -69,7 +69,7 @@ impl K2vRequest {
         let raw: RequestBody = std::mem::replace(self.body.get_mut(), Box::pin(futures::stream::empty()));
         let payload = std::mem::replace(&mut self.payload, Payload::Unsigned);
         let body: Body = payload::verified(raw, payload, length.unwrap_or_default(), None);
-        let data = gateway.items.receive(body, length, max, times).await?;
+        let data = gateway.items.receive(body, length, max, memory_factor).await?;
         if md5.is_some_and(|expected| Md5::digest(data.get())[..] != expected[..]) {
             return Err(K2vFailure::new(400, "BadDigest", "the body does not match its Content-MD5"));
         }

@@ -81,46 +81,46 @@ pub fn access_request(requester: Requester, call: Call<'_>) -> S3Result<AccessRe
         request.object = Some(call.object.to_owned());
         request.version = call.version;
     }
-    let mut derived = Derived { request, headers };
-    derived.header("x-amz-content-sha256")?;
+    let mut builder = RequestBuilder { request, headers };
+    builder.header("x-amz-content-sha256")?;
     match operation.name {
-        "GetObject" | "HeadObject" => derived.request.checks_object = !call.query.has("partNumber"),
-        "GetObjectAttributes" => derived.require("s3:GetObject", Right::Read),
-        "PutObject" | "CopyObject" | "CreateMultipartUpload" => derived.new_object(call)?,
-        "UploadPart" | "CompleteMultipartUpload" => derived.continued_upload()?,
+        "GetObject" | "HeadObject" => builder.request.checks_object = !call.query.has("partNumber"),
+        "GetObjectAttributes" => builder.require("s3:GetObject", Right::Read),
+        "PutObject" | "CopyObject" | "CreateMultipartUpload" => builder.new_object(call)?,
+        "UploadPart" | "CompleteMultipartUpload" => builder.continued_upload()?,
         "UploadPartCopy" => {
-            derived.continued_upload()?;
-            derived.copy_source()?;
+            builder.continued_upload()?;
+            builder.copy_source()?;
         }
-        "DeleteObject" => derived.etag_conditions()?,
-        "PutObjectAcl" | "PutBucketAcl" => drop(derived.acl()?),
-        "CreateBucket" => derived.new_bucket(call.document)?,
+        "DeleteObject" => builder.etag_conditions()?,
+        "PutObjectAcl" | "PutBucketAcl" => drop(builder.acl()?),
+        "CreateBucket" => builder.new_bucket(call.document)?,
         "ListObjects" | "ListObjectsV2" | "ListObjectVersions" | "ListMultipartUploads" => {
-            derived.listing(call.query);
+            builder.listing(call.query);
         }
         "ListenBucketNotification" => {
             // Events show keys, as a listing does.
-            derived.require("s3:ListBucket", Right::Read);
-            derived.value(ConditionKey::Prefix, call.query.get("prefix").unwrap_or_default());
+            builder.require("s3:ListBucket", Right::Read);
+            builder.value(ConditionKey::Prefix, call.query.get("prefix").unwrap_or_default());
         }
         _ => match call.document {
             Document::None => {}
-            Document::Tags(tags) => derived.tags(tags),
-            Document::Lock(lock) => derived.lock(lock),
+            Document::Tags(tags) => builder.tags(tags),
+            Document::Lock(lock) => builder.lock(lock),
         },
     }
     if let Some(creates) = operation.creates() {
-        derived.value(ConditionKey::ObjectCreationOperation, creates.to_string());
+        builder.value(ConditionKey::ObjectCreationOperation, creates.to_string());
         if creates {
-            derived.write_conditions()?;
+            builder.write_conditions()?;
         }
     }
     if operation.changes_objects() && has(headers, REPLICA) {
         // The header keeps the write out of this bucket's own replication.
         let is_delete = operation.action == "s3:DeleteObject";
-        derived.require(if is_delete { "s3:ReplicateDelete" } else { "s3:ReplicateObject" }, Right::Write);
+        builder.require(if is_delete { "s3:ReplicateDelete" } else { "s3:ReplicateObject" }, Right::Write);
     }
-    let mut request = derived.request;
+    let mut request = builder.request;
     if request.version.is_some() || request.snapshot.is_some() {
         for action in std::iter::once(&mut request.action).chain(&mut request.further_actions) {
             *action = on_version(*action);
@@ -147,18 +147,18 @@ pub fn on_version(action: Action) -> Action {
 }
 
 /// An access request that is being filled in.
-struct Derived<'a> {
+struct RequestBuilder<'a> {
     request: AccessRequest,
     headers: &'a HeaderMap,
 }
 
-impl Derived<'_> {
+impl RequestBuilder<'_> {
     fn require(&mut self, name: &'static str, right: Right) {
         self.request.further_actions.push(Action { name, right });
     }
 
-    fn value(&mut self, fact: ConditionKey, value: impl Into<String>) {
-        self.request.values.push((fact, value.into()));
+    fn value(&mut self, condition: ConditionKey, value: impl Into<String>) {
+        self.request.values.push((condition, value.into()));
     }
 
     fn header(&mut self, name: &'static str) -> S3Result<()> {
@@ -170,9 +170,9 @@ impl Derived<'_> {
 
     fn listing(&mut self, query: &Query) {
         use ConditionKey::{Delimiter, MaxKeys, Prefix};
-        for (fact, name) in [(Prefix, "prefix"), (Delimiter, "delimiter"), (MaxKeys, "max-keys")] {
+        for (condition, name) in [(Prefix, "prefix"), (Delimiter, "delimiter"), (MaxKeys, "max-keys")] {
             if let Some(value) = query.get(name) {
-                self.value(fact, value);
+                self.value(condition, value);
             }
         }
     }
@@ -255,8 +255,8 @@ impl Derived<'_> {
         for name in GRANTS.into_iter().chain([ACL]) {
             self.header(name)?;
         }
-        let is_open = text_of(self.headers, ACL)?.is_some_and(|acl| !PRIVATE_ACLS.contains(&acl));
-        Ok(is_open || GRANTS.iter().any(|name| has(self.headers, name)))
+        let is_not_private = text_of(self.headers, ACL)?.is_some_and(|acl| !PRIVATE_ACLS.contains(&acl));
+        Ok(is_not_private || GRANTS.iter().any(|name| has(self.headers, name)))
     }
 
     fn copy_source(&mut self) -> S3Result<()> {

@@ -33,16 +33,17 @@ const OBJECT_HEADERS: [&str; 2] = ["x-amz-copy-source", "x-amz-sdk-checksum-algo
 /// operation one level up: a listing as ListBuckets, which looks like an empty bucket, or DeleteObject as DeleteBucket.
 pub(super) fn check(method: &Method, level: Level, query: &Query, headers: &HeaderMap) -> S3Result<()> {
     let is_for_bucket = |name: &str| LISTING_PARAMETERS.contains(&name) || SUB_RESOURCES.contains(&name);
-    let named = query.get("x-id").and_then(|name| operations::all().find(|operation| operation.name == name));
+    let declared =
+        query.get("x-id").and_then(|name| operations::all().find(|operation| operation.name == name));
     let is_misaddressed = match level {
         Level::Service => {
             query.iter().any(|(name, _)| is_for_bucket(name))
                 || query.get("prefix").is_some_and(|prefix| prefix.contains('/'))
-                || named.is_some_and(|named| named.level != level)
+                || declared.is_some_and(|declared| declared.level != level)
         }
         Level::Bucket => {
             let is_bare_put = method == Method::PUT && query.iter().next().is_none();
-            named.is_some_and(|named| named.level == Level::Object)
+            declared.is_some_and(|declared| declared.level == Level::Object)
                 || OBJECT_PARAMETERS.iter().any(|name| query.has(name))
                 || is_bare_put && OBJECT_HEADERS.iter().any(|name| headers.contains_key(*name))
         }

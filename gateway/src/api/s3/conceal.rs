@@ -28,8 +28,8 @@ pub fn refusal(requester: &Requester, error: NotAuthorized) -> S3Error {
 }
 
 /// The result of an operation, as far as the caller may see it.
-pub(super) fn result(permit: &Permit, done: S3Result<S3Response>) -> S3Result<S3Response> {
-    let mut response = done.map_err(|failure| error(permit, failure))?;
+pub(super) fn result(permit: &Permit, outcome: S3Result<S3Response>) -> S3Result<S3Response> {
+    let mut response = outcome.map_err(|failure| error(permit, failure))?;
     if permit.awaits_object() {
         return Err(refusal(&permit.request().requester, permit.denied()));
     }

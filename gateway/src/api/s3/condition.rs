@@ -88,7 +88,7 @@ mod tests {
     use crate::api::s3::error::Code;
     use http::{HeaderName, HeaderValue};
 
-    fn ask(pairs: &[(&'static str, &'static str)]) -> Result<Option<Precondition>, Code> {
+    fn parse(pairs: &[(&'static str, &'static str)]) -> Result<Option<Precondition>, Code> {
         let header = |(name, value): &(&'static str, &'static str)| {
             (HeaderName::from_static(name), HeaderValue::from_static(value))
         };
@@ -98,12 +98,12 @@ mod tests {
     #[test]
     fn conditions_on_writes_are_read_as_aws_documents_them() {
         let etag = |text: &str| Ok(Some(Precondition::Etag(text.into())));
-        assert_eq!(ask(&[]), Ok(None));
-        assert_eq!(ask(&[("if-none-match", "*")]), Ok(Some(Precondition::Absent)));
-        assert_eq!(ask(&[("if-match", "*")]), Ok(Some(Precondition::Present)));
-        assert_eq!(ask(&[("if-match", "\"abc-2\"")]), etag("abc-2"));
-        assert_eq!(ask(&[("if-match", " abc ")]), etag("abc"));
-        assert_eq!(ask(&[("if-match", "W/\"abc\"")]), etag("W/\"abc\""));
+        assert_eq!(parse(&[]), Ok(None));
+        assert_eq!(parse(&[("if-none-match", "*")]), Ok(Some(Precondition::Absent)));
+        assert_eq!(parse(&[("if-match", "*")]), Ok(Some(Precondition::Present)));
+        assert_eq!(parse(&[("if-match", "\"abc-2\"")]), etag("abc-2"));
+        assert_eq!(parse(&[("if-match", " abc ")]), etag("abc"));
+        assert_eq!(parse(&[("if-match", "W/\"abc\"")]), etag("W/\"abc\""));
     }
 
     #[test]
@@ -111,14 +111,14 @@ mod tests {
         let list = |etags: &[&str]| Some(Etags::OneOf(etags.iter().map(|etag| (*etag).to_owned()).collect()));
         let all =
             Compound { if_match: list(&["a", "b"]), if_none_match: list(&["c"]), ..Compound::default() };
-        let found = ask(&[("if-match", "\"a\", b"), ("if-none-match", "W/\"c\"")]);
+        let found = parse(&[("if-match", "\"a\", b"), ("if-none-match", "W/\"c\"")]);
         assert_eq!(found, Ok(Some(Precondition::Compound(Box::new(all)))));
     }
 
     #[test]
     fn malformed_conditions_are_refused() {
         for pair in [("if-match", "\"\""), ("if-none-match", "*, \"abc\""), ("if-none-match", "a,")] {
-            assert_eq!(ask(&[pair]), Err(Code::InvalidArgument), "{pair:?}");
+            assert_eq!(parse(&[pair]), Err(Code::InvalidArgument), "{pair:?}");
         }
         assert!(of_entry(None, Some("-1"), None).is_err() && of_entry(None, None, Some("today")).is_err());
     }

@@ -279,7 +279,7 @@ mod tests {
 
     const KMS: (&str, &str) = (METHOD, "aws:kms");
 
-    fn ask(
+    fn parse(
         operation: &str,
         headers: &[(&'static str, &str)],
         is_confidential: bool,
@@ -304,12 +304,12 @@ mod tests {
         for (operation, names) in [("GetObject", CUSTOMER), ("UploadPart", CUSTOMER), ("CopyObject", SOURCE)]
         {
             let headers = [(names[0], AES256), (names[1], key.as_str()), (names[2], md5.as_str())];
-            let requested = ask(operation, &headers, true).unwrap();
+            let requested = parse(operation, &headers, true).unwrap();
             assert_eq!(requested.customer_key().or(requested.source_key()), Some(&CustomerKey::new([7; 32])));
-            assert_eq!(ask(operation, &headers, false).err(), Some(Code::InvalidArgument));
-            assert_eq!(ask(operation, &headers[1..], true).err(), Some(Code::InvalidArgument));
-            assert_eq!(ask(operation, &headers[..2], true).err(), Some(Code::InvalidArgument));
-            assert!(ask("DeleteObject", &headers, false).is_ok());
+            assert_eq!(parse(operation, &headers, false).err(), Some(Code::InvalidArgument));
+            assert_eq!(parse(operation, &headers[1..], true).err(), Some(Code::InvalidArgument));
+            assert_eq!(parse(operation, &headers[..2], true).err(), Some(Code::InvalidArgument));
+            assert!(parse("DeleteObject", &headers, false).is_ok());
         }
     }
 
@@ -318,7 +318,7 @@ mod tests {
         let default = DefaultEncryption { algorithm: SseAlgorithm::Kms, key_id: "of-bucket".into() };
         let rule = EncryptionRule { default: Some(default), bucket_key: true, blocked: None };
         let mode = |headers: &[(&'static str, &str)], rule: &EncryptionRule| {
-            ask("PutObject", headers, true).unwrap().managed_mode(rule).unwrap()
+            parse("PutObject", headers, true).unwrap().managed_mode(rule).unwrap()
         };
         let kms = |id: &str, bucket_key| {
             Some(Encryption::Kms(KmsLabel { key_id: id.into(), context: None, bucket_key }))

@@ -114,7 +114,7 @@ pub(super) async fn unpack(
 /// Reads the fields, and returns them with the file. The parser buffers all its input, so the limit applies to that input.
 async fn read_preamble(body: RequestBody, boundary: String) -> S3Result<(Fields, Field<'static>)> {
     let allowance = Arc::new(AtomicUsize::new(MAX_PREAMBLE));
-    let mut parsing = pin!(read_fields(Multipart::new(rationed(body, allowance.clone()), boundary)));
+    let mut parsing = pin!(read_fields(Multipart::new(limit_reads(body, allowance.clone()), boundary)));
     let parsed = std::future::poll_fn(|task| match parsing.as_mut().poll(task) {
         Poll::Pending if allowance.load(Ordering::Relaxed) == 0 => Poll::Ready(Err(too_long())),
         polled => polled,
@@ -125,7 +125,7 @@ async fn read_preamble(body: RequestBody, boundary: String) -> S3Result<(Fields,
 }
 
 /// A body that pauses after `allowance` bytes. It registers no waker then, so the reader must check the allowance.
-fn rationed(mut body: RequestBody, allowance: Arc<AtomicUsize>) -> RequestBody {
+fn limit_reads(mut body: RequestBody, allowance: Arc<AtomicUsize>) -> RequestBody {
     let mut rest = Bytes::new();
     let next = move |task: &mut std::task::Context<'_>| {
         let left = allowance.load(Ordering::Relaxed);
@@ -178,7 +178,7 @@ async fn read_fields(mut parts: Multipart<'static>) -> S3Result<(Fields, Field<'
 }
 
 /// The headers of the PutObject that a form stands for.
-fn headers_of(fields: &Fields, of_post: &HeaderMap) -> S3Result<HeaderMap> {
+fn headers_of(fields: &Fields, post_headers: &HeaderMap) -> S3Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     // The length of the file is known only at its end.
     headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
@@ -198,7 +198,7 @@ fn headers_of(fields: &Fields, of_post: &HeaderMap) -> S3Result<HeaderMap> {
         headers.append(header, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?);
     }
     for name in FORWARDED_HEADERS {
-        for value in of_post.get_all(name) {
+        for value in post_headers.get_all(name) {
             headers.append(name, value.clone());
         }
     }
@@ -207,8 +207,8 @@ fn headers_of(fields: &Fields, of_post: &HeaderMap) -> S3Result<HeaderMap> {
 
 impl Reply {
     /// Turns the response of PutObject into the one that the form asks for.
-    pub(super) fn response(&self, of_put: S3Response) -> S3Response {
-        let (mut head, _) = of_put.into_parts();
+    pub(super) fn response(&self, put_response: S3Response) -> S3Response {
+        let (mut head, _) = put_response.into_parts();
         let etag = head.headers.get(header::ETAG).and_then(|etag| etag.to_str().ok()).unwrap_or_default();
         let etag = etag.trim_matches('"').to_owned();
         let mut location =
@@ -217,9 +217,9 @@ impl Reply {
         let next = field(&self.fields, "success_action_redirect").or_else(|| field(&self.fields, "redirect"));
         head.status = match (next, field(&self.fields, "success_action_status")) {
             (Some(next), _) if next.starts_with("http://") || next.starts_with("https://") => {
-                let sign = if next.contains('?') { '&' } else { '?' };
+                let separator = if next.contains('?') { '&' } else { '?' };
                 let (bucket, key) = (percent::encode(&self.bucket, true), percent::encode(&self.key, true));
-                location = format!("{next}{sign}bucket={bucket}&key={key}&etag=%22{etag}%22");
+                location = format!("{next}{separator}bucket={bucket}&key={key}&etag=%22{etag}%22");
                 StatusCode::SEE_OTHER
             }
             (_, Some("200")) => StatusCode::OK,

@@ -24,8 +24,8 @@ fn text(bytes: &[u8]) -> String {
 pub fn signature_header(bytes: &[u8]) {
     let text = text(bytes);
     let parsed = Authorization::parse(&text);
-    let behind = Authorization::parse(&format!("AWS4-HMAC-SHA256 {text}"));
-    for authorization in [parsed, behind].into_iter().flatten() {
+    let with_algorithm = Authorization::parse(&format!("AWS4-HMAC-SHA256 {text}"));
+    for authorization in [parsed, with_algorithm].into_iter().flatten() {
         assert_eq!(authorization.signature.len(), 64);
         assert!(authorization.signed_headers.iter().any(|n| n == "host"));
         let scope = format!("{}/{}", authorization.credential.access_key, authorization.credential.scope());
@@ -102,8 +102,8 @@ pub fn range_and_conditions(bytes: &[u8]) {
     let [size, rest @ ..] = bytes else { return };
     let (size, text) = (u64::from(*size), text(rest));
     for header in [text.clone(), format!("bytes={text}")] {
-        if let Some(Ok(met)) = range::parse(&header).map(|spec| range::resolve(spec, size)) {
-            assert!(met.first <= met.last && met.last < size);
+        if let Some(Ok(resolved)) = range::parse(&header).map(|spec| range::resolve(spec, size)) {
+            assert!(resolved.first <= resolved.last && resolved.last < size);
         }
         let _ = range::parse_copy_range(&header);
     }

@@ -30,10 +30,10 @@ pub(super) struct RequestDetails {
 
 impl RequestDetails {
     /// The result or error document, without the XML declaration that has already been sent.
-    fn document(&self, done: S3Result<S3Response>) -> Bytes {
+    fn document(&self, result: S3Result<S3Response>) -> Bytes {
         let context =
             ErrorContext { path: &self.path, request_id: &self.id, region: &self.region, is_head: false };
-        let response = done.unwrap_or_else(|error| error.response(context));
+        let response = result.unwrap_or_else(|error| error.response(context));
         match response.into_body() {
             ResponseBody::Full(text) if text.starts_with(DECLARATION) => text.slice(DECLARATION.len()..),
             ResponseBody::Full(text) => text,
@@ -44,14 +44,14 @@ impl RequestDetails {
 
 /// Awaits an operation, and switches to a keep-alive response if it takes long.
 pub(super) async fn respond(mut running: Running, context: RequestDetails) -> S3Result<S3Response> {
-    if let Ok(done) = tokio::time::timeout(KEEP_ALIVE_DELAY, &mut running).await {
-        return done;
+    if let Ok(result) = tokio::time::timeout(KEEP_ALIVE_DELAY, &mut running).await {
+        return result;
     }
     let rest = stream::unfold(Some((running, context)), |state| async move {
         let (mut running, context) = state?;
         Some(match tokio::time::timeout(KEEP_ALIVE_INTERVAL, &mut running).await {
             Err(_) => (Ok(Bytes::from_static(b" ")), Some((running, context))),
-            Ok(done) => (Ok::<_, io::Error>(context.document(done)), None),
+            Ok(result) => (Ok::<_, io::Error>(context.document(result)), None),
         })
     });
     let first = stream::iter([Ok(Bytes::from_static(DECLARATION))]);
@@ -66,10 +66,10 @@ mod tests {
     use crate::api::s3::xml::XmlWriter;
     use http_body_util::BodyExt as _;
 
-    async fn after(pause: Duration, done: S3Result<S3Response>) -> (S3Result<()>, String) {
+    async fn after(pause: Duration, result: S3Result<S3Response>) -> (S3Result<()>, String) {
         let running = Box::pin(async move {
             tokio::time::sleep(pause).await;
-            done
+            result
         });
         let context = RequestDetails { path: "/b/k".into(), id: "ID".into(), region: "r".into() };
         match respond(running, context).await {
@@ -95,7 +95,7 @@ mod tests {
         assert!(late.ends_with("?>\n  <Done></Done>"), "{late:?}");
         let failed = || Err(S3Error::new(Code::SlowDown, "busy"));
         assert!(after(KEEP_ALIVE_INTERVAL, failed()).await.0.is_err());
-        let (done, late) = after(KEEP_ALIVE_DELAY + KEEP_ALIVE_INTERVAL / 2, failed()).await;
-        assert!(done.is_ok() && late.contains("?>\n<Error><Code>SlowDown</Code>"), "{late:?}");
+        let (result, late) = after(KEEP_ALIVE_DELAY + KEEP_ALIVE_INTERVAL / 2, failed()).await;
+        assert!(result.is_ok() && late.contains("?>\n<Error><Code>SlowDown</Code>"), "{late:?}");
     }
 }

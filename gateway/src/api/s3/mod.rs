@@ -86,7 +86,7 @@ impl BucketHandler for S3Api {
         let text = "Too few storage nodes are reachable, so the bucket is read-only and nothing was written. Try again when another \
                     site is reachable.";
         let error = S3Error::new(Code::ServiceUnavailable, text);
-        Some(self.answer(error, request.uri.path(), &info.id, &request.method))
+        Some(self.error_response(error, request.uri.path(), &info.id, &request.method))
     }
 }
 
@@ -128,8 +128,8 @@ impl Api for S3 {
     fn find(&self, head: &Head) -> S3Result<RoutedRequest> {
         let target = Target::of(&head.path, &head.host, self.config.root_domain.as_deref())?;
         access_log::note(|request| {
-            let named = |name: &String| Some(name.clone()).filter(|name| !name.is_empty());
-            (request.bucket, request.key) = (named(&target.bucket), named(&target.object));
+            let non_empty = |name: &String| Some(name.clone()).filter(|name| !name.is_empty());
+            (request.bucket, request.key) = (non_empty(&target.bucket), non_empty(&target.object));
             request.version_id = head.query.get("versionId").map(str::to_owned);
             let source = head.headers.get("x-amz-copy-source");
             request.copy_source =
@@ -151,8 +151,8 @@ impl Api for S3 {
         Ok(RoutedRequest { row, target, headers })
     }
 
-    fn name(asked: &RoutedRequest) -> &'static str {
-        asked.row.operation.name
+    fn name(routed: &RoutedRequest) -> &'static str {
+        routed.row.operation.name
     }
 
     fn bucket(&self, host: &str, path: &str) -> Option<String> {
@@ -162,8 +162,8 @@ impl Api for S3 {
 
     fn run(&self, request: Accepted<RoutedRequest>) -> BoxFuture<'_, S3Result<S3Response>> {
         Box::pin(async move {
-            let Accepted { operation: asked, mut caller, now_secs, head, body, info } = request;
-            let RoutedRequest { row, target: Target { bucket, object }, headers } = asked;
+            let Accepted { operation: routed, mut caller, now_secs, head, body, info } = request;
+            let RoutedRequest { row, target: Target { bucket, object }, headers } = routed;
             let (operation, headers) = (&row.operation, headers.unwrap_or(head.headers));
             let url = match &self.config.auth.public {
                 Some(PublicUrl { scheme, host, path }) => format!("{scheme}://{host}{path}{}", head.path),
@@ -200,8 +200,9 @@ impl Api for S3 {
                 let requester = &request.requester;
                 let without_key =
                     if requester.is_operator() { "the operator" } else { "an anonymous caller" };
-                let who = requester.caller.key.as_ref().map_or(without_key, |key| &key.name.value).to_owned();
-                (who, operation.describe_change(&request.bucket))
+                let actor =
+                    requester.caller.key.as_ref().map_or(without_key, |key| &key.name.value).to_owned();
+                (actor, operation.describe_change(&request.bucket))
             });
             let key = request.requester.caller.key.clone();
             if operation.name == "CreateBucket"
@@ -211,23 +212,23 @@ impl Api for S3 {
                 let text = format!("The request has an object's metadata, but would create a bucket. {hint}");
                 return Err(S3Error::invalid_request(text));
             }
-            let mut done =
+            let mut outcome =
                 op::run(self.gateway.clone(), self.config.clone(), request, operation, &row.function).await;
-            if let Err(error) = &mut done
+            if let Err(error) = &mut outcome
                 && addressing::is_symptom(error)
                 && let Some(hint) = self.addressing_hint(key.as_deref(), &head.host, &head.path).await
             {
                 error.message = format!("{}. {hint}", error.message.trim_end_matches('.'));
             }
-            let response = done?;
-            if let Some((who, what)) = change {
-                self.gateway.events.changed(&who, what);
+            let response = outcome?;
+            if let Some((actor, description)) = change {
+                self.gateway.events.changed(&actor, description);
             }
             Ok(response)
         })
     }
 
-    fn answer(&self, error: S3Error, context: ErrorContext<'_>) -> S3Response {
+    fn error_response(&self, error: S3Error, context: ErrorContext<'_>) -> S3Response {
         access_log::note(|request| request.result = Some(error.code.name()));
         error.response(context)
     }
@@ -263,7 +264,7 @@ impl Target {
 
 /// Whether a presigned URL's parameter describes the body. The body is unknown at signing, so SDKs put the checksum of an empty one there.
 /// Such parameters are signed but otherwise ignored. (`x-amz-content-sha256` is checked with the signature.)
-fn is_of_body(parameter: &str) -> bool {
+fn describes_body(parameter: &str) -> bool {
     match parameter.strip_prefix("x-amz-checksum-") {
         Some(kind) => !matches!(kind, "algorithm" | "type" | "mode"),
         None => matches!(parameter, "x-amz-content-sha256" | "x-amz-sdk-checksum-algorithm"),
@@ -272,7 +273,7 @@ fn is_of_body(parameter: &str) -> bool {
 
 /// Adds a presigned URL's header parameters to the headers.
 fn hoist(parameters: &[(String, String)], headers: &mut HeaderMap) -> S3Result<()> {
-    for (name, value) in parameters.iter().filter(|(name, _)| !is_of_body(name)) {
+    for (name, value) in parameters.iter().filter(|(name, _)| !describes_body(name)) {
         let invalid = || S3Error::argument(name, value, "The query parameter is not a valid HTTP header.");
         let header = HeaderName::try_from(name).map_err(|_| invalid())?;
         let content = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;

@@ -5,7 +5,7 @@
 
 use super::error::Code;
 use super::op::setting;
-use super::op::setting::Unset::{Empty, Missing, Says};
+use super::op::setting::Unset::{DefaultValue, Empty, Missing};
 use super::op::{self, Function};
 pub use super::operation::Level;
 use super::operation::{Operation, RequiredAuth, UnsupportedHeader};
@@ -21,35 +21,36 @@ pub(super) struct Row {
     pub(super) function: Function,
 }
 
-const fn lacking(header: &'static str) -> UnsupportedHeader {
+const fn unsupported(header: &'static str) -> UnsupportedHeader {
     UnsupportedHeader { header, harmless: &[] }
 }
 
-const fn but(header: &'static str, harmless: &'static [&'static str]) -> UnsupportedHeader {
+const fn unsupported_except(header: &'static str, harmless: &'static [&'static str]) -> UnsupportedHeader {
     UnsupportedHeader { header, harmless }
 }
 
 /// Storage options. `strict` exempts the supported storage classes, and the encryption headers that exist today.
 const STORAGE_OPTIONS: &[UnsupportedHeader] = &[
-    lacking("x-amz-object-lock-event-*"),
-    lacking("x-amz-server-side-encryption*"),
-    but("x-amz-storage-class", &[]),
+    unsupported("x-amz-object-lock-event-*"),
+    unsupported("x-amz-server-side-encryption*"),
+    unsupported_except("x-amz-storage-class", &[]),
 ];
-const CUSTOMER_KEY: &[UnsupportedHeader] = &[lacking("x-amz-server-side-encryption-customer-*")];
-const SOURCE: &[UnsupportedHeader] = &[lacking("x-amz-copy-source-server-side-encryption-customer-*")];
+const CUSTOMER_KEY: &[UnsupportedHeader] = &[unsupported("x-amz-server-side-encryption-customer-*")];
+const SOURCE: &[UnsupportedHeader] = &[unsupported("x-amz-copy-source-server-side-encryption-customer-*")];
 /// Ignoring it would replace the whole object with a fragment.
-const RANGE: &[UnsupportedHeader] = &[lacking("content-range")];
-const OFFSET: &[UnsupportedHeader] = &[lacking("x-amz-write-offset-bytes")];
-const DATES: &[UnsupportedHeader] = &[lacking("if-modified-since"), lacking("if-unmodified-since")];
-const ETAGS: &[UnsupportedHeader] = &[lacking("if-match"), lacking("if-none-match")];
-const ABSENCE: &[UnsupportedHeader] = &[lacking("if-none-match")];
+const RANGE: &[UnsupportedHeader] = &[unsupported("content-range")];
+const OFFSET: &[UnsupportedHeader] = &[unsupported("x-amz-write-offset-bytes")];
+const DATES: &[UnsupportedHeader] = &[unsupported("if-modified-since"), unsupported("if-unmodified-since")];
+const ETAGS: &[UnsupportedHeader] = &[unsupported("if-match"), unsupported("if-none-match")];
+const ABSENCE: &[UnsupportedHeader] = &[unsupported("if-none-match")];
 /// For directory buckets.
-const OTHER_CONDITIONS: &[UnsupportedHeader] = &[lacking("x-amz-if-match-*")];
+const OTHER_CONDITIONS: &[UnsupportedHeader] = &[unsupported("x-amz-if-match-*")];
 /// Objects are never archived, so none has a restore status.
-const ATTRIBUTES: &[UnsupportedHeader] = &[but("x-amz-optional-object-attributes", &["RestoreStatus"])];
+const ATTRIBUTES: &[UnsupportedHeader] =
+    &[unsupported_except("x-amz-optional-object-attributes", &["RestoreStatus"])];
 const NEW_BUCKET: &[UnsupportedHeader] = &[
-    but("x-amz-bucket-object-lock-enabled", &["false", "true"]),
-    but("x-amz-bucket-namespace", &["global"]),
+    unsupported_except("x-amz-bucket-object-lock-enabled", &["false", "true"]),
+    unsupported_except("x-amz-bucket-namespace", &["global"]),
 ];
 /// The parameters of an object read.
 const READ_PARAMS: [&str; 8] = [
@@ -282,7 +283,7 @@ pub(super) static SETTINGS: &[&[Row]] = settings! {
     Tagging: GetBucketTagging PutBucketTagging DeleteBucketTagging ("BucketTagging")
         Missing(Code::NoSuchTagSet, "The TagSet does not exist");
     RequestPayment: GetBucketRequestPayment PutBucketRequestPayment ("BucketRequestPayment")
-        Says("Payer", "BucketOwner");
+        DefaultValue("Payer", "BucketOwner");
     Accelerate: GetBucketAccelerateConfiguration PutBucketAccelerateConfiguration ("AccelerateConfiguration") Empty;
     Cors: GetBucketCors PutBucketCors DeleteBucketCors ("BucketCORS")
         Missing(Code::NoSuchCORSConfiguration, "The CORS configuration does not exist");
@@ -303,7 +304,9 @@ pub(super) static NEVER_SET: &[&[Row]] = &[&[of_setting(
     ("GetBucketLogging", "GET"),
     &["logging"],
     ("s3:GetBucketLogging", Right::Read),
-    Function::OnBucket(|_, bucket| Box::pin(async move { Empty.answer("BucketLoggingStatus", &bucket) })),
+    Function::OnBucket(|_, bucket| {
+        Box::pin(async move { Empty.into_response("BucketLoggingStatus", &bucket) })
+    }),
 )]];
 
 pub(super) fn rows() -> impl Iterator<Item = &'static Row> {

@@ -57,15 +57,16 @@ impl S3Request {
 
     /// A write's precondition, with an idempotency token from the SDK's invocation id, which retries keep.
     pub fn condition(&self) -> S3Result<Option<Condition>> {
-        Ok(condition::of_write(&self.headers)?.map(|holds| self.with_call(holds)))
+        Ok(condition::of_write(&self.headers)?.map(|holds| self.with_token(holds)))
     }
 
-    pub fn with_call(&self, holds: Precondition) -> Condition {
+    /// Attaches the request's idempotency token to a precondition.
+    pub fn with_token(&self, holds: Precondition) -> Condition {
         let call = self.headers.get("amz-sdk-invocation-id").zip(self.requester.caller.key.as_ref());
-        let mark = |(call, key): (&HeaderValue, &Arc<KeyRow>)| {
+        let token = |(call, key): (&HeaderValue, &Arc<KeyRow>)| {
             IdempotencyToken::of(&[key.id.0.as_bytes(), b"\n", call.as_bytes()].concat())
         };
-        Condition { holds, call: call.map(mark) }
+        Condition { holds, call: call.map(token) }
     }
 
     /// A header as text.
@@ -104,8 +105,8 @@ impl S3Request {
         }
     }
 
-    /// `partNumber` of an object that is read.
-    pub fn part_to_read(&self) -> S3Result<Option<u16>> {
+    /// `partNumber`, if it is given.
+    pub fn part_number(&self) -> S3Result<Option<u16>> {
         let Some(number) = self.number("partNumber")? else { return Ok(None) };
         match u16::try_from(number) {
             Ok(n) if (1..=MAX_PARTS).contains(&n) => Ok(Some(n)),
@@ -113,9 +114,8 @@ impl S3Request {
         }
     }
 
-    /// `partNumber` of a part that is written.
-    pub fn part_to_write(&self) -> S3Result<u32> {
-        self.part_to_read()?.map(u32::from).ok_or_else(|| self.bad_part_number())
+    pub fn required_part_number(&self) -> S3Result<u32> {
+        self.part_number()?.map(u32::from).ok_or_else(|| self.bad_part_number())
     }
 
     fn bad_part_number(&self) -> S3Error {
@@ -162,8 +162,8 @@ impl S3Request {
     pub fn checks(&self) -> S3Result<(BodyChecks, Option<TrailerSink>)> {
         let length = self.announced_length()?;
         // With HTTP chunked encoding, the length is known only at the end.
-        let is_open = self.headers.contains_key("transfer-encoding") && !self.payload.is_chunked();
-        if length.is_none() && !is_open {
+        let is_streamed = self.headers.contains_key("transfer-encoding") && !self.payload.is_chunked();
+        if length.is_none() && !is_streamed {
             let text = "You must provide the Content-Length HTTP header.";
             return Err(S3Error::new(Code::MissingContentLength, text));
         }
@@ -180,7 +180,7 @@ impl S3Request {
     pub fn into_body(self, length: u64, trailer: Option<TrailerSink>) -> Body {
         let body = payload::verified(self.body.into_inner(), self.payload, length, trailer);
         match self.allowed_sizes {
-            Some(sizes) => within(body, sizes),
+            Some(sizes) => limit_size(body, sizes),
             None => body,
         }
     }
@@ -239,20 +239,20 @@ impl S3Request {
 }
 
 /// The body, with an error as soon as it is too long, or at its end if it is too short.
-fn within(mut body: Body, sizes: RangeInclusive<u64>) -> Body {
-    let (mut seen, mut has_ended) = (0, false);
+fn limit_size(mut body: Body, sizes: RangeInclusive<u64>) -> Body {
+    let (mut received, mut has_ended) = (0, false);
     let wrong = |fault, reason: &str| Some(Err(BodyError { fault, reason: reason.to_owned() }));
     let next = move |task: &mut std::task::Context<'_>| {
         if has_ended {
             return std::task::Poll::Ready(None);
         }
         let next = body.poll_next_unpin(task).map(|piece| {
-            seen += piece.iter().flatten().map(|piece| piece.len() as u64).sum::<u64>();
+            received += piece.iter().flatten().map(|piece| piece.len() as u64).sum::<u64>();
             match piece {
-                _ if seen > *sizes.end() => {
+                _ if received > *sizes.end() => {
                     wrong(BodyFault::AboveLimit, "Your proposed upload exceeds the maximum allowed size")
                 }
-                None if seen < *sizes.start() => wrong(
+                None if received < *sizes.start() => wrong(
                     BodyFault::BelowLimit,
                     "Your proposed upload is smaller than the minimum allowed size",
                 ),

@@ -28,12 +28,12 @@ pub(super) fn route(
         ));
     }
     addressing::check(method, level, query, headers)?;
-    let is_meant = |row: &&Row| row.operation.level == level && row.operation.method == method.as_str();
-    let mut of_method = operations::rows().filter(is_meant).peekable();
-    if of_method.peek().is_none() {
+    let is_candidate = |row: &&Row| row.operation.level == level && row.operation.method == method.as_str();
+    let mut candidates = operations::rows().filter(is_candidate).peekable();
+    if candidates.peek().is_none() {
         return Err(wrong_method(method, level));
     }
-    let row = of_method
+    let row = candidates
         .find(|row| is_selected(&row.operation, query, headers))
         .ok_or_else(|| unknown(method, query))?;
     let only_reads = [Method::GET, Method::HEAD].contains(method);
@@ -205,10 +205,10 @@ mod tests {
         let methods = [Method::GET, Method::PUT, Method::DELETE, Method::POST, Method::HEAD];
         for name in SUB_RESOURCES {
             for (method, level) in methods.iter().flat_map(|m| [(m, Level::Bucket), (m, Level::Object)]) {
-                let is_meant = |o: &&Operation| {
+                let is_candidate = |o: &&Operation| {
                     (o.level, o.method) == (level, method.as_str()) && o.selected_by.contains(name)
                 };
-                let wanted = operations::all().find(is_meant).map(|o| o.name).ok_or(Code::NotImplemented);
+                let wanted = operations::all().find(is_candidate).map(|o| o.name).ok_or(Code::NotImplemented);
                 for query in [
                     name.to_string(),
                     format!("{name}="),

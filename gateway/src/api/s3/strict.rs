@@ -24,7 +24,7 @@ const MINIO_EXTENSIONS: [(&str, &[&str], &str); 3] = [
 ];
 
 impl UnsupportedHeader {
-    fn names(&self, header: &str) -> bool {
+    fn matches(&self, header: &str) -> bool {
         match self.header.strip_suffix('*') {
             Some(start) => header.starts_with(start),
             None => header == self.header,
@@ -47,17 +47,18 @@ pub fn check(operation: &Operation, headers: &HeaderMap) -> S3Result<()> {
             let text = format_args!("MinIO's header `{header}` ({instead} instead)");
             return Err(S3Error::not_implemented(text).with("Header", header));
         }
-        let may_ask = header.starts_with("x-amz-") || header.starts_with("if-") || header == "content-range";
-        if !may_ask || encryption::is_known(header) {
+        let may_affect_result =
+            header.starts_with("x-amz-") || header.starts_with("if-") || header == "content-range";
+        if !may_affect_result || encryption::is_known(header) {
             continue;
         }
-        let mut lacking = operation.lacks.iter().copied().flatten();
-        match lacking.find(|lacking| lacking.names(header)) {
+        let mut unsupported = operation.lacks.iter().copied().flatten();
+        match unsupported.find(|unsupported| unsupported.matches(header)) {
             None => {}
             Some(_) if header == storage_class::HEADER => storage_class::parse(value).map(drop)?,
-            Some(lacking) if lacking.is_harmless(value) => {}
-            Some(lacking) => {
-                let what = if lacking.harmless.is_empty() { "" } else { "this value of " };
+            Some(unsupported) if unsupported.is_harmless(value) => {}
+            Some(unsupported) => {
+                let what = if unsupported.harmless.is_empty() { "" } else { "this value of " };
                 let text = format_args!("{what}the header `{header}` for {}", operation.name);
                 return Err(S3Error::not_implemented(text).with("Header", header));
             }
@@ -73,7 +74,7 @@ mod tests {
     use crate::api::s3::operations;
     use http::HeaderName;
 
-    fn ask(operation: &str, name: &'static str, value: &'static str) -> Result<(), Code> {
+    fn run(operation: &str, name: &'static str, value: &'static str) -> Result<(), Code> {
         let headers =
             [(HeaderName::from_static(name), HeaderValue::from_static(value))].into_iter().collect();
         let operation = operations::all().find(|o| o.name == operation).expect(operation);
@@ -90,25 +91,25 @@ mod tests {
         ];
         for operation in ["PutObject", "CopyObject", "CreateMultipartUpload"] {
             for (name, value) in refused {
-                assert_eq!(ask(operation, name, value), Err(Code::NotImplemented), "{operation:?} {name}");
+                assert_eq!(run(operation, name, value), Err(Code::NotImplemented), "{operation:?} {name}");
             }
         }
         for operation in ["CreateMultipartUpload", "UploadPart", "DeleteObjects"] {
-            assert_eq!(ask(operation, "if-match", "x"), Err(Code::NotImplemented));
-            assert_eq!(ask(operation, "if-none-match", "*"), Err(Code::NotImplemented));
+            assert_eq!(run(operation, "if-match", "x"), Err(Code::NotImplemented));
+            assert_eq!(run(operation, "if-none-match", "*"), Err(Code::NotImplemented));
         }
-        assert_eq!(ask("DeleteObject", "if-none-match", "*"), Err(Code::NotImplemented));
+        assert_eq!(run("DeleteObject", "if-none-match", "*"), Err(Code::NotImplemented));
         let hold = "x-amz-object-lock-event-hold";
-        assert_eq!(ask("PutObject", hold, "ON"), Err(Code::NotImplemented));
+        assert_eq!(run("PutObject", hold, "ON"), Err(Code::NotImplemented));
         for (name, value) in [("x-amz-write-offset-bytes", "3"), ("content-range", "bytes 0-1/2")] {
-            assert_eq!(ask("PutObject", name, value), Err(Code::NotImplemented), "{name}");
+            assert_eq!(run("PutObject", name, value), Err(Code::NotImplemented), "{name}");
         }
         for operation in ["GetObject", "UploadPart", "ListParts"] {
             let name = "x-amz-server-side-encryption-customer-of-later-years";
-            assert_eq!(ask(operation, name, "1"), Err(Code::NotImplemented), "{operation:?}");
+            assert_eq!(run(operation, name, "1"), Err(Code::NotImplemented), "{operation:?}");
         }
-        assert_eq!(ask("PutObject", "x-amz-storage-class", "FAST"), Err(Code::InvalidStorageClass));
-        assert_eq!(ask("CreateBucket", "x-amz-bucket-object-lock-enabled", "1"), Err(Code::NotImplemented));
+        assert_eq!(run("PutObject", "x-amz-storage-class", "FAST"), Err(Code::InvalidStorageClass));
+        assert_eq!(run("CreateBucket", "x-amz-bucket-object-lock-enabled", "1"), Err(Code::NotImplemented));
     }
 
     #[test]
@@ -133,7 +134,7 @@ mod tests {
             ("CreateBucket", "x-amz-object-ownership", "BucketOwnerEnforced"),
             ("CreateBucket", "x-amz-bucket-object-lock-enabled", "False"),
         ] {
-            assert_eq!(ask(operation, name, value), Ok(()), "{operation:?} {name}");
+            assert_eq!(run(operation, name, value), Ok(()), "{operation:?} {name}");
         }
     }
 
@@ -160,7 +161,7 @@ mod tests {
                 ("range", "bytes=0-"),
                 ("if-range", "x"),
             ] {
-                assert_eq!(ask(operation, name, value), Ok(()), "{operation:?} {name}");
+                assert_eq!(run(operation, name, value), Ok(()), "{operation:?} {name}");
             }
         }
         // Headers of other operations are ignored, as in S3.
@@ -170,7 +171,7 @@ mod tests {
             ("GetObject", "x-amz-tagging", "a=b"),
             ("DeleteObject", "x-amz-storage-class", "GLACIER"),
         ] {
-            assert_eq!(ask(operation, name, value), Ok(()), "{operation:?} {name}");
+            assert_eq!(run(operation, name, value), Ok(()), "{operation:?} {name}");
         }
     }
 }

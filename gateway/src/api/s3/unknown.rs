@@ -94,12 +94,12 @@ impl Unknown {
                 let text = format_args!("`{name}` for {} (s3_api.unknown = \"refuse\")", operation.name);
                 return Err(S3Error::not_implemented(text));
             }
-            self.note(name);
+            self.record(name);
         }
         Ok(())
     }
 
-    fn note(&self, name: &str) {
+    fn record(&self, name: &str) {
         let mut seen = self.seen.lock();
         let is_new = !seen.contains(name);
         let label =
@@ -128,17 +128,20 @@ mod tests {
         let operation = operations::all().find(|operation| operation.name == "GetObject").unwrap();
         let metrics = Metrics::new("test").unwrap();
         let ignored = IgnoredMetrics::new(&metrics).unwrap();
-        let ask = |rule, name, query| {
+        let is_accepted = |rule, name, query| {
             let headers = headers(name).into_iter().collect();
             let unknown = Unknown::new(rule, Some(ignored.clone()));
             unknown.check(operation, &headers, &Query::parse(query).unwrap()).is_ok()
         };
         let known = [("x-amz-meta-a", "versionId=null&x-id=GetObject"), ("range", ""), ("x-amz-date", "")];
         for (name, query) in known {
-            assert!(ask(UnknownNames::Refuse, name, query), "{name} {query}");
+            assert!(is_accepted(UnknownNames::Refuse, name, query), "{name} {query}");
         }
         for (name, query) in [("x-amz-of-later-years", ""), ("range", "utm_source=a")] {
-            assert!(!ask(UnknownNames::Refuse, name, query) && ask(UnknownNames::Ignore, name, query));
+            assert!(
+                !is_accepted(UnknownNames::Refuse, name, query)
+                    && is_accepted(UnknownNames::Ignore, name, query)
+            );
         }
         let text = metrics.render().unwrap();
         for name in ["x-amz-of-later-years", "utm_source"] {

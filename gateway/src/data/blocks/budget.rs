@@ -3,7 +3,7 @@
 //!
 //! A claim is attached to the `Bytes` that it covers ([`hold`]), so background sends, digests and HTTP buffers all count.
 //! Uploads and downloads have separate budgets and cannot starve each other. A stalled client loses its memory when other
-//! requests are waiting for it ([`Budget::wanted`]).
+//! requests are waiting for it ([`Budget::contended`]).
 
 use crate::data::error::{DomainError, DomainResult};
 use crate::limits::{ANONYMOUS_DOCUMENT_MEMORY, DOCUMENT_MEMORY, MEMORY_WAIT};
@@ -47,7 +47,7 @@ pub(crate) struct Budget {
     total: usize,
     /// The number of waiters.
     waiting: AtomicUsize,
-    more_wait: Notify,
+    waiter_added: Notify,
     /// Counts the waits that succeeded.
     served: AtomicUsize,
     what: &'static str,
@@ -72,7 +72,7 @@ impl Budget {
             pages: Arc::new(Semaphore::new(total)),
             total,
             waiting: AtomicUsize::new(0),
-            more_wait: Notify::new(),
+            waiter_added: Notify::new(),
             served: AtomicUsize::new(0),
             what,
         }
@@ -89,7 +89,7 @@ impl Budget {
             return Ok(claim);
         }
         self.waiting.fetch_add(1, Ordering::SeqCst);
-        self.more_wait.notify_waiters();
+        self.waiter_added.notify_waiters();
         let _waiting = Waiting(&self.waiting);
         let mut wait = std::pin::pin!(self.pages.clone().acquire_many_owned(self.pages(bytes)));
         loop {
@@ -117,10 +117,10 @@ impl Budget {
     }
 
     /// Returns once a request is waiting for memory.
-    pub(crate) async fn wanted(&self) {
+    pub(crate) async fn contended(&self) {
         loop {
-            let more = self.more_wait.notified();
-            if self.is_wanted() {
+            let more = self.waiter_added.notified();
+            if self.has_waiters() {
                 return;
             }
             more.await;
@@ -128,7 +128,7 @@ impl Budget {
     }
 
     /// Whether a request is waiting for memory.
-    pub(crate) fn is_wanted(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         self.waiting.load(Ordering::SeqCst) > 0
     }
 

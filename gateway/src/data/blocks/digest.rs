@@ -161,9 +161,9 @@ impl Digester {
     async fn update_in_pool(
         self,
         env: &Env,
-        together: &Arc<Md5Batcher>,
+        batcher: &Arc<Md5Batcher>,
         data: Bytes,
-        hurry: impl Future<Output = ()>,
+        deadline: impl Future<Output = ()>,
     ) -> Result<Self, Dropped> {
         let Self { md5, sum } = self;
         let summed = async {
@@ -175,7 +175,7 @@ impl Digester {
             });
             Ok(Some((algorithm, summed.await?)))
         };
-        let (md5, sum) = tokio::try_join!(together.update(env, md5, &data, hurry), summed)?;
+        let (md5, sum) = tokio::try_join!(batcher.update(env, md5, &data, deadline), summed)?;
         Ok(Self { md5, sum })
     }
 
@@ -204,8 +204,8 @@ impl DigestTask {
     pub(crate) fn start(blocks: &Blocks, mut state: Digester) -> Self {
         let (sender, mut queue) = mpsc::channel::<Bytes>(DIGEST_QUEUE);
         let (done, result) = oneshot::channel();
-        let (env, together) = (blocks.rows.env.clone(), blocks.md5.clone());
-        let (due, mut are_due) = watch::channel(0);
+        let (env, batcher) = (blocks.rows.env.clone(), blocks.md5.clone());
+        let (due, mut due_updates) = watch::channel(0);
         blocks.rows.env.spawn("digest", async move {
             let mut taken = 0;
             while let Some(block) = queue.recv().await {
@@ -214,8 +214,8 @@ impl DigestTask {
                     state.update(&block);
                     continue;
                 }
-                let is_due = tokio::time::timeout(DIGEST_GATHER, are_due.wait_for(|due| *due >= taken));
-                match state.update_in_pool(&env, &together, block, async { drop(is_due.await) }).await {
+                let is_due = tokio::time::timeout(DIGEST_GATHER, due_updates.wait_for(|due| *due >= taken));
+                match state.update_in_pool(&env, &batcher, block, async { drop(is_due.await) }).await {
                     Ok(next) => state = next,
                     Err(_) => return,
                 }

@@ -97,7 +97,7 @@ impl Blocks {
 
     /// Fetches a block's plain bytes. Retries while nodes are briefly unreachable.
     async fn fetch_block(&self, entry: BlockEntry) -> DomainResult<Bytes> {
-        let (len, mut tries) = (entry.len as usize, 0);
+        let (len, mut retries) = (entry.len as usize, 0);
         loop {
             let fetched = match entry.key {
                 None => self.rows.store.get_block(entry.hash, len).await,
@@ -110,9 +110,9 @@ impl Blocks {
                         format!("block {} does not have the length recorded in its object", entry.hash);
                     return Err(DomainError::Damaged { detail });
                 }
-                Err(error) if error.is_retryable() && tries + 1 < FETCH_ATTEMPTS => {
-                    tries += 1;
-                    tokio::time::sleep(Duration::from_millis(50 << tries)).await;
+                Err(error) if error.is_retryable() && retries + 1 < FETCH_ATTEMPTS => {
+                    retries += 1;
+                    tokio::time::sleep(Duration::from_millis(50 << retries)).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -123,9 +123,9 @@ impl Blocks {
 /// Iterates over the pieces of a range.
 struct Plan {
     version: VersionId,
-    /// Blocks known and not yet planned; the first begins at `at`.
+    /// Blocks known and not yet planned; the first begins at `position`.
     blocks: VecDeque<BlockEntry>,
-    at: u64,
+    position: u64,
     /// The next manifest row to read, and how many there are.
     chunk: u32,
     chunks: u32,
@@ -200,10 +200,10 @@ impl Plan {
         // An empty range has no piece, not an empty one.
         let range = if range.is_empty() { 0..0 } else { range };
         let digests = if let ObjectData::Manifest { digests, .. } = data { &digests[..] } else { &[] };
-        let plan = |blocks: &[BlockEntry], at, chunk, chunks| Self {
+        let plan = |blocks: &[BlockEntry], position, chunk, chunks| Self {
             version,
             blocks: blocks.iter().copied().collect(),
-            at,
+            position,
             chunk,
             chunks,
             digests: digests.to_vec(),
@@ -228,11 +228,11 @@ impl Plan {
 
     /// The next piece among the blocks known.
     fn pop(&mut self) -> Option<Piece> {
-        while self.at < self.range.end {
+        while self.position < self.range.end {
             let entry = self.blocks.pop_front()?;
-            let (start, len) = (self.at, u64::from(entry.len));
-            self.at += len;
-            if self.at > self.range.start {
+            let (start, len) = (self.position, u64::from(entry.len));
+            self.position += len;
+            if self.position > self.range.start {
                 let from = self.range.start.saturating_sub(start).min(len) as usize;
                 let to = (self.range.end - start).min(len) as usize;
                 return Some(Piece { entry, from, to });
@@ -246,7 +246,7 @@ impl Plan {
             if let Some(piece) = self.pop() {
                 return Ok(Some(piece));
             }
-            if self.at >= self.range.end {
+            if self.position >= self.range.end {
                 return Ok(None);
             }
             if self.chunk >= self.chunks {
@@ -257,7 +257,7 @@ impl Plan {
                 VecDeque::from(blocks.read_object_manifest(self.version, self.chunk, &self.digests).await?);
             if self.chunk == 0 {
                 // `first` repeats the start of row 0, so skip the blocks already used.
-                let mut skip = self.at;
+                let mut skip = self.position;
                 while let Some(block) = blocks.front().filter(|b| u64::from(b.len) <= skip) {
                     skip -= u64::from(block.len);
                     blocks.pop_front();
@@ -297,9 +297,9 @@ struct Download {
     transfer: Transfer,
     read_ahead: ReadAhead,
     /// When the client was last given a piece, and its length.
-    given: Option<(Duration, usize)>,
+    last_delivery: Option<(Duration, usize)>,
     /// A piece that did not fit the window or the memory budget.
-    held: Option<Piece>,
+    deferred: Option<Piece>,
     prefetched: Option<Fetch>,
     customer_key: Option<CustomerKey>,
 }
@@ -308,7 +308,7 @@ impl Download {
     /// The next piece to fetch. `None` at the end, or if a manifest row is needed and the prefetched blocks should be delivered first. A large
     /// window is not drained for that, because the link would be idle for two round trips.
     async fn next_piece(&mut self) -> DomainResult<Option<Piece>> {
-        if let Some(piece) = self.held.take().or_else(|| self.plan.pop()) {
+        if let Some(piece) = self.deferred.take().or_else(|| self.plan.pop()) {
             return Ok(Some(piece));
         }
         if self.ahead.is_empty() || self.ahead.len() > MIN_GET_WINDOW {
@@ -343,7 +343,7 @@ impl Download {
             {
                 claim
             } else {
-                self.held = Some(planned);
+                self.deferred = Some(planned);
                 return Ok(());
             };
             self.transfer
@@ -354,13 +354,13 @@ impl Download {
     }
 
     async fn next(&mut self) -> DomainResult<Option<Bytes>> {
-        if let Some((at, bytes)) = self.given.take() {
-            self.read_ahead.consumed(&self.transfer, bytes, self.blocks.rows.env.now().saturating_sub(at));
+        if let Some((sent, bytes)) = self.last_delivery.take() {
+            self.read_ahead.consumed(&self.transfer, bytes, self.blocks.rows.env.now().saturating_sub(sent));
         }
         self.fill().await?;
         let Some(fetch) = self.ahead.pop_front() else { return Ok(None) };
         let plain = fetch.wait(self.customer_key.as_ref()).await?;
-        self.given = Some((self.blocks.rows.env.now(), plain.len()));
+        self.last_delivery = Some((self.blocks.rows.env.now(), plain.len()));
         Ok(Some(plain))
     }
 }
@@ -393,8 +393,8 @@ pub(crate) fn read(
         ahead: VecDeque::new(),
         transfer,
         read_ahead: ReadAhead::default(),
-        given: None,
-        held: None,
+        last_delivery: None,
+        deferred: None,
         prefetched,
         customer_key,
     };
@@ -451,9 +451,9 @@ mod tests {
             let mut found = Vec::new();
             while let Some(piece) = plan.pop() {
                 prop_assert!(piece.from < piece.to);
-                found.extend((piece.from..piece.to).map(|at| (piece.entry.hash, at)));
+                found.extend((piece.from..piece.to).map(|position| (piece.entry.hash, position)));
             }
-            let all: Vec<_> = blocks.iter().flat_map(|b| (0..b.len as usize).map(|at| (b.hash, at))).collect();
+            let all: Vec<_> = blocks.iter().flat_map(|b| (0..b.len as usize).map(|position| (b.hash, position))).collect();
             prop_assert_eq!(found, all[start as usize..end as usize].to_vec());
         }
     }

@@ -113,16 +113,16 @@ impl BlockBuffer<'_> {
 #[derive(Default)]
 struct StallGuard {
     waited: Duration,
-    moved: usize,
+    transferred: usize,
 }
 
 impl StallGuard {
-    /// Reads the next chunk. Aborts a stalled upload when other requests are waiting for the memory that it `holds`.
-    async fn next(&mut self, body: &mut Body, holds: Option<&Budget>) -> DomainResult<Option<Bytes>> {
+    /// Reads the next chunk. Aborts a stalled upload when other requests are waiting for the memory that it has claimed from `held_budget`.
+    async fn next(&mut self, body: &mut Body, held_budget: Option<&Budget>) -> DomainResult<Option<Bytes>> {
         let piece = loop {
-            let wanted = async {
-                match holds {
-                    Some(memory) => memory.wanted().await,
+            let contended = async {
+                match held_budget {
+                    Some(memory) => memory.contended().await,
                     None => std::future::pending().await,
                 }
             };
@@ -130,7 +130,7 @@ impl StallGuard {
             // Biased, so that data that has arrived is accepted however late.
             let piece = tokio::select! { biased;
                 piece = body.next() => Some(piece),
-                () = wanted => {
+                () = contended => {
                     let left = UPLOAD_STALL_TIMEOUT.saturating_sub(self.waited + began.elapsed());
                     tokio::time::timeout(left, body.next()).await.ok()
                 }
@@ -138,15 +138,15 @@ impl StallGuard {
             self.waited += began.elapsed();
             match piece {
                 Some(piece) => break piece.transpose()?,
-                None if holds.is_some_and(Budget::is_wanted) => {
+                None if held_budget.is_some_and(Budget::has_waiters) => {
                     let what = "the upload stalled while other requests were waiting for its buffer";
                     return Err(DomainError::Overloaded { what });
                 }
                 None => {}
             }
         };
-        self.moved += piece.as_ref().map_or(0, Bytes::len);
-        if self.moved >= MIN_PROGRESS_BYTES {
+        self.transferred += piece.as_ref().map_or(0, Bytes::len);
+        if self.transferred >= MIN_PROGRESS_BYTES {
             *self = Self::default();
         }
         Ok(piece)
@@ -289,13 +289,17 @@ fn check_digests(checks: &BodyChecks, digests: &Digests) -> DomainResult<()> {
 }
 
 impl<'a> Receiver<'a> {
-    /// Reads the next chunk while driving sends and renewals. `holds` is the budget in which the upload has a claim.
-    async fn next_piece(&mut self, body: &mut Body, holds: Option<&Budget>) -> DomainResult<Option<Bytes>> {
+    /// Reads the next chunk while driving sends and renewals. `held_budget` is the budget in which the upload has a claim.
+    async fn next_piece(
+        &mut self,
+        body: &mut Body,
+        held_budget: Option<&Budget>,
+    ) -> DomainResult<Option<Bytes>> {
         loop {
             let left = self.renew_at.saturating_sub(self.blocks.rows.env.now());
             // An expired timeout still polls the body first, so an always-ready body would postpone the renewal.
             if !left.is_zero() {
-                let next = tokio::time::timeout(left, self.stall_guard.next(body, holds));
+                let next = tokio::time::timeout(left, self.stall_guard.next(body, held_budget));
                 if let Ok(piece) = while_sending(&mut self.sends, next).await? {
                     return piece;
                 }
@@ -326,8 +330,8 @@ impl<'a> Receiver<'a> {
     async fn begin(&mut self, left: Option<u64>) -> DomainResult<BlockBuffer<'a>> {
         let config = &self.blocks.config;
         let encrypts = self.blocks.encrypts(self.customer_key);
-        let most = if encrypts { config.block_size.min(MAX_PLAIN_BLOCK) } else { config.block_size };
-        let plain = left.map_or(most, |left| left.clamp(1, most as u64) as usize);
+        let max_len = if encrypts { config.block_size.min(MAX_PLAIN_BLOCK) } else { config.block_size };
+        let plain = left.map_or(max_len, |left| left.clamp(1, max_len as u64) as usize);
         let memory = match left {
             Some(left) if left <= config.inline_max as u64 => &self.blocks.memory.small,
             _ => &self.blocks.memory.uploads,
@@ -422,10 +426,10 @@ impl<'a> Receiver<'a> {
         if self.entries.is_empty() && size <= self.target.inline_max as u64 {
             let mut envelope = last.map_or_else(|| vec![block::RAW], |filling| filling.envelope);
             envelope.drain(..block::OVERHEAD);
-            let mut digesting = Digester::new(self.target.algorithm);
-            digesting.update(&envelope);
+            let mut digester = Digester::new(self.target.algorithm);
+            digester.update(&envelope);
             let data = self.blocks.inline(envelope, self.customer_key);
-            return Ok((digesting.finish(), Content::Inline(data)));
+            return Ok((digester.finish(), Content::Inline(data)));
         }
         // Boxed, to keep the future of a small upload small.
         Box::pin(self.finish_blocks(last)).await

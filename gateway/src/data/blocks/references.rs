@@ -111,19 +111,19 @@ impl Blocks {
         Ok(blocks.iter().filter(|entry| lacking.remove(&entry.hash)).copied().collect())
     }
 
-    /// Reads the `lacking` blocks and stores them whole on a write quorum. All references of `referred` are renewed meanwhile.
+    /// Reads the `lacking` blocks and stores them whole on a write quorum. All references of `referenced` are renewed meanwhile.
     /// `Damaged` if a block is lost.
     pub(crate) async fn put_again(
         &self,
         referrer: Referrer<'_>,
-        referred: &mut ReferencedBlocks,
+        referenced: &mut ReferencedBlocks,
         lacking: Vec<BlockEntry>,
     ) -> DomainResult<()> {
         if lacking.is_empty() {
             return Ok(());
         }
         // Boxed, to keep the futures of all writes small.
-        Box::pin(self.while_renewing(referrer, referred, self.transfer_all(referrer, lacking))).await
+        Box::pin(self.while_renewing(referrer, referenced, self.transfer_all(referrer, lacking))).await
     }
 
     async fn transfer_all(&self, referrer: Referrer<'_>, blocks: Vec<BlockEntry>) -> DomainResult<()> {
@@ -174,19 +174,19 @@ impl Blocks {
     pub(crate) async fn while_renewing<T>(
         &self,
         referrer: Referrer<'_>,
-        referred: &mut ReferencedBlocks,
+        referenced: &mut ReferencedBlocks,
         work: impl Future<Output = DomainResult<T>>,
     ) -> DomainResult<T> {
         let heartbeat = async {
-            let mut pause = HEARTBEAT.saturating_sub(referred.since.age(&self.rows.env));
+            let mut pause = HEARTBEAT.saturating_sub(referenced.since.age(&self.rows.env));
             loop {
                 tokio::time::sleep(pause).await;
-                let renewed = match self.renew(referrer, &referred.blocks, referred.since).await {
+                let renewed = match self.renew(referrer, &referenced.blocks, referenced.since).await {
                     Ok(renewed) => renewed,
                     Err(error) => return error,
                 };
                 pause = if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
-                referred.since = renewed.unwrap_or(referred.since);
+                referenced.since = renewed.unwrap_or(referenced.since);
             }
         };
         tokio::select! { biased;
@@ -258,9 +258,9 @@ impl Blocks {
         let since = Moment::now(&self.rows.env);
         let manifest = self.write_manifest_if_long(referrer.version, &blocks);
         let (lacking, ()) = tokio::try_join!(self.add_references(referrer, &blocks), manifest)?;
-        let mut referred = ReferencedBlocks { blocks, since };
-        self.put_again(referrer, &mut referred, lacking).await?;
-        Ok(referred)
+        let mut referenced = ReferencedBlocks { blocks, since };
+        self.put_again(referrer, &mut referenced, lacking).await?;
+        Ok(referenced)
     }
 
     /// As [`Blocks::adopt`], for a version that takes the blocks over from live references of the same class. It is exactly as safe as
@@ -282,9 +282,9 @@ impl Blocks {
     pub(crate) async fn adopt_again(
         &self,
         referrer: Referrer<'_>,
-        referred: &mut ReferencedBlocks,
+        referenced: &mut ReferencedBlocks,
     ) -> DomainResult<()> {
-        *referred = self.adopt(referrer, referred.blocks.clone()).await?;
-        if referred.is_fresh(&self.rows.env) { Ok(()) } else { Err(not_fresh()) }
+        *referenced = self.adopt(referrer, referenced.blocks.clone()).await?;
+        if referenced.is_fresh(&self.rows.env) { Ok(()) } else { Err(not_fresh()) }
     }
 }

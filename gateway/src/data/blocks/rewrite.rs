@@ -72,12 +72,12 @@ impl Blocks {
         self: &Arc<Self>,
         old: Referrer<'_>,
         new: VersionId,
-        referred: &mut ReferencedBlocks,
+        referenced: &mut ReferencedBlocks,
     ) -> DomainResult<()> {
         let to = Destination { referrer: Referrer { version: new, ..old }, customer_key: None };
-        let work = self.adopt_encrypted(to, referred.blocks.clone());
+        let work = self.adopt_encrypted(to, referenced.blocks.clone());
         // The old references may be all that keeps the plain blocks until they have been read.
-        *referred = self.while_renewing(old, referred, work).await?;
+        *referenced = self.while_renewing(old, referenced, work).await?;
         Ok(())
     }
 
@@ -101,9 +101,9 @@ impl Blocks {
             .map(|entry| masked(entry, to.customer_key))
             .collect();
         self.write_manifest_if_long(to.referrer.version, &blocks).await?;
-        let mut referred = ReferencedBlocks { blocks, since: stored.since };
-        self.put_again(to.referrer, &mut referred, lacking).await?;
-        Ok(referred)
+        let mut referenced = ReferencedBlocks { blocks, since: stored.since };
+        self.put_again(to.referrer, &mut referenced, lacking).await?;
+        Ok(referenced)
     }
 
     /// Gives the destination bytes of an inline object, as one block or none.
@@ -136,8 +136,8 @@ impl Blocks {
         while blocks.len() < pieces.len() {
             // The window drains before a renewal, which must cover every block that was begun, and may need their memory.
             if calls.is_empty() && env.now() >= renew_at {
-                let referred = [shared, blocks.as_slice()].concat();
-                let renewed = self.renew(to.referrer, &referred, since).await?;
+                let referenced = [shared, blocks.as_slice()].concat();
+                let renewed = self.renew(to.referrer, &referenced, since).await?;
                 renew_at = env.now() + if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
                 since = renewed.unwrap_or(since);
             }
@@ -162,12 +162,12 @@ impl Blocks {
         Ok(ReferencedBlocks { blocks, since })
     }
 
-    /// Whether `piece` may start with `held` others in flight. Their memory must be spare too, as they may not have claimed it yet.
-    fn can_rewrite(&self, window: &Transfer, held: usize, piece: &Piece) -> bool {
+    /// Whether `piece` may start with `in_flight` others in flight. Their memory must be spare too, as they may not have claimed it yet.
+    fn can_rewrite(&self, window: &Transfer, in_flight: usize, piece: &Piece) -> bool {
         let bytes = piece.memory();
-        let all = (held + 1) * bytes;
+        let all = (in_flight + 1) * bytes;
         let has_memory = self.memory.uploads.can_spare(all) && self.memory.downloads.can_spare(all);
-        (held < MIN_PUT_WINDOW || has_memory) && window.admits(held, bytes)
+        (in_flight < MIN_PUT_WINDOW || has_memory) && window.admits(in_flight, bytes)
     }
 
     async fn encode_block(

@@ -97,12 +97,12 @@ impl Control {
     /// A live bucket's row, read by quorum.
     #[tracing::instrument(level = "debug", name = "bucket get", skip_all)]
     pub async fn bucket_row(&self, id: BucketId) -> DomainResult<BucketRow> {
-        let asked = self.rows.env.now();
+        let read_at = self.rows.env.now();
         let read = self.control_row::<BucketRow>(&id.0);
         let (row, _) = tokio::try_join!(read, self.read_settings(id))?;
         match row {
             Some(row) if !row.deleted => {
-                self.buckets.put(asked, id, Arc::new(row.clone()));
+                self.buckets.put(read_at, id, Arc::new(row.clone()));
                 Ok(row)
             }
             _ => {
@@ -130,7 +130,7 @@ impl Control {
                 local.entry(id).or_default().push(name.clone());
             }
         }
-        let mine: Vec<(BucketId, Permissions)> =
+        let permitted: Vec<(BucketId, Permissions)> =
             key.buckets.iter().filter(|(_, p)| p.value.any()).map(|(id, p)| (*id, p.value)).collect();
         let read = |(id, permissions)| async move {
             match self.bucket_row(id).await {
@@ -139,7 +139,7 @@ impl Control {
                 Err(error) => Err(error),
             }
         };
-        let rows = all(mine.into_iter().map(read).collect()).await?;
+        let rows = all(permitted.into_iter().map(read).collect()).await?;
         let mut out = Vec::new();
         for (row, permissions) in rows.into_iter().flatten() {
             let names = row.names().into_iter().chain(local.remove(&row.id).unwrap_or_default());
@@ -158,7 +158,7 @@ impl Control {
         }
         if let Some(id) = self.alias_target(name, true).await? {
             // The cached key may predate its permissions on that bucket.
-            return Err(taken(&*self.key_fresh(key).await?, id, name));
+            return Err(name_taken(&*self.key_fresh(key).await?, id, name));
         }
         if !row.create_bucket.value {
             return Err(DomainError::MayNotCreateBucket);
@@ -173,7 +173,7 @@ impl Control {
             // A concurrent request won, possibly with the same key. Permissions are granted before the name is assigned.
             Err(error @ DomainError::BucketAlreadyExists { .. }) => {
                 match self.alias_target(name, true).await? {
-                    Some(id) => Err(taken(&*self.key_fresh(key).await?, id, name)),
+                    Some(id) => Err(name_taken(&*self.key_fresh(key).await?, id, name)),
                     None => Err(error),
                 }
             }
@@ -190,7 +190,7 @@ impl Control {
         if let Some(name) = &new.global_alias {
             self.check_free(name).await?;
         }
-        let (id, index_shards) = self.place_index(new.index_shards);
+        let (id, index_shards) = self.choose_id_and_shards(new.index_shards);
         let row = BucketRow { created_ms: self.rows.env.wall_millis(), index_shards, ..empty_row(id) };
         self.rows.write_merge(&row).await?;
         if let Some((key, permissions)) = &new.allow {
@@ -211,7 +211,7 @@ impl Control {
     }
 
     /// The id and the number of index shards of a new bucket.
-    fn place_index(&self, requested: Option<u16>) -> (BucketId, u16) {
+    fn choose_id_and_shards(&self, requested: Option<u16>) -> (BucketId, u16) {
         let random = BucketId(self.rows.env.random_bytes());
         let uses_layout = requested.is_some() || self.shards_follow_layout;
         let Some(active) = self.rows.store.layout().filter(|_| uses_layout) else {
@@ -308,22 +308,22 @@ impl Control {
         count_objects(&*self.rows.store, row).await
     }
 
-    /// Grants a key the permissions that are set in `give`. Three round trips.
-    pub async fn allow(&self, bucket: BucketId, key: &KeyId, give: Permissions) -> DomainResult<()> {
-        self.change_rights(bucket, key, |have| Permissions {
-            read: have.read || give.read,
-            write: have.write || give.write,
-            owner: have.owner || give.owner,
+    /// Grants a key the permissions that are set in `granted`. Three round trips.
+    pub async fn allow(&self, bucket: BucketId, key: &KeyId, granted: Permissions) -> DomainResult<()> {
+        self.change_rights(bucket, key, |current| Permissions {
+            read: current.read || granted.read,
+            write: current.write || granted.write,
+            owner: current.owner || granted.owner,
         })
         .await
     }
 
-    /// Revokes the permissions that are set in `take`.
-    pub async fn deny(&self, bucket: BucketId, key: &KeyId, take: Permissions) -> DomainResult<()> {
-        self.change_rights(bucket, key, |have| Permissions {
-            read: have.read && !take.read,
-            write: have.write && !take.write,
-            owner: have.owner && !take.owner,
+    /// Revokes the permissions that are set in `revoked`.
+    pub async fn deny(&self, bucket: BucketId, key: &KeyId, revoked: Permissions) -> DomainResult<()> {
+        self.change_rights(bucket, key, |current| Permissions {
+            read: current.read && !revoked.read,
+            write: current.write && !revoked.write,
+            owner: current.owner && !revoked.owner,
         })
         .await
     }
@@ -346,7 +346,7 @@ impl Control {
 }
 
 /// The error for `key` when it requests a name that bucket `id` already has.
-fn taken(key: &KeyRow, id: BucketId, name: &str) -> DomainError {
+fn name_taken(key: &KeyRow, id: BucketId, name: &str) -> DomainError {
     let name = name.to_owned();
     if key.buckets.get(&id).is_some_and(|p| p.value.owner) {
         DomainError::BucketAlreadyOwnedByYou { name }

@@ -56,15 +56,15 @@ impl<K: Hash + Eq + Clone, V: Clone> TtlCache<K, V> {
         entry.map(|entry| entry.value.clone())
     }
 
-    /// Inserts the result of a read that began at `asked`, unless the entry is newer.
-    pub(crate) fn put(&self, asked: Duration, key: K, value: V) {
+    /// Inserts the result of a read that began at `read_at`, unless the entry is newer.
+    pub(crate) fn put(&self, read_at: Duration, key: K, value: V) {
         let mut entries = self.entries.lock();
         let used = match entries.peek(&key) {
-            Some(have) if have.loaded > asked => return,
-            Some(have) => have.used,
-            None => asked,
+            Some(existing) if existing.loaded > read_at => return,
+            Some(existing) => existing.used,
+            None => read_at,
         };
-        entries.put(key, Entry { value, loaded: asked, used });
+        entries.put(key, Entry { value, loaded: read_at, used });
     }
 
     pub(crate) fn remove(&self, key: &K) {

@@ -21,16 +21,16 @@ impl Control {
 
     /// A live, unexpired key, from the cache if possible; misses are never cached.
     pub async fn key(&self, id: &KeyId) -> DomainResult<Arc<KeyRow>> {
-        let known = || self.keys.get(self.rows.env.now(), id).filter(|row| self.in_force(row));
-        if let Some(row) = known() {
+        let cached = || self.keys.get(self.rows.env.now(), id).filter(|row| self.is_valid(row));
+        if let Some(row) = cached() {
             return Ok(row);
         }
         // Unauthenticated clients can send arbitrary IDs, so concurrent lookups are limited.
-        let turn = tokio::time::timeout(MEMORY_WAIT, self.lookups.acquire()).await;
-        let _turn = turn.map_err(|_| DomainError::Overloaded {
+        let permit = tokio::time::timeout(MEMORY_WAIT, self.lookups.acquire()).await;
+        let _permit = permit.map_err(|_| DomainError::Overloaded {
             what: "too many concurrent lookups of unknown access keys",
         })?;
-        match known() {
+        match cached() {
             Some(row) => Ok(row),
             None => self.key_fresh(id).await,
         }
@@ -39,10 +39,10 @@ impl Control {
     /// As `key`, but always a quorum read.
     pub async fn key_fresh(&self, id: &KeyId) -> DomainResult<Arc<KeyRow>> {
         let row = Arc::new(self.key_info(id).await?);
-        if self.in_force(&row) { Ok(row) } else { Err(Self::no_such_key(id)) }
+        if self.is_valid(&row) { Ok(row) } else { Err(Self::no_such_key(id)) }
     }
 
-    fn in_force(&self, row: &KeyRow) -> bool {
+    fn is_valid(&self, row: &KeyRow) -> bool {
         !row.deleted && !self.is_expired(row)
     }
 
@@ -54,10 +54,10 @@ impl Control {
     /// The key's row, also when it has expired; `NoSuchKeyId` when deleted. Read by quorum.
     #[tracing::instrument(level = "debug", name = "key get", skip_all)]
     pub async fn key_info(&self, id: &KeyId) -> DomainResult<KeyRow> {
-        let asked = self.rows.env.now();
+        let read_at = self.rows.env.now();
         match self.control_row::<KeyRow>(id.0.as_bytes()).await? {
             Some(row) if !row.deleted => {
-                self.keys.put(asked, id.clone(), Arc::new(row.clone()));
+                self.keys.put(read_at, id.clone(), Arc::new(row.clone()));
                 Ok(row)
             }
             _ => {

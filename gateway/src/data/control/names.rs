@@ -56,10 +56,10 @@ impl Control {
 
     /// The alias row of a name, by quorum.
     pub(crate) async fn read_alias(&self, name: &str) -> DomainResult<Option<AliasRow>> {
-        let asked = self.rows.env.now();
+        let read_at = self.rows.env.now();
         let row: Option<AliasRow> = self.control_row(name.as_bytes()).await?;
         match row.as_ref().and_then(|r| r.target.value) {
-            Some(id) => self.names.put(asked, name.to_owned(), id),
+            Some(id) => self.names.put(read_at, name.to_owned(), id),
             None => self.names.remove(&name.to_owned()),
         }
         Ok(row)
@@ -89,13 +89,13 @@ impl Control {
             sort_key: name.as_bytes().to_vec(),
         };
         let wanted = if from.is_none() { Wanted::Nothing } else { Wanted::Something };
-        let holds = |row: Option<&CasRow>| target_of(row) == from;
+        let condition = |row: Option<&CasRow>| target_of(row) == from;
         let ended =
-            self.rows.compare_and_set(read, wanted, holds, |stamp| vec![row_bytes(&row(stamp))]).await;
+            self.rows.compare_and_set(read, wanted, condition, |stamp| vec![row_bytes(&row(stamp))]).await;
         self.names.remove(&name.to_owned());
         match ended? {
             Ended::Written => Ok(None),
-            Ended::Failed(row) => Ok(target_of(row.as_ref()).filter(|is| Some(*is) != target)),
+            Ended::Failed(row) => Ok(target_of(row.as_ref()).filter(|current| Some(*current) != target)),
         }
     }
 

@@ -28,8 +28,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 const NAMES: [&str; 3] = ["objects", "bytes", "bytes of unfinished uploads"];
 
-fn most(quotas: &Quotas) -> Limits {
-    let signed = |most: Option<u64>| most.map(|most| i64::try_from(most).unwrap_or(i64::MAX));
+fn limits_of(quotas: &Quotas) -> Limits {
+    let signed = |limit: Option<u64>| limit.map(|limit| i64::try_from(limit).unwrap_or(i64::MAX));
     let bytes = signed(quotas.max_bytes);
     [signed(quotas.max_objects), bytes, bytes]
 }
@@ -43,7 +43,7 @@ impl Control {
         more: Amount,
         growth: impl FnOnce() -> BoxFuture<'a, DomainResult<Amount>> + Send,
     ) -> DomainResult<Option<Admitted>> {
-        let limits = most(&bucket.row.quotas.value);
+        let limits = limits_of(&bucket.row.quotas.value);
         if (0..more.len()).all(|n| more[n] <= 0 || limits[n].is_none()) {
             return Ok(None);
         }
@@ -60,7 +60,7 @@ impl Control {
         }
         // Quotas may have been raised, and the write may replace something.
         let (row, more) = tokio::try_join!(self.bucket_row(bucket.id()), growth())?;
-        let (limits, mut pause) = (most(&row.quotas.value), PAUSE);
+        let (limits, mut pause) = (limits_of(&row.quotas.value), PAUSE);
         loop {
             let (may_change, n, used) = match usage.admit_by_count(&limits, more) {
                 QuotaCheck::Fits(admitted) => return Ok(Some(admitted)),
@@ -87,17 +87,17 @@ impl Control {
     }
 
     async fn count_now(&self, usage: &Arc<Usage>, row: &BucketRow, arrived: Duration) -> DomainResult<()> {
-        let turn = usage.counting.clone().lock_owned().await;
-        usage.count(turn, (&self.rows.env, &*self.rows.store), row, arrived).await
+        let guard = usage.counting.clone().lock_owned().await;
+        usage.count(guard, (&self.rows.env, &*self.rows.store), row, arrived).await
     }
 
     /// Starts a count in the background, unless one is running.
     fn count_in_background(&self, usage: &Arc<Usage>, row: &BucketRow) {
-        let Ok(turn) = usage.counting.clone().try_lock_owned() else { return };
+        let Ok(guard) = usage.counting.clone().try_lock_owned() else { return };
         let (env, store, usage, row) =
             (self.rows.env.clone(), self.rows.store.clone(), usage.clone(), row.clone());
         self.rows.env.spawn("count for quotas", async move {
-            if let Err(error) = usage.count(turn, (&env, &*store), &row, env.now()).await {
+            if let Err(error) = usage.count(guard, (&env, &*store), &row, env.now()).await {
                 tracing::debug!(%error, bucket = %row.id, "cannot read the bucket's usage for its quota; will retry");
             }
         });

@@ -40,7 +40,7 @@ impl Control {
 
     /// Reads the settings from a quorum. One round trip.
     pub async fn read_settings(&self, bucket: BucketId) -> DomainResult<Arc<Settings>> {
-        let asked = self.rows.env.now();
+        let read_at = self.rows.env.now();
         let row = self.control_row(&bucket.0).await?;
         let row = row.unwrap_or_else(|| SettingsRow { bucket, ..SettingsRow::default() });
         let settings = match self.settings.peek(&bucket) {
@@ -48,7 +48,7 @@ impl Control {
             Some(known) if known.row == row => known,
             _ => Arc::new(Settings::from(row)),
         };
-        self.settings.put(asked, bucket, settings.clone());
+        self.settings.put(read_at, bucket, settings.clone());
         Ok(settings)
     }
 
@@ -111,11 +111,11 @@ impl Control {
         self.require_to_replace(&known.row, number, needed)?;
         let mut settings = known.row.clone();
         let document = document.map(Into::into);
-        let have = settings.documents.entry(number).or_default();
-        if have.value == document {
+        let register = settings.documents.entry(number).or_default();
+        if register.value == document {
             return Ok(());
         }
-        self.overwrite(have, document);
+        self.overwrite(register, document);
         let mut next = Settings::from(settings);
         known.check_next(&next)?;
         if number == BucketEncryption::NUMBER

@@ -33,13 +33,13 @@ impl Control {
             None => self.free_name(bucket, at_ms).await?,
         };
         let snapshot = Snapshot { name, at: write_iso(at_ms) };
-        let take = |kept: &mut Snapshots| match kept.named(&snapshot.name) {
-            Some(have) if *have == snapshot => Ok(false),
+        let take = |config: &mut Snapshots| match config.named(&snapshot.name) {
+            Some(existing) if *existing == snapshot => Ok(false),
             Some(_) => {
                 Err(DomainError::invalid_argument(format!("snapshot `{}` already exists", snapshot.name)))
             }
             None => {
-                kept.snapshots.push(snapshot.clone());
+                config.snapshots.push(snapshot.clone());
                 Ok(true)
             }
         };
@@ -61,25 +61,25 @@ impl Control {
         if self.read_snapshots(bucket).await?.named(name).is_none() {
             return Err(DomainError::invalid_argument(format!("snapshot `{name}` does not exist")));
         }
-        let drop = |kept: &mut Snapshots| {
-            let before = kept.snapshots.len();
-            kept.snapshots.retain(|snapshot| snapshot.name != name);
-            Ok(kept.snapshots.len() < before)
+        let drop = |config: &mut Snapshots| {
+            let before = config.snapshots.len();
+            config.snapshots.retain(|snapshot| snapshot.name != name);
+            Ok(config.snapshots.len() < before)
         };
         self.change_snapshots(bucket, drop).await
     }
 
     pub async fn schedule_snapshots(&self, bucket: BucketId, schedule: Option<Schedule>) -> DomainResult<()> {
-        let set = |kept: &mut Snapshots| Ok(std::mem::replace(&mut kept.schedule, schedule) != schedule);
+        let set = |config: &mut Snapshots| Ok(std::mem::replace(&mut config.schedule, schedule) != schedule);
         self.change_snapshots(bucket, set).await
     }
 
     /// Creates and deletes a bucket's scheduled snapshots.
     pub async fn apply_schedule(&self, bucket: BucketId) -> DomainResult<()> {
-        let keep = |kept: &mut Snapshots| {
-            Ok(self.rows.env.confirmed_wall_millis().is_some_and(|now_ms| kept.run_schedule(now_ms)))
+        let apply = |config: &mut Snapshots| {
+            Ok(self.rows.env.confirmed_wall_millis().is_some_and(|now_ms| config.run_schedule(now_ms)))
         };
-        self.change_snapshots(bucket, keep).await
+        self.change_snapshots(bucket, apply).await
     }
 
     /// Applies `change` until it has no effect, because a concurrent write through another gateway can overwrite it.
@@ -89,11 +89,11 @@ impl Control {
         change: impl Fn(&mut Snapshots) -> DomainResult<bool> + Send + Sync,
     ) -> DomainResult<()> {
         for _ in 0..MAX_ATTEMPTS {
-            let mut kept = self.read_snapshots(bucket).await?;
-            if !change(&mut kept)? {
+            let mut config = self.read_snapshots(bucket).await?;
+            if !change(&mut config)? {
                 return Ok(());
             }
-            let document = encode(&kept).map_err(DomainError::invalid_argument)?;
+            let document = encode(&config).map_err(DomainError::invalid_argument)?;
             self.set_setting(bucket, Snapshots::NUMBER, Some(document)).await?;
             tokio::time::sleep(SETTLE).await;
         }

@@ -38,14 +38,14 @@ impl Control {
 
     /// A token by its id, if it was not deleted; it may have expired.
     pub async fn admin_token(&self, id: &str) -> DomainResult<Option<Arc<AdminTokenRow>>> {
-        let asked = self.rows.env.now();
-        if let Some(row) = self.tokens.get(asked, &id.to_owned()) {
+        let read_at = self.rows.env.now();
+        if let Some(row) = self.tokens.get(read_at, &id.to_owned()) {
             return Ok(Some(row));
         }
         let row: Option<AdminTokenRow> = self.control_row(id.as_bytes()).await?;
         let row = row.filter(|row| !row.deleted).map(Arc::new);
         if let Some(row) = &row {
-            self.tokens.put(asked, id.to_owned(), row.clone());
+            self.tokens.put(read_at, id.to_owned(), row.clone());
         }
         Ok(row)
     }

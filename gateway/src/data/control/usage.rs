@@ -15,7 +15,7 @@ use std::array::from_fn;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex as Queue, OwnedMutexGuard};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 /// One count covers this fraction of the remaining quota.
 const SHARE: i64 = 8;
@@ -33,10 +33,10 @@ pub(crate) fn minus(a: Amount, b: Amount) -> Amount {
     from_fn(|n| a[n].saturating_sub(b[n]))
 }
 
-/// The index of the first limit that adding `more` to `have` would exceed.
-fn beyond(most: &Limits, have: Amount, more: Amount) -> Option<usize> {
-    (0..more.len())
-        .find(|n| more[*n] > 0 && most[*n].is_some_and(|most| have[*n].saturating_add(more[*n]) > most))
+/// The index of the first limit that adding `added` to `used` would exceed.
+fn first_exceeded(limit: &Limits, used: Amount, added: Amount) -> Option<usize> {
+    (0..added.len())
+        .find(|n| added[*n] > 0 && limit[*n].is_some_and(|limit| used[*n].saturating_add(added[*n]) > limit))
 }
 
 #[derive(Default)]
@@ -52,20 +52,20 @@ struct UsageState {
 /// This gateway's estimate of one bucket's usage.
 #[derive(Default)]
 pub(super) struct Usage {
-    numbers: Mutex<UsageState>,
-    pub(super) counting: Arc<Queue<()>>,
+    state: Mutex<UsageState>,
+    pub(super) counting: Arc<AsyncMutex<()>>,
 }
 
 /// A write's reservation of quota, held until the write has ended.
 pub(crate) struct Admitted {
     usage: Arc<Usage>,
-    more: Amount,
+    added: Amount,
 }
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        let mut numbers = self.usage.numbers.lock();
-        numbers.in_flight = minus(numbers.in_flight, self.more);
+        let mut state = self.usage.state.lock();
+        state.in_flight = minus(state.in_flight, self.added);
     }
 }
 
@@ -78,64 +78,64 @@ pub(super) enum QuotaCheck {
 }
 
 impl Usage {
-    fn admit(self: &Arc<Self>, numbers: &mut UsageState, more: Amount) -> Admitted {
-        numbers.since = plus(numbers.since, more);
-        numbers.in_flight = plus(numbers.in_flight, more);
-        Admitted { usage: self.clone(), more }
+    fn admit(self: &Arc<Self>, state: &mut UsageState, added: Amount) -> Admitted {
+        state.since = plus(state.since, added);
+        state.in_flight = plus(state.in_flight, added);
+        Admitted { usage: self.clone(), added }
     }
 
     /// Admits a write that the last count covers. Also returns whether a new count is due.
     pub(super) fn admit_by_share(
         self: &Arc<Self>,
         now: Duration,
-        most: &Limits,
-        more: Amount,
+        limit: &Limits,
+        added: Amount,
     ) -> Option<(Admitted, bool)> {
-        let mut numbers = self.numbers.lock();
-        let (began, counted) = numbers.counted?;
-        let since = plus(numbers.since, more);
+        let mut state = self.state.lock();
+        let (began, counted) = state.counted?;
+        let since = plus(state.since, added);
         let is_within = |share: i64| {
-            let remaining = minus(from_fn(|n| most[n].unwrap_or(i64::MAX)), counted);
-            (0..more.len()).all(|n| more[n] <= 0 || since[n].saturating_mul(share) <= remaining[n])
+            let remaining = minus(from_fn(|n| limit[n].unwrap_or(i64::MAX)), counted);
+            (0..added.len()).all(|n| added[n] <= 0 || since[n].saturating_mul(share) <= remaining[n])
         };
         let is_due = now.saturating_sub(began) > QUOTA_COUNT_AGE || !is_within(2 * SHARE);
-        is_within(SHARE).then(|| (self.admit(&mut numbers, more), is_due))
+        is_within(SHARE).then(|| (self.admit(&mut state, added), is_due))
     }
 
     /// Checks a write against a count that was just made.
-    pub(super) fn admit_by_count(self: &Arc<Self>, most: &Limits, more: Amount) -> QuotaCheck {
-        let mut numbers = self.numbers.lock();
-        let counted = numbers.counted.map(|(_, counted)| counted).unwrap_or_default();
-        let with_others = plus(counted, numbers.since);
-        if let Some(n) = beyond(most, counted, more) {
+    pub(super) fn admit_by_count(self: &Arc<Self>, limit: &Limits, added: Amount) -> QuotaCheck {
+        let mut state = self.state.lock();
+        let counted = state.counted.map(|(_, counted)| counted).unwrap_or_default();
+        let with_others = plus(counted, state.since);
+        if let Some(n) = first_exceeded(limit, counted, added) {
             QuotaCheck::Exceeded(n, counted[n])
-        } else if let Some(n) = beyond(most, with_others, more) {
+        } else if let Some(n) = first_exceeded(limit, with_others, added) {
             QuotaCheck::Undecided(n, with_others[n])
         } else {
-            QuotaCheck::Fits(self.admit(&mut numbers, more))
+            QuotaCheck::Fits(self.admit(&mut state, added))
         }
     }
 
     /// Fetches a count from the nodes, unless one began after `arrived`.
     pub(super) async fn count(
         &self,
-        _turn: OwnedMutexGuard<()>,
+        _guard: OwnedMutexGuard<()>,
         (env, store): (&Env, &dyn Store),
         row: &BucketRow,
         arrived: Duration,
     ) -> DomainResult<()> {
         let began = env.now();
         let ended = {
-            let numbers = self.numbers.lock();
-            if numbers.counted.is_some_and(|(began, _)| began > arrived) {
+            let state = self.state.lock();
+            if state.counted.is_some_and(|(began, _)| began > arrived) {
                 return Ok(());
             }
-            minus(numbers.since, numbers.in_flight)
+            minus(state.since, state.in_flight)
         };
         let counted = count(store, row).await?;
-        let mut numbers = self.numbers.lock();
-        numbers.counted = Some((began, counted));
-        numbers.since = minus(numbers.since, ended);
+        let mut state = self.state.lock();
+        state.counted = Some((began, counted));
+        state.since = minus(state.since, ended);
         Ok(())
     }
 }
@@ -147,12 +147,12 @@ pub(super) async fn count_objects(store: &dyn Store, row: &BucketRow) -> DomainR
     let mut sum = BucketCounters::default();
     for replies in shards {
         // A lagging node undercounts, and the others will catch up with the highest.
-        let most = |f: fn(&IndexCounters) -> u64| replies.iter().map(f).max().unwrap_or(0);
-        sum.objects += most(|c| c.objects);
-        sum.bytes += most(|c| c.bytes);
-        sum.uploads += most(|c| c.uploads);
-        sum.parts += most(|c| c.parts);
-        sum.part_bytes += most(|c| c.part_bytes);
+        let highest = |f: fn(&IndexCounters) -> u64| replies.iter().map(f).max().unwrap_or(0);
+        sum.objects += highest(|c| c.objects);
+        sum.bytes += highest(|c| c.bytes);
+        sum.uploads += highest(|c| c.uploads);
+        sum.parts += highest(|c| c.parts);
+        sum.part_bytes += highest(|c| c.part_bytes);
     }
     Ok(sum)
 }

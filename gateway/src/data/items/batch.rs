@@ -45,7 +45,7 @@ impl K2vSearch {
         self.start.as_ref().or(self.prefix.as_ref()).cloned().unwrap_or_default()
     }
 
-    fn shows(&self, item: &Item) -> bool {
+    fn matches(&self, item: &Item) -> bool {
         (self.tombstones || !item.is_tombstone()) && (!self.conflicts_only || item.is_conflict())
     }
 }
@@ -136,7 +136,7 @@ impl Items {
                 pages[*index].next.clone_from(&searches[*index].start);
             }
             for (index, (key, item)) in group.iter().zip(found) {
-                let item = item.filter(|item| searches[*index].shows(item));
+                let item = item.filter(|item| searches[*index].matches(item));
                 pages[*index].items.extend(item.map(|item| (key, item)));
             }
         }

@@ -59,13 +59,13 @@ impl Items {
         self.rows.store.k2v()
     }
 
-    /// Reads a whole body of at most `max` bytes. First claims `times` its `announced` length, to cover what is parsed from it.
+    /// Reads a whole body of at most `max` bytes. First claims `memory_factor` times its `announced` length, to cover what is parsed from it.
     pub async fn receive(
         &self,
         mut body: Body,
         announced: Option<u64>,
         max: usize,
-        times: usize,
+        memory_factor: usize,
     ) -> ItemResult<Claimed<Vec<u8>>> {
         let too_large = ItemError::BodyTooLarge { max };
         let expected = announced.map_or(max, |n| usize::try_from(n).unwrap_or(usize::MAX));
@@ -73,7 +73,7 @@ impl Items {
             return Err(too_large);
         }
         let budget = if expected <= self.inline_max { &self.memory.small } else { &self.memory.uploads };
-        let claim = budget.claim(expected.saturating_mul(times)).await?;
+        let claim = budget.claim(expected.saturating_mul(memory_factor)).await?;
         let mut data = Vec::with_capacity(announced.map_or(0, |_| expected));
         while let Some(piece) = body.next().await {
             let piece = piece.map_err(DomainError::Body)?;

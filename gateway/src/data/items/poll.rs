@@ -136,18 +136,18 @@ impl Items {
         timeout: Duration,
     ) -> ItemResult<Option<RangeChanges>> {
         let (id, monotonic) = (bucket.id(), bucket.row.monotonic_reads.value);
-        let look = |marker, timeout| {
+        let poll_store = |marker, timeout| {
             self.store().poll_range(id, &poll.partition_key, range.clone(), marker, timeout, monotonic)
         };
         let (Some(marker), Some(text)) = (marker, &poll.marker) else {
-            return Ok(look(None, timeout).await?);
+            return Ok(poll_store(None, timeout).await?);
         };
         // Starts with its own read, like `poll_item`.
-        match look(Some(marker.clone()), Duration::ZERO).await {
-            Ok(Some(news)) => Ok(Some(news)),
+        match poll_store(Some(marker.clone()), Duration::ZERO).await {
+            Ok(Some(changes)) => Ok(Some(changes)),
             Err(K2vError::Unavailable(_)) => {
                 let _counted = self.polls.count();
-                Ok(look(Some(marker), timeout).await?)
+                Ok(poll_store(Some(marker), timeout).await?)
             }
             Err(error) => Err(error.into()),
             Ok(None) => {

@@ -57,11 +57,11 @@ pub(super) struct Polls {
 }
 
 impl Polls {
-    pub(super) fn new(most: usize) -> Self {
-        let memory = Budget::new(most * K2V_POLL_MEMORY, TOO_MANY_POLLS);
+    pub(super) fn new(max_polls: usize) -> Self {
+        let memory = Budget::new(max_polls * K2V_POLL_MEMORY, TOO_MANY_POLLS);
         Self {
             memory,
-            anonymous_memory: Budget::new(most * K2V_POLL_MEMORY / 4, TOO_MANY_POLLS),
+            anonymous_memory: Budget::new(max_polls * K2V_POLL_MEMORY / 4, TOO_MANY_POLLS),
             items: SharedPolls::default(),
             ranges: SharedPolls::default(),
             waiting: Arc::default(),
@@ -142,11 +142,11 @@ impl<K: Hash + Eq + Clone, T: Clone> SharedPolls<K, T> {
         let end = Instant::now() + timeout;
         loop {
             let (waiter, wait) = self.join(watched, &begin);
-            let news = tokio::time::timeout_at(end, wait).await;
+            let result = tokio::time::timeout_at(end, wait).await;
             drop(waiter);
-            match news {
+            match result {
                 Ok(Ok(None)) if Instant::now() < end => {}
-                Ok(news) => return news,
+                Ok(result) => return result,
                 Err(_) => return Ok(None),
             }
         }
@@ -195,7 +195,7 @@ mod tests {
             source.0.send_replace(Some(7));
         };
         let (woken, ()) = futures::join!(join_all((0..1000).map(|_| poll(300))), write);
-        assert!(woken.into_iter().all(|news| news.unwrap() == Some(7)));
+        assert!(woken.into_iter().all(|result| result.unwrap() == Some(7)));
         assert_eq!((polls.len(), source.1.load(Ordering::Relaxed)), (0, 1));
     }
 

@@ -21,7 +21,7 @@ fn by_name((algorithm, kind): Method) -> ChecksumMethod<'static> {
 }
 
 /// `None` for an algorithm of a later release: the data is readable without its checksum.
-fn known(method: ChecksumMethod<'_>) -> Option<Method> {
+fn parse_method(method: ChecksumMethod<'_>) -> Option<Method> {
     Some((ChecksumAlgorithm::by_name(method.algorithm)?, method.kind))
 }
 
@@ -40,8 +40,8 @@ pub(super) fn store_in_object(
     metadata: &mut ObjectMetadata,
 ) -> Option<schema::Checksum> {
     let stored = checksum.and_then(to_schema);
-    let named = checksum.filter(|_| stored.is_none());
-    metadata.set_object_checksum(named.map(|sum| (by_name((sum.algorithm, sum.kind)), &sum.value[..])));
+    let in_metadata = checksum.filter(|_| stored.is_none());
+    metadata.set_object_checksum(in_metadata.map(|sum| (by_name((sum.algorithm, sum.kind)), &sum.value[..])));
     stored
 }
 
@@ -51,7 +51,7 @@ pub(super) fn of_object(detail: &ObjectDetail) -> Option<Checksum> {
         return Some(from_schema(stored));
     }
     let (method, value) = detail.metadata.object_checksum()?;
-    let (algorithm, kind) = known(method)?;
+    let (algorithm, kind) = parse_method(method)?;
     Some(Checksum { algorithm, kind, value })
 }
 
@@ -74,7 +74,7 @@ pub(super) fn store_in_upload(method: Option<Method>, metadata: &mut ObjectMetad
 pub(super) fn of_upload(stored: Option<StoredMethod>, metadata: &ObjectMetadata) -> Option<Method> {
     match stored {
         Some((algorithm, kind)) => Some((algorithm.into(), kind)),
-        None => known(metadata.upload_checksum()?),
+        None => parse_method(metadata.upload_checksum()?),
     }
 }
 

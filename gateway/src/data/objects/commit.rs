@@ -95,14 +95,14 @@ struct Prepared<'a> {
     owner: BlockOwner,
     version: ObjectVersion,
     /// The version's stored blocks and the age of their references. `None` for inline data.
-    referred: Option<ReferencedBlocks>,
+    referenced: Option<ReferencedBlocks>,
     versioning: VersioningMode,
     guard: Option<Arc<dyn ImportGuard>>,
     customer_key: Option<VerifiedKey>,
     kind: ChangeKind,
 }
 
-/// A function of two fields rather than a method, so that `Prepared::referred` can be changed meanwhile.
+/// A function of two fields rather than a method, so that `Prepared::referenced` can be changed meanwhile.
 fn referrer<'a>(version: &ObjectVersion, owner: &'a BlockOwner) -> Referrer<'a> {
     Referrer { version: version.id, owner, class: version.class() }
 }
@@ -117,10 +117,10 @@ impl Prepared<'_> {
     }
 
     /// The rows of one attempt: the object's row first, then its companions.
-    fn rows(&self, stamp: Stamp, others: Vec<RowBytes>) -> Vec<RowBytes> {
+    fn rows(&self, stamp: Stamp, extra_rows: Vec<RowBytes>) -> Vec<RowBytes> {
         let state = ObjectState::Live(Box::new(self.version.clone()));
         let mut rows = vec![row_bytes(&object_row(self.bucket, self.key, stamp, state))];
-        rows.extend(others);
+        rows.extend(extra_rows);
         rows
     }
 
@@ -141,8 +141,8 @@ impl Prepared<'_> {
 }
 
 impl Objects {
-    /// Commits a version. `others` builds, for a given stamp, companion rows that are written in the same transaction.
-    /// `fresh` generates a version id when the present one can no longer be used.
+    /// Commits a version. `extra_rows` builds, for a given stamp, companion rows that are written in the same transaction.
+    /// `new_id` generates a version id when the present one can no longer be used.
     ///
     /// Paths that a plain write does not take are boxed, because this future is moved several times and is as large as
     /// the largest future that it awaits.
@@ -151,8 +151,8 @@ impl Objects {
         &self,
         mut new: NewVersion,
         write: Write,
-        fresh: impl Fn() -> VersionId + Send + Sync,
-        others: impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync,
+        new_id: impl Fn() -> VersionId + Send + Sync,
+        extra_rows: impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync,
     ) -> DomainResult<PutDone> {
         let (bucket, key) = (new.bucket.clone(), std::mem::take(&mut new.key));
         let (checksum, encryption) = (new.checksum.clone(), self.encryption_of_new(&new.metadata));
@@ -164,27 +164,27 @@ impl Objects {
         let mut floor = if let Write::Plain(floor) = write { floor } else { Stamp::ZERO };
         if let Some(block) = unsent.take_if(|_| !matches!(write, Write::WithBlock)) {
             if matches!(write, Write::SingleNode)
-                && self.commit_on_single_node(&prepared, &mut floor, &block, &others).await?
+                && self.commit_on_single_node(&prepared, &mut floor, &block, &extra_rows).await?
             {
                 return Ok(done(prepared.version));
             }
-            prepared.referred =
+            prepared.referenced =
                 Some(self.blocks.store_encoded(referrer(&prepared.version, &prepared.owner), block).await?);
         }
         match write {
             Write::If(write) => {
-                Box::pin(self.commit_if(&mut prepared, *write, Vec::new(), &fresh, &others)).await?;
+                Box::pin(self.commit_if(&mut prepared, *write, Vec::new(), &new_id, &extra_rows)).await?;
             }
-            Write::AddVersion => Box::pin(self.add_version(&mut prepared, &fresh, &others)).await?,
+            Write::AddVersion => Box::pin(self.add_version(&mut prepared, &new_id, &extra_rows)).await?,
             Write::Plain(_) | Write::WithBlock | Write::SingleNode => {
                 let mut repeats = RetryBudget::new(&self.rows);
                 while let Err(error) =
-                    self.commit_plain(&mut prepared, unsent.take(), floor, &fresh, &others).await
+                    self.commit_plain(&mut prepared, unsent.take(), floor, &new_id, &extra_rows).await
                 {
                     repeats.allow_after(error)?;
                     // Some node may have stored the previous attempt, seen it replaced, and begun to delete its
                     // references.
-                    self.make_committable(&mut prepared, true, &fresh).await?;
+                    self.make_committable(&mut prepared, true, &new_id).await?;
                 }
             }
         }
@@ -199,9 +199,9 @@ impl Objects {
         new: NewVersion,
     ) -> (Prepared<'a>, Option<EncodedBlock>) {
         let NewVersion { mut metadata, etag, parts, customer_key, versioning, .. } = new;
-        let (data, referred, unsent) = match new.content {
+        let (data, referenced, unsent) = match new.content {
             Content::Inline(data) => (data, None, None),
-            Content::Blocks(referred) => (data_of(referred.blocks.clone()), Some(referred), None),
+            Content::Blocks(referenced) => (data_of(referenced.blocks.clone()), Some(referenced), None),
             Content::SingleBlock(encoded) => (data_of(vec![encoded.entry]), None, Some(encoded)),
         };
         let kind = if new.import.is_some() { ChangeKind::Import } else { new.kind };
@@ -225,7 +225,7 @@ impl Objects {
             extension: VersionExtension::of_class(new.class),
         };
         let owner = owner(bucket, key);
-        (Prepared { bucket, key, owner, version, referred, versioning, guard, customer_key, kind }, unsent)
+        (Prepared { bucket, key, owner, version, referenced, versioning, guard, customer_key, kind }, unsent)
     }
 
     /// Writes a version and its only block in one request, which is possible where one node stores everything. Returns
@@ -235,13 +235,14 @@ impl Objects {
         prepared: &Prepared<'_>,
         floor: &mut Stamp,
         EncodedBlock { entry, envelope }: &EncodedBlock,
-        others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
+        extra_rows: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
     ) -> DomainResult<bool> {
         let stamp = self.rows.clock.above(*floor);
         let shard = shard_of(prepared.bucket, prepared.key);
         let (place, mut outbox) = (place_of(&shard.partition_key()), self.rows.feed.outbox(shard));
         let reference = self.blocks.reference(referrer(&prepared.version, &prepared.owner), entry.hash);
-        let (rows, events) = (prepared.rows(stamp, others(stamp)), outbox.attempt(stamp, prepared.changes()));
+        let (rows, events) =
+            (prepared.rows(stamp, extra_rows(stamp)), outbox.attempt(stamp, prepared.changes()));
         let write = WriteRows { mode: WriteMode::Put, rows, events };
         match self.rows.store.put_whole(place, write, entry.hash, reference, envelope.clone()).await? {
             Some(Put::Done(receipt)) => {
@@ -259,12 +260,12 @@ impl Objects {
         &self,
         prepared: &mut Prepared<'_>,
         is_spent: bool,
-        fresh: &(impl Fn() -> VersionId + Send + Sync),
+        new_id: &(impl Fn() -> VersionId + Send + Sync),
     ) -> DomainResult<()> {
-        if is_spent || prepared.referred.as_ref().is_some_and(|r| !r.is_fresh(&self.rows.env)) {
-            prepared.version.id = fresh();
-            if let Some(referred) = &mut prepared.referred {
-                let adopt = self.blocks.adopt_again(referrer(&prepared.version, &prepared.owner), referred);
+        if is_spent || prepared.referenced.as_ref().is_some_and(|r| !r.is_fresh(&self.rows.env)) {
+            prepared.version.id = new_id();
+            if let Some(referenced) = &mut prepared.referenced {
+                let adopt = self.blocks.adopt_again(referrer(&prepared.version, &prepared.owner), referenced);
                 match Box::pin(adopt).await {
                     // An earlier attempt was replaced, and its blocks have been collected. Nothing is damaged.
                     Err(DomainError::Damaged { .. }) if is_spent => return Err(DomainError::Overtaken),
@@ -272,14 +273,14 @@ impl Objects {
                 }
             }
         }
-        if let Some(referred) = &mut prepared.referred
-            && self.blocks.must_encrypt(&referred.blocks, None)
+        if let Some(referenced) = &mut prepared.referenced
+            && self.blocks.must_encrypt(&referenced.blocks, None)
         {
-            let (old, new) = (referrer(&prepared.version, &prepared.owner), fresh());
-            Box::pin(self.blocks.encrypt_uncommitted(old, new, referred)).await?;
+            let (old, new) = (referrer(&prepared.version, &prepared.owner), new_id());
+            Box::pin(self.blocks.encrypt_uncommitted(old, new, referenced)).await?;
             prepared.version.id = new;
             if let Some(detail) = &mut prepared.version.detail {
-                detail.data = data_of(referred.blocks.clone());
+                detail.data = data_of(referenced.blocks.clone());
             }
         }
         Ok(())
@@ -293,17 +294,17 @@ impl Objects {
         prepared: &mut Prepared<'_>,
         mut unsent: Option<EncodedBlock>,
         floor: Stamp,
-        fresh: &(impl Fn() -> VersionId + Send + Sync),
-        others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
+        new_id: &(impl Fn() -> VersionId + Send + Sync),
+        extra_rows: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
     ) -> DomainResult<()> {
         let mut outbox = self.rows.feed.outbox(shard_of(prepared.bucket, prepared.key));
         let mut attempts = self.rows.plain_attempts(floor);
         let mut is_spent = false;
         loop {
-            self.make_committable(prepared, is_spent, fresh).await?;
+            self.make_committable(prepared, is_spent, new_id).await?;
             let stamp = attempts.stamp();
             let (rows, events) =
-                (prepared.rows(stamp, others(stamp)), outbox.attempt(stamp, prepared.changes()));
+                (prepared.rows(stamp, extra_rows(stamp)), outbox.attempt(stamp, prepared.changes()));
             // A node that refuses rows which came with their block may still apply them after a crash.
             is_spent = unsent.is_some();
             let refused = match unsent.take() {
@@ -322,8 +323,8 @@ impl Objects {
                             return Ok(());
                         };
                         // The conditional write replaces the id itself if it knows of an earlier attempt.
-                        self.make_committable(prepared, is_spent && !write.was_tried(), fresh).await?;
-                        self.commit_if(prepared, write, Vec::new(), fresh, others).await
+                        self.make_committable(prepared, is_spent && !write.was_tried(), new_id).await?;
+                        self.commit_if(prepared, write, Vec::new(), new_id, extra_rows).await
                     };
                     return Box::pin(resume).await;
                 }
@@ -342,9 +343,9 @@ impl Objects {
         EncodedBlock { entry, envelope }: EncodedBlock,
     ) -> DomainResult<Option<Refused>> {
         let env = self.rows.env.clone();
-        let referred = ReferencedBlocks { blocks: vec![entry], since: Moment::now(&env) };
-        prepared.referred = Some(ReferencedBlocks { blocks: vec![entry], ..referred });
-        let is_fresh = Arc::new(move || referred.is_fresh(&env));
+        let referenced = ReferencedBlocks { blocks: vec![entry], since: Moment::now(&env) };
+        prepared.referenced = Some(ReferencedBlocks { blocks: vec![entry], ..referenced });
+        let is_fresh = Arc::new(move || referenced.is_fresh(&env));
         let reference = self.blocks.reference(referrer(&prepared.version, &prepared.owner), entry.hash);
         let place = place_of(&outbox.shard().partition_key());
         let rows = RowsOfBlock { place, stamp, write, is_fresh: is_fresh.clone() };
@@ -366,8 +367,8 @@ impl Objects {
     ) -> DomainResult<Option<ObjectRow>> {
         if prepared.versioning == VersioningMode::Enabled && !is_in_order(prepared.version.id, write) {
             prepared.version.id = VersionId::kept(write.stamp());
-            if let Some(referred) = &mut prepared.referred {
-                self.blocks.adopt_again(referrer(&prepared.version, &prepared.owner), referred).await?;
+            if let Some(referenced) = &mut prepared.referenced {
+                self.blocks.adopt_again(referrer(&prepared.version, &prepared.owner), referenced).await?;
             }
         }
         self.displaced(prepared.bucket, prepared.key, prepared.versioning, write.row()).await
@@ -399,17 +400,17 @@ impl Objects {
     async fn add_version(
         &self,
         prepared: &mut Prepared<'_>,
-        fresh: &(impl Fn() -> VersionId + Send + Sync),
-        others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
+        new_id: &(impl Fn() -> VersionId + Send + Sync),
+        extra_rows: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
     ) -> DomainResult<()> {
         let (bucket, key) = (prepared.bucket, prepared.key);
         let rows = |stamp| {
             prepared.version.id = VersionId::kept(stamp);
-            PlainWrite { rows: prepared.rows(stamp, others(stamp)), changes: prepared.changes() }
+            PlainWrite { rows: prepared.rows(stamp, extra_rows(stamp)), changes: prepared.changes() }
         };
         let (stamp, write) = self.rows.write_optimistically(shard_of(bucket, key), key, rows).await?;
         let Some(write) = write else { return Ok(()) };
-        self.commit_if(prepared, write, vec![(stamp, VersionId::kept(stamp))], fresh, others).await
+        self.commit_if(prepared, write, vec![(stamp, VersionId::kept(stamp))], new_id, extra_rows).await
     }
 
     /// Commits through a conditional write, which checks the client's condition, if any, before each attempt. `attempts`
@@ -419,10 +420,10 @@ impl Objects {
         prepared: &mut Prepared<'_>,
         mut write: ConditionalWrite,
         attempts: Vec<(Stamp, VersionId)>,
-        fresh: &(impl Fn() -> VersionId + Send + Sync),
-        others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
+        new_id: &(impl Fn() -> VersionId + Send + Sync),
+        extra_rows: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
     ) -> DomainResult<()> {
-        let mut plan = CommitVersion { objects: self, prepared, attempts, fresh, others };
+        let mut plan = CommitVersion { objects: self, prepared, attempts, new_id, extra_rows };
         match write.run(&mut plan).await? {
             Outcome::Committed(_) => self.committed(plan.prepared, &write, &plan.attempts).await,
             Outcome::Aborted(error) => Err(error),
@@ -437,8 +438,8 @@ struct CommitVersion<'a, 'p, F, O> {
     prepared: &'a mut Prepared<'p>,
     /// The stamp and version id of each attempt that some node may hold.
     attempts: Vec<(Stamp, VersionId)>,
-    fresh: &'a F,
-    others: &'a O,
+    new_id: &'a F,
+    extra_rows: &'a O,
 }
 
 impl<F, O> Plan for CommitVersion<'_, '_, F, O>
@@ -452,7 +453,7 @@ where
         // Without versioning, a node that saw an attempt replaced has begun to delete its block references, so the id is spent. A
         // versioned id has a row of its own and stays valid; replacing it could delete an attempt that took effect after all.
         let is_spent = write.was_tried() && !self.prepared.version.id.is_versioned();
-        self.objects.make_committable(self.prepared, is_spent, self.fresh).await
+        self.objects.make_committable(self.prepared, is_spent, self.new_id).await
     }
 
     async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<DomainError>> {
@@ -467,7 +468,7 @@ where
         }
         let displaced = self.objects.ensure_id_order(self.prepared, write).await?;
         let (stamp, Prepared { bucket, key, version, .. }) = (write.stamp(), &*self.prepared);
-        let mut companions = (self.others)(stamp);
+        let mut companions = (self.extra_rows)(stamp);
         companions.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
         // If no node can hold an earlier attempt, there is nothing of it to clean up.
         if !write.was_tried() {

@@ -49,33 +49,34 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The length of the prefix common to an object's version id and its upload id.
-const SHARED: usize = 12;
+const SHARED_PREFIX_LEN: usize = 12;
 
 /// A version id for one attempt at completing `upload`.
 fn version_of(upload: UploadId, nonce: u64) -> VersionId {
     let mut id = VersionId::from(upload);
-    id.0[SHARED..].copy_from_slice(&nonce.to_le_bytes()[..VersionId::LEN - SHARED]);
+    id.0[SHARED_PREFIX_LEN..].copy_from_slice(&nonce.to_le_bytes()[..VersionId::LEN - SHARED_PREFIX_LEN]);
     id
 }
 
 /// Whether `version` was generated for an attempt to complete `upload`.
 fn completes(upload: UploadId, version: VersionId) -> bool {
-    upload.0[..SHARED] == version.0[..SHARED]
+    upload.0[..SHARED_PREFIX_LEN] == version.0[..SHARED_PREFIX_LEN]
 }
 
 /// The result of completing the upload, if `row` holds the object that this created. A retried request must still state
 /// the right checksum.
-fn made_by(
+fn completed_result(
     objects: &Objects,
     complete: &CompleteUpload,
     row: Option<&ObjectRow>,
 ) -> DomainResult<Option<PutDone>> {
     let upload = complete.target.upload;
-    let says_so = |version: &ObjectVersion| {
+    let names_upload = |version: &ObjectVersion| {
         version.detail.as_ref().is_some_and(|detail| detail.metadata.completed_upload() == Some(upload))
     };
     let version = row.and_then(ObjectRow::live);
-    let Some(version) = version.filter(|version| completes(upload, version.id) || says_so(version)) else {
+    let Some(version) = version.filter(|version| completes(upload, version.id) || names_upload(version))
+    else {
         return Ok(None);
     };
     let checksum = version.detail.as_deref().and_then(checksums::of_object);
@@ -130,7 +131,7 @@ fn check_order(parts: &[NamedPart]) -> DomainResult<Vec<u16>> {
 }
 
 /// Matches the parts that the request names with the stored ones, and checks their `ETag`s, checksums and minimum size.
-fn choose<'a>(
+fn match_parts<'a>(
     named: &[NamedPart],
     numbers: &[u16],
     stored: &'a BTreeMap<u16, PartRow>,
@@ -252,7 +253,7 @@ impl Objects {
             other => return other,
         };
         // The object that failed the condition may be the result of an earlier request to complete this same upload.
-        self.made(&complete).await?.ok_or(refused)
+        self.find_completed(&complete).await?.ok_or(refused)
     }
 
     pub(super) async fn try_complete(
@@ -275,7 +276,7 @@ impl Objects {
             };
             Ok(present.map_or(Stamp::ZERO, |row| row.stamp))
         };
-        let (stored, upload, floor, conditional, early) = tokio::try_join!(
+        let (stored, upload, floor, conditional, speculative) = tokio::try_join!(
             self.stored_parts(target, &numbers),
             self.upload_row(Consistency::Plain, target),
             floor,
@@ -286,12 +287,13 @@ impl Objects {
             Some(row) if row.is_live() => self.opened(target, row)?,
             closed => return self.completed_before(complete, closed).await,
         };
-        let chosen = choose(&complete.parts, &numbers, &stored)?;
+        let chosen = match_parts(&complete.parts, &numbers, &stored)?;
         let assembly = assemble(complete, &open, &chosen)?;
         let _reservation = self.admit_object(&target.bucket, &target.key, assembly.size).await?;
-        let early = if early.are_in(&chosen) { early } else { self.no_speculative_refs(target) };
-        let version = early.version;
-        let referred = self.gather(target, open.class, &chosen, early).await?;
+        let speculative =
+            if speculative.are_in(&chosen) { speculative } else { self.no_speculative_refs(target) };
+        let version = speculative.version;
+        let referenced = self.reference_blocks(target, open.class, &chosen, speculative).await?;
         let mut metadata = open.metadata;
         metadata.set_initiator(None);
         if versioning == VersioningMode::Enabled {
@@ -307,7 +309,7 @@ impl Objects {
             etag: assembly.etag,
             checksum: assembly.checksum,
             parts: assembly.entries,
-            content: Content::Blocks(referred),
+            content: Content::Blocks(referenced),
             // The digests of the parts are concealed already.
             customer_key: None,
             versioning,
@@ -321,20 +323,20 @@ impl Objects {
 
     /// The current object, if completing this upload created it. The monotonic read makes sure that it is on a write
     /// quorum.
-    async fn made(&self, complete: &CompleteUpload) -> DomainResult<Option<PutDone>> {
+    async fn find_completed(&self, complete: &CompleteUpload) -> DomainResult<Option<PutDone>> {
         let target = &complete.target;
         let object = self.row(Consistency::Monotonic, &target.bucket, &target.key).await?;
-        self.repeat(complete, object.as_ref()).await
+        self.replay_completion(complete, object.as_ref()).await
     }
 
-    /// As [`made_by`], and sends the object's event, because the earlier request may have failed before it did.
-    async fn repeat(
+    /// As [`completed_result`], and sends the object's event, because the earlier request may have failed before it did.
+    async fn replay_completion(
         &self,
         complete: &CompleteUpload,
         row: Option<&ObjectRow>,
     ) -> DomainResult<Option<PutDone>> {
         let UploadRef { bucket, key, .. } = &complete.target;
-        let done = made_by(self, complete, row)?;
+        let done = completed_result(self, complete, row)?;
         if let Some((row, version)) = row.zip(row.and_then(ObjectRow::live)).filter(|_| done.is_some()) {
             let versioning = self.control.versioning_mode(bucket.id()).await?;
             let change = super::change::written(ChangeKind::CompleteUpload, key, version, versioning);
@@ -360,7 +362,7 @@ impl Objects {
         // because success may only be reported for an object that is on a write quorum.
         let object = self.row(Consistency::Monotonic, &target.bucket, &target.key).await?;
         let stamp = object.as_ref().map(|row| row.stamp);
-        if let Some(done) = self.repeat(complete, object.as_ref()).await? {
+        if let Some(done) = self.replay_completion(complete, object.as_ref()).await? {
             return Ok(done);
         }
         match closed.and_then(|row| row.completed) {
@@ -380,8 +382,8 @@ impl Objects {
     ) -> DomainResult<BTreeMap<u16, PartRow>> {
         let ranges: Vec<_> = numbers.chunks(500).map(|c| c[0]..c[c.len() - 1] + 1).collect();
         let read = |range: Range<u16>| {
-            let most = range.len();
-            self.read_parts(Consistency::Plain, target, range, most)
+            let limit = range.len();
+            self.read_parts(Consistency::Plain, target, range, limit)
         };
         let rows = all(ranges.into_iter().map(read).collect()).await?;
         Ok(rows.into_iter().flatten().map(|row| (row.number, row)).collect())
@@ -390,15 +392,16 @@ impl Objects {
     /// Speculatively adds references to the blocks of the parts in this gateway's cache, before the stored parts are
     /// known.
     async fn reference_cached(&self, target: &UploadRef, numbers: &[u16]) -> DomainResult<SpeculativeRefs> {
-        let early = self.no_speculative_refs(target);
+        let speculative = self.no_speculative_refs(target);
         let parts: BTreeMap<_, _> =
             numbers.iter().filter_map(|n| Some((*n, self.parts.take(target.upload, *n)?))).collect();
         let blocks: Vec<BlockEntry> =
             parts.values().flat_map(|part: &CachedPart| part.blocks.iter().copied()).collect();
-        let Some(class) = parts.values().next().map(|part| part.class) else { return Ok(early) };
-        let referrer = Referrer { version: early.version, owner: &owner(&target.bucket, &target.key), class };
+        let Some(class) = parts.values().next().map(|part| part.class) else { return Ok(speculative) };
+        let referrer =
+            Referrer { version: speculative.version, owner: &owner(&target.bucket, &target.key), class };
         let lacking = self.blocks.add_references(referrer, &blocks).await?;
-        Ok(SpeculativeRefs { parts, lacking, ..early })
+        Ok(SpeculativeRefs { parts, lacking, ..speculative })
     }
 
     /// A new version id without any speculative references.
@@ -408,39 +411,41 @@ impl Objects {
         SpeculativeRefs { version, parts: BTreeMap::new(), lacking: Vec::new(), since }
     }
 
-    /// Lists the object's blocks in order, adds the references that `early` lacks, and writes manifest rows if the list
+    /// Lists the object's blocks in order, adds the references that `speculative` lacks, and writes manifest rows if the list
     /// does not fit in the object's row.
-    async fn gather(
+    async fn reference_blocks(
         &self,
         target: &UploadRef,
         class: StorageClass,
         parts: &[(u16, &PartVersion)],
-        early: SpeculativeRefs,
+        speculative: SpeculativeRefs,
     ) -> DomainResult<ReferencedBlocks> {
-        let version = early.version;
-        let known = |number: &u16, part: &PartVersion| early.parts.get(number).filter(|k| k.id == part.id);
+        let version = speculative.version;
+        let cached =
+            |number: &u16, part: &PartVersion| speculative.parts.get(number).filter(|k| k.id == part.id);
         let mut calls = Vec::with_capacity(parts.len());
         for (number, part) in parts {
             calls.push(async move {
-                match known(number, part) {
-                    Some(known) => Ok::<_, DomainError>(known.blocks.to_vec()),
+                match cached(number, part) {
+                    Some(cached) => Ok::<_, DomainError>(cached.blocks.to_vec()),
                     None => self.part_blocks(part).await,
                 }
             });
         }
         let lists = all(calls).await?;
-        let have: HashSet<_> = parts
+        let already_referenced: HashSet<_> = parts
             .iter()
-            .filter_map(|(number, part)| known(number, part))
+            .filter_map(|(number, part)| cached(number, part))
             .flat_map(|part| part.blocks.iter().map(|b| b.hash))
             .collect();
         let blocks = lists.concat();
-        let rest: Vec<BlockEntry> = blocks.iter().filter(|b| !have.contains(&b.hash)).copied().collect();
+        let rest: Vec<BlockEntry> =
+            blocks.iter().filter(|b| !already_referenced.contains(&b.hash)).copied().collect();
         let referrer = Referrer { version, owner: &owner(&target.bucket, &target.key), class };
         let manifest = self.blocks.write_manifest_if_long(version, &blocks);
         let (lacking, ()) = tokio::try_join!(self.blocks.add_references(referrer, &rest), manifest)?;
-        let mut referred = ReferencedBlocks { blocks, since: early.since };
-        self.blocks.put_again(referrer, &mut referred, [early.lacking, lacking].concat()).await?;
-        Ok(referred)
+        let mut referenced = ReferencedBlocks { blocks, since: speculative.since };
+        self.blocks.put_again(referrer, &mut referenced, [speculative.lacking, lacking].concat()).await?;
+        Ok(referenced)
     }
 }

@@ -45,7 +45,7 @@ struct SwapBlocks<'a> {
     blocks_id: VersionId,
     /// The class of the new references.
     class: StorageClass,
-    referred: ReferencedBlocks,
+    referenced: ReferencedBlocks,
     /// Whether an attempt with this `blocks_id` was sent.
     is_spent: bool,
 }
@@ -59,7 +59,7 @@ impl SwapBlocks<'_> {
         }
         version.extension.blocks_id = Some(self.blocks_id);
         version.extension.class = version.class().max(self.class);
-        version.detail.as_mut()?.data = data_of(self.referred.blocks.clone());
+        version.detail.as_mut()?.data = data_of(self.referenced.blocks.clone());
         Some(row)
     }
 }
@@ -69,10 +69,10 @@ impl Plan for SwapBlocks<'_> {
 
     /// A node that stored an attempt and then saw it replaced deletes that attempt's references, so each attempt needs its own.
     async fn before_attempt(&mut self, _: &ConditionalWrite) -> DomainResult<()> {
-        if self.is_spent || !self.referred.is_fresh(&self.objects.rows.env) {
+        if self.is_spent || !self.referenced.is_fresh(&self.objects.rows.env) {
             (self.blocks_id, self.is_spent) = (self.objects.new_version(), false);
             let referrer = Referrer { version: self.blocks_id, owner: &self.owner, class: self.class };
-            self.objects.blocks.adopt_again(referrer, &mut self.referred).await?;
+            self.objects.blocks.adopt_again(referrer, &mut self.referenced).await?;
         }
         Ok(())
     }
@@ -84,7 +84,7 @@ impl Plan for SwapBlocks<'_> {
         // A transition since the version was read has raised only the references of the plain blocks.
         if let Some(class) = row.live().map(ObjectVersion::class).filter(|class| *class > self.class) {
             let referrer = Referrer { version: self.blocks_id, owner: &self.owner, class };
-            self.objects.blocks.raise_class(referrer, &self.referred.blocks).await?;
+            self.objects.blocks.raise_class(referrer, &self.referenced.blocks).await?;
             self.class = class;
         }
         self.is_spent = true;
@@ -101,18 +101,18 @@ impl Objects {
         key: &str,
         slot: Slot,
     ) -> DomainResult<Conversion> {
-        let (asked, partition_key) = (Moment::now(&self.rows.env), index_partition_key(&bucket, shard));
+        let (read_at, partition_key) = (Moment::now(&self.rows.env), index_partition_key(&bucket, shard));
         let row =
             self.rows.read::<ObjectRow>(partition_key.clone(), ObjectRow::sort_key_of(key, slot)).await?;
         let Some(row) = row else { return Ok(Conversion::NotNeeded) };
         let Some(source) = row.live().filter(|version| has_plain_blocks(version)) else {
             // The node that reported the row is behind, and may not have been among those that were read.
-            self.rows.write_back(asked, place_of(&partition_key), vec![row_bytes(&row)]).await?;
+            self.rows.write_back(read_at, place_of(&partition_key), vec![row_bytes(&row)]).await?;
             return Ok(Conversion::NotNeeded);
         };
         let owner = BlockOwner::Converted { bucket, shard, key: key.to_owned(), version: source.id };
         let (blocks_id, class) = (self.new_version(), source.class());
-        let referred =
+        let referenced =
             self.encrypt_version(source, Referrer { version: blocks_id, owner: &owner, class }).await?;
         let shard = Shard { bucket, index: shard };
         let mut plan = SwapBlocks {
@@ -123,7 +123,7 @@ impl Objects {
             owner,
             blocks_id,
             class,
-            referred,
+            referenced,
             is_spent: false,
         };
         Ok(match self.rows.run_write(shard, key, &mut plan).await? {
@@ -145,8 +145,8 @@ impl Objects {
         Ok(upload.is_some_and(|upload| upload.is_live()))
     }
 
-    /// Merges rows of any tables that were read at `asked` into their replicas, which seals them under the newest key.
-    pub(crate) async fn reseal(&self, asked: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
+    /// Merges rows of any tables that were read at `read_at` into their replicas, which seals them under the newest key.
+    pub(crate) async fn reseal(&self, read_at: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
         let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
         for row in rows {
             let place = place_of_row(row.table, &row.bytes);
@@ -154,7 +154,7 @@ impl Objects {
             let partition = self.rows.store.partition_of(&place);
             partitions.entry(partition).or_insert_with(|| (place, Vec::new())).1.push(row);
         }
-        let writes = partitions.into_values().map(|(place, rows)| self.rows.write_back(asked, place, rows));
+        let writes = partitions.into_values().map(|(place, rows)| self.rows.write_back(read_at, place, rows));
         let writes: Vec<_> = writes.collect();
         all(writes).await.map(drop)
     }

@@ -214,14 +214,14 @@ impl Objects {
             let keys: Vec<&str> = keys.into_iter().collect();
             (shard, self.delete_keys(bucket, shard, &keys).await)
         });
-        let careful: Vec<_> =
+        let per_key: Vec<_> =
             by_key.into_iter().map(|(key, entries)| self.remove_of_key(bucket, key, entries)).collect();
-        let careful = stream::iter(careful).buffer_unordered(FAN_OUT).concat();
-        let (plain, careful) = tokio::join!(join_all(calls), careful);
-        let mut careful: BTreeMap<_, _> = careful.into_iter().collect();
+        let per_key = stream::iter(per_key).buffer_unordered(FAN_OUT).concat();
+        let (plain, per_key) = tokio::join!(join_all(calls), per_key);
+        let mut per_key: BTreeMap<_, _> = per_key.into_iter().collect();
         let plain: BTreeMap<u16, DomainResult<()>> = plain.into_iter().collect();
         let outcome = |(n, Deletion { key, version, .. }): (usize, Deletion)| {
-            let result = careful.remove(&n).unwrap_or_else(|| {
+            let result = per_key.remove(&n).unwrap_or_else(|| {
                 check_key(&key)?;
                 plain.get(&bucket.shard_of(&key)).cloned().unwrap_or(Ok(())).map(|()| Deleted::default())
             });

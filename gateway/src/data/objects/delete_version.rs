@@ -165,20 +165,20 @@ impl Objects {
         }
     }
 
-    /// The newest version or delete marker other than the one in the slot `goes`. Rows newer than the current object
+    /// The newest version or delete marker other than the one in the slot `deleted_slot`. Rows newer than the current object
     /// are ignored, because they belong to attempts that have not taken effect.
     pub(super) async fn newest_left(
         &self,
         bucket: &Bucket,
         key: &str,
         write: &ConditionalWrite,
-        goes: Option<Slot>,
+        deleted_slot: Option<Slot>,
     ) -> DomainResult<Option<ObjectRow>> {
         let newest = write.row().and_then(ObjectRow::live).map_or(write.row_stamp(), created_at);
-        let is_left = |row: &ObjectRow| {
-            Some(row.slot) != goes && row.live().is_some_and(|version| created_at(version) <= newest)
+        let remains = |row: &ObjectRow| {
+            Some(row.slot) != deleted_slot && row.live().is_some_and(|version| created_at(version) <= newest)
         };
-        self.newest_version(bucket, key, is_left).await
+        self.newest_version(bucket, key, remains).await
     }
 
     /// Detects a partly applied removal of a delete marker: the marker is gone, but the object's row is still a
@@ -211,8 +211,8 @@ impl Objects {
         if let Some(condition) = condition {
             condition.holds.check(version.live(), key)?;
         }
-        let judges = !self.blocks.config.planted.has(PlantedBug::GatewayIgnoresLocks);
-        if judges {
+        let enforces_locks = !self.blocks.config.planted.has(PlantedBug::GatewayIgnoresLocks);
+        if enforces_locks {
             check_lock(&version, self.rows.env.expiry_millis(), *bypass)?;
         }
         self.check_snapshots(bucket, &version, current).await?;
@@ -237,7 +237,8 @@ impl Objects {
         let mut rows = vec![object_row(bucket, key, stamp, state)];
         rows.extend(if_locked(&version));
         rows.push(new_version_row(bucket, key, slot, stamp, ObjectState::Tombstone));
-        let is_retained = judges && check_lock(&version, self.rows.env.expiry_millis(), false).is_err();
+        let is_retained =
+            enforces_locks && check_lock(&version, self.rows.env.expiry_millis(), false).is_err();
         Ok(Removal { rows, is_retained, is_marker, is_latest })
     }
 }

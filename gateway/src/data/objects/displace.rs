@@ -46,8 +46,8 @@ pub(super) fn if_locked(row: &ObjectRow) -> Option<ObjectRow> {
 /// later ones.
 pub(super) fn is_in_order(id: VersionId, write: &ConditionalWrite) -> bool {
     // An id holds only part of a stamp, so the stamps are truncated in the same way for the comparison.
-    let fitted = |stamp| VersionId::kept(stamp);
-    id.is_versioned() && fitted(write.row_stamp()) < id && id <= fitted(write.stamp())
+    let truncated = |stamp| VersionId::kept(stamp);
+    id.is_versioned() && truncated(write.row_stamp()) < id && id <= truncated(write.stamp())
 }
 
 /// The version id under which a write took effect. `attempts` has the stamp and id of each of its attempts.
@@ -128,7 +128,7 @@ impl Objects {
                 let Some(null) = current.filter(is_null) else { return Ok(None) };
                 let Some(version) = null.live() else { return Ok(None) };
                 let id = VersionId::kept_null(null.stamp);
-                let version = self.keep_null(bucket, key, version, id).await?;
+                let version = self.preserve_null(bucket, key, version, id).await?;
                 Ok(row(ObjectState::Live(Box::new(version))))
             }
         }
@@ -136,7 +136,7 @@ impl Objects {
 
     /// Copies the `null` version under the new `id`, with its own block references. The existing references are deleted
     /// when the object's row is replaced.
-    async fn keep_null(
+    async fn preserve_null(
         &self,
         bucket: &Bucket,
         key: &str,

@@ -105,19 +105,21 @@ impl Objects {
         wanted: Option<Range<u64>>,
     ) -> DomainResult<OpenObject> {
         check_key(key)?;
-        let asked = Moment::now(&self.rows.env);
-        let mut early = self.rows.store.read_row_early(read_object(bucket, key));
-        let first = early.first().await?;
-        let guess: Option<ObjectRow> = first.as_deref().and_then(|row| decode(row).ok());
-        let prefetched = wanted.clone().and_then(|wanted| self.prefetch(guess.as_ref()?, part, wanted));
-        let replies = early.quorum().await?;
-        let reading = Consistency::of(&bucket.row);
-        let row = if self.rows.is_late(reading, asked) {
-            Box::pin(self.row(reading, bucket, key)).await?
-        } else if guess.is_some() && replies.lasting && replies.all.iter().all(|row| *row == first) {
-            guess
+        let read_at = Moment::now(&self.rows.env);
+        let mut pending = self.rows.store.read_row_early(read_object(bucket, key));
+        let first = pending.first().await?;
+        let first_row: Option<ObjectRow> = first.as_deref().and_then(|row| decode(row).ok());
+        let prefetched = wanted.clone().and_then(|wanted| self.prefetch(first_row.as_ref()?, part, wanted));
+        let replies = pending.quorum().await?;
+        let consistency = Consistency::of(&bucket.row);
+        let row = if self.rows.is_late(consistency, read_at) {
+            // Too much time has passed to write these replies back, so read again.
+            Box::pin(self.row(consistency, bucket, key)).await?
+        } else if first_row.is_some() && replies.lasting && replies.all.iter().all(|row| *row == first) {
+            // A write quorum has exactly this row, so it needs no merge and no repair.
+            first_row
         } else {
-            Box::pin(self.rows.repaired(reading, asked, &replies)).await?
+            Box::pin(self.rows.repaired(consistency, read_at, &replies)).await?
         };
         let head = self.head_of(row, key, part)?;
         // The first reply may have been stale. That is safe: the prefetched block is used only if its hash is the

@@ -53,7 +53,7 @@ struct AddNoncurrent<'a, 'g> {
     bucket: &'a Bucket,
     key: &'a str,
     version: ObjectVersion,
-    referred: Option<ReferencedBlocks>,
+    referenced: Option<ReferencedBlocks>,
     at: Noncurrent<'g>,
 }
 
@@ -67,7 +67,7 @@ impl Plan for AddNoncurrent<'_, '_> {
         Ok(match objects.may_import(bucket, key, self.version.id, &self.at).await {
             Err(error) => Step::Abort(error),
             Ok(false) => Step::Abort(DomainError::PreconditionFailed { condition: "If-None-Match" }),
-            Ok(true) if self.referred.as_ref().is_some_and(|r| !r.is_fresh(&objects.rows.env)) => {
+            Ok(true) if self.referenced.as_ref().is_some_and(|r| !r.is_fresh(&objects.rows.env)) => {
                 Step::Abort(not_fresh())
             }
             Ok(true) => {
@@ -123,25 +123,25 @@ impl Objects {
             holds_back_block: false,
             algorithm: None,
         };
-        let (mut data, mut referred) = match receive(&self.blocks, &target, &checks, body).await?.content {
+        let (mut data, mut referenced) = match receive(&self.blocks, &target, &checks, body).await?.content {
             Content::Inline(data) => (data, None),
-            Content::Blocks(referred) => (data_of(referred.blocks.clone()), Some(referred)),
+            Content::Blocks(referenced) => (data_of(referenced.blocks.clone()), Some(referenced)),
             Content::SingleBlock(_) => {
                 return Err(DomainError::Internal("a received block was not stored".into()));
             }
         };
-        if let Some(referred) = &mut referred
-            && self.blocks.must_encrypt(&referred.blocks, None)
+        if let Some(referenced) = &mut referenced
+            && self.blocks.must_encrypt(&referenced.blocks, None)
         {
             id = self.id_at(at.position);
-            Box::pin(self.blocks.encrypt_uncommitted(target.referrer(), id, referred)).await?;
-            data = data_of(referred.blocks.clone());
+            Box::pin(self.blocks.encrypt_uncommitted(target.referrer(), id, referenced)).await?;
+            data = data_of(referenced.blocks.clone());
         }
         let detail =
             Some(Box::new(ObjectDetail { metadata, checksum: None, parts: Vec::new(), data, sealed: None }));
         let (modified_ms, extension) = (at.modified_ms, VersionExtension::of_class(class));
         let version = ObjectVersion { id, modified_ms, size, etag, checksum: None, detail, extension };
-        self.write_noncurrent(&bucket, &key, version, referred, at).await
+        self.write_noncurrent(&bucket, &key, version, referenced, at).await
     }
 
     /// Each attempt needs its own id, because the block references of a failed one are deleted for good.
@@ -155,10 +155,10 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         version: ObjectVersion,
-        referred: Option<ReferencedBlocks>,
+        referenced: Option<ReferencedBlocks>,
         at: Noncurrent<'_>,
     ) -> DomainResult<()> {
-        let mut plan = AddNoncurrent { objects: self, bucket, key, version, referred, at };
+        let mut plan = AddNoncurrent { objects: self, bucket, key, version, referenced, at };
         match self.rows.run_write(shard_of(bucket, key), key, &mut plan).await? {
             Outcome::Committed(_) => Ok(()),
             Outcome::Aborted(error) => Err(error),

@@ -152,8 +152,12 @@ impl Group<'_> {
     }
 
     /// Returns `None` if the prefix certainly has no live row.
-    fn verdict<R: ListedRow>(&self, reading: Consistency, lasting: bool) -> DomainResult<Option<Verdict>> {
-        let Some(named) = self.witnesses.iter().copied().collect::<Option<Vec<&[u8]>>>() else {
+    fn verdict<R: ListedRow>(
+        &self,
+        consistency: Consistency,
+        lasting: bool,
+    ) -> DomainResult<Option<Verdict>> {
+        let Some(all_witnesses) = self.witnesses.iter().copied().collect::<Option<Vec<&[u8]>>>() else {
             // Some reply has no witness. The prefix is certainly empty only if none has one, and all have the same
             // tombstones.
             let agree = self.witnesses.iter().all(Option::is_none)
@@ -161,16 +165,16 @@ impl Group<'_> {
                 && self.tombstones.windows(2).all(|pair| pair[0] == pair[1]);
             return Ok(if agree { None } else { Some(Verdict::Uncertain) });
         };
-        let same = match reading {
+        let same = match consistency {
             // A row that is live everywhere is live in the merge, even if nodes have different versions of it.
             Consistency::Plain => {
-                let mut keys = Vec::with_capacity(named.len());
-                for witness in named {
+                let mut keys = Vec::with_capacity(all_witnesses.len());
+                for witness in all_witnesses {
                     keys.push(decode::<R>(witness)?.sort_key());
                 }
                 keys.windows(2).all(|pair| pair[0] == pair[1])
             }
-            Consistency::Monotonic => lasting && named.windows(2).all(|pair| pair[0] == pair[1]),
+            Consistency::Monotonic => lasting && all_witnesses.windows(2).all(|pair| pair[0] == pair[1]),
         };
         Ok(Some(if same { Verdict::Live } else { Verdict::Uncertain }))
     }
@@ -178,7 +182,7 @@ impl Group<'_> {
 
 fn merge_pages<R: ListedRow>(
     query: &Query,
-    reading: Consistency,
+    consistency: Consistency,
     (from, size): (&[u8], ReadSize),
     replies: &Replies<ListKeysReply>,
 ) -> DomainResult<Merged<R>> {
@@ -199,7 +203,7 @@ fn merge_pages<R: ListedRow>(
                 }
                 if let Some(prefix) = query.group_of(row.key()) {
                     // Under a common prefix, nodes return individual rows only for tombstones, and only on request.
-                    if reading == Consistency::Monotonic {
+                    if consistency == Consistency::Monotonic {
                         let group = groups.entry(prefix).or_insert_with(|| Group::new(count));
                         group.tombstones[reply].push(bytes);
                     }
@@ -215,9 +219,9 @@ fn merge_pages<R: ListedRow>(
             }
         }
     }
-    let mut range = MergedRange { rows, next: bound, is_cut: false };
+    let mut range = MergedRange { rows, next: bound, is_truncated: false };
     if size.omit > 0 {
-        range.cut_at_disagreement(reading, from, replies, |reply| &reply.omitted);
+        range.truncate_at_disagreement(consistency, from, replies, |reply| &reply.omitted);
         groups.retain(|prefix, _| {
             range.next.as_ref().is_none_or(|next| sort_key::prefix(prefix.as_bytes()) < *next)
         });
@@ -225,7 +229,7 @@ fn merge_pages<R: ListedRow>(
     let rolled_up = groups.values().filter_map(|group| group.tombstones.iter().map(Vec::len).max()).sum();
     let mut decided = BTreeMap::new();
     for (prefix, group) in groups {
-        if let Some(verdict) = group.verdict::<R>(reading, replies.lasting)? {
+        if let Some(verdict) = group.verdict::<R>(consistency, replies.lasting)? {
             decided.insert(prefix, verdict);
         }
     }
@@ -290,7 +294,7 @@ impl Objects {
         query: &Query,
         from: Option<Vec<u8>>,
         max: usize,
-        show: impl Fn(R) -> Option<T>,
+        to_entry: impl Fn(R) -> Option<T>,
     ) -> DomainResult<Listing<T>> {
         let max = max.min(MAX_LIST_PAGE);
         let mut out = Listing { entries: Vec::new(), next: None };
@@ -306,7 +310,7 @@ impl Objects {
             })
             .collect();
         // The position after the last entry returned, and the last common prefix, which several shards may report.
-        let (mut behind, mut last_prefix) = (from, None);
+        let (mut resume_at, mut last_prefix) = (from, None);
         let (mut reads, mut rounds) = (ShardReads::new(cursors.len(), max + 1), 0);
         loop {
             // One extra entry shows whether the listing is truncated. Very small reads are no cheaper, hence the
@@ -320,16 +324,16 @@ impl Objects {
                     continue;
                 }
                 if out.entries.len() == max {
-                    out.next = Some(token_of(&behind));
+                    out.next = Some(token_of(&resume_at));
                     return Ok(out);
                 }
                 match item {
                     Item::Row(row) => {
-                        behind = successor(position);
-                        out.entries.extend(show(row).map(Listed::Entry));
+                        resume_at = successor(position);
+                        out.entries.extend(to_entry(row).map(Listed::Entry));
                     }
                     Item::Prefix(prefix) => {
-                        behind = sort_key::after_prefix(&position).unwrap_or(position);
+                        resume_at = sort_key::after_prefix(&position).unwrap_or(position);
                         last_prefix = Some(prefix.clone());
                         out.entries.push(Listed::Prefix(prefix));
                     }
@@ -339,7 +343,7 @@ impl Objects {
                 return Ok(out);
             }
             if rounds >= LIST_MAX_ROUNDS && !out.entries.is_empty() {
-                out.next = Some(token_of(&behind));
+                out.next = Some(token_of(&resume_at));
                 return Ok(out);
             }
         }
@@ -349,7 +353,7 @@ impl Objects {
     async fn fill<R: ListedRow>(
         &self,
         query: &Query,
-        reading: Consistency,
+        consistency: Consistency,
         cursors: &mut [Cursor<R>],
         round: Round,
     ) -> DomainResult<()> {
@@ -358,7 +362,7 @@ impl Objects {
         let readers = low.len();
         let pages = low.into_iter().map(|cursor| async move {
             let size = cursor.reads.size(round, &cursor.from, readers);
-            let page = self.page(query, reading, cursor, size).await?;
+            let page = self.page(query, consistency, cursor, size).await?;
             cursor.buffer.extend(page.items);
             match page.next {
                 Some(next) => cursor.from = next,
@@ -374,24 +378,26 @@ impl Objects {
     async fn page<R: ListedRow>(
         &self,
         query: &Query,
-        reading: Consistency,
+        consistency: Consistency,
         cursor: &mut Cursor<R>,
         size: ReadSize,
     ) -> DomainResult<Page<R>> {
         let (partition_key, from) = (&cursor.partition_key[..], &cursor.from[..]);
-        let tombstones = reading == Consistency::Monotonic;
+        let tombstones = consistency == Consistency::Monotonic;
         let request = ListKeys { tombstones, ..query.request::<R>(partition_key, from, size) };
         let replies = self.rows.store.list_keys(request).await?;
-        let Merged { range, groups, rolled_up } = merge_pages::<R>(query, reading, (from, size), &replies)?;
+        let Merged { range, groups, rolled_up } =
+            merge_pages::<R>(query, consistency, (from, size), &replies)?;
         cursor.reads.record(from, &range, rolled_up)?;
         let MergedRange { rows, next: mut bound, .. } = range;
-        let rows = self.confirmed(reading, partition_key, rows, &replies).await?;
-        let doubts = groups.values().filter(|verdict| **verdict == Verdict::Uncertain).count().min(FAN_OUT);
+        let rows = self.confirmed(consistency, partition_key, rows, &replies).await?;
+        let uncertain =
+            groups.values().filter(|verdict| **verdict == Verdict::Uncertain).count().min(FAN_OUT);
         let mut probes = Vec::with_capacity(groups.len());
         for (prefix, verdict) in groups {
             probes.push(async move {
                 let live = verdict == Verdict::Live
-                    || self.any_live::<R>(reading, partition_key, &prefix, from, doubts).await?;
+                    || self.any_live::<R>(consistency, partition_key, &prefix, from, uncertain).await?;
                 Ok::<_, DomainError>((prefix, live))
             });
         }
@@ -421,23 +427,23 @@ impl Objects {
     /// That includes tombstones, so that an object that was seen deleted stays deleted.
     async fn confirmed<R: ListedRow>(
         &self,
-        reading: Consistency,
+        consistency: Consistency,
         partition_key: &[u8],
         rows: BTreeMap<Vec<u8>, MergedRow<R>>,
         replies: &Replies<ListKeysReply>,
     ) -> DomainResult<BTreeMap<Vec<u8>, R>> {
-        let sure = |seen: &MergedRow<R>| {
-            reading == Consistency::Plain || (replies.lasting && seen.is_agreed(replies.all.len()))
+        let is_confirmed = |merged: &MergedRow<R>| {
+            consistency == Consistency::Plain || (replies.lasting && merged.is_agreed(replies.all.len()))
         };
-        let (mut out, mut doubtful) = (BTreeMap::new(), Vec::new());
-        for (at, seen) in rows {
-            if sure(&seen) {
-                out.insert(at, seen.row);
+        let (mut out, mut unconfirmed) = (BTreeMap::new(), Vec::new());
+        for (at, merged) in rows {
+            if is_confirmed(&merged) {
+                out.insert(at, merged.row);
             } else {
-                doubtful.push(at);
+                unconfirmed.push(at);
             }
         }
-        for mut row in self.rows.read_monotonic::<R>(partition_key, &doubtful).await? {
+        for mut row in self.rows.read_monotonic::<R>(partition_key, &unconfirmed).await? {
             row.detach();
             out.insert(row.sort_key(), row);
         }
@@ -447,7 +453,7 @@ impl Objects {
     /// Whether a quorum's merged rows include a live one under `prefix`, at or after `from`. `readers` such probes run at once.
     async fn any_live<R: ListedRow>(
         &self,
-        reading: Consistency,
+        consistency: Consistency,
         partition_key: &[u8],
         prefix: &str,
         from: &[u8],
@@ -459,20 +465,20 @@ impl Objects {
         loop {
             let size = reads.size(round, &from, readers);
             let replies = self.rows.store.list_keys(query.request::<R>(partition_key, &from, size)).await?;
-            let range = merge_pages::<R>(&query, reading, (&from, size), &replies)?.range;
+            let range = merge_pages::<R>(&query, consistency, (&from, size), &replies)?.range;
             reads.record(&from, &range, 0)?;
             let MergedRange { mut rows, next: bound, .. } = range;
             // One live row is enough, so the rows after it need not be confirmed.
-            let behind =
-                rows.iter().find(|(_, seen)| seen.row.is_listed()).map(|(at, _)| successor(at.clone()));
-            if let Some(behind) = &behind {
-                rows.split_off(behind);
+            let resume_at =
+                rows.iter().find(|(_, merged)| merged.row.is_listed()).map(|(at, _)| successor(at.clone()));
+            if let Some(resume_at) = &resume_at {
+                rows.split_off(resume_at);
             }
-            let rows = self.confirmed(reading, partition_key, rows, &replies).await?;
+            let rows = self.confirmed(consistency, partition_key, rows, &replies).await?;
             if rows.values().any(ListedRow::is_listed) {
                 return Ok(true);
             }
-            match behind.or(bound) {
+            match resume_at.or(bound) {
                 Some(next) => from = next,
                 None => return Ok(false),
             }

@@ -33,15 +33,15 @@ struct Shard {
     partition_key: Vec<u8>,
     from: Vec<u8>,
     rows: VecDeque<ObjectRow>,
-    is_read: bool,
+    is_exhausted: bool,
     reads: TombstoneReads,
 }
 
 impl Shard {
     /// Whether the buffer holds all rows of its first key, or at least `MAX_GROUP_ROWS` of them.
     fn has_group(&self) -> bool {
-        let Some(first) = self.rows.front() else { return self.is_read };
-        self.is_read
+        let Some(first) = self.rows.front() else { return self.is_exhausted };
+        self.is_exhausted
             || self.rows.back().is_some_and(|last| last.key != first.key)
             || self.rows.len() >= MAX_GROUP_ROWS
     }
@@ -55,10 +55,10 @@ impl Shard {
     /// Skips all keys that begin with `prefix`.
     fn skip(&mut self, prefix: &str) {
         self.rows.retain(|row| !row.key.starts_with(prefix));
-        if self.rows.is_empty() && !self.is_read {
+        if self.rows.is_empty() && !self.is_exhausted {
             match sort_key::after_prefix(&sort_key::prefix(prefix.as_bytes())) {
-                Some(behind) => self.from = behind.max(std::mem::take(&mut self.from)),
-                None => self.is_read = true,
+                Some(resume_after) => self.from = resume_after.max(std::mem::take(&mut self.from)),
+                None => self.is_exhausted = true,
             }
         }
     }
@@ -80,12 +80,12 @@ fn in_order(rows: Vec<ObjectRow>, is_whole: bool) -> Vec<VersionEntry> {
     let newest = object.map(|row| {
         current.and_then(VersionId::created_at).unwrap_or(Stamp { writer: u64::MAX, ..row.stamp })
     });
-    let has_been =
+    let took_effect =
         |version: &ObjectVersion| newest.is_none_or(|newest| version.id.created_at() <= Some(newest));
     let mut entries: Vec<VersionEntry> = rows
         .iter()
         .filter(|row| !row.has_version_row())
-        .filter_map(|row| Some(entry(row, row.live().filter(|version| has_been(version))?)))
+        .filter_map(|row| Some(entry(row, row.live().filter(|version| took_effect(version))?)))
         .collect();
     // The `null` version can briefly appear both in the object's row and in its own. The object's row takes precedence.
     if current.is_some_and(|id| id.slot().is_none()) {
@@ -135,7 +135,7 @@ impl Objects {
             partition_key: index_partition_key(&bucket.id(), shard),
             from: from.clone(),
             rows: VecDeque::new(),
-            is_read: false,
+            is_exhausted: false,
             reads: TombstoneReads::new(),
         };
         let mut shards: Vec<Shard> = (0..bucket.row.index_shards.max(1)).map(shard).collect();
@@ -148,8 +148,8 @@ impl Objects {
             let Some(first) = first.min_by(|a, b| a.rows[0].key.cmp(&b.rows[0].key)) else { return Ok(out) };
             let group = first.take_group();
             let key = group[0].key.clone();
-            let behind = resumed.take_if(|(at, _)| *at == key).map(|(_, name)| name);
-            let entries = in_order(group, key != last && !matches!(behind, Some(VersionName::Kept(_))));
+            let resume_after = resumed.take_if(|(at, _)| *at == key).map(|(_, name)| name);
+            let entries = in_order(group, key != last && !matches!(resume_after, Some(VersionName::Kept(_))));
             last.clone_from(&key);
             if let Some(prefix) = query.group_of(&key) {
                 if entries.is_empty() {
@@ -167,7 +167,7 @@ impl Objects {
                 out.entries.push(Listed::Prefix(prefix));
                 continue;
             }
-            for entry in after_marker(entries, behind) {
+            for entry in after_marker(entries, resume_after) {
                 if out.entries.len() == max {
                     out.next = Some(String::new());
                     return Ok(out);
@@ -186,20 +186,23 @@ impl Objects {
         round: Round,
     ) -> DomainResult<()> {
         let to = sort_key::after_prefix(&sort_key::prefix(query.prefix().as_bytes()));
-        let lacking: Vec<&mut Shard> = shards
+        let to_refill: Vec<&mut Shard> = shards
             .iter_mut()
-            .filter(|shard| !shard.has_group() || (!shard.is_read && shard.rows.len() < round.refill_below))
+            .filter(|shard| {
+                !shard.has_group() || (!shard.is_exhausted && shard.rows.len() < round.refill_below)
+            })
             .collect();
-        let (reading, to, readers) = (Consistency::of(&bucket.row), to.as_deref(), lacking.len());
-        let reads = lacking.into_iter().map(|shard| async move {
+        let (consistency, to, readers) = (Consistency::of(&bucket.row), to.as_deref(), to_refill.len());
+        let reads = to_refill.into_iter().map(|shard| async move {
             let mut round = round;
             loop {
                 let size = shard.reads.size(round, &shard.from, readers);
-                let page = self.rows.read_page(reading, &shard.partition_key, &shard.from, to, size).await?;
+                let page =
+                    self.rows.read_page(consistency, &shard.partition_key, &shard.from, to, size).await?;
                 shard.reads.record(&shard.from, &page, 0)?;
                 let is_full = page.rows.len() >= size.limit;
                 shard.rows.extend(page.rows.into_values().map(|seen| seen.row));
-                shard.is_read = page.next.is_none();
+                shard.is_exhausted = page.next.is_none();
                 shard.from = page.next.unwrap_or_default();
                 if shard.has_group() {
                     return Ok::<_, DomainError>(());
@@ -214,9 +217,9 @@ impl Objects {
     }
 }
 
-/// Drops the versions of a key up to and including `behind`, where the previous page ended.
-fn after_marker(entries: Vec<VersionEntry>, behind: Option<VersionName>) -> Vec<VersionEntry> {
-    match behind {
+/// Drops the versions of a key up to and including `resume_after`, where the previous page ended.
+fn after_marker(entries: Vec<VersionEntry>, resume_after: Option<VersionName>) -> Vec<VersionEntry> {
+    match resume_after {
         None => entries,
         // Only older versions were read, except for `null`, which is stored last and may have been listed already.
         Some(VersionName::Kept(id)) => {

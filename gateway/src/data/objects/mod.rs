@@ -89,9 +89,14 @@ impl Objects {
     }
 
     /// Reads the object's row, which may be a tombstone. One round trip, or two for a monotonic read that writes back.
-    async fn row(&self, reading: Consistency, bucket: &Bucket, key: &str) -> DomainResult<Option<ObjectRow>> {
+    async fn row(
+        &self,
+        consistency: Consistency,
+        bucket: &Bucket,
+        key: &str,
+    ) -> DomainResult<Option<ObjectRow>> {
         let ReadRow { partition_key, sort_key, .. } = row::read_object(bucket, key);
-        self.rows.read_as(reading, partition_key, sort_key).await
+        self.rows.read_as(consistency, partition_key, sort_key).await
     }
 
     /// Whether an object is stored under the key.

@@ -54,7 +54,7 @@ struct NewPart {
     size: u64,
     md5: [u8; 16],
     checksum: Option<Checksum>,
-    referred: ReferencedBlocks,
+    referenced: ReferencedBlocks,
     encryption: EncryptionStatus,
 }
 
@@ -97,16 +97,16 @@ pub(crate) fn part_info(row: &PartRow) -> Option<PartInfo> {
 
 /// The checksum algorithm for a part: the upload's, else the one that the request names, else the default. Fails if the
 /// first two differ.
-fn wanted(
+fn part_algorithm(
     upload: Option<(ChecksumAlgorithm, ChecksumKind)>,
-    named: Option<ChecksumAlgorithm>,
+    requested: Option<ChecksumAlgorithm>,
 ) -> DomainResult<ChecksumAlgorithm> {
-    match (upload, named) {
-        (Some((wanted, _)), Some(named)) if wanted != named => {
+    match (upload, requested) {
+        (Some((wanted, _)), Some(requested)) if wanted != requested => {
             Err(DomainError::ChecksumMismatch { wanted: Some(wanted) })
         }
         (Some((wanted, _)), _) => Ok(wanted),
-        (None, named) => Ok(named.unwrap_or(DEFAULT_CHECKSUM)),
+        (None, requested) => Ok(requested.unwrap_or(DEFAULT_CHECKSUM)),
     }
 }
 
@@ -124,16 +124,16 @@ impl Objects {
             Some(size) => self.admit_part(&upload, number, size).await?,
             None => None,
         };
-        let named = checks.checksum.as_ref().map(|c| c.algorithm);
+        let requested = checks.checksum.as_ref().map(|c| c.algorithm);
         // If the client names no algorithm, the upload's must be known before the first byte is hashed.
-        let known = match named {
+        let cached = match requested {
             Some(_) => None,
             None => match self.checksum_cache.get(self.rows.env.now(), &upload.upload) {
                 Some(sum) => Some(sum),
                 None => Some(self.open_upload(&upload).await?.checksum),
             },
         };
-        let algorithm = wanted(known.flatten(), named)?;
+        let algorithm = part_algorithm(cached.flatten(), requested)?;
         checks.checksum.get_or_insert(ChecksumRequest { algorithm, expected: Expected::Unknown });
         let target = Target {
             version: self.new_version(),
@@ -143,14 +143,14 @@ impl Objects {
             holds_back_block: false,
             algorithm: Some(algorithm),
         };
-        let look = async {
+        let check_upload = async {
             let open = self.open_upload(&upload).await?;
-            wanted(open.checksum, named)?;
+            part_algorithm(open.checksum, requested)?;
             let verified = VerifiedKey::of(&open.metadata, checks.customer_key.as_ref())?;
             Ok::<_, DomainError>((open, verified))
         };
         let (received, (open, verified)) =
-            tokio::try_join!(receive(&self.blocks, &target, &checks, body), look)?;
+            tokio::try_join!(receive(&self.blocks, &target, &checks, body), check_upload)?;
         if checks.length.is_none() {
             _reservation = self.admit_part(&upload, number, received.size).await?;
         }
@@ -159,16 +159,16 @@ impl Objects {
             size: received.size,
             md5: stored_md5(received.digests.md5, verified.as_ref()),
             checksum: received.digests.checksum,
-            referred: self.referred(&target, received.content).await?,
+            referenced: self.referenced(&target, received.content).await?,
             encryption: self.encryption_of_new(&open.metadata),
         };
         self.commit_part(&upload, open.class, number, part).await
     }
 
     /// The received content as stored blocks. Parts are never stored inline, so only an empty part has inline content.
-    async fn referred(&self, target: &Target, content: Content) -> DomainResult<ReferencedBlocks> {
+    async fn referenced(&self, target: &Target, content: Content) -> DomainResult<ReferencedBlocks> {
         match content {
-            Content::Blocks(referred) => Ok(referred),
+            Content::Blocks(referenced) => Ok(referenced),
             Content::SingleBlock(block) => self.blocks.store_encoded(target.referrer(), block).await,
             Content::Inline(_) => {
                 Ok(ReferencedBlocks { blocks: Vec::new(), since: Moment::now(&self.rows.env) })
@@ -188,18 +188,18 @@ impl Objects {
         let owner = part_owner(upload, number);
         let mut attempts = self.rows.plain_attempts(Stamp::ZERO);
         loop {
-            if attempts.is_retry() || !part.referred.is_fresh(&self.rows.env) {
+            if attempts.is_retry() || !part.referenced.is_fresh(&self.rows.env) {
                 // As for objects, the part needs a new id if a node may have seen an earlier attempt replaced, or if
                 // its references are old enough to be garbage collected.
                 part.id = self.new_version();
-                self.blocks.adopt_again(part_referrer(part.id, &owner), &mut part.referred).await?;
+                self.blocks.adopt_again(part_referrer(part.id, &owner), &mut part.referenced).await?;
             }
-            if self.blocks.must_encrypt(&part.referred.blocks, None) {
+            if self.blocks.must_encrypt(&part.referenced.blocks, None) {
                 let old = part_referrer(part.id, &owner);
                 part.id = self.new_version();
-                Box::pin(self.blocks.encrypt_uncommitted(old, part.id, &mut part.referred)).await?;
+                Box::pin(self.blocks.encrypt_uncommitted(old, part.id, &mut part.referenced)).await?;
             }
-            let blocks = &part.referred.blocks;
+            let blocks = &part.referenced.blocks;
             let in_row = blocks.len() <= MAX_ROW_BLOCKS;
             let chunks = blocks.chunks(MANIFEST_CHUNK).len() as u32;
             let version = PartVersion {
@@ -223,8 +223,8 @@ impl Objects {
             };
             match self.rows.store.write_rows(place, WriteMode::Put, vec![row_bytes(&row)]).await? {
                 WriteOutcome::Done => {
-                    let known = CachedPart { id: part.id, blocks: part.referred.blocks.into(), class };
-                    self.parts.put(upload.upload, number, known);
+                    let cached = CachedPart { id: part.id, blocks: part.referenced.blocks.into(), class };
+                    self.parts.put(upload.upload, number, cached);
                     let (etag, checksum, encryption) =
                         (hex::encode(part.md5), part.checksum, part.encryption);
                     return Ok(PartDone { etag, checksum, modified_ms, size: part.size, encryption });
@@ -270,16 +270,16 @@ impl Objects {
             }
         };
         // Both run concurrently. Hashing a large source takes long, so the new references are renewed until it ends.
-        let (referred, (md5, checksum)) = match select(pin!(store), pin!(digest)).await {
-            Either::Left((referred, digest)) => {
-                let mut referred = referred?;
-                let digests = self.blocks.while_renewing(referrer, &mut referred, digest).await?;
-                (referred, digests)
+        let (referenced, (md5, checksum)) = match select(pin!(store), pin!(digest)).await {
+            Either::Left((referenced, digest)) => {
+                let mut referenced = referenced?;
+                let digests = self.blocks.while_renewing(referrer, &mut referenced, digest).await?;
+                (referenced, digests)
             }
             Either::Right((digests, store)) => (store.await?, digests?),
         };
         let (md5, encryption) = (stored_md5(md5, verified.as_ref()), self.encryption_of_new(&open.metadata));
-        let part = NewPart { id, size, md5, checksum, referred, encryption };
+        let part = NewPart { id, size, md5, checksum, referenced, encryption };
         self.commit_part(&upload, open.class, number, part).await
     }
 
@@ -305,9 +305,9 @@ impl Objects {
     /// Lists up to `max` parts (at most 1,000) whose numbers are greater than `after`.
     pub async fn list_parts(&self, upload: &UploadRef, after: u16, max: usize) -> DomainResult<PartListing> {
         let max = max.min(MAX_LIST_PAGE);
-        let reading = Consistency::of(&upload.bucket.row);
-        let read = self.read_parts(reading, upload, after.saturating_add(1)..u16::MAX, max + 1);
-        let (open, rows) = tokio::try_join!(self.open_upload_as(reading, upload), read)?;
+        let consistency = Consistency::of(&upload.bucket.row);
+        let read = self.read_parts(consistency, upload, after.saturating_add(1)..u16::MAX, max + 1);
+        let (open, rows) = tokio::try_join!(self.open_upload_as(consistency, upload), read)?;
         let mut parts: Vec<PartInfo> = rows.iter().filter_map(part_info).collect();
         let more = parts.len() > max;
         parts.truncate(max);
@@ -319,7 +319,7 @@ impl Objects {
     /// Reads the live parts with numbers in `numbers`, in order, until it has at least `enough`.
     pub(crate) async fn read_parts(
         &self,
-        reading: Consistency,
+        consistency: Consistency,
         upload: &UploadRef,
         numbers: Range<u16>,
         enough: usize,
@@ -334,7 +334,7 @@ impl Objects {
             let want = enough.saturating_sub(out.len()).max(1);
             let (rows, next) = self
                 .rows
-                .read_range::<PartRow>(reading, &upload.partition_key(), from, end.clone(), want)
+                .read_range::<PartRow>(consistency, &upload.partition_key(), from, end.clone(), want)
                 .await?;
             out.extend(rows.into_iter().filter(hayloft_common::schema::Row::is_live));
             match next {

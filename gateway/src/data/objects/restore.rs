@@ -51,16 +51,16 @@ impl Key {
     /// Consumes the next entry of a version listing, which has each key's versions newest first. When the entry starts
     /// a new key, returns the previous key, which is then complete.
     fn observe(open: &mut Option<Self>, entry: VersionEntry, at_ms: u64) -> Option<Self> {
-        let was_there = entry.version.modified_ms <= at_ms;
+        let existed = entry.version.modified_ms <= at_ms;
         match open {
             Some(open) if open.key == entry.key => {
-                if was_there && open.then.is_none() {
+                if existed && open.then.is_none() {
                     open.then = Some(entry);
                 }
                 None
             }
             _ => {
-                let (key, then) = (entry.key.clone(), was_there.then(|| entry.clone()));
+                let (key, then) = (entry.key.clone(), existed.then(|| entry.clone()));
                 open.replace(Self { key, now: entry, then })
             }
         }

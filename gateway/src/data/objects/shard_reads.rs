@@ -102,7 +102,7 @@ impl TombstoneReads {
         rolled_up: usize,
     ) -> DomainResult<()> {
         let has_advanced = page.next.as_deref().is_none_or(|next| next > from);
-        if page.is_cut {
+        if page.is_truncated {
             self.full_reads = if has_advanced { 1 } else { self.backoff };
             (self.omit, self.backoff) = (FIRST_OMITTED, self.full_reads.saturating_mul(2));
             return Ok(());

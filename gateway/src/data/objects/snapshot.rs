@@ -21,9 +21,9 @@ const PAGE: usize = 1000;
 impl Objects {
     /// The version that was current at `at_ms`. One round trip if it still is, otherwise three.
     pub async fn version_at(&self, bucket: &Bucket, key: &str, at_ms: u64) -> DomainResult<VersionName> {
-        let was_there = |row: &ObjectRow| row.live().is_some_and(|version| version.modified_ms <= at_ms);
-        let row = match self.row(Consistency::of(&bucket.row), bucket, key).await?.filter(was_there) {
-            None => self.newest_version(bucket, key, was_there).await?,
+        let existed = |row: &ObjectRow| row.live().is_some_and(|version| version.modified_ms <= at_ms);
+        let row = match self.row(Consistency::of(&bucket.row), bucket, key).await?.filter(existed) {
+            None => self.newest_version(bucket, key, existed).await?,
             row => row,
         };
         let version = row.as_ref().and_then(ObjectRow::live).filter(|version| !version.is_marker());
@@ -42,17 +42,17 @@ impl Objects {
         let query = Query::new(list.prefix, list.delimiter);
         let max = list.max.min(MAX_LIST_PAGE);
         let mut out = Listing { entries: Vec::new(), next: None };
-        let behind = |name: String| match query.group_of(&name) {
+        let start_after = |name: String| match query.group_of(&name) {
             Some(group) => VersionStart::AfterPrefix(group),
             None => VersionStart::AfterKey(name),
         };
         let mut start = match list.start {
             ListStart::Beginning => VersionStart::Beginning,
-            ListStart::After(name) => behind(name),
+            ListStart::After(name) => start_after(name),
             ListStart::Token(token) => {
                 let reason = "the continuation token is invalid".to_owned();
                 let name = String::from_utf8(position_of(&token)?);
-                behind(name.map_err(|_| DomainError::InvalidArgument { reason })?)
+                start_after(name.map_err(|_| DomainError::InvalidArgument { reason })?)
             }
         };
         let mut last = String::new();
@@ -111,17 +111,17 @@ impl Objects {
         current: Option<&ObjectRow>,
     ) -> DomainResult<Option<u64>> {
         let mut next: Option<(Stamp, u64)> = None;
-        let mut see = |row: &ObjectRow| {
+        let mut consider = |row: &ObjectRow| {
             let other =
                 row.live().filter(|other| other.id != version.id && created_at(other) > created_at(version));
             let found = other.map(|other| (created_at(other), other.modified_ms));
             next = next.into_iter().chain(found).min();
         };
-        current.into_iter().for_each(&mut see);
+        current.into_iter().for_each(&mut consider);
         let mut from = None;
         loop {
             let (rows, more) = self.version_page(bucket, key, from, PAGE).await?;
-            rows.iter().for_each(&mut see);
+            rows.iter().for_each(&mut consider);
             match more {
                 None => return Ok(next.map(|(_, modified_ms)| modified_ms)),
                 more => from = more,

@@ -94,22 +94,22 @@ impl Objects {
 
     pub(crate) async fn open_upload_as(
         &self,
-        reading: Consistency,
+        consistency: Consistency,
         upload: &UploadRef,
     ) -> DomainResult<OpenUpload> {
-        let row = self.upload_row(reading, upload).await?.ok_or_else(|| upload.missing())?;
+        let row = self.upload_row(consistency, upload).await?.ok_or_else(|| upload.missing())?;
         self.opened(upload, row)
     }
 
     /// Reads an upload's row, open or closed. One round trip.
     pub(crate) async fn upload_row(
         &self,
-        reading: Consistency,
+        consistency: Consistency,
         upload: &UploadRef,
     ) -> DomainResult<Option<UploadRow>> {
         check_key(&upload.key)?;
         let sort_key = UploadRow::sort_key_of(&upload.key, &upload.upload);
-        self.rows.read_as(reading, upload.partition_key(), sort_key).await
+        self.rows.read_as(consistency, upload.partition_key(), sort_key).await
     }
 
     /// Unpacks an upload's row and caches its checksum settings. Fails with `NoSuchUpload` if the upload is closed.

@@ -85,7 +85,7 @@ impl<F: Fn(&mut ObjectMetadata) -> DomainResult<()> + Send + Sync> Plan for Upda
         }
         let rows = stored.and_then(|stored| {
             write.restore_on_abort(stored.iter().filter(|row| !row.is_current()).cloned().collect());
-            changed(bucket, key, name, (write, stored), &self.change)
+            updated_rows(bucket, key, name, (write, stored), &self.change)
         });
         Ok(rows.map_or_else(Step::Abort, |rows| {
             let version = rows.last().and_then(ObjectRow::live);
@@ -101,25 +101,26 @@ impl Objects {
     /// Reads the row in one of a key's version slots.
     async fn read_slot(
         &self,
-        reading: Consistency,
+        consistency: Consistency,
         shard: Shard,
         key: &str,
         slot: Slot,
     ) -> DomainResult<Option<ObjectRow>> {
-        self.rows.read_as(reading, shard.partition_key(), ObjectRow::sort_key_of(key, slot)).await
+        self.rows.read_as(consistency, shard.partition_key(), ObjectRow::sort_key_of(key, slot)).await
     }
 
     /// Reads the row of a version or delete marker. One or two round trips.
     async fn version_row(&self, bucket: &Bucket, key: &str, name: VersionName) -> DomainResult<ObjectRow> {
         check_key(key)?;
-        let reading = Consistency::of(&bucket.row);
-        let holds_it = |row: &ObjectRow| row.live().is_some_and(|version| is_named(version, name));
+        let consistency = Consistency::of(&bucket.row);
+        let has_version = |row: &ObjectRow| row.live().is_some_and(|version| is_named(version, name));
         if name == VersionName::Null
-            && let Some(current) = self.row(reading, bucket, key).await?.filter(holds_it)
+            && let Some(current) = self.row(consistency, bucket, key).await?.filter(has_version)
         {
             return Ok(current);
         }
-        let row = self.read_slot(reading, shard_of(bucket, key), key, slot_of(name)).await?.filter(holds_it);
+        let row =
+            self.read_slot(consistency, shard_of(bucket, key), key, slot_of(name)).await?.filter(has_version);
         row.ok_or_else(|| DomainError::NoSuchVersion { key: key.to_owned(), version: name.to_string() })
     }
 
@@ -134,8 +135,8 @@ impl Objects {
         name: VersionName,
         current: Option<&ObjectRow>,
     ) -> DomainResult<Option<ObjectRow>> {
-        let is_it = |row: &&ObjectRow| row.live().is_some_and(|version| is_named(version, name));
-        match current.filter(is_it) {
+        let is_requested = |row: &&ObjectRow| row.live().is_some_and(|version| is_named(version, name));
+        match current.filter(is_requested) {
             Some(row) => Ok(Some(row.kept().unwrap_or_else(|| row.clone()))),
             None => self.read_slot(Consistency::Monotonic, shard_of(bucket, key), key, slot_of(name)).await,
         }
@@ -149,12 +150,12 @@ impl Objects {
         id: VersionId,
         current: Option<&ObjectRow>,
     ) -> DomainResult<Option<ObjectRow>> {
-        let holds_it = |row: &ObjectRow| row.live().is_some_and(|version| version.id == id);
-        if let Some(row) = current.filter(|row| holds_it(row)) {
+        let has_version = |row: &ObjectRow| row.live().is_some_and(|version| version.id == id);
+        if let Some(row) = current.filter(|row| has_version(row)) {
             return Ok(Some(row.clone()));
         }
         let Some(slot) = id.slot() else { return Ok(None) };
-        Ok(self.read_slot(Consistency::Monotonic, shard, key, slot).await?.filter(holds_it))
+        Ok(self.read_slot(Consistency::Monotonic, shard, key, slot).await?.filter(has_version))
     }
 
     /// As [`Objects::head`], for a version.
@@ -198,30 +199,31 @@ impl Objects {
         self.rows.read_range(Consistency::Plain, &partition_key, from, to, limit).await
     }
 
-    /// The key's newest version or delete marker for which `counts` is true, with its detail.
+    /// The key's newest version or delete marker for which `predicate` is true, with its detail.
     pub(crate) async fn newest_version(
         &self,
         bucket: &Bucket,
         key: &str,
-        counts: impl Fn(&ObjectRow) -> bool + Send + Sync,
+        predicate: impl Fn(&ObjectRow) -> bool + Send + Sync,
     ) -> DomainResult<Option<ObjectRow>> {
-        let is_left = |row: &&ObjectRow| row.live().is_some() && counts(row);
+        let qualifies = |row: &&ObjectRow| row.live().is_some() && predicate(row);
         let mut from = None;
         let newest = loop {
             let (rows, next) = self.version_page(bucket, key, from, PAGE).await?;
-            let found = rows.iter().filter(is_left).find(|row| row.slot != Slot::KEPT_NULL);
+            let found = rows.iter().filter(qualifies).find(|row| row.slot != Slot::KEPT_NULL);
             match (found, next) {
                 (Some(found), _) => break Some(found.clone()),
                 (None, None) => break None,
                 (None, next) => from = next,
             }
         };
-        let (reading, shard) = (Consistency::of(&bucket.row), shard_of(bucket, key));
-        let null = self.read_slot(reading, shard, key, Slot::KEPT_NULL).await?.filter(|row| is_left(&row));
+        let (consistency, shard) = (Consistency::of(&bucket.row), shard_of(bucket, key));
+        let null =
+            self.read_slot(consistency, shard, key, Slot::KEPT_NULL).await?.filter(|row| qualifies(&row));
         let age = |row: &ObjectRow| row.live().map_or(Stamp::ZERO, created_at);
         match (newest, null) {
             (Some(newest), Some(null)) if age(&null) > age(&newest) => Ok(Some(null)),
-            (Some(newest), _) => self.read_slot(reading, shard, key, newest.slot).await,
+            (Some(newest), _) => self.read_slot(consistency, shard, key, newest.slot).await,
             (None, null) => Ok(null),
         }
     }
@@ -279,7 +281,7 @@ impl Objects {
 
 /// Builds the rows of a metadata change: the object's row and, if the version is noncurrent, the version's row. `stored`
 /// comes from [`Objects::stored_under`].
-fn changed(
+fn updated_rows(
     bucket: &Bucket,
     key: &str,
     name: Option<VersionName>,
@@ -296,14 +298,14 @@ fn changed(
         }
         Ok::<_, DomainError>(row)
     };
-    let is_meant =
+    let is_target =
         |row: &ObjectRow| row.live().is_some_and(|version| name.is_none_or(|name| is_named(version, name)));
     match (write.row(), name) {
-        (Some(row), _) if is_meant(row) => Ok(vec![altered(row.clone())?]),
+        (Some(row), _) if is_target(row) => Ok(vec![altered(row.clone())?]),
         (_, None) => Err(DomainError::NoSuchKey { key: key.to_owned() }),
         (_, Some(name)) => {
             let missing = || DomainError::NoSuchVersion { key: key.to_owned(), version: name.to_string() };
-            let row = stored.filter(is_meant).ok_or_else(missing)?;
+            let row = stored.filter(is_target).ok_or_else(missing)?;
             check_object(&row, name)?;
             Ok(vec![unchanged_row(bucket, key, write), altered(row)?])
         }

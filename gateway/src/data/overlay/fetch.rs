@@ -33,9 +33,9 @@ impl ImportGuard for NotDeleted {
 }
 
 pub(super) fn body_of(content: Content) -> Body {
-    let cut_short =
+    let incomplete =
         |error: DomainError| BodyError { fault: BodyFault::Incomplete, reason: error.to_string() };
-    content.map(move |piece| piece.map_err(cut_short)).boxed()
+    content.map(move |piece| piece.map_err(incomplete)).boxed()
 }
 
 /// The outcome of an import of `size` bytes. A bad body is the origin's fault, and must not be blamed on the client that asked.

@@ -40,12 +40,12 @@ pub(crate) async fn histories(
     let (marker, mut done) = cursor.map_or((None, None), |cursor| (Some(cursor.marker), cursor.done));
     let (mut page, next) = remote.versions("", marker.as_ref(), MAX_LIST_PAGE).await?;
     page.retain(|version| Some(&version.key) != done.as_ref());
-    let cut = page.last().filter(|_| next.is_some()).map(|version| version.key.clone());
+    let split_key = page.last().filter(|_| next.is_some()).map(|version| version.key.clone());
     let mut found: BTreeMap<String, History> = BTreeMap::new();
     for version in page {
         found.entry(version.key.clone()).or_default().push(version);
     }
-    if let Some(key) = cut {
+    if let Some(key) = split_key {
         let whole = listed_history(remote, &key).await?;
         if whole.is_empty() {
             return Err(unexpected(format!("it lists versions of {key}, but none when asked for that key")));

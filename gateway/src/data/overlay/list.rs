@@ -13,12 +13,12 @@ use hayloft_common::limits::MAX_LIST_PAGE;
 use std::collections::BTreeSet;
 
 /// Begins the continuation tokens of merged listings, which hold a name instead of a local position.
-const NAME: char = '.';
+const TOKEN_PREFIX: char = '.';
 
 /// Decodes the token of a merged listing. It stays valid after the origin is removed.
 fn start_of(start: ListStart) -> ListStart {
     let name = match &start {
-        ListStart::Token(token) => token.strip_prefix(NAME).and_then(|text| BASE64.decode(text).ok()),
+        ListStart::Token(token) => token.strip_prefix(TOKEN_PREFIX).and_then(|text| BASE64.decode(text).ok()),
         _ => None,
     };
     name.and_then(|name| String::from_utf8(name).ok()).map_or(start, ListStart::After)
@@ -26,27 +26,28 @@ fn start_of(start: ListStart) -> ListStart {
 
 /// Merges both listings up to `end`, flagging local entries. A local entry hides the origin's of the same name.
 fn merge(
-    here: Vec<Listed<ObjectEntry>>,
-    there: Vec<Listed<ObjectEntry>>,
+    local_page: Vec<Listed<ObjectEntry>>,
+    origin_page: Vec<Listed<ObjectEntry>>,
     end: Option<&str>,
 ) -> Vec<(Listed<ObjectEntry>, bool)> {
-    let (mut here, mut there) = (here.into_iter().peekable(), there.into_iter().peekable());
+    let (mut local_page, mut origin_page) =
+        (local_page.into_iter().peekable(), origin_page.into_iter().peekable());
     let mut out = Vec::new();
     loop {
-        let (entry, is_here) = match (here.peek(), there.peek()) {
+        let (entry, is_local) = match (local_page.peek(), origin_page.peek()) {
             (Some(a), Some(b)) if a.name() == b.name() => {
-                there.next();
-                (here.next(), true)
+                origin_page.next();
+                (local_page.next(), true)
             }
-            (Some(a), Some(b)) if a.name() > b.name() => (there.next(), false),
-            (Some(_), _) => (here.next(), true),
-            (None, Some(_)) => (there.next(), false),
+            (Some(a), Some(b)) if a.name() > b.name() => (origin_page.next(), false),
+            (Some(_), _) => (local_page.next(), true),
+            (None, Some(_)) => (origin_page.next(), false),
             (None, None) => return out,
         };
         let Some(entry) = entry.filter(|entry| end.is_none_or(|end| entry.name() <= end)) else {
             return out;
         };
-        out.push((entry, is_here));
+        out.push((entry, is_local));
     }
 }
 
@@ -79,37 +80,37 @@ impl Overlay {
         };
         loop {
             let start = if after.is_empty() { ListStart::Beginning } else { ListStart::After(after.clone()) };
-            let ours =
+            let request =
                 ListRequest { start, max, prefix: list.prefix.clone(), delimiter: list.delimiter.clone() };
-            let behind = behind(&after, &list.prefix, list.delimiter.as_deref());
-            let (here, (there, more_there)) = tokio::try_join!(
-                self.objects.list(bucket, ours),
-                origin.list(&list.prefix, list.delimiter.as_deref(), &behind, max)
+            let start_after = start_after(&after, &list.prefix, list.delimiter.as_deref());
+            let (local_page, (origin_page, more_remote)) = tokio::try_join!(
+                self.objects.list(bucket, request),
+                origin.list(&list.prefix, list.delimiter.as_deref(), &start_after, max)
             )?;
-            let more_here = here.next.is_some();
+            let more_local = local_page.next.is_some();
             let last = |entries: &[Listed<ObjectEntry>], more: bool| {
                 entries.last().filter(|_| more).map(|entry| entry.name().to_owned())
             };
-            let ends = [last(&here.entries, more_here), last(&there, more_there)];
+            let ends = [last(&local_page.entries, more_local), last(&origin_page, more_remote)];
             let end = ends.into_iter().flatten().min();
-            let merged = merge(here.entries, there, end.as_deref());
-            let last_remote = merged.iter().rfind(|(_, is_here)| !is_here).map(|(entry, _)| entry.name());
+            let merged = merge(local_page.entries, origin_page, end.as_deref());
+            let last_remote = merged.iter().rfind(|(_, is_local)| !is_local).map(|(entry, _)| entry.name());
             let deleted = self.deleted_names(bucket, &list, &after, last_remote).await?;
             after = merged.last().map_or(after, |(entry, _)| entry.name().to_owned());
-            let mut is_cut = false;
-            for (entry, is_here) in merged {
-                if !is_here && !self.is_visible(bucket, &entry, &deleted).await? {
+            let mut is_truncated = false;
+            for (entry, is_local) in merged {
+                if !is_local && !self.is_visible(bucket, &entry, &deleted).await? {
                     continue;
                 }
                 if out.entries.len() == max {
-                    is_cut = true;
+                    is_truncated = true;
                     break;
                 }
                 out.entries.push(entry);
             }
-            if is_cut || (end.is_some() && out.entries.len() == max) {
+            if is_truncated || (end.is_some() && out.entries.len() == max) {
                 let last = out.entries.last().map(Listed::name).unwrap_or_default();
-                out.next = Some(format!("{NAME}{}", BASE64.encode(last)));
+                out.next = Some(format!("{TOKEN_PREFIX}{}", BASE64.encode(last)));
                 return Ok(out);
             }
             if end.is_none() {
@@ -190,7 +191,7 @@ impl Overlay {
 }
 
 /// The `start-after` for the origin. After a common prefix it lies beyond all keys under that prefix.
-fn behind(after: &str, prefix: &str, delimiter: Option<&str>) -> String {
+fn start_after(after: &str, prefix: &str, delimiter: Option<&str>) -> String {
     let is_group = delimiter.is_some_and(|delimiter| after.starts_with(prefix) && after.ends_with(delimiter));
     if is_group { format!("{after}\u{10ffff}") } else { after.to_owned() }
 }
@@ -216,17 +217,18 @@ mod tests {
     #[test]
     fn two_sides_are_one_list_as_far_as_both_are_known() {
         let merged = merge(entries(&["a", "c/", "d"], 1), entries(&["a", "b", "c/", "e", "f"], 2), Some("e"));
-        let names: Vec<(&str, bool)> = merged.iter().map(|(entry, here)| (entry.name(), *here)).collect();
+        let names: Vec<(&str, bool)> =
+            merged.iter().map(|(entry, is_local)| (entry.name(), *is_local)).collect();
         assert_eq!(names, [("a", true), ("b", false), ("c/", true), ("d", true), ("e", false)]);
     }
 
     #[test]
     fn a_token_is_a_name_wherever_the_object_lies() {
-        let token = format!("{NAME}{}", BASE64.encode("ä/b"));
+        let token = format!("{TOKEN_PREFIX}{}", BASE64.encode("ä/b"));
         assert_eq!(start_of(ListStart::Token(token)), ListStart::After("ä/b".into()));
-        let ours = ListStart::Token("abc".into());
-        assert_eq!(start_of(ours.clone()), ours);
-        assert_eq!(behind("a/", "", Some("/")), "a/\u{10ffff}");
-        assert_eq!(behind("a/", "", None), "a/");
+        let request = ListStart::Token("abc".into());
+        assert_eq!(start_of(request.clone()), request);
+        assert_eq!(start_after("a/", "", Some("/")), "a/\u{10ffff}");
+        assert_eq!(start_after("a/", "", None), "a/");
     }
 }

@@ -23,10 +23,10 @@ const _: () = assert!(MAX_OBJECT_KEY <= MAX_K2V_KEY);
 #[derive(Clone)]
 pub(crate) struct Whiteouts {
     items: Arc<Items>,
-    home: Arc<Bucket>,
+    system_bucket: Arc<Bucket>,
 }
 
-fn domain(error: ItemError) -> DomainError {
+fn to_domain_error(error: ItemError) -> DomainError {
     match error {
         ItemError::Domain(error) => error,
         ItemError::KeyLength { len, .. } => DomainError::KeyLength { len },
@@ -63,7 +63,7 @@ impl Fingerprint {
 
 impl Whiteouts {
     pub(super) fn new(items: Arc<Items>) -> Self {
-        Self { items, home: Arc::new(Bucket::system(SYSTEM_BUCKET)) }
+        Self { items, system_bucket: Arc::new(Bucket::system(SYSTEM_BUCKET)) }
     }
 
     pub(crate) async fn contains(&self, bucket: BucketId, key: &str) -> DomainResult<bool> {
@@ -97,10 +97,10 @@ impl Whiteouts {
 
     async fn read(&self, partition: &str, key: &str) -> DomainResult<Option<u64>> {
         let date = |value: &Bytes| value.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
-        match self.items.read(&self.home, partition, key).await {
+        match self.items.read(&self.system_bucket, partition, key).await {
             Ok(item) => Ok(item.get().values().into_iter().flatten().map(date).max()),
             Err(ItemError::NoSuchItem) => Ok(None),
-            Err(error) => Err(domain(error)),
+            Err(error) => Err(to_domain_error(error)),
         }
     }
 
@@ -110,13 +110,16 @@ impl Whiteouts {
     }
 
     async fn write(&self, partition: String, key: &str, date_ms: u64) -> DomainResult<()> {
-        let replaced = match self.items.read(&self.home, &partition, key).await {
+        let replaced = match self.items.read(&self.system_bucket, &partition, key).await {
             Ok(item) => item.get().context(),
             Err(ItemError::NoSuchItem) => Context::new(),
-            Err(error) => return Err(domain(error)),
+            Err(error) => return Err(to_domain_error(error)),
         };
         let value = Bytes::copy_from_slice(&date_ms.to_be_bytes());
-        self.items.insert(&self.home, &partition, key, replaced, Some(value)).await.map_err(domain)
+        self.items
+            .insert(&self.system_bucket, &partition, key, replaced, Some(value))
+            .await
+            .map_err(to_domain_error)
     }
 
     /// The whiteouts under `prefix` from `first` on, in order, for as long as `wanted` holds.
@@ -136,7 +139,11 @@ impl Whiteouts {
         };
         let mut keys = Vec::new();
         while search.start.is_some() {
-            let pages = self.items.read_batch(&self.home, &[search.clone()]).await.map_err(domain)?;
+            let pages = self
+                .items
+                .read_batch(&self.system_bucket, &[search.clone()])
+                .await
+                .map_err(to_domain_error)?;
             let Some(page) = pages.get().first() else { break };
             for (key, _) in &page.items {
                 if !wanted(key) {
@@ -152,7 +159,7 @@ impl Whiteouts {
     pub(crate) async fn clear(&self, bucket: BucketId) -> DomainResult<()> {
         for partition_key in [bucket.to_string(), versions_partition(bucket)] {
             let all = K2vDelete { partition_key, ..K2vDelete::default() };
-            self.items.delete_batch(&self.home, &[all]).await.map_err(domain)?;
+            self.items.delete_batch(&self.system_bucket, &[all]).await.map_err(to_domain_error)?;
         }
         Ok(())
     }

@@ -403,19 +403,19 @@ impl ConditionalWrite {
                 self.condition.as_ref().and_then(|condition| condition.check(object, &self.key).err());
             found = match (found, &self.condition) {
                 (StepOutcome::Row, _) if refusal.is_none() => {
-                    turns::note(self.turn_guard.as_mut(), since, current.as_deref(), false);
+                    turns::record(self.turn_guard.as_mut(), since, current.as_deref(), false);
                     return Ok(Status::Open);
                 }
                 (StepOutcome::Row, _) => self.operation.fail().await.map_err(|e| self.failed(e))?,
                 (StepOutcome::Finished(End::Written(stamp)), _) => {
                     self.written = Some(stamp);
                     if let Some(first_sent) = self.first_sent {
-                        turns::note(self.turn_guard.as_mut(), first_sent, etag, true);
+                        turns::record(self.turn_guard.as_mut(), first_sent, etag, true);
                     }
                     return Ok(Status::Committed);
                 }
                 (StepOutcome::Finished(End::Failed), Some(_)) => {
-                    turns::note(self.turn_guard.as_mut(), since, current.as_deref(), true);
+                    turns::record(self.turn_guard.as_mut(), since, current.as_deref(), true);
                     return Err(refusal.unwrap_or(DomainError::Conflict));
                 }
                 (StepOutcome::Finished(End::Failed), None) => {

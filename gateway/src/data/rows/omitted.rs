@@ -27,14 +27,14 @@ pub(crate) struct MergedRange<R> {
     /// `None` at the end of the range.
     pub(crate) next: Option<Vec<u8>>,
     /// Whether a disagreement ended the page early, possibly at its start.
-    pub(crate) is_cut: bool,
+    pub(crate) is_truncated: bool,
 }
 
 impl<R: Row> MergedRange<R> {
     /// Ends the page, which began at `from`, where omitted tombstones could first change the result.
-    pub(crate) fn cut_at_disagreement<T>(
+    pub(crate) fn truncate_at_disagreement<T>(
         &mut self,
-        reading: Consistency,
+        consistency: Consistency,
         from: &[u8],
         replies: &Replies<T>,
         omitted: impl Fn(&T) -> &[OmittedRun],
@@ -44,15 +44,15 @@ impl<R: Row> MergedRange<R> {
             return;
         }
         let lacking = self.rows.iter().find(|(_, seen)| seen.row.is_live() && !seen.is_in_all(runs.len()));
-        let unconfirmed = match reading {
+        let unconfirmed = match consistency {
             Consistency::Plain => None,
             Consistency::Monotonic if replies.lasting => first_difference(&runs),
             Consistency::Monotonic => Some(Vec::new()),
         };
         let first = lacking.map(|(at, _)| at.clone()).into_iter().chain(unconfirmed).min();
-        if let Some(cut) = first.filter(|cut| self.next.as_ref().is_none_or(|next| cut < next)) {
-            self.end_at(cut.max(from.to_vec()));
-            self.is_cut = true;
+        if let Some(end) = first.filter(|end| self.next.as_ref().is_none_or(|next| end < next)) {
+            self.end_at(end.max(from.to_vec()));
+            self.is_truncated = true;
         }
     }
 

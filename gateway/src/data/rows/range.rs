@@ -15,7 +15,7 @@ impl Rows {
     /// are more. Rows of objects come without their details.
     pub(crate) async fn read_range<R: Row>(
         &self,
-        what: Consistency,
+        consistency: Consistency,
         partition_key: &[u8],
         mut from: Vec<u8>,
         to: Option<Vec<u8>>,
@@ -24,7 +24,7 @@ impl Rows {
         let mut rows: Vec<R> = Vec::new();
         loop {
             let size = ReadSize { limit: (limit - rows.len()).clamp(1, 1000), omit: 0 };
-            let page = self.read_page::<R>(what, partition_key, &from, to.as_deref(), size).await?;
+            let page = self.read_page::<R>(consistency, partition_key, &from, to.as_deref(), size).await?;
             rows.extend(page.rows.into_values().map(|seen| seen.row));
             match page.next {
                 Some(next) if rows.len() < limit && next > from => from = next,
@@ -36,13 +36,13 @@ impl Rows {
     /// Reads one page of a range. If tombstones are omitted, an object with live versions still comes with its own.
     pub(crate) async fn read_page<R: Row>(
         &self,
-        what: Consistency,
+        consistency: Consistency,
         partition_key: &[u8],
         from: &[u8],
         to: Option<&[u8]>,
         size: ReadSize,
     ) -> DomainResult<MergedRange<R>> {
-        let ask = || ReadRange {
+        let request = || ReadRange {
             table: R::TABLE,
             partition_key: partition_key.to_vec(),
             from: from.to_vec(),
@@ -50,15 +50,15 @@ impl Rows {
             limit: size.limit as u32,
             omit: size.omit,
         };
-        let mut asked = Moment::now(&self.env);
-        let mut replies = self.store.read_range(ask()).await?;
-        if self.is_late(what, asked) {
-            asked = Moment::now(&self.env);
-            replies = self.store.read_range(ask()).await?;
+        let mut read_at = Moment::now(&self.env);
+        let mut replies = self.store.read_range(request()).await?;
+        if self.is_late(consistency, read_at) {
+            read_at = Moment::now(&self.env);
+            replies = self.store.read_range(request()).await?;
         }
         let mut page = merge::<R>(&replies)?;
         if size.omit > 0 && replies.all.iter().any(|reply| !reply.omitted.is_empty()) {
-            page.cut_at_disagreement(what, from, &replies, |reply| &reply.omitted);
+            page.truncate_at_disagreement(consistency, from, &replies, |reply| &reply.omitted);
             // The next page must start with the row of the object in which this one ends: a node may have omitted it.
             let object =
                 page.next.as_deref().filter(|_| R::TABLE == TableId::Object).and_then(sort_key::split);
@@ -68,21 +68,22 @@ impl Rows {
                 page.end_at(start);
             }
         }
-        if what == Consistency::Monotonic {
-            let is_doubtful = |seen: &&MergedRow<R>| !(replies.lasting && seen.is_agreed(replies.all.len()));
+        if consistency == Consistency::Monotonic {
+            let is_unconfirmed =
+                |seen: &&MergedRow<R>| !(replies.lasting && seen.is_agreed(replies.all.len()));
             if R::TABLE == TableId::Object {
                 // These rows lack their details and so cannot be written back. They are read again in full.
-                let doubtful =
-                    page.rows.iter().filter(|(_, seen)| is_doubtful(seen)).map(|(key, _)| key.clone());
-                let doubtful: Vec<Vec<u8>> = doubtful.collect();
-                for mut row in self.read_monotonic::<R>(partition_key, &doubtful).await? {
+                let unconfirmed =
+                    page.rows.iter().filter(|(_, seen)| is_unconfirmed(seen)).map(|(key, _)| key.clone());
+                let unconfirmed: Vec<Vec<u8>> = unconfirmed.collect();
+                for mut row in self.read_monotonic::<R>(partition_key, &unconfirmed).await? {
                     row.detach();
                     page.rows.entry(row.sort_key()).and_modify(|seen| seen.row = row);
                 }
             } else {
-                let doubtful =
-                    page.rows.values().filter(is_doubtful).map(|seen| row_bytes(&seen.row)).collect();
-                self.write_back(asked, place_of(partition_key), doubtful).await?;
+                let unconfirmed =
+                    page.rows.values().filter(is_unconfirmed).map(|seen| row_bytes(&seen.row)).collect();
+                self.write_back(read_at, place_of(partition_key), unconfirmed).await?;
             }
         }
         Ok(page)
@@ -101,5 +102,5 @@ fn merge<R: Row>(replies: &Replies<ReadRangeReply>) -> DomainResult<MergedRange<
         }
         MergedRow::merge_into(&mut rows, key, row, bytes);
     }
-    Ok(MergedRange { rows, next, is_cut: false })
+    Ok(MergedRange { rows, next, is_truncated: false })
 }

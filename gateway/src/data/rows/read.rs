@@ -83,7 +83,7 @@ fn merge<R: Row>(replies: &[StoredRow]) -> DomainResult<(Option<R>, bool)> {
         }
         let row: R = decode(bytes)?;
         match &mut merged {
-            Some(have) => have.merge(&row),
+            Some(current) => current.merge(&row),
             None => merged = Some(row),
         }
     }
@@ -105,39 +105,39 @@ impl Rows {
     /// Reads one row, which may be a tombstone. One round trip, or two if a monotonic read has to write it back.
     pub(crate) async fn read_as<R: Row>(
         &self,
-        what: Consistency,
+        consistency: Consistency,
         partition_key: Vec<u8>,
         sort_key: Vec<u8>,
     ) -> DomainResult<Option<R>> {
-        let ask = ReadRow { table: R::TABLE, partition_key, sort_key };
-        let mut asked = Moment::now(&self.env);
-        let mut replies = self.store.read_row(ask.clone()).await?;
-        if self.is_late(what, asked) {
-            asked = Moment::now(&self.env);
-            replies = self.store.read_row(ask).await?;
+        let request = ReadRow { table: R::TABLE, partition_key, sort_key };
+        let mut read_at = Moment::now(&self.env);
+        let mut replies = self.store.read_row(request.clone()).await?;
+        if self.is_late(consistency, read_at) {
+            read_at = Moment::now(&self.env);
+            replies = self.store.read_row(request).await?;
         }
-        self.repaired(what, asked, &replies).await
+        self.repaired(consistency, read_at, &replies).await
     }
 
-    /// Whether a monotonic read that began at `asked` is too old to be written back, and so has to be repeated.
-    pub(crate) fn is_late(&self, what: Consistency, asked: Moment) -> bool {
-        what == Consistency::Monotonic && asked.age(&self.env) >= REPAIR_MAX_AGE
+    /// Whether a monotonic read that began at `read_at` is too old to be written back, and so has to be repeated.
+    pub(crate) fn is_late(&self, consistency: Consistency, read_at: Moment) -> bool {
+        consistency == Consistency::Monotonic && read_at.age(&self.env) >= REPAIR_MAX_AGE
     }
 
-    /// Merges the replies to a read that began at `asked`. A monotonic read waits for any write-back that it needs; a
+    /// Merges the replies to a read that began at `read_at`. A monotonic read waits for any write-back that it needs; a
     /// plain read starts a repair in the background.
     pub(crate) async fn repaired<R: Row>(
         &self,
-        what: Consistency,
-        asked: Moment,
+        consistency: Consistency,
+        read_at: Moment,
         replies: &Replies<StoredRow>,
     ) -> DomainResult<Option<R>> {
         let (row, differ) = merge::<R>(&replies.all)?;
         match &row {
-            Some(row) if what == Consistency::Monotonic && (differ || !replies.lasting) => {
-                self.write_back(asked, place_of(&row.partition_key()), vec![row_bytes(row)]).await?;
+            Some(row) if consistency == Consistency::Monotonic && (differ || !replies.lasting) => {
+                self.write_back(read_at, place_of(&row.partition_key()), vec![row_bytes(row)]).await?;
             }
-            Some(row) if differ => self.repair(asked, row),
+            Some(row) if differ => self.repair(read_at, row),
             _ => {}
         }
         Ok(row)
@@ -164,25 +164,26 @@ impl Rows {
         keys: &[Vec<u8>],
     ) -> DomainResult<Vec<R>> {
         let read = |sort_key: &Vec<u8>| {
-            let ask = ReadRow {
+            let request = ReadRow {
                 table: R::TABLE,
                 partition_key: partition_key.to_vec(),
                 sort_key: sort_key.clone(),
             };
             async move {
-                let replies = self.store.read_row(ask).await?;
+                let replies = self.store.read_row(request).await?;
                 let (row, differ) = merge::<R>(&replies.all)?;
                 Ok::<_, DomainError>(row.map(|row| (row, differ || !replies.lasting)))
             }
         };
-        let mut asked = Moment::now(&self.env);
+        let mut read_at = Moment::now(&self.env);
         let mut found = all(keys.iter().map(read).collect()).await?;
-        if self.is_late(Consistency::Monotonic, asked) {
-            asked = Moment::now(&self.env);
+        if self.is_late(Consistency::Monotonic, read_at) {
+            read_at = Moment::now(&self.env);
             found = all(keys.iter().map(read).collect()).await?;
         }
-        let doubtful = found.iter().flatten().filter(|(_, doubt)| *doubt).map(|(row, _)| row_bytes(row));
-        self.write_back(asked, place_of(partition_key), doubtful.collect()).await?;
+        let unconfirmed =
+            found.iter().flatten().filter(|(_, needs_repair)| *needs_repair).map(|(row, _)| row_bytes(row));
+        self.write_back(read_at, place_of(partition_key), unconfirmed.collect()).await?;
         Ok(found.into_iter().flatten().map(|(row, _)| row).collect())
     }
 }

@@ -13,12 +13,12 @@ use hayloft_proto::message::table::{RowBytes, WriteMode};
 impl Rows {
     /// Writes a merged row back in the background. This is best effort: it is skipped if too many repairs are running
     /// or the read is too old, and anti-entropy repairs the row later.
-    pub(super) fn repair<R: Row>(&self, asked: Moment, row: &R) {
+    pub(super) fn repair<R: Row>(&self, read_at: Moment, row: &R) {
         let Ok(permit) = self.repairs.clone().try_acquire_owned() else { return };
         let (env, store) = (self.env.clone(), self.store.clone());
         let (place, row) = (place_of(&row.partition_key()), row_bytes(row));
         self.env.spawn("read repair", async move {
-            let left = REPAIR_MAX_AGE.saturating_sub(asked.age(&env));
+            let left = REPAIR_MAX_AGE.saturating_sub(read_at.age(&env));
             if left.is_zero() {
                 tracing::debug!("read repair skipped: the read is too old");
                 return;
@@ -35,7 +35,7 @@ impl Rows {
     /// that completes within `REPAIR_MAX_AGE` of the read.
     pub(crate) async fn write_back(
         &self,
-        asked: Moment,
+        read_at: Moment,
         place: Hash,
         rows: Vec<RowBytes>,
     ) -> DomainResult<()> {
@@ -45,7 +45,7 @@ impl Rows {
             ))
         };
         let write = |batch| async move {
-            let left = REPAIR_MAX_AGE.saturating_sub(asked.age(&self.env));
+            let left = REPAIR_MAX_AGE.saturating_sub(read_at.age(&self.env));
             if left.is_zero() {
                 return Err(failed("the read took too long".into()));
             }

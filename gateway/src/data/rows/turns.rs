@@ -75,7 +75,7 @@ impl Turn {
         tokio::time::timeout(TURN_WAIT, self.queue.clone().lock_owned()).await.ok()
     }
 
-    /// The current value of the logical clock, for the `since` argument of `note`.
+    /// The current value of the logical clock, for the `since` argument of `record`.
     pub(crate) fn now(&self) -> u64 {
         self.turns.now()
     }
@@ -92,7 +92,7 @@ impl Turn {
 }
 
 /// Records the row's state for the next writes in the queue. `since` is from before the messages that revealed it.
-pub(crate) fn note(turn_guard: Option<&mut TurnGuard>, since: u64, etag: Option<&str>, confirmed: bool) {
+pub(crate) fn record(turn_guard: Option<&mut TurnGuard>, since: u64, etag: Option<&str>, confirmed: bool) {
     if let Some(turn_guard) = turn_guard {
         **turn_guard = Some(ObservedRow { since, etag: etag.map(str::to_owned), confirmed });
     }
@@ -140,10 +140,10 @@ mod tests {
         let mut turn_guard = one.wait().await;
         let since = one.now();
         let late = turns.join(&read(1));
-        note(turn_guard.as_mut(), since, Some("e"), false);
+        record(turn_guard.as_mut(), since, Some("e"), false);
         assert_eq!(early.seen(turn_guard.as_ref()).map(|known| known.etag.as_deref()), Some(Some("e")));
         assert!(early.confirmed(turn_guard.as_ref()).is_none() && late.seen(turn_guard.as_ref()).is_none());
-        note(turn_guard.as_mut(), since, None, true);
+        record(turn_guard.as_mut(), since, None, true);
         assert_eq!(early.confirmed(turn_guard.as_ref()).map(|known| known.etag.as_deref()), Some(None));
         assert!(late.confirmed(turn_guard.as_ref()).is_none() && late.confirmed(None).is_none());
     }

@@ -48,7 +48,7 @@ use std::time::Duration;
 const STRAGGLER_DIVISOR: usize = 12;
 
 /// How long a node that rejected a message as unsupported is assumed not to support it.
-const OLD_NODE: Duration = Duration::from_mins(1);
+const UNSUPPORTED_RETRY: Duration = Duration::from_mins(1);
 
 /// The storage nodes of a cluster.
 pub struct ClusterStore {
@@ -58,7 +58,7 @@ pub struct ClusterStore {
     feeds: ClusterFeeds,
     local_reader: LocalBlockReader,
     /// When to try `put_whole` again, in seconds. A node of release 0.1 does not support it.
-    whole_from: AtomicU64,
+    put_whole_retry_at: AtomicU64,
 }
 
 impl ClusterStore {
@@ -68,11 +68,11 @@ impl ClusterStore {
         let k2v = K2v::new(cluster.clone(), config.k2v.max_polls);
         let feeds = ClusterFeeds::new(cluster.clone());
         let local_reader = LocalBlockReader::default();
-        Self { cluster, relay, k2v, feeds, local_reader, whole_from: AtomicU64::new(0) }
+        Self { cluster, relay, k2v, feeds, local_reader, put_whole_retry_at: AtomicU64::new(0) }
     }
 
     /// Fetches a valid copy of a block of at most `max` plain bytes, or rebuilds it from fragments, and decodes it with `open`.
-    async fn good_copy<E: std::fmt::Display>(
+    async fn fetch_valid<E: std::fmt::Display>(
         &self,
         block: Hash,
         max: usize,
@@ -98,7 +98,7 @@ impl ClusterStore {
     }
 }
 
-/// The layout before a read. Comparing it with the layout afterwards shows whether the replies are lasting.
+/// The layout before a read. Comparing it with the layout afterwards shows whether later reads will see what the replies agree on.
 struct LayoutAtRead {
     cluster: Arc<Cluster>,
     place: Hash,
@@ -134,7 +134,7 @@ fn newest(reply: &WriteRowsReply) -> Option<Stamp> {
 }
 
 /// A node too old to know a table has no rows in it.
-fn holds_none(error: &RpcError) -> Option<ReadRowReply> {
+fn empty_if_unknown_table(error: &RpcError) -> Option<ReadRowReply> {
     let is_unreadable = matches!(error, RpcError::Remote { code: RemoteCode::BadRequest, .. });
     is_unreadable.then_some(ReadRowReply { row: None })
 }
@@ -145,18 +145,18 @@ async fn read<M: Message>(
     place: Hash,
     message: M,
 ) -> Result<Replies<M::Reply>, StoreError> {
-    let asked = LayoutAtRead::new(cluster, place);
+    let layout_at_read = LayoutAtRead::new(cluster, place);
     let replies = quorum::read(cluster, place, message).await.map_err(failed)?;
-    Ok(asked.replies(replies.into_iter().map(|(_, reply)| reply).collect()))
+    Ok(layout_at_read.replies(replies.into_iter().map(|(_, reply)| reply).collect()))
 }
 
-struct Early {
-    asked: LayoutAtRead,
+struct PendingRow {
+    layout_at_read: LayoutAtRead,
     read: EarlyRead<ReadRow>,
 }
 
 #[async_trait]
-impl EarlyRow for Early {
+impl EarlyRow for PendingRow {
     async fn first(&mut self) -> Result<StoredRow, StoreError> {
         let (_, reply) = self.read.first().await.map_err(failed)?;
         Ok(reply.row.as_ref().map(|row| row.to_vec()))
@@ -165,7 +165,7 @@ impl EarlyRow for Early {
     async fn quorum(self: Box<Self>) -> Result<Replies<StoredRow>, StoreError> {
         let replies = self.read.quorum().await.map_err(failed)?;
         Ok(self
-            .asked
+            .layout_at_read
             .replies(replies.into_iter().map(|(_, reply)| reply.row.map(ByteBuf::into_vec)).collect()))
     }
 }
@@ -272,11 +272,11 @@ impl Store for ClusterStore {
         mode: WriteMode,
         rows: Vec<RowBytes>,
     ) -> Result<WriteOutcome, StoreError> {
-        let judge = |reply: &WriteRowsReply| match newest(reply) {
+        let verdict = |reply: &WriteRowsReply| match newest(reply) {
             Some(_) => Verdict::Reject,
             None => Verdict::Accept,
         };
-        match quorum::write(&self.cluster, place, WriteRows::new(mode, rows), Bytes::new(), judge).await {
+        match quorum::write(&self.cluster, place, WriteRows::new(mode, rows), Bytes::new(), verdict).await {
             Ok(_) => Ok(WriteOutcome::Done),
             Err(QuorumError::Rejected { replies }) => {
                 Ok(WriteOutcome::Outdated(replies.iter().filter_map(newest).max().unwrap_or_default()))
@@ -308,24 +308,27 @@ impl Store for ClusterStore {
         Box::new(ConditionalCalls(operation))
     }
 
-    async fn read_row(&self, ask: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
-        self.read_row_early(ask).quorum().await
+    async fn read_row(&self, request: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
+        self.read_row_early(request).quorum().await
     }
 
-    fn read_row_early(&self, ask: ReadRow) -> Box<dyn EarlyRow> {
-        let place = place_of(&ask.partition_key);
-        let asked = LayoutAtRead::new(&self.cluster, place);
-        let may_be_new = ask.table.capability().is_some();
-        let read = quorum::read_early(&self.cluster, place, ask);
-        Box::new(Early { asked, read: if may_be_new { read.substituting(holds_none) } else { read } })
+    fn read_row_early(&self, request: ReadRow) -> Box<dyn EarlyRow> {
+        let place = place_of(&request.partition_key);
+        let layout_at_read = LayoutAtRead::new(&self.cluster, place);
+        let may_be_new = request.table.capability().is_some();
+        let read = quorum::read_early(&self.cluster, place, request);
+        Box::new(PendingRow {
+            layout_at_read,
+            read: if may_be_new { read.substituting(empty_if_unknown_table) } else { read },
+        })
     }
 
-    async fn read_range(&self, ask: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {
-        read(&self.cluster, place_of(&ask.partition_key), ask).await
+    async fn read_range(&self, request: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {
+        read(&self.cluster, place_of(&request.partition_key), request).await
     }
 
-    async fn list_keys(&self, ask: ListKeys) -> Result<Replies<ListKeysReply>, StoreError> {
-        read(&self.cluster, place_of(&ask.partition_key), ask).await
+    async fn list_keys(&self, request: ListKeys) -> Result<Replies<ListKeysReply>, StoreError> {
+        read(&self.cluster, place_of(&request.partition_key), request).await
     }
 
     async fn read_counters(&self, partition_key: Vec<u8>) -> Result<Vec<IndexCounters>, StoreError> {
@@ -353,7 +356,7 @@ impl Store for ClusterStore {
     fn is_one_node(&self) -> bool {
         let now = self.cluster.env().now().as_secs();
         self.cluster.layout().current.storage_nodes().len() == 1
-            && now >= self.whole_from.load(Ordering::Relaxed)
+            && now >= self.put_whole_retry_at.load(Ordering::Relaxed)
     }
 
     async fn put_whole(
@@ -377,11 +380,11 @@ impl Store for ClusterStore {
         let message = PutWhole { put, write };
         let (bytes, body) = (envelope.len(), Body::from(envelope));
         let admission = self.relay.admit(&block, bytes).await;
-        let answer = self.cluster.call_at(layout.epoch, node, &message, body, CALL_DEADLINE).await;
-        if answer.is_ok() {
+        let result = self.cluster.call_at(layout.epoch, node, &message, body, CALL_DEADLINE).await;
+        if result.is_ok() {
             admission.delivered(bytes);
         }
-        match answer {
+        match result {
             Ok((reply, _)) => Ok(Some(match newest(&reply) {
                 Some(newest) => Put::Outdated { newest, tried: None },
                 None => Put::Done([reply.feed].into_iter().collect()),
@@ -389,8 +392,8 @@ impl Store for ClusterStore {
             Err(error) if error.maybe_executed() => Err(StoreError::Unavailable(error.to_string())),
             Err(error) => {
                 if matches!(error, RpcError::Remote { code: RemoteCode::Unsupported, .. }) {
-                    let again = self.cluster.env().now() + OLD_NODE;
-                    self.whole_from.store(again.as_secs(), Ordering::Relaxed);
+                    let again = self.cluster.env().now() + UNSUPPORTED_RETRY;
+                    self.put_whole_retry_at.store(again.as_secs(), Ordering::Relaxed);
                 }
                 Ok(None)
             }
@@ -423,7 +426,7 @@ impl Store for ClusterStore {
             return Ok(plain);
         }
         let open = |envelope: Bytes| block::open(&envelope, &block, max);
-        self.good_copy(block, max, open).await
+        self.fetch_valid(block, max, open).await
     }
 
     async fn get_decrypted(&self, block: Hash, key: BlockKey, len: usize) -> Result<Bytes, StoreError> {
@@ -433,7 +436,7 @@ impl Store for ClusterStore {
         }
         // Decryption authenticates the bytes, so they are not hashed as well.
         let open = move |envelope| local::decrypt(envelope, key, len);
-        self.good_copy(block, max, open).await
+        self.fetch_valid(block, max, open).await
     }
 
     async fn get_slice(&self, block: BlockEntry, range: Range<usize>) -> Result<Bytes, StoreError> {
@@ -442,8 +445,9 @@ impl Store for ClusterStore {
             slice::verify(&found, &hash, len, &range)
                 .map_err(|e| RpcError::remote(RemoteCode::Corrupt, e.to_string()))
         };
-        let ask = GetSlice { block: hash, from: range.start as u32, to: range.end as u32 };
-        let found = fetch::any(&self.cluster, place_of_block(&hash), ask, slice::max_size(&range), verify);
+        let request = GetSlice { block: hash, from: range.start as u32, to: range.end as u32 };
+        let found =
+            fetch::any(&self.cluster, place_of_block(&hash), request, slice::max_size(&range), verify);
         let found = found.await.map_err(failed)?;
         self.report(hash, found.bad);
         Ok(found.value.into())

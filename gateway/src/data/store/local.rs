@@ -34,12 +34,12 @@ const PAUSE: Duration = Duration::from_secs(10);
 pub(crate) struct LocalBlockReader {
     reads: Arc<Semaphore>,
     /// The end of the pause, in milliseconds of `Env::now`.
-    from: AtomicU64,
+    paused_until: AtomicU64,
 }
 
 impl Default for LocalBlockReader {
     fn default() -> Self {
-        Self { reads: Arc::new(Semaphore::new(MAX_READS)), from: AtomicU64::new(0) }
+        Self { reads: Arc::new(Semaphore::new(MAX_READS)), paused_until: AtomicU64::new(0) }
     }
 }
 
@@ -57,7 +57,7 @@ impl LocalBlockReader {
         }
         let node = fetch::preferred_node(cluster, place_of_block(&block))?;
         let now = cluster.env().now().as_millis() as u64;
-        if !cluster.pool().peer_stats(node).is_colocated || now < self.from.load(Ordering::Relaxed) {
+        if !cluster.pool().peer_stats(node).is_colocated || now < self.paused_until.load(Ordering::Relaxed) {
             return None;
         }
         let permit = self.reads.clone().try_acquire_owned().ok()?;
@@ -81,7 +81,7 @@ impl LocalBlockReader {
             Err(_) => "the read timed out".into(),
         };
         tracing::debug!(%block, error, "cannot read a block directly from the local node's disk; falling back to RPC");
-        self.from.store(now + PAUSE.as_millis() as u64, Ordering::Relaxed);
+        self.paused_until.store(now + PAUSE.as_millis() as u64, Ordering::Relaxed);
         None
     }
 }

@@ -49,34 +49,34 @@ where
     Stale<M>: Message<Reply = M::Reply>,
 {
     let all = reachable::read(cluster, place, &message, &Stale(message.clone())).await.map_err(failed)?;
-    // Callers would try to confirm replies that are not lasting, and there is no other node to confirm them.
+    // Callers would try to confirm replies that are not from a write quorum, and there is no other node to confirm them.
     Ok(Replies { all, lasting: true })
 }
 
-async fn read_row(cluster: &Cluster, ask: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
-    let Replies { all, lasting } = read(cluster, place_of(&ask.partition_key), ask).await?;
+async fn read_row(cluster: &Cluster, request: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
+    let Replies { all, lasting } = read(cluster, place_of(&request.partition_key), request).await?;
     Ok(Replies { all: all.into_iter().map(|reply| reply.row.map(ByteBuf::into_vec)).collect(), lasting })
 }
 
 /// A read whose first reply comes with the others. The replicas are nearby, so there is little to gain from an earlier one.
 struct RowRead {
     cluster: Arc<Cluster>,
-    ask: ReadRow,
+    request: ReadRow,
     replies: Option<Replies<StoredRow>>,
 }
 
 #[async_trait]
 impl EarlyRow for RowRead {
     async fn first(&mut self) -> Result<StoredRow, StoreError> {
-        let replies = read_row(&self.cluster, self.ask.clone()).await?;
+        let replies = read_row(&self.cluster, self.request.clone()).await?;
         Ok(self.replies.insert(replies).all.first().cloned().flatten())
     }
 
     async fn quorum(self: Box<Self>) -> Result<Replies<StoredRow>, StoreError> {
-        let Self { cluster, ask, replies } = *self;
+        let Self { cluster, request, replies } = *self;
         match replies {
             Some(replies) => Ok(replies),
-            None => read_row(&cluster, ask).await,
+            None => read_row(&cluster, request).await,
         }
     }
 }
@@ -122,20 +122,20 @@ impl Store for ReachableStore {
         self.ordinary.has_coding()
     }
 
-    async fn read_row(&self, ask: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
-        read_row(&self.cluster, ask).await
+    async fn read_row(&self, request: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
+        read_row(&self.cluster, request).await
     }
 
-    fn read_row_early(&self, ask: ReadRow) -> Box<dyn EarlyRow> {
-        Box::new(RowRead { cluster: self.cluster.clone(), ask, replies: None })
+    fn read_row_early(&self, request: ReadRow) -> Box<dyn EarlyRow> {
+        Box::new(RowRead { cluster: self.cluster.clone(), request, replies: None })
     }
 
-    async fn read_range(&self, ask: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {
-        read(&self.cluster, place_of(&ask.partition_key), ask).await
+    async fn read_range(&self, request: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {
+        read(&self.cluster, place_of(&request.partition_key), request).await
     }
 
-    async fn list_keys(&self, ask: ListKeys) -> Result<Replies<ListKeysReply>, StoreError> {
-        read(&self.cluster, place_of(&ask.partition_key), ask).await
+    async fn list_keys(&self, request: ListKeys) -> Result<Replies<ListKeysReply>, StoreError> {
+        read(&self.cluster, place_of(&request.partition_key), request).await
     }
 
     async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError> {

@@ -42,11 +42,11 @@ pub(super) struct Job<'a> {
     pub(super) env: &'a Env,
     pub(super) gateway: &'a Gateway,
     pub(super) cluster: &'a Cluster,
-    pub(super) answered: &'a RequestCount,
+    pub(super) request_count: &'a RequestCount,
     pub(super) report: &'a Report,
     pub(super) progress: &'a Mutex<Progress>,
     /// Notified when an operator asks for the progress.
-    pub(super) asked: &'a Notify,
+    pub(super) check_requested: &'a Notify,
     pub(super) goal: Goal,
     pub(super) newest: Generation,
 }

@@ -102,7 +102,7 @@ impl Holder<'_> {
     /// Copies the progress of the gateway that holds the lease, for as long as one does.
     async fn follow(&self) -> Turn {
         let (job, env) = (self.job, self.job.env);
-        let (mut last, mut changed_at, mut is_asked) = (None, env.now(), false);
+        let (mut last, mut changed_at, mut is_requested) = (None, env.now(), false);
         loop {
             // A new gateway learns the layout only after its start.
             if job.cluster.layout().is_empty() {
@@ -129,17 +129,17 @@ impl Holder<'_> {
                 return Turn::Finished;
             }
             if last.as_ref() != Some(record) {
-                (last, changed_at, is_asked) = (Some(record.clone()), env.now(), false);
+                (last, changed_at, is_requested) = (Some(record.clone()), env.now(), false);
             }
             job.update(|progress| progress.clone_from(&record.progress));
             // By the wall clock alone, the lease of a gateway whose clock was years ahead would never expire.
             let pause = Duration::from_millis(record.pause_ms);
             let is_silent = env.now().saturating_sub(changed_at) > pause.saturating_add(Record::TTL);
-            if is_asked || is_silent || record.has_expired(env.wall_millis()) {
+            if is_requested || is_silent || record.has_expired(env.wall_millis()) {
                 return Turn::Work;
             }
             let left = Duration::from_millis(record.renewed_ms().saturating_sub(env.wall_millis()));
-            is_asked = self.sleep(left.min(pause).max(POLL_INTERVAL)).await;
+            is_requested = self.sleep(left.min(pause).max(POLL_INTERVAL)).await;
         }
     }
 
@@ -171,6 +171,6 @@ impl Holder<'_> {
         let fixed = if self.job.stage() == Stage::Blocks { pause.min(MIN_PAUSE) } else { pause };
         tokio::time::sleep(fixed).await;
         let rest = pause.saturating_sub(fixed);
-        !rest.is_zero() && tokio::time::timeout(rest, self.job.asked.notified()).await.is_ok()
+        !rest.is_zero() && tokio::time::timeout(rest, self.job.check_requested.notified()).await.is_ok()
     }
 }

@@ -33,7 +33,7 @@ pub struct Resealer {
     /// The keys to which `progress` refers. Locked first.
     keys: Mutex<KeyState>,
     progress: Mutex<Progress>,
-    asked: Notify,
+    check_requested: Notify,
 }
 
 fn first_stage(roster: Option<&Roster>) -> Stage {
@@ -41,16 +41,16 @@ fn first_stage(roster: Option<&Roster>) -> Stage {
 }
 
 impl Resealer {
-    /// Starts the pass. `answered` counts client requests, which throttle it.
+    /// Starts the pass. `request_count` counts client requests, which throttle it.
     pub fn start(
         gateway: &Arc<Gateway>,
         membership: Arc<Membership>,
-        answered: RequestCount,
+        request_count: RequestCount,
         planted: PlantedBugs,
     ) -> Arc<Self> {
         let (keys, progress) = (Mutex::default(), Mutex::default());
-        let this = Arc::new(Self { membership, keys, progress, asked: Notify::new() });
-        start(gateway, Reseal { resealer: this.clone(), answered, planted });
+        let this = Arc::new(Self { membership, keys, progress, check_requested: Notify::new() });
+        start(gateway, Reseal { resealer: this.clone(), request_count, planted });
         this
     }
 
@@ -65,7 +65,7 @@ impl Resealer {
 
     /// Ends the long pause after [`Wait::Uploads`] or [`Wait::Objects`], because an operator wants to know whether they are gone.
     pub fn check_now(&self) {
-        self.asked.notify_one();
+        self.check_requested.notify_one();
     }
 
     fn trust(&self) -> &Arc<Trust> {
@@ -107,7 +107,7 @@ impl Resealer {
 
 struct Reseal {
     resealer: Arc<Resealer>,
-    answered: RequestCount,
+    request_count: RequestCount,
     planted: PlantedBugs,
 }
 
@@ -138,10 +138,10 @@ impl Worker<Gateway> for Reseal {
             env: gateway.env(),
             gateway,
             cluster: resealer.membership.cluster(),
-            answered: &self.answered,
+            request_count: &self.request_count,
             report,
             progress: &resealer.progress,
-            asked: &resealer.asked,
+            check_requested: &resealer.check_requested,
             goal,
             newest: keys.newest,
         };

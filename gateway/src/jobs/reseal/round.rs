@@ -56,7 +56,7 @@ pub(super) fn wait_for(node: NodeId, reason: &impl Display) -> Wait {
 struct Round<'a> {
     job: &'a Job<'a>,
     epoch: u64,
-    pace: Throttle,
+    throttle: Throttle,
     found: Findings,
     /// The failed versions and the parts that were counted already.
     counted: BTreeSet<VersionId>,
@@ -65,11 +65,11 @@ struct Round<'a> {
 
 /// Runs a round over `nodes`, at the epoch of `layout`. The first one begins with a count.
 pub(super) async fn run(job: &Job<'_>, layout: &ActiveLayout, nodes: &[NodeId]) -> Findings {
-    let pace = Throttle::new(job.env, job.answered);
+    let throttle = Throttle::new(job.env, job.request_count);
     let mut round = Round {
         job,
         epoch: layout.epoch,
-        pace,
+        throttle,
         found: Findings::default(),
         counted: BTreeSet::new(),
         space: SpaceBudget::default(),
@@ -102,14 +102,14 @@ impl Round<'_> {
         let mut request = ScanRows { generation: job.newest, selection, count_only, from: None };
         let mut total = Amount::default();
         loop {
-            let asked = Moment::now(job.env);
+            let read_at = Moment::now(job.env);
             let mut page = self.page(node, &request).await?;
             let next = page.next.take();
             total.add(Amount { count: page.count, bytes: page.bytes });
             if !count_only {
-                self.process(node, asked, page).await;
+                self.process(node, read_at, page).await;
             }
-            self.pace.pause().await;
+            self.throttle.pause().await;
             if next.is_none() {
                 return Ok(total);
             }
@@ -130,7 +130,7 @@ impl Round<'_> {
         reply
     }
 
-    async fn process(&mut self, node: NodeId, asked: Moment, page: ScanRowsReply) {
+    async fn process(&mut self, node: NodeId, read_at: Moment, page: ScanRowsReply) {
         if page.incomplete > 0 {
             let reason = format!("it is resynchronizing {} partitions", page.incomplete);
             self.found.unscanned.insert(node, reason);
@@ -140,28 +140,28 @@ impl Round<'_> {
             self.skip(&format!("node {}: {problem}", node.short()));
         }
         let result = if self.job.goal.stage == Stage::Rows {
-            self.reseal(node, asked, page.rows).await
+            self.reseal(node, read_at, page.rows).await
         } else {
-            self.encrypt(node, asked, page.rows).await
+            self.encrypt(node, read_at, page.rows).await
         };
         if let Err(error) = result {
             self.fail(&error);
         }
     }
 
-    async fn reseal(&mut self, node: NodeId, asked: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
+    async fn reseal(&mut self, node: NodeId, read_at: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
         if rows.is_empty() {
             return Ok(());
         }
         self.found.reporting.insert(node);
         let bytes = rows.iter().map(|row| row.bytes.len() as u64).sum();
         let amount = Amount { count: rows.len() as u64, bytes };
-        self.job.gateway.objects.reseal(asked, rows).await?;
+        self.job.gateway.objects.reseal(read_at, rows).await?;
         self.count_done(amount);
         Ok(())
     }
 
-    async fn encrypt(&mut self, node: NodeId, asked: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
+    async fn encrypt(&mut self, node: NodeId, read_at: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
         let objects = &self.job.gateway.objects;
         let (versions, parts): (Vec<_>, Vec<_>) =
             rows.into_iter().partition(|row| row.table == TableId::Object);
@@ -176,10 +176,10 @@ impl Round<'_> {
         }
         // A row that only this node holds must reach a quorum, where the conversion reads it.
         if !due.is_empty() {
-            objects.reseal(asked, versions).await?;
+            objects.reseal(read_at, versions).await?;
         }
         while !due.is_empty() {
-            let concurrency = (self.pace.concurrency() / CONCURRENCY_DIVISOR).clamp(1, due.len());
+            let concurrency = (self.throttle.concurrency() / CONCURRENCY_DIVISOR).clamp(1, due.len());
             let mut batch: Vec<ObjectRow> = Vec::new();
             for row in due.drain(..concurrency) {
                 match self.space.take(self.job.cluster, row.live().map_or(0, |version| version.size)).await {
@@ -195,7 +195,7 @@ impl Round<'_> {
             for (row, result) in batch.iter().zip(results) {
                 self.count_version(node, row, result).await;
             }
-            self.pace.pause().await;
+            self.throttle.pause().await;
         }
         self.count_parts(&parts).await
     }

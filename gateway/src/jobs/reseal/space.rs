@@ -19,7 +19,7 @@ const MAX_AGE: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct SpaceBudget {
     left: Option<(u64, NodeId)>,
-    asked_at: Option<Duration>,
+    polled_at: Option<Duration>,
 }
 
 /// The bytes of objects that a node takes before it reaches its reserve, if it stores `held` of all `partitions`.
@@ -34,8 +34,8 @@ impl SpaceBudget {
     /// Takes `bytes`, or returns the node that lacks them, and a reason for the operator.
     pub(super) async fn take(&mut self, cluster: &Cluster, bytes: u64) -> Result<(), (NodeId, String)> {
         let now = cluster.env().now();
-        if self.asked_at.is_none_or(|at| now.saturating_sub(at) > MAX_AGE) {
-            (self.left, self.asked_at) = (min_usable_bytes(cluster).await, Some(now));
+        if self.polled_at.is_none_or(|at| now.saturating_sub(at) > MAX_AGE) {
+            (self.left, self.polled_at) = (min_usable_bytes(cluster).await, Some(now));
         }
         let Some((left, node)) = &mut self.left else { return Ok(()) };
         *left = left.checked_sub(bytes).ok_or_else(|| {
@@ -54,13 +54,13 @@ impl SpaceBudget {
 async fn min_usable_bytes(cluster: &Cluster) -> Option<(u64, NodeId)> {
     let layout = cluster.layout();
     let layout = &layout.current;
-    let ask = |(node, held): (NodeId, usize)| async move {
+    let poll = |(node, held): (NodeId, usize)| async move {
         let (status, _) = cluster.call(node, &ReadStatus {}, Body::empty(), CALL_DEADLINE).await.ok()?;
         Some((usable_bytes(&status.disks, held, layout.partitions()), node))
     };
     let holders =
         layout.partition_counts().into_iter().filter(|(node, held)| *held > 0 && !layout.is_witness(*node));
-    let calls: Vec<_> = holders.map(ask).collect();
+    let calls: Vec<_> = holders.map(poll).collect();
     join_all(calls).await.into_iter().flatten().min()
 }
 

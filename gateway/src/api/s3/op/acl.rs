@@ -126,15 +126,15 @@ pub(super) async fn add(cx: &Context, metadata: &mut ObjectMetadata) -> S3Result
     let Some(acl) = of_request(&cx.request.headers, owner(&cx.request).0)? else { return Ok(()) };
     let canned = text_of(&cx.request.headers, HEADER)?;
     // The one ACL that S3 accepts in an upload where ACLs are disabled, by its name or as a grant.
-    let is_owners = acl == AccessList::PRIVATE && matches!(canned, None | Some(OWNER_FULL_CONTROL));
+    let is_owner_only = acl == AccessList::PRIVATE && matches!(canned, None | Some(OWNER_FULL_CONTROL));
     let refusal = cx.access.as_ref().and_then(|access| access.rules.check_acl(&acl).err());
-    if is_owners && refusal == Some(AclRefusal::Disabled) {
+    if is_owner_only && refusal == Some(AclRefusal::Disabled) {
         return Ok(());
     }
     check(cx, &acl).await?;
     let acl = match (canned, guest(cx)) {
-        (Some(OWNER_FULL_CONTROL), Some(guest)) => of_guest(cx, guest, Permission::FullControl).await?,
-        (Some(OWNER_READ), Some(guest)) => of_guest(cx, guest, Permission::Read).await?,
+        (Some(OWNER_FULL_CONTROL), Some(guest)) => guest_acl(cx, guest, Permission::FullControl).await?,
+        (Some(OWNER_READ), Some(guest)) => guest_acl(cx, guest, Permission::Read).await?,
         _ => acl,
     };
     metadata.set_acl(&acl);
@@ -151,7 +151,7 @@ fn guest(cx: &Context) -> Option<(&str, &Bucket)> {
 ///
 /// The guest keeps control of the object only where the bucket's ACL admitted it. A policy that allows uploads alone must not
 /// let it read them too.
-async fn of_guest(cx: &Context, (id, bucket): (&str, &Bucket), allows: Permission) -> S3Result<AccessList> {
+async fn guest_acl(cx: &Context, (id, bucket): (&str, &Bucket), allows: Permission) -> S3Result<AccessList> {
     let of_bucket = cx.gateway.control.settings(bucket.id()).await?.get::<Acl>()?;
     let mut grants = Vec::new();
     if of_bucket.is_some_and(|acl| acl.canned.allows(Permission::Write, Some(id))) {
@@ -194,12 +194,12 @@ async fn ownership(cx: &Context, bucket: &Bucket) -> S3Result<Option<ObjectOwner
 }
 
 /// Whether an object with this ACL belongs to the bucket's owner, whoever wrote it.
-fn is_bucket_owners(ownership: Option<ObjectOwnership>, acl: &AccessList) -> bool {
-    let handed_over = Grant { to: Grantee::BucketOwner, allows: Permission::FullControl };
+fn belongs_to_bucket_owner(ownership: Option<ObjectOwnership>, acl: &AccessList) -> bool {
+    let owner_full_control = Grant { to: Grantee::BucketOwner, allows: Permission::FullControl };
     match (ownership, acl) {
         (Some(ObjectOwnership::BucketOwnerEnforced), _) => true,
         (Some(ObjectOwnership::BucketOwnerPreferred), AccessList::Grants(grants)) => {
-            grants.contains(&handed_over)
+            grants.contains(&owner_full_control)
         }
         _ => false,
     }
@@ -211,7 +211,7 @@ pub(super) async fn imposed_owner(
     bucket: &Bucket,
     metadata: &ObjectMetadata,
 ) -> S3Result<Option<Owner>> {
-    if is_bucket_owners(ownership(cx, bucket).await?, &metadata.acl()) {
+    if belongs_to_bucket_owner(ownership(cx, bucket).await?, &metadata.acl()) {
         Owner::of_bucket(cx).await.map(Some)
     } else {
         Ok(None)
@@ -301,7 +301,8 @@ pub(in crate::api::s3) async fn get_object(cx: Context, bucket: Arc<Bucket>) -> 
     let (acl, bucket_owner) = (head.metadata().acl(), Owner::of_bucket(&cx).await?);
     let ownership = ownership(&cx, &bucket).await?;
     // An object's writer is not recorded.
-    let owner = if is_bucket_owners(ownership, &acl) { bucket_owner.clone() } else { Owner::caller(&cx) };
+    let owner =
+        if belongs_to_bucket_owner(ownership, &acl) { bucket_owner.clone() } else { Owner::caller(&cx) };
     let acl = if ownership == Some(ObjectOwnership::BucketOwnerEnforced) { AccessList::PRIVATE } else { acl };
     let mut response = response(&cx, &acl, &owner, &bucket_owner).await?;
     cx.report_version(response.headers_mut(), &bucket, head.version.id).await?;
@@ -309,7 +310,7 @@ pub(in crate::api::s3) async fn get_object(cx: Context, bucket: Arc<Bucket>) -> 
 }
 
 /// The ACL to set, from the headers or the body.
-async fn wanted(cx: &mut Context, owner: &str) -> S3Result<AccessList> {
+async fn requested_acl(cx: &mut Context, owner: &str) -> S3Result<AccessList> {
     let body = cx.read_xml(MAX_BODY, false).await?;
     let acl = match of_request(&cx.request.headers, owner)? {
         Some(acl) => acl,
@@ -321,7 +322,7 @@ async fn wanted(cx: &mut Context, owner: &str) -> S3Result<AccessList> {
 
 pub(in crate::api::s3) async fn put_bucket(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let owner = Owner::of_bucket(&cx).await?;
-    let canned = wanted(&mut cx, &owner.id).await?;
+    let canned = requested_acl(&mut cx, &owner.id).await?;
     let document = (canned != AccessList::PRIVATE).then(|| setting::encode(&Acl { canned })).transpose();
     let document = document.map_err(|error| DomainError::Internal(error.to_string()))?;
     cx.gateway.control.set_setting(bucket.id(), Acl::NUMBER, document).await?;
@@ -337,7 +338,7 @@ pub(super) async fn of_new_bucket(cx: &Context) -> S3Result<AccessList> {
 
 pub(in crate::api::s3) async fn put_object(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let owner = Owner::caller(&cx);
-    let acl = wanted(&mut cx, &owner.id).await?;
+    let acl = requested_acl(&mut cx, &owner.id).await?;
     let change = |metadata: &mut ObjectMetadata| {
         metadata.set_acl(&acl);
         Ok(())
@@ -353,7 +354,7 @@ mod tests {
 
     type Read = Result<Option<String>, Code>;
 
-    fn ask(pairs: &[(&'static str, &'static str)]) -> Read {
+    fn parse(pairs: &[(&'static str, &'static str)]) -> Read {
         let pairs = pairs.iter().map(|(n, v)| (HeaderName::from_static(n), HeaderValue::from_static(v)));
         let acl = of_request(&pairs.collect(), "me").map_err(|error| error.code)?;
         Ok(acl.map(|acl| acl.to_string()))
@@ -366,21 +367,24 @@ mod tests {
 
     #[test]
     fn headers() {
-        assert_eq!(ask(&[]), Ok(None));
-        assert!(is(ask(&[("x-amz-acl", "public-read")]), "public-read"));
-        assert!(is(ask(&[("x-amz-acl", "bucket-owner-full-control")]), "private"));
-        assert_eq!(ask(&[("x-amz-acl", "open")]), Err(Code::InvalidArgument));
-        assert_eq!(ask(&[("x-amz-acl", "log-delivery-write")]), Err(Code::NotImplemented));
+        assert_eq!(parse(&[]), Ok(None));
+        assert!(is(parse(&[("x-amz-acl", "public-read")]), "public-read"));
+        assert!(is(parse(&[("x-amz-acl", "bucket-owner-full-control")]), "private"));
+        assert_eq!(parse(&[("x-amz-acl", "open")]), Err(Code::InvalidArgument));
+        assert_eq!(parse(&[("x-amz-acl", "log-delivery-write")]), Err(Code::NotImplemented));
         let all = "uri=\"http://acs.amazonaws.com/groups/global/AllUsers\"";
         let both = "uri=http://acs.amazonaws.com/groups/global/AllUsers, id=\"you\"";
-        assert!(is(ask(&[("x-amz-grant-read", all)]), "grants:READ=*"));
-        assert!(is(ask(&[("x-amz-grant-read", all), ("x-amz-grant-full-control", "id=me")]), "public-read"));
-        assert!(is(ask(&[("x-amz-grant-write-acp", both)]), "grants:WRITE_ACP=*,WRITE_ACP=you"));
-        assert_eq!(ask(&[("x-amz-grant-read", "id=a,b")]), Err(Code::InvalidArgument));
-        assert_eq!(ask(&[("x-amz-grant-read", "id=\"a=b\"")]), Err(Code::InvalidArgument));
+        assert!(is(parse(&[("x-amz-grant-read", all)]), "grants:READ=*"));
+        assert!(is(
+            parse(&[("x-amz-grant-read", all), ("x-amz-grant-full-control", "id=me")]),
+            "public-read"
+        ));
+        assert!(is(parse(&[("x-amz-grant-write-acp", both)]), "grants:WRITE_ACP=*,WRITE_ACP=you"));
+        assert_eq!(parse(&[("x-amz-grant-read", "id=a,b")]), Err(Code::InvalidArgument));
+        assert_eq!(parse(&[("x-amz-grant-read", "id=\"a=b\"")]), Err(Code::InvalidArgument));
         let address = "emailAddress=\"a@example.org\"";
-        assert_eq!(ask(&[("x-amz-grant-read", address)]), Err(Code::UnresolvableGrantByEmailAddress));
-        assert_eq!(ask(&[("x-amz-grant-read", all), ("x-amz-acl", "private")]), Err(Code::InvalidRequest));
+        assert_eq!(parse(&[("x-amz-grant-read", address)]), Err(Code::UnresolvableGrantByEmailAddress));
+        assert_eq!(parse(&[("x-amz-grant-read", all), ("x-amz-acl", "private")]), Err(Code::InvalidRequest));
     }
 
     #[test]

@@ -20,15 +20,16 @@ struct Page {
 
 pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let request = &cx.request;
-    let mut wanted = Vec::new();
+    let mut requested = Vec::new();
     for value in request.headers.get_all(HEADER) {
-        wanted.extend(value.to_str().unwrap_or_default().split(',').map(str::trim).filter(|a| !a.is_empty()));
+        requested
+            .extend(value.to_str().unwrap_or_default().split(',').map(str::trim).filter(|a| !a.is_empty()));
     }
-    if wanted.is_empty() {
+    if requested.is_empty() {
         let text = "The x-amz-object-attributes header specifying the attributes to be retrieved is either missing or empty";
         return Err(S3Error::invalid_request(text));
     }
-    if let Some(unknown) = wanted.iter().find(|a| !KNOWN.contains(*a)) {
+    if let Some(unknown) = requested.iter().find(|a| !KNOWN.contains(*a)) {
         return Err(S3Error::argument(HEADER, unknown, "Invalid attribute name specified."));
     }
     let page = Page {
@@ -37,7 +38,7 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
             .map_or(MAX_LIST_PAGE, |n| usize::try_from(n).unwrap_or(MAX_LIST_PAGE).min(MAX_LIST_PAGE)),
     };
     let head = cx.unlocked_head(&bucket, None).await?;
-    let mut response = xml_response(document(&head, &wanted, &page));
+    let mut response = xml_response(document(&head, &requested, &page));
     set(response.headers_mut(), "last-modified", &date::http(head.version.modified_ms));
     cx.report_version(response.headers_mut(), &bucket, head.version.id).await?;
     Ok(response)
@@ -49,26 +50,26 @@ fn number(cx: &Context, name: &str) -> S3Result<Option<u64>> {
     Ok(Some(number))
 }
 
-fn document(head: &ObjectHead, wanted: &[&str], page: &Page) -> XmlWriter {
+fn document(head: &ObjectHead, requested: &[&str], page: &Page) -> XmlWriter {
     let version = &head.version;
     let parts = version.detail.as_ref().map_or(&[][..], |d| &d.parts);
     let mut xml = XmlWriter::with_root("GetObjectAttributesResponse");
-    if wanted.contains(&"ETag") {
+    if requested.contains(&"ETag") {
         // S3 omits the quotes here, and only here.
         xml.text("ETag", &version.etag);
     }
     let sum = head.checksum();
-    if let Some(sum) = sum.as_ref().filter(|_| wanted.contains(&"Checksum")) {
+    if let Some(sum) = sum.as_ref().filter(|_| requested.contains(&"Checksum")) {
         // S3 omits the `-N` of a composite checksum here, and only here.
         xml.open("Checksum").text(checksum::element(sum.algorithm), &checksum::encode(&sum.value));
         xml.text("ChecksumType", checksum::kind_name(sum.kind)).close("Checksum");
     }
-    if wanted.contains(&"ObjectParts") && !parts.is_empty() {
-        let mut left = parts.iter().filter(|p| u64::from(p.number) > page.after).peekable();
+    if requested.contains(&"ObjectParts") && !parts.is_empty() {
+        let mut remaining = parts.iter().filter(|p| u64::from(p.number) > page.after).peekable();
         xml.open("ObjectParts").value("PartsCount", parts.len());
         xml.value("PartNumberMarker", page.after).value("MaxParts", page.max);
         let mut last = None;
-        for part in left.by_ref().take(page.max) {
+        for part in remaining.by_ref().take(page.max) {
             xml.open("Part");
             if let (Some(sum), Some(value)) = (&sum, &part.checksum) {
                 xml.text(checksum::element(sum.algorithm), &checksum::encode(value));
@@ -80,12 +81,12 @@ fn document(head: &ObjectHead, wanted: &[&str], page: &Page) -> XmlWriter {
         if let Some(last) = last {
             xml.value("NextPartNumberMarker", last);
         }
-        xml.value("IsTruncated", left.peek().is_some()).close("ObjectParts");
+        xml.value("IsTruncated", remaining.peek().is_some()).close("ObjectParts");
     }
-    if wanted.contains(&"StorageClass") {
+    if requested.contains(&"StorageClass") {
         xml.text("StorageClass", version.class().s3_name());
     }
-    if wanted.contains(&"ObjectSize") {
+    if requested.contains(&"ObjectSize") {
         xml.value("ObjectSize", version.size);
     }
     xml.close("GetObjectAttributesResponse");

@@ -121,13 +121,13 @@ impl Context {
             let text = "Request specific response headers cannot be used for anonymous GET requests.";
             return Err(S3Error::invalid_request(text));
         }
-        let wanted = self.access_request(&self.document)?;
-        if wanted.snapshot.is_some() {
+        let requested = self.access_request(&self.document)?;
+        if requested.snapshot.is_some() {
             // Writes are refused before the snapshot is read, so that the error doesn't depend on its content.
             Box::pin(self.admit(&[])).await?;
         }
         let permit =
-            authorize::authorize(&self.gateway, wanted).await.map_err(|error| self.refusal(error))?;
+            authorize::authorize(&self.gateway, requested).await.map_err(|error| self.refusal(error))?;
         let (operation, is_anonymous) = (self.request.operation, self.request.requester.is_anonymous());
         if is_anonymous && operation.selected_by == ["policy"] {
             return Err(S3Error::method_not_allowed().with("Method", operation.method));
@@ -167,16 +167,16 @@ impl Context {
                 Err(error) => self.body_error = Some(error),
             }
         }
-        let wanted = self.access_request(&self.document)?;
-        authorize::authorize_without_bucket(&wanted).map_err(|error| self.refusal(error))
+        let requested = self.access_request(&self.document)?;
+        authorize::authorize_without_bucket(&requested).map_err(|error| self.refusal(error))
     }
 
     async fn admit(&self, alternatives: &[Action]) -> S3Result<authorize::Admitted> {
-        let wanted = self.access_request(&Document::None)?;
-        let admitted = authorize::admit(&self.gateway, &wanted, alternatives).await;
+        let requested = self.access_request(&Document::None)?;
+        let admitted = authorize::admit(&self.gateway, &requested, alternatives).await;
         let admitted = admitted.map_err(|error| self.refusal(error))?;
-        if wanted.snapshot.is_some() {
-            check_snapshot_has(self.request.operation)?;
+        if requested.snapshot.is_some() {
+            check_snapshot_supports(self.request.operation)?;
         }
         Ok(admitted)
     }
@@ -196,14 +196,14 @@ impl Context {
 
     /// Authorizes each entry as a separate DeleteObject.
     async fn authorize_batch(&mut self) -> S3Result<()> {
-        let of_version = [on_version(Action { name: "s3:DeleteObject", right: Right::Write })];
-        self.admit(&of_version).await?;
+        let version_actions = [on_version(Action { name: "s3:DeleteObject", right: Right::Write })];
+        self.admit(&version_actions).await?;
         let delete = xml::parse_delete(&self.read_xml(MAX_DELETE_BODY, true).await?)?;
         // The client decides how long the body takes, and rights may have changed meanwhile.
-        let admitted = self.admit(&of_version).await?;
+        let admitted = self.admit(&version_actions).await?;
         let max_steps = (MAX_BATCH_STEPS / delete.objects.len().max(1)).min(MAX_STEPS);
         let (gateway, request, admitted) = (&self.gateway, &self.request, &admitted);
-        let judge = async |entry: DeletedObject| {
+        let authorize_entry = async |entry: DeletedObject| {
             let mut headers = HeaderMap::new();
             headers.extend(
                 entry.etag.as_deref().and_then(|etag| etag.parse().ok()).map(|etag| (header::IF_MATCH, etag)),
@@ -213,13 +213,13 @@ impl Context {
             }
             let plain = Call::plain(&DELETE_OBJECT, &request.bucket, &entry.key);
             let call = Call { version: entry.version, headers: &headers, ..plain };
-            let wanted = actions::access_request(request.requester.clone(), call);
-            let wanted = wanted.map_err(|error| DomainError::Internal(error.to_string()))?;
+            let requested = actions::access_request(request.requester.clone(), call);
+            let requested = requested.map_err(|error| DomainError::Internal(error.to_string()))?;
             let decided =
-                authorize::authorize_in(gateway, admitted, AccessRequest { max_steps, ..wanted }).await;
+                authorize::authorize_in(gateway, admitted, AccessRequest { max_steps, ..requested }).await;
             Ok::<_, DomainError>((entry, decided))
         };
-        let entries = rows::all(delete.objects.into_iter().map(judge).collect()).await?;
+        let entries = rows::all(delete.objects.into_iter().map(authorize_entry).collect()).await?;
         self.access = Some(admitted.access().clone());
         self.batch = Some(Batch { entries, quiet: delete.quiet });
         Ok(())
@@ -228,8 +228,8 @@ impl Context {
     /// Authorizes reading the source of a copy, as a GetObject of its own.
     pub(super) async fn authorize_source(&self, source: &CopySource) -> S3Result<Permit> {
         let call = Call { version: source.version, ..Call::plain(&GET_OBJECT, &source.bucket, &source.key) };
-        let wanted = actions::access_request(self.request.requester.clone(), call)?;
-        authorize::authorize(&self.gateway, wanted).await.map_err(|error| self.refusal(error))
+        let requested = actions::access_request(self.request.requester.clone(), call)?;
+        authorize::authorize(&self.gateway, requested).await.map_err(|error| self.refusal(error))
     }
 
     /// Authorizes a copy again with the tags that it takes from its source: that reads them there and sets them here.
@@ -239,9 +239,9 @@ impl Context {
         if !source.allows(action) {
             return Err(self.refusal(NotAuthorized::Denied { bucket: source.bucket().name.clone(), action }));
         }
-        let wanted = self.access_request(&Document::Tags(tags))?;
+        let requested = self.access_request(&Document::Tags(tags))?;
         let permit =
-            authorize::authorize(&self.gateway, wanted).await.map_err(|error| self.refusal(error))?;
+            authorize::authorize(&self.gateway, requested).await.map_err(|error| self.refusal(error))?;
         // The write uses the first permit's conditions, so it cannot become create-only now.
         if permit.is_create_only() { Err(self.refusal(permit.denied())) } else { Ok(()) }
     }
@@ -286,7 +286,7 @@ impl Context {
     }
 }
 
-fn check_snapshot_has(operation: &Operation) -> S3Result<()> {
+fn check_snapshot_supports(operation: &Operation) -> S3Result<()> {
     if ["GET", "HEAD"].contains(&operation.method) && !NOT_IN_SNAPSHOTS.contains(&operation.name) {
         return Ok(());
     }

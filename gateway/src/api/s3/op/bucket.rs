@@ -30,16 +30,16 @@ pub(in crate::api::s3) async fn list(cx: Context) -> S3Result<S3Response> {
     };
     let buckets = cx.gateway.control.list_buckets_of(request.key()?).await?;
     let region = cx.config.auth.region.as_str();
-    let is_here = request.query.get("bucket-region").is_none_or(|wanted| wanted == region);
-    let mut left = buckets
+    let in_region = request.query.get("bucket-region").is_none_or(|wanted| wanted == region);
+    let mut remaining = buckets
         .iter()
-        .filter(|b| is_here && b.name.starts_with(prefix) && after.is_none_or(|a| b.name.as_str() > a))
+        .filter(|b| in_region && b.name.starts_with(prefix) && after.is_none_or(|a| b.name.as_str() > a))
         .peekable();
     let mut xml = XmlWriter::with_root("ListAllMyBucketsResult");
     write_owner(&mut xml, "Owner", request);
     xml.open("Buckets");
     let mut last = None;
-    for bucket in left.by_ref().take(max) {
+    for bucket in remaining.by_ref().take(max) {
         xml.open("Bucket")
             .text("Name", &bucket.name)
             .text("CreationDate", &date::iso(bucket.created_ms))
@@ -48,14 +48,14 @@ pub(in crate::api::s3) async fn list(cx: Context) -> S3Result<S3Response> {
         last = Some(bucket.name.as_str());
     }
     xml.close("Buckets");
-    let next = last.filter(|_| left.peek().is_some());
+    let next = last.filter(|_| remaining.peek().is_some());
     xml.optional("ContinuationToken", next).optional("Prefix", request.query.get("prefix"));
     xml.close("ListAllMyBucketsResult");
     Ok(xml_response(xml))
 }
 
 pub(in crate::api::s3) async fn create(cx: Context) -> S3Result<S3Response> {
-    let (settings, has_lock) = (initial_settings(&cx).await?, lock::is_wanted(&cx)?);
+    let (settings, has_lock) = (initial_settings(&cx).await?, lock::is_requested(&cx)?);
     let (control, request) = (&cx.gateway.control, &cx.request);
     if !settings.is_empty() {
         control.require(Capability::BucketSettings)?;
@@ -66,11 +66,11 @@ pub(in crate::api::s3) async fn create(cx: Context) -> S3Result<S3Response> {
                 control.set_setting(bucket.id(), number, Some(document)).await?;
             }
             if has_lock {
-                lock::begin_bucket(&cx, &bucket).await?;
+                lock::enable_on_new_bucket(&cx, &bucket).await?;
             }
         }
         Err(error @ DomainError::BucketAlreadyOwnedByYou { .. }) => {
-            if has_lock || !settings.is_empty() || !may_create_again(&cx).await? {
+            if has_lock || !settings.is_empty() || !is_create_idempotent(&cx).await? {
                 return Err(error.into());
             }
         }
@@ -106,7 +106,7 @@ async fn initial_settings(cx: &Context) -> S3Result<Vec<(u16, Vec<u8>)>> {
 
 /// Whether creating a bucket that the caller already owns succeeds. S3 allows that in `us-east-1` only, and clients that sign for
 /// that region rely on it. S3 also resets the bucket's ACL then; here a bucket with an ACL is reported as existing instead.
-async fn may_create_again(cx: &Context) -> S3Result<bool> {
+async fn is_create_idempotent(cx: &Context) -> S3Result<bool> {
     let signed = cx.request.header("authorization")?.and_then(|header| Authorization::parse(header).ok());
     if signed.is_none_or(|signed| signed.credential.region != "us-east-1") {
         return Ok(false);

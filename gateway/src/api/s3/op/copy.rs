@@ -136,7 +136,7 @@ fn with_redirect(source: &ObjectMetadata, redirect: Option<String>) -> ObjectMet
 }
 
 pub(in crate::api::s3) async fn part(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let number = cx.request.part_to_write()?;
+    let number = cx.request.required_part_number()?;
     let upload = cx.request.upload_id()?;
     let range = match cx.request.header("x-amz-copy-source-range")? {
         None => None,

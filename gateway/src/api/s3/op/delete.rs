@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub(in crate::api::s3) async fn one(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     lock::check_clock(&cx, &bucket).await?;
     let version = cx.version();
-    let condition = condition::of_delete(&cx.request.headers)?.map(|holds| cx.request.with_call(holds));
+    let condition = condition::of_delete(&cx.request.headers)?.map(|holds| cx.request.with_token(holds));
     let key = cx.object_key()?;
     let deletion =
         Deletion { key: key.to_owned(), version, condition, bypass: lock::bypasses(&cx, cx.permit()?)? };
@@ -35,7 +35,7 @@ pub(in crate::api::s3) async fn many(mut cx: Context, bucket: Arc<Bucket>) -> S3
     for (DeletedObject { key, version, holds, .. }, decided) in batch.entries {
         match decided {
             Ok(permit) => {
-                let condition = holds.map(|holds| cx.request.with_call(holds));
+                let condition = holds.map(|holds| cx.request.with_token(holds));
                 allowed.push(Deletion { key, version, condition, bypass: lock::bypasses(&cx, &permit)? });
                 permits.push(permit);
             }

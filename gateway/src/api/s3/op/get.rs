@@ -25,8 +25,8 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
 }
 
 async fn get_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
-    let part = prepare(cx)?;
-    let wanted = match cx.request.header("range")?.and_then(range::parse) {
+    let part = requested_part(cx)?;
+    let prefetch_range = match cx.request.header("range")?.and_then(range::parse) {
         None => Some(0..u64::MAX),
         Some(RangeSpec::From { first, last }) => {
             Some(first..last.map_or(u64::MAX, |last| last.saturating_add(1)))
@@ -35,7 +35,7 @@ async fn get_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
     };
     let (objects, key) = (&cx.gateway.objects, cx.object_key()?);
     let open = match cx.version() {
-        None => cx.gateway.overlay.open(bucket, key, part, wanted).await,
+        None => cx.gateway.overlay.open(bucket, key, part, prefetch_range).await,
         Some(name) => Box::pin(objects.open_version(bucket, key, name, part)).await,
     };
     let mut open = match open {
@@ -82,7 +82,7 @@ pub(in crate::api::s3) async fn head(cx: Context, bucket: Arc<Bucket>) -> S3Resu
 }
 
 async fn head_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
-    let part = prepare(cx)?;
+    let part = requested_part(cx)?;
     let head = cx.unlocked_head(bucket, part).await?;
     let mut response = response_head(&cx.request.headers, &cx.request.query, &head)?.0;
     cx.report_encryption(&mut response, &head.encryption());
@@ -102,9 +102,9 @@ async fn expiry(cx: &Context, bucket: &Bucket, head: &ObjectHead) -> S3Result<Op
 }
 
 /// Validates the parameters, and returns the requested part number.
-fn prepare(cx: &Context) -> S3Result<Option<u16>> {
+fn requested_part(cx: &Context) -> S3Result<Option<u16>> {
     let request = &cx.request;
-    let part = request.part_to_read()?;
+    let part = request.part_number()?;
     if part.is_some() && request.headers.contains_key("range") {
         let text = "Cannot specify both Range header and partNumber query parameter";
         return Err(S3Error::invalid_request(text));
@@ -127,7 +127,7 @@ pub(super) fn conditions(headers: &HeaderMap, prefix: &str) -> S3Result<Conditio
 
 /// The response without its body, and the byte range to send, if any.
 fn response_head(
-    asked: &HeaderMap,
+    request_headers: &HeaderMap,
     query: &Query,
     head: &ObjectHead,
 ) -> S3Result<(S3Response, Option<std::ops::Range<u64>>)> {
@@ -137,7 +137,7 @@ fn response_head(
     set_etag(&mut headers, &version.etag);
     set(&mut headers, "last-modified", &date::http(version.modified_ms));
     let modified_secs = version.modified_ms / 1000;
-    match conditions(asked, "")?.evaluate(&version.etag, modified_secs) {
+    match conditions(request_headers, "")?.evaluate(&version.etag, modified_secs) {
         Verdict::Proceed => {}
         Verdict::Failed(name) => return Err(precondition_failed(name)),
         Verdict::NotModified => {
@@ -156,7 +156,7 @@ fn response_head(
     set_on_response(head.metadata(), query, &mut headers)?;
     set(&mut headers, "accept-ranges", "bytes");
     storage_class::report(&mut headers, version.class());
-    let chosen = choose(asked, head, modified_secs)?;
+    let chosen = select_range(request_headers, head, modified_secs)?;
     let (status, bytes) = match chosen {
         None => (StatusCode::OK, 0..version.size),
         Some(range) => {
@@ -169,7 +169,7 @@ fn response_head(
     if let Some(part) = head.part.filter(|p| p.count > 0) {
         set(&mut headers, "x-amz-mp-parts-count", &part.count.to_string());
     }
-    if asked.contains_key("x-amz-checksum-mode") {
+    if request_headers.contains_key("x-amz-checksum-mode") {
         set_checksums(&mut headers, head, chosen);
     }
     let mut response = empty(status);
@@ -178,14 +178,18 @@ fn response_head(
 }
 
 /// The range to send; `None`: everything.
-fn choose(asked: &HeaderMap, head: &ObjectHead, modified_secs: u64) -> S3Result<Option<ByteRange>> {
+fn select_range(
+    request_headers: &HeaderMap,
+    head: &ObjectHead,
+    modified_secs: u64,
+) -> S3Result<Option<ByteRange>> {
     if let Some(PartView { offset, size, .. }) = head.part {
         // Content-Range cannot express an empty part.
         return Ok((size > 0).then(|| ByteRange { first: offset, last: offset + size - 1 }));
     }
-    let Some(text) = text_of(asked, "range")? else { return Ok(None) };
+    let Some(text) = text_of(request_headers, "range")? else { return Ok(None) };
     let Some(spec) = range::parse(text) else { return Ok(None) };
-    if let Some(if_range) = text_of(asked, "if-range")? {
+    if let Some(if_range) = text_of(request_headers, "if-range")? {
         let same = match date::parse_http(if_range) {
             Some(since) => since == modified_secs,
             None => if_range.trim_matches('"') == head.version.etag,

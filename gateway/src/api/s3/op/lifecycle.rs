@@ -29,7 +29,7 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
 }
 
 pub(in crate::api::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let (minimum, note) = match cx.request.header(MINIMUM)? {
+    let (minimum, record) = match cx.request.header(MINIMUM)? {
         None | Some(DEFAULT_MINIMUM) => (DEFAULT_MINIMUM, None),
         Some(VARYING_MINIMUM) => (VARYING_MINIMUM, Some(format!("\"{VARYING_MINIMUM}\"").into_bytes())),
         Some(other) => {
@@ -39,7 +39,7 @@ pub(in crate::api::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Resul
     };
     let (gateway, id) = (cx.gateway.clone(), bucket.id());
     let mut response = setting::put_completed(cx, bucket, Lifecycle::assign_rule_ids).await?;
-    gateway.control.set_setting(id, TRANSITION_MINIMUM, note).await?;
+    gateway.control.set_setting(id, TRANSITION_MINIMUM, record).await?;
     set(response.headers_mut(), MINIMUM, minimum);
     Ok(response)
 }

@@ -33,16 +33,16 @@ pub(in crate::api::s3) async fn put_configuration(cx: Context, bucket: Arc<Bucke
 }
 
 /// Whether CreateBucket requests Object Lock. Fails if the cluster cannot store it.
-pub(super) fn is_wanted(cx: &Context) -> S3Result<bool> {
-    let wanted = cx.request.header(IN_NEW_BUCKET)?.is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    if wanted {
+pub(super) fn is_requested(cx: &Context) -> S3Result<bool> {
+    let requested = cx.request.header(IN_NEW_BUCKET)?.is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    if requested {
         cx.gateway.control.require(Capability::BucketSettings)?;
     }
-    Ok(wanted)
+    Ok(requested)
 }
 
 /// Enables Object Lock on a new bucket, and the versioning that it needs.
-pub(super) async fn begin_bucket(cx: &Context, bucket: &Bucket) -> S3Result<()> {
+pub(super) async fn enable_on_new_bucket(cx: &Context, bucket: &Bucket) -> S3Result<()> {
     let versioning = Versioning { status: VersioningStatus::Enabled, mfa_delete: None };
     let lock = ObjectLock { object_lock_enabled: Enabled::Enabled, rule: None };
     let documents = [(Versioning::NUMBER, encode(&versioning)?), (ObjectLock::NUMBER, encode(&lock)?)];
@@ -96,12 +96,12 @@ pub(super) async fn add(cx: &Context, bucket: &Bucket, metadata: &mut ObjectMeta
 /// Whether the request asks to bypass governance retention, and the permit allows that.
 pub(super) fn bypasses(cx: &Context, permit: &Permit) -> S3Result<bool> {
     let header = cx.request.header("x-amz-bypass-governance-retention")?;
-    let wanted = header.is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    Ok(wanted && permit.allows(Action { name: "s3:BypassGovernanceRetention", right: Right::Owner }))
+    let requested = header.is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    Ok(requested && permit.allows(Action { name: "s3:BypassGovernanceRetention", right: Right::Owner }))
 }
 
 /// The lock in the request's body.
-fn wanted(cx: &Context) -> Lock {
+fn requested(cx: &Context) -> Lock {
     if let Document::Lock(lock) = cx.document() { *lock } else { Lock::default() }
 }
 
@@ -112,13 +112,13 @@ async fn lock_of(cx: &Context, bucket: &Bucket) -> S3Result<Lock> {
     Ok(head.metadata().lock())
 }
 
-fn nothing_set() -> S3Error {
+fn no_lock_error() -> S3Error {
     let text = "The specified object does not have a ObjectLock configuration";
     S3Error::new(Code::NoSuchObjectLockConfiguration, text)
 }
 
 pub(in crate::api::s3) async fn get_retention(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let retention = lock_of(&cx, &bucket).await?.retention.ok_or_else(nothing_set)?;
+    let retention = lock_of(&cx, &bucket).await?.retention.ok_or_else(no_lock_error)?;
     let mode = if retention.mode == RetentionMode::Governance { "GOVERNANCE" } else { "COMPLIANCE" };
     let mut xml = XmlWriter::with_root("Retention");
     xml.text("Mode", mode).text("RetainUntilDate", &write_iso(retention.until_ms)).close("Retention");
@@ -127,7 +127,8 @@ pub(in crate::api::s3) async fn get_retention(cx: Context, bucket: Arc<Bucket>) 
 
 pub(in crate::api::s3) async fn put_retention(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     check_bucket(&cx, &bucket).await?;
-    let (key, next, now_ms) = (cx.object_key()?, wanted(&cx).retention, cx.request.requester.now_secs * 1000);
+    let (key, next, now_ms) =
+        (cx.object_key()?, requested(&cx).retention, cx.request.requester.now_secs * 1000);
     let bypass = bypasses(&cx, cx.permit()?)?;
     let change = |metadata: &mut ObjectMetadata| {
         let lock = metadata.lock();
@@ -143,7 +144,7 @@ pub(in crate::api::s3) async fn put_retention(cx: Context, bucket: Arc<Bucket>) 
 }
 
 pub(in crate::api::s3) async fn get_hold(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let hold = lock_of(&cx, &bucket).await?.legal_hold.ok_or_else(nothing_set)?;
+    let hold = lock_of(&cx, &bucket).await?.legal_hold.ok_or_else(no_lock_error)?;
     let mut xml = XmlWriter::with_root("LegalHold");
     xml.text("Status", if hold { "ON" } else { "OFF" }).close("LegalHold");
     Ok(xml_response(xml))
@@ -151,11 +152,11 @@ pub(in crate::api::s3) async fn get_hold(cx: Context, bucket: Arc<Bucket>) -> S3
 
 pub(in crate::api::s3) async fn put_hold(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     check_bucket(&cx, &bucket).await?;
-    let (key, hold) = (cx.object_key()?, wanted(&cx).legal_hold == Some(true));
-    let may_end = cx.permit()?.allows(Action { name: "s3:PutObjectLegalHold", right: Right::Owner });
+    let (key, hold) = (cx.object_key()?, requested(&cx).legal_hold == Some(true));
+    let may_remove_hold = cx.permit()?.allows(Action { name: "s3:PutObjectLegalHold", right: Right::Owner });
     let change = |metadata: &mut ObjectMetadata| {
         let lock = metadata.lock();
-        if lock.legal_hold == Some(true) && !hold && !may_end {
+        if lock.legal_hold == Some(true) && !hold && !may_remove_hold {
             let why = "only the bucket's owner may remove its legal hold".to_owned();
             return Err(DomainError::Locked { key: key.to_owned(), why });
         }

@@ -58,7 +58,7 @@ pub(super) async fn run(
     function: &'static Function,
 ) -> S3Result<S3Response> {
     let operation = request.operation;
-    let at = operation.may_take_long().then(|| RequestDetails {
+    let details = operation.may_take_long().then(|| RequestDetails {
         path: format!("/{}/{}", request.bucket, request.object),
         id: request.id.clone(),
         region: config.auth.region.clone(),
@@ -94,12 +94,12 @@ pub(super) async fn run(
         running = Box::pin(caused_by(cause, running));
     }
     let guarded = async move {
-        let done = running.await;
-        let Some(permit) = permit else { return done };
-        conceal::result(&permit, done)
+        let outcome = running.await;
+        let Some(permit) = permit else { return outcome };
+        conceal::result(&permit, outcome)
     };
-    match at {
-        Some(at) => keep_alive::respond(Box::pin(guarded), at).await,
+    match details {
+        Some(details) => keep_alive::respond(Box::pin(guarded), details).await,
         None => guarded.await,
     }
 }

@@ -62,15 +62,15 @@ pub(in crate::api::s3) async fn create(cx: Context, bucket: Arc<Bucket>) -> S3Re
 
 /// Reports which lifecycle rule will abort the upload, and when.
 fn set_abort_rule(headers: &mut HeaderMap, rules: Option<&Lifecycle>, upload: &UploadRef) {
-    let aged = LifecycleItem { key: &upload.key, size: 0, tags: None, since_ms: upload.created_ms() };
-    if let Some((when, rule)) = rules.and_then(|rules| rules.first_to_abort(&aged)) {
+    let item = LifecycleItem { key: &upload.key, size: 0, tags: None, since_ms: upload.created_ms() };
+    if let Some((when, rule)) = rules.and_then(|rules| rules.first_to_abort(&item)) {
         super::set(headers, "x-amz-abort-date", &date::http(when));
         super::set(headers, "x-amz-abort-rule-id", rule.id.as_deref().unwrap_or_default());
     }
 }
 
 pub(in crate::api::s3) async fn put_part(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let number = cx.request.part_to_write()?;
+    let number = cx.request.required_part_number()?;
     let (mut checks, trailer) = cx.request.checks()?;
     checks.customer_key = cx.encryption.customer_key().cloned();
     cx.check_not_blocked(&bucket).await?;
@@ -157,11 +157,12 @@ pub(in crate::api::s3) async fn complete(mut cx: Context, bucket: Arc<Bucket>) -
         cx.request.headers.remove(checksum::header(algorithm));
     }
     let parts = xml::parse_complete(&cx.read_xml(MAX_BODY, false).await?)?;
-    let named = parts.iter().find_map(|p| p.checksum.as_ref()).map(|(algorithm, _)| *algorithm);
-    if named.is_some() || kind.is_some() || cx.encryption.customer_key().is_some() {
-        check_upload(&cx, &target, named, kind).await?;
+    let part_algorithm = parts.iter().find_map(|p| p.checksum.as_ref()).map(|(algorithm, _)| *algorithm);
+    if part_algorithm.is_some() || kind.is_some() || cx.encryption.customer_key().is_some() {
+        check_upload(&cx, &target, part_algorithm, kind).await?;
     }
-    let parts = parts.into_iter().map(|part| named_part(part, named)).collect::<S3Result<Vec<_>>>()?;
+    let parts =
+        parts.into_iter().map(|part| named_part(part, part_algorithm)).collect::<S3Result<Vec<_>>>()?;
     let count = parts.len();
     let upload = CompleteUpload { target, parts, checksum: expected, size };
     let UploadRef { bucket, key, .. } = upload.target.clone();

@@ -11,13 +11,14 @@ use hayloft_common::schema::setting::{self, BucketPolicy, Setting as _};
 use http::StatusCode;
 use std::sync::Arc;
 
-fn none(bucket: &Bucket) -> S3Error {
+fn no_policy(bucket: &Bucket) -> S3Error {
     S3Error::new(Code::NoSuchBucketPolicy, "The bucket policy does not exist")
         .with("BucketName", &bucket.name)
 }
 
 pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let policy = cx.gateway.control.setting::<BucketPolicy>(&bucket).await?.ok_or_else(|| none(&bucket))?;
+    let policy =
+        cx.gateway.control.setting::<BucketPolicy>(&bucket).await?.ok_or_else(|| no_policy(&bucket))?;
     Ok(typed_response("application/json", policy.policy.into_bytes()))
 }
 

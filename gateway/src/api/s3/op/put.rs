@@ -36,13 +36,13 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let (mut checks, trailer) = cx.request.checks()?;
     checks.customer_key = cx.encryption.customer_key().cloned();
     // Forms name the algorithm in this field, with or without a checksum.
-    let named = cx.request.header("x-amz-checksum-algorithm")?.and_then(ChecksumAlgorithm::by_name);
+    let declared = cx.request.header("x-amz-checksum-algorithm")?.and_then(ChecksumAlgorithm::by_name);
     // An SSE-C object gets no default checksum: the customer's key does not cover it.
-    if let Some(algorithm) = named.or(checks.customer_key.is_none().then_some(DEFAULT_CHECKSUM)) {
+    if let Some(algorithm) = declared.or(checks.customer_key.is_none().then_some(DEFAULT_CHECKSUM)) {
         checks.checksum.get_or_insert(ChecksumRequest { algorithm, expected: Expected::Unknown });
     }
     // The body is still unread, so refusals up to here precede it.
-    let (waits, length) = (is_waiting(&cx.request), checks.length.unwrap_or(u64::MAX));
+    let (waits, length) = (expects_continue(&cx.request), checks.length.unwrap_or(u64::MAX));
     let rules = lifecycle::of(&cx.gateway, &bucket).await?.map(|rules| (rules, key.clone(), stored.clone()));
     let class = storage_class::requested(&cx.request.headers)?;
     let put = PutObject { bucket, key, metadata: stored, checks, class };
@@ -68,9 +68,9 @@ pub(super) async fn with_body<T, F: Future<Output = DomainResult<T>>>(
     store: impl FnOnce(Body) -> F,
     to_s3_error: fn(DomainError) -> S3Error,
 ) -> S3Result<T> {
-    let (waits, permit) = (is_waiting(&cx.request), cx.permit()?.clone());
-    let (body, rest) = shared(cx.request.into_body(length, trailer));
-    let done = store(confirmed(body, cx.gateway, permit)).await;
+    let (waits, permit) = (expects_continue(&cx.request), cx.permit()?.clone());
+    let (body, rest) = with_drain_handle(cx.request.into_body(length, trailer));
+    let done = store(reauthorize_at_end(body, cx.gateway, permit)).await;
     if done.as_ref().is_err_and(is_refusal) && !waits && length <= MAX_DRAINED {
         while let Some(Ok(_)) = stream::poll_fn(|task| rest.lock().poll_next_unpin(task)).next().await {}
     }
@@ -78,7 +78,7 @@ pub(super) async fn with_body<T, F: Future<Output = DomainResult<T>>>(
 }
 
 /// The body, with an error in place of its end if the write is no longer allowed by then.
-fn confirmed(
+fn reauthorize_at_end(
     body: impl Stream<Item = Result<Bytes, BodyError>> + Send + 'static,
     gateway: Arc<Gateway>,
     permit: Arc<Permit>,
@@ -93,7 +93,7 @@ fn confirmed(
 }
 
 /// Whether the client waits for `100 Continue`.
-fn is_waiting(request: &S3Request) -> bool {
+fn expects_continue(request: &S3Request) -> bool {
     let expect = request.headers.get("expect").map(http::HeaderValue::as_bytes);
     expect.is_some_and(|expect| expect.eq_ignore_ascii_case(b"100-continue"))
 }
@@ -114,7 +114,7 @@ fn is_refusal(error: &DomainError) -> bool {
 }
 
 /// Returns the body, and a second handle for draining what remains of it.
-fn shared(body: Body) -> (impl Stream<Item = Result<Bytes, BodyError>>, Arc<Mutex<Body>>) {
+fn with_drain_handle(body: Body) -> (impl Stream<Item = Result<Bytes, BodyError>>, Arc<Mutex<Body>>) {
     let rest = Arc::new(Mutex::new(body));
     let body = rest.clone();
     (stream::poll_fn(move |task| body.lock().poll_next_unpin(task)), rest)

@@ -21,19 +21,19 @@ pub(in crate::api::s3) enum Unset {
     /// An empty document.
     Empty,
     /// A document with one element and its text.
-    Says(&'static str, &'static str),
+    DefaultValue(&'static str, &'static str),
 }
 
 impl Unset {
     /// `root`: the document's element.
-    pub(in crate::api::s3) fn answer(self, root: &str, bucket: &Bucket) -> S3Result<S3Response> {
+    pub(in crate::api::s3) fn into_response(self, root: &str, bucket: &Bucket) -> S3Result<S3Response> {
         let mut xml = XmlWriter::with_root(root);
         match self {
             Self::Missing(code, text) => {
                 return Err(S3Error::new(code, text).with("BucketName", &bucket.name));
             }
             Self::Empty => {}
-            Self::Says(name, text) => {
+            Self::DefaultValue(name, text) => {
                 xml.text(name, text);
             }
         }
@@ -48,7 +48,7 @@ pub(in crate::api::s3) async fn get<S: Setting>(
     unset: Unset,
 ) -> S3Result<S3Response> {
     match cx.gateway.control.setting::<S>(&bucket).await? {
-        None => unset.answer(S::ELEMENT, &bucket),
+        None => unset.into_response(S::ELEMENT, &bucket),
         Some(setting) => response(&setting),
     }
 }

@@ -34,13 +34,13 @@ pub(super) async fn read(mut cx: Context, attempt: Attempt) -> S3Result<S3Respon
         // The final read starts after the deadline.
         let is_last = Instant::now() >= deadline || stop.is_cancelled();
         let permit = cx.permit()?.clone();
-        let done = conceal::result(&permit, attempt(&cx, permit.bucket()).await);
-        let is_unchanged = match &done {
+        let outcome = conceal::result(&permit, attempt(&cx, permit.bucket()).await);
+        let is_unchanged = match &outcome {
             Ok(response) => response.status() == StatusCode::NOT_MODIFIED,
             Err(error) => awaits_creation && error.code == Code::NoSuchKey,
         };
         if is_last || !is_unchanged {
-            return done;
+            return outcome;
         }
         if poll.is_none() {
             poll = Some(cx.gateway.items.admit_poll(1, cx.request.requester.is_anonymous())?);
