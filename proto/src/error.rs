@@ -180,37 +180,6 @@ impl RpcError {
         matches!(self, Self::Remote { code: RemoteCode::Conflict, .. })
     }
 
-    /// Whether the same call may succeed at another replica, or here later. ([`Self::StaleEpoch`] is not:
-    /// the caller has to take the newer layout first.)
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            Self::Unreachable { .. }
-            | Self::Timeout
-            | Self::Overloaded { .. }
-            | Self::Refused(_)
-            | Self::StaleKeys { .. }
-            | Self::RejectedRow { .. } => true,
-            Self::StaleEpoch { .. } => false,
-            Self::Remote { code, .. } => match code {
-                RemoteCode::NotFound
-                | RemoteCode::NoSpace
-                | RemoteCode::ReadOnlyDisk
-                | RemoteCode::Io
-                | RemoteCode::Corrupt
-                | RemoteCode::Internal
-                | RemoteCode::ShuttingDown
-                | RemoteCode::NotReady
-                | RemoteCode::BodyFailed => true,
-                RemoteCode::BadRequest
-                | RemoteCode::Unsupported
-                | RemoteCode::Conflict
-                | RemoteCode::Forbidden
-                | RemoteCode::Locked
-                | RemoteCode::Unknown(_) => false,
-            },
-        }
-    }
-
     /// Whether the peer is only unreachable or not ready, which resolves without action. [`Self::StaleEpoch`] needs a newer layout.
     pub fn is_transient(&self) -> bool {
         match self {
@@ -254,7 +223,7 @@ impl RpcError {
             Self::StaleKeys { reason } => (7, 0, reason.as_str(), Bytes::new()),
             Self::RejectedRow { reason } => (6, RemoteCode::Corrupt.number(), reason.as_str(), Bytes::new()),
         };
-        let message = truncate(message).to_owned();
+        let message = message[..message.floor_char_boundary(MAX_ERROR_TEXT)].to_owned();
         codec::encode(&WireError { kind, code, message, data }).into()
     }
 
@@ -278,14 +247,6 @@ impl RpcError {
             _ => Self::Remote { code: RemoteCode::Unknown(u16::from(kind)), message },
         })
     }
-}
-
-fn truncate(text: &str) -> &str {
-    let mut end = text.len().min(MAX_ERROR_TEXT);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
 }
 
 #[derive(Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! Reports of effective access, for a bucket and for a key. What a caller can do is decided by [`crate::api::authorize::effective`].
 
-use super::{Admin, AdminError};
+use super::{Admin, AdminResult};
 use crate::api::authorize::effective;
 use crate::data::control::known::Settings;
 use crate::data::{Bucket, CallerAccess, DomainError, VersioningMode};
@@ -160,7 +160,7 @@ impl AllSettings {
 }
 
 impl Admin {
-    pub(super) async fn all_settings(&self) -> Result<AllSettings, AdminError> {
+    pub(super) async fn all_settings(&self) -> AdminResult<AllSettings> {
         let rows = self.gateway.control.all_settings().await?;
         Ok(AllSettings(rows.into_iter().map(|row| (row.bucket, row)).collect()))
     }
@@ -169,7 +169,7 @@ impl Admin {
         if self.gateway.control.is_expired(key) { no_access("none (the key has expired)") } else { access }
     }
 
-    pub(super) async fn bucket_access(&self, id: BucketId) -> Result<BucketAccess, AdminError> {
+    pub(super) async fn bucket_access(&self, id: BucketId) -> AdminResult<BucketAccess> {
         let control = &self.gateway.control;
         let (row, settings, all_keys) =
             tokio::try_join!(control.bucket_row(id), control.read_settings(id), control.list_keys())?;
@@ -194,7 +194,7 @@ impl Admin {
         Ok(BucketAccess { properties, anonymous: access_of(&bucket, None), other_keys, keys })
     }
 
-    pub(super) async fn key_access(&self, key: KeyRow) -> Result<Vec<AccessToBucket>, AdminError> {
+    pub(super) async fn key_access(&self, key: KeyRow) -> AdminResult<Vec<AccessToBucket>> {
         let (key, mut all) = (Arc::new(key), self.all_settings().await?);
         let mut found = Vec::new();
         for row in self.gateway.control.list_buckets().await? {

@@ -15,7 +15,6 @@ use hayloft_proto::membership::gateways::{Directory, GatewayKey, STEP, merge_sam
 use hayloft_proto::message::membership::{
     AnnounceGateway, GatewayInfo, GatewayRecord, ListGateways, TrafficSamples,
 };
-use hayloft_proto::transport::body::Body;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -162,7 +161,7 @@ impl Announcer {
 
     /// Failures are expected: nodes before 0.3 do not know the message, and the health model reports those that are down.
     async fn send(&self, node: NodeId, announcement: &AnnounceGateway) -> bool {
-        self.membership.cluster().call(node, announcement, Body::empty(), DEADLINE).await.is_ok()
+        self.membership.cluster().request(node, announcement, DEADLINE).await.is_ok()
     }
 
     pub(super) fn id(&self) -> NodeId {
@@ -177,8 +176,8 @@ impl Announcer {
         let (cluster, request) = (self.membership.cluster(), ListGateways { with_traffic });
         let mut answers = Vec::new();
         for nodes in self.membership.connected_nodes().chunks(NODES_READ) {
-            let calls = nodes.iter().map(|node| cluster.call(*node, &request, Body::empty(), DEADLINE));
-            answers.extend(join_all(calls).await.into_iter().flatten().map(|(records, _)| records));
+            let calls = nodes.iter().map(|node| cluster.request(*node, &request, DEADLINE));
+            answers.extend(join_all(calls).await.into_iter().flatten());
             if !answers.is_empty() {
                 break;
             }

@@ -9,7 +9,6 @@ use futures::future::{join, join_all};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{CatchUp, MachineBandwidth, TransferRate, ZoneBandwidth};
 use hayloft_proto::message::membership::{BandwidthReport, GatewayRecord, ReadBandwidth};
-use hayloft_proto::transport::body::Body;
 use std::collections::BTreeMap;
 
 /// The members' bandwidth reports.
@@ -23,8 +22,7 @@ impl Admin {
         let cluster = self.membership.cluster();
         let ask = |node: NodeId| async move {
             // A node that is down, or too old to know the message, is shown as such.
-            let (report, _) = cluster.call(node, &ReadBandwidth {}, Body::empty(), DEADLINE).await.ok()?;
-            Some((node, report))
+            Some((node, cluster.request(node, &ReadBandwidth {}, DEADLINE).await.ok()?))
         };
         let nodes = join_all(self.membership.peers().into_iter().map(|peer| ask(peer.id)));
         // The list tries node after node, and the status must not wait for that while many are unresponsive.
@@ -103,12 +101,10 @@ fn zone(zone: Option<String>, mut machines: Vec<MachineBandwidth>) -> ZoneBandwi
 }
 
 fn add_rates(a: TransferRate, b: TransferRate) -> TransferRate {
+    let limits = a.limit_bytes_per_sec.zip(b.limit_bytes_per_sec);
     TransferRate {
         bytes_per_sec: a.bytes_per_sec.saturating_add(b.bytes_per_sec),
-        limit_bytes_per_sec: a
-            .limit_bytes_per_sec
-            .zip(b.limit_bytes_per_sec)
-            .map(|(a, b)| a.saturating_add(b)),
+        limit_bytes_per_sec: limits.map(|(a, b)| a.saturating_add(b)),
     }
 }
 

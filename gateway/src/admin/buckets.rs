@@ -2,7 +2,7 @@
 
 use super::keys::{paged, permissions};
 use super::search::ambiguous;
-use super::{Admin, AdminError, Call, access, aws_json};
+use super::{Admin, AdminError, AdminResult, Call, access, aws_json};
 use crate::api::s3::xml::encode_setting;
 use crate::data::{self, Bucket, BucketCounters, DomainError, NewBucket};
 use crate::http::date;
@@ -10,7 +10,7 @@ use crate::limits::{CONTROL_PROPAGATION, FAN_OUT};
 use hayloft_common::id::BucketId;
 use hayloft_common::policy;
 use hayloft_common::schema::setting::{BucketPolicy, Kind, Refusal, SETTINGS, Setting as _, Versioning};
-use hayloft_common::schema::{self, BucketRow, KeyId, Permissions};
+use hayloft_common::schema::{self, BucketRow, KeyId, KeyRow, Permissions};
 use hayloft_proto::admin::{
     Alias, BucketAlias, BucketInfo, BucketKey, BucketKeyPermissions, BucketListItem, BucketPermissions,
     BucketSize, ClassConversion, CreateBucket, LocalAlias, Quotas, SetStorageClass, UpdateBucket,
@@ -33,12 +33,17 @@ fn conversion_to_api(record: &data::ClassConversion) -> ClassConversion {
     ClassConversion { converted, converted_bytes, failed, done: is_done }
 }
 
+fn local_aliases(key: &KeyRow, bucket: BucketId) -> Vec<LocalAlias> {
+    let own = key.local_aliases.iter().filter(|(_, target)| target.value == Some(bucket));
+    own.map(|(alias, _)| LocalAlias { access_key_id: key.id.to_string(), alias: alias.clone() }).collect()
+}
+
 pub(super) fn no_such_bucket(text: &str) -> AdminError {
     AdminError::not_found("NoSuchBucket", format!("there is no bucket `{text}`"))
 }
 
 impl Admin {
-    pub(super) async fn list_buckets(&self, call: &Call) -> Result<Vec<BucketListItem>, AdminError> {
+    pub(super) async fn list_buckets(&self, call: &Call) -> AdminResult<Vec<BucketListItem>> {
         let (buckets, keys) =
             tokio::try_join!(self.gateway.control.list_buckets(), self.gateway.control.list_keys())?;
         let mut buckets = paged(call, buckets)?;
@@ -62,23 +67,14 @@ impl Admin {
             id: row.id,
             created: date::iso(row.created_ms),
             global_aliases: row.names(),
-            local_aliases: keys
-                .iter()
-                .flat_map(|key| {
-                    let own = key.local_aliases.iter().filter(|(_, target)| target.value == Some(row.id));
-                    own.map(|(alias, _)| LocalAlias {
-                        access_key_id: key.id.to_string(),
-                        alias: alias.clone(),
-                    })
-                })
-                .collect(),
+            local_aliases: keys.iter().flat_map(|key| local_aliases(key, row.id)).collect(),
             size: size(i, row),
             access: settings.as_mut().map(|all| access::properties(row, &all.take(row.id))),
         });
         Ok(items.collect())
     }
 
-    pub(super) async fn list_buckets_info(&self, call: &Call) -> Result<Vec<BucketInfo>, AdminError> {
+    pub(super) async fn list_buckets_info(&self, call: &Call) -> AdminResult<Vec<BucketInfo>> {
         let mut out = Vec::new();
         for row in paged(call, self.gateway.control.list_buckets().await?)? {
             out.push(self.bucket_to_api(row.id).await?);
@@ -86,7 +82,7 @@ impl Admin {
         Ok(out)
     }
 
-    pub(super) async fn bucket_info(&self, call: &Call) -> Result<BucketInfo, AdminError> {
+    pub(super) async fn bucket_info(&self, call: &Call) -> AdminResult<BucketInfo> {
         let query = &call.query;
         let id = match (query.get("id"), query.get("globalAlias"), query.get("search")) {
             (Some(id), None, None) => bucket_id(id)?,
@@ -101,14 +97,14 @@ impl Admin {
         Ok(info)
     }
 
-    async fn bucket_named(&self, name: &str) -> Result<BucketId, AdminError> {
+    async fn bucket_named(&self, name: &str) -> AdminResult<BucketId> {
         let buckets = self.gateway.control.list_buckets().await?;
         let found = buckets.iter().find(|row| row.names().iter().any(|n| n == name));
         found.map(|row| row.id).ok_or_else(|| no_such_bucket(name))
     }
 
     /// The bucket of that name, or the one whose id begins with `text`.
-    async fn find_bucket(&self, text: &str) -> Result<BucketId, AdminError> {
+    async fn find_bucket(&self, text: &str) -> AdminResult<BucketId> {
         let buckets = self.gateway.control.list_buckets().await?;
         if let Some(row) = buckets.iter().find(|row| row.names().iter().any(|n| n == text)) {
             return Ok(row.id);
@@ -125,7 +121,7 @@ impl Admin {
         }
     }
 
-    async fn bucket_to_api(&self, id: BucketId) -> Result<BucketInfo, AdminError> {
+    async fn bucket_to_api(&self, id: BucketId) -> AdminResult<BucketInfo> {
         let data::BucketInfo { row, keys, counters, items } = self.gateway.control.bucket_info(id).await?;
         let settings = self.gateway.control.read_settings(id).await?;
         let has_origin = matches!(settings.active_origin(), Ok(Some(_)));
@@ -179,7 +175,7 @@ impl Admin {
         })
     }
 
-    pub(super) async fn create_bucket(&self, request: CreateBucket) -> Result<BucketInfo, AdminError> {
+    pub(super) async fn create_bucket(&self, request: CreateBucket) -> AdminResult<BucketInfo> {
         let local =
             request.local_alias.map(|local| (KeyId(local.access_key_id), local.alias, rights(local.allow)));
         let new = NewBucket {
@@ -195,11 +191,7 @@ impl Admin {
         self.bucket_to_api(row.id).await
     }
 
-    pub(super) async fn update_bucket(
-        &self,
-        id: &str,
-        request: UpdateBucket,
-    ) -> Result<BucketInfo, AdminError> {
+    pub(super) async fn update_bucket(&self, id: &str, request: UpdateBucket) -> AdminResult<BucketInfo> {
         let id = bucket_id(id)?;
         let UpdateBucket { website_access, cors_rules, lifecycle_rules, .. } = &request;
         if let Some(access) = website_access {
@@ -236,7 +228,7 @@ impl Admin {
     }
 
     /// Sets a setting, given as JSON (stored form or the AWS CLI's) or as a text with S3's XML; `null` deletes it.
-    async fn set_setting(&self, id: BucketId, name: &str, value: &Value) -> Result<(), AdminError> {
+    async fn set_setting(&self, id: BucketId, name: &str, value: &Value) -> AdminResult<()> {
         let kind = match Kind::named(name) {
             Some(kind) => kind,
             // An unknown setting is never set, so there is nothing to delete.
@@ -254,11 +246,8 @@ impl Admin {
                 let names = self.gateway.control.bucket_row(id).await?.names();
                 let value = aws_json::to_stored_form(kind, value.clone(), &names)
                     .map_err(|why| refused(Refusal::Malformed(why)))?;
-                let document = kind.encode_json(value.to_string().as_bytes());
-                Some(
-                    document
-                        .map_err(|e| AdminError { location: policy_error_location(&value), ..refused(e) })?,
-                )
+                let with_location = |e| AdminError { location: policy_error_location(&value), ..refused(e) };
+                Some(kind.encode_json(value.to_string().as_bytes()).map_err(with_location)?)
             }
         };
         self.gateway.control.set_setting(id, kind.number, document).await?;
@@ -272,7 +261,7 @@ impl Admin {
     }
 
     /// Enables or disables website hosting, together with public read access.
-    async fn set_website(&self, id: BucketId, access: &WebsiteAccess) -> Result<(), AdminError> {
+    async fn set_website(&self, id: BucketId, access: &WebsiteAccess) -> AdminResult<()> {
         let row = self.gateway.control.bucket_row(id).await?;
         let shown = self.bucket_to_api(id).await?;
         let name = row.names().into_iter().next();
@@ -309,12 +298,12 @@ impl Admin {
         Ok(())
     }
 
-    pub(super) async fn delete_bucket(&self, id: &str) -> Result<(), AdminError> {
+    pub(super) async fn delete_bucket(&self, id: &str) -> AdminResult<()> {
         let row = self.gateway.control.bucket_row(bucket_id(id)?).await?;
         Ok(self.gateway.overlay.delete_bucket(&Bucket { name: data::bucket_name(&row), row }).await?)
     }
 
-    pub(super) async fn add_alias(&self, request: BucketAlias) -> Result<BucketInfo, AdminError> {
+    pub(super) async fn add_alias(&self, request: BucketAlias) -> AdminResult<BucketInfo> {
         let id = request.bucket_id;
         match request.alias {
             Alias::Global { global_alias } => {
@@ -327,7 +316,7 @@ impl Admin {
         self.bucket_to_api(id).await
     }
 
-    pub(super) async fn remove_alias(&self, request: BucketAlias) -> Result<BucketInfo, AdminError> {
+    pub(super) async fn remove_alias(&self, request: BucketAlias) -> AdminResult<BucketInfo> {
         let id = request.bucket_id;
         match request.alias {
             Alias::Global { global_alias } => {
@@ -340,11 +329,7 @@ impl Admin {
         self.bucket_to_api(id).await
     }
 
-    pub(super) async fn allow(
-        &self,
-        request: BucketKeyPermissions,
-        give: bool,
-    ) -> Result<BucketInfo, AdminError> {
+    pub(super) async fn allow(&self, request: BucketKeyPermissions, give: bool) -> AdminResult<BucketInfo> {
         let (id, key) = (request.bucket_id, KeyId(request.access_key_id));
         if give {
             self.gateway.control.allow(id, &key, rights(request.permissions)).await?;
@@ -365,6 +350,6 @@ fn text(value: &Value) -> Option<String> {
     value.as_str().map(str::to_owned)
 }
 
-pub(super) fn bucket_id(text: &str) -> Result<BucketId, AdminError> {
+pub(super) fn bucket_id(text: &str) -> AdminResult<BucketId> {
     text.parse().map_err(|_| no_such_bucket(text))
 }

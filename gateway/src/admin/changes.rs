@@ -377,6 +377,7 @@ impl Admin {
 
     fn cluster_change(&self, endpoint: Endpoint, body: &Value) -> String {
         use Endpoint as E;
+        let signed = || details(self.roster_additions(body["roster"].as_str().unwrap_or_default()));
         match endpoint {
             E::UpdateClusterLayout => {
                 let roles = body["roles"].as_array().into_iter().flatten().map(|role| self.role_change(role));
@@ -389,12 +390,7 @@ impl Admin {
                 format!("staged a layout change{}", details(roles.chain(parameters)))
             }
             E::ForgetClusterNode => format!("forgot node {}", self.node_label(&text(&body["id"]))),
-            E::ImportRoster => {
-                format!(
-                    "applied a signed change{}",
-                    details(self.roster_additions(body["roster"].as_str().unwrap_or_default()))
-                )
-            }
+            E::ImportRoster => format!("applied a signed change{}", signed()),
             E::CreateInvitation => {
                 let grant =
                     [around("zone \"", &body["zone"], "\""), when(&body["bridgeOnly"], "bridge only")];
@@ -402,8 +398,7 @@ impl Admin {
             }
             E::RemoveMachine => {
                 let force = when(&body["force"], ", with force");
-                let signed = details(self.roster_additions(body["roster"].as_str().unwrap_or_default()));
-                format!("removed {}{force}{signed}", self.removal_label(&text(&body["name"])))
+                format!("removed {}{force}{}", self.removal_label(&text(&body["name"])), signed())
             }
             E::RevertClusterLayout => "discarded the staged layout changes".to_owned(),
             E::ApplyClusterLayout => format!("applied layout version {}", body["version"]),

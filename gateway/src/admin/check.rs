@@ -1,6 +1,6 @@
 //! `GET /check?domain=`: a reverse proxy asks this before it obtains a certificate for a domain (on-demand TLS).
 
-use super::{Admin, AdminError, response};
+use super::{Admin, AdminError, AdminResult, response};
 use crate::data::DomainError;
 use crate::http::body::ResponseBody;
 use crate::http::query::Query;
@@ -11,7 +11,7 @@ use http::{Response, StatusCode};
 
 impl Admin {
     /// Accepts a bucket under the S3 root domain, and a website bucket under the web root domain or by its bare name.
-    pub(super) async fn check_domain(&self, query: &str) -> Result<Response<ResponseBody>, AdminError> {
+    pub(super) async fn check_domain(&self, query: &str) -> AdminResult<Response<ResponseBody>> {
         let query = Query::parse(query).unwrap_or_default();
         let domain =
             query.get("domain").ok_or_else(|| AdminError::bad("the query parameter `domain` is missing"))?;

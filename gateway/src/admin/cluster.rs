@@ -1,13 +1,12 @@
 //! The list of nodes: showing it, and removing a node from it.
 
 use super::health::{Facts, NodeFacts, assess, bridged_routes, next_steps, suggest_witness};
-use super::{Admin, AdminError};
+use super::{Admin, AdminError, AdminResult};
 use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Role};
 use hayloft_proto::admin::{ClusterStatus, Disk, DiskSpace, ForgetClusterNode, Node, NodeRole, NodeState};
 use hayloft_proto::message::membership::{DiskStatus, NodeStatus, ReadStatus};
-use hayloft_proto::transport::body::Body;
 use std::time::Duration;
 
 /// The timeout of a node's status request.
@@ -15,12 +14,10 @@ const STATUS_DEADLINE: Duration = Duration::from_secs(3);
 
 impl Admin {
     pub(super) async fn fetch_status(&self, node: NodeId) -> Option<NodeStatus> {
-        let cluster = self.membership.cluster();
-        let answer = cluster.call(node, &ReadStatus {}, Body::empty(), STATUS_DEADLINE).await;
-        answer.ok().map(|(status, _)| status)
+        self.membership.cluster().request(node, &ReadStatus {}, STATUS_DEADLINE).await.ok()
     }
 
-    pub(super) async fn cluster_status(&self) -> Result<ClusterStatus, AdminError> {
+    pub(super) async fn cluster_status(&self) -> AdminResult<ClusterStatus> {
         // Refreshes the membership first. If no node answers, the last known state is shown.
         self.membership.round().await;
         let ((), reports) = futures::future::join(self.monitor.poll_nodes(), self.bandwidth_reports()).await;
@@ -31,16 +28,13 @@ impl Admin {
             next_steps.extend(suggest_witness(&facts));
         }
         let Facts { layout, staged, nodes, .. } = facts;
+        let staged_role = |id: NodeId| staged.roles().find(|(node, _)| *node == id)?.1.map(node_role);
         let shown = |(id, node): (NodeId, NodeFacts)| Node {
             used_bytes: node.current().and_then(|report| report.used_bytes),
             machine: node.machine.clone(),
             bridge_only: node.bridge_only,
             removed: node.removed,
-            staged_role: staged
-                .roles()
-                .find(|(staged, _)| *staged == id)
-                .and_then(|(_, role)| role)
-                .map(node_role),
+            staged_role: staged_role(id),
             ..self.node(&layout, id, node.current().map(|report| report.status.clone()))
         };
         Ok(ClusterStatus {
@@ -53,10 +47,7 @@ impl Admin {
     }
 
     /// Removes a node that is gone from every member's list of nodes.
-    pub(super) async fn forget_node(
-        &self,
-        request: ForgetClusterNode,
-    ) -> Result<ForgetClusterNode, AdminError> {
+    pub(super) async fn forget_node(&self, request: ForgetClusterNode) -> AdminResult<ForgetClusterNode> {
         let (id, (layout, staged)) = (request.id, self.layout.current().await?);
         let name = self.name_of(id);
         let refuse = |why: &str| {

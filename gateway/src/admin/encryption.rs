@@ -1,7 +1,7 @@
 //! GetEncryption, and the checks of an imported roster that changes the keys.
 
 use super::health::{encryption_notes, encryption_status, rejected_rows};
-use super::{Admin, AdminError, Call};
+use super::{Admin, AdminError, AdminResult, Call};
 use hayloft_common::capability::{Capability, Requirement, UpgradeRequired};
 use hayloft_common::crypt::KeyState;
 use hayloft_proto::admin::{EncryptionInfo, NextStep};
@@ -44,7 +44,7 @@ fn roster_prerequisites(roster: Option<&Roster>) -> Vec<NextStep> {
 }
 
 /// Refuses a roster that was signed for a key state other than the cluster's.
-fn check_key_order(before: Option<&Roster>, after: &Roster) -> Result<(), AdminError> {
+fn check_key_order(before: Option<&Roster>, after: &Roster) -> AdminResult<()> {
     let keys: KeyState = before.map(Roster::key_state).unwrap_or_default();
     let refuse = |text: &str| Err(AdminError::conflict("KeysChanged", text));
     if after.key_state().oldest > keys.oldest {
@@ -66,7 +66,7 @@ fn check_key_order(before: Option<&Roster>, after: &Roster) -> Result<(), AdminE
 }
 
 impl Admin {
-    pub(super) async fn encryption_info(&self, call: &Call) -> Result<EncryptionInfo, AdminError> {
+    pub(super) async fn encryption_info(&self, call: &Call) -> AdminResult<EncryptionInfo> {
         if call.flag("recheck") {
             self.monitor.recheck_encryption();
         }
@@ -106,7 +106,7 @@ impl Admin {
     }
 
     /// A roster entry cannot be undone, so every import is checked here first.
-    pub(super) fn check_key_change(&self, before: Option<&Roster>, after: &Roster) -> Result<(), AdminError> {
+    pub(super) fn check_key_change(&self, before: Option<&Roster>, after: &Roster) -> AdminResult<()> {
         check_key_order(before, after)?;
         if !after.key_state().is_encrypted() || before.is_some_and(|roster| roster.key_state().is_encrypted())
         {

@@ -1,7 +1,7 @@
 //! Events: problems and layout changes that a gateway observes, and ListEvents.
 
 use super::changes::is_export_poll;
-use super::{Admin, AdminError, Call};
+use super::{Admin, AdminError, AdminResult, Call};
 use hayloft_common::layout::Phase;
 use hayloft_proto::admin::{Endpoint, EventKind, EventList};
 use std::collections::BTreeMap;
@@ -105,7 +105,7 @@ impl Admin {
         }
     }
 
-    pub(super) async fn list_events(&self, call: &Call) -> Result<EventList, AdminError> {
+    pub(super) async fn list_events(&self, call: &Call) -> AdminResult<EventList> {
         let limit = call.query.get("limit").map_or(Ok(100), str::parse);
         let limit: usize = limit.map_err(|_| AdminError::bad("`limit` must be a number"))?;
         let (events, items) = (&self.gateway.events, &self.gateway.items);

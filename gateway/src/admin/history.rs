@@ -1,6 +1,6 @@
 //! The progress of a layout change: the live versions, and what the current phase waits for.
 
-use super::{Admin, AdminError};
+use super::{Admin, AdminResult};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Acks, ActiveLayout, Layout, Phase, risk, waits_for};
 use hayloft_proto::admin::{
@@ -13,7 +13,7 @@ use std::time::Duration;
 const DOWN_AFTER: Duration = Duration::from_mins(1);
 
 impl Admin {
-    pub(super) async fn layout_history(&self) -> Result<ClusterLayoutHistory, AdminError> {
+    pub(super) async fn layout_history(&self) -> AdminResult<ClusterLayoutHistory> {
         let (layout, _) = self.layout.current().await?;
         let acks = self.membership.progress();
         let ids: Vec<NodeId> = match layout.phase {

@@ -4,7 +4,7 @@ use super::delegation::KEY_SECRETS;
 use super::search::find_one;
 use super::state::Holder;
 use super::tokens::expiration;
-use super::{Admin, AdminError, Call};
+use super::{Admin, AdminError, AdminResult, Call};
 use crate::data::{KeyChange, NewKey};
 use crate::http::date;
 use hayloft_common::id::BucketId;
@@ -15,7 +15,7 @@ use hayloft_proto::admin::{
 use std::collections::BTreeMap;
 
 impl Admin {
-    pub(super) async fn list_keys(&self, call: &Call) -> Result<Vec<KeyListItem>, AdminError> {
+    pub(super) async fn list_keys(&self, call: &Call) -> AdminResult<Vec<KeyListItem>> {
         let keys = self.gateway.control.list_keys().await?;
         let items = keys.iter().map(|row| KeyListItem {
             id: row.id.to_string(),
@@ -27,12 +27,12 @@ impl Admin {
         paged(call, items.collect())
     }
 
-    pub(super) async fn list_keys_info(&self, call: &Call) -> Result<Vec<KeyInfo>, AdminError> {
+    pub(super) async fn list_keys_info(&self, call: &Call) -> AdminResult<Vec<KeyInfo>> {
         let (keys, buckets) = (self.gateway.control.list_keys().await?, self.buckets_by_id().await?);
         Ok(paged(call, keys)?.iter().map(|row| self.describe_key(row, &buckets, false)).collect())
     }
 
-    pub(super) async fn key_info(&self, call: &Call) -> Result<KeyInfo, AdminError> {
+    pub(super) async fn key_info(&self, call: &Call) -> AdminResult<KeyInfo> {
         let show = call.flag("showSecretKey");
         if show {
             call.holder.require(KEY_SECRETS, "show secret keys")?;
@@ -50,18 +50,14 @@ impl Admin {
         Ok(info)
     }
 
-    async fn find_key(&self, text: &str) -> Result<KeyId, AdminError> {
+    async fn find_key(&self, text: &str) -> AdminResult<KeyId> {
         let keys = self.gateway.control.list_keys().await?;
         let found = find_one("keys", text, &keys, |key| (key.id.to_string(), key.name.value.clone()))?;
         let none = || AdminError::not_found("NoSuchAccessKey", format!("no key matches `{text}`"));
         found.map(|key| key.id.clone()).ok_or_else(none)
     }
 
-    pub(super) async fn create_key(
-        &self,
-        holder: &Holder,
-        settings: KeySettings,
-    ) -> Result<KeyInfo, AdminError> {
+    pub(super) async fn create_key(&self, holder: &Holder, settings: KeySettings) -> AdminResult<KeyInfo> {
         let new = NewKey {
             name: settings.name.clone().unwrap_or_default(),
             expires_ms: expiration(settings.expiration.as_deref(), settings.never_expires)?.flatten(),
@@ -74,7 +70,7 @@ impl Admin {
         self.key_to_api(&row, true).await
     }
 
-    pub(super) async fn import_key(&self, import: ImportKey) -> Result<KeyInfo, AdminError> {
+    pub(super) async fn import_key(&self, import: ImportKey) -> AdminResult<KeyInfo> {
         for (what, is_valid) in [
             ("accessKeyId", KeyId::is_well_formed(&import.access_key_id)),
             ("secretAccessKey", KeyId::is_valid_secret(&import.secret_access_key)),
@@ -84,11 +80,8 @@ impl Admin {
             }
         }
         let new = NewKey { name: import.name.unwrap_or_default(), ..NewKey::default() };
-        let row = self
-            .gateway
-            .control
-            .import_key(KeyId(import.access_key_id), import.secret_access_key, new)
-            .await?;
+        let id = KeyId(import.access_key_id);
+        let row = self.gateway.control.import_key(id, import.secret_access_key, new).await?;
         self.key_to_api(&row, true).await
     }
 
@@ -97,7 +90,7 @@ impl Admin {
         holder: &Holder,
         id: &str,
         settings: KeySettings,
-    ) -> Result<KeyInfo, AdminError> {
+    ) -> AdminResult<KeyInfo> {
         let create_bucket = match (settings.allow, settings.deny) {
             (_, Some(KeyPermissions { create_bucket: true })) => Some(false),
             (Some(KeyPermissions { create_bucket: true }), _) => Some(true),
@@ -122,15 +115,15 @@ impl Admin {
         self.key_to_api(&row, false).await
     }
 
-    pub(super) async fn delete_key(&self, id: &str) -> Result<(), AdminError> {
+    pub(super) async fn delete_key(&self, id: &str) -> AdminResult<()> {
         Ok(self.gateway.control.delete_key(&KeyId(id.to_owned())).await?)
     }
 
-    async fn key_to_api(&self, row: &KeyRow, show_secret: bool) -> Result<KeyInfo, AdminError> {
+    async fn key_to_api(&self, row: &KeyRow, show_secret: bool) -> AdminResult<KeyInfo> {
         Ok(self.describe_key(row, &self.buckets_by_id().await?, show_secret))
     }
 
-    async fn buckets_by_id(&self) -> Result<BTreeMap<BucketId, BucketRow>, AdminError> {
+    async fn buckets_by_id(&self) -> AdminResult<BTreeMap<BucketId, BucketRow>> {
         Ok(self.gateway.control.list_buckets().await?.into_iter().map(|row| (row.id, row)).collect())
     }
 
@@ -175,7 +168,7 @@ impl Admin {
     }
 }
 
-fn authorize_create_bucket(holder: &Holder) -> Result<(), AdminError> {
+fn authorize_create_bucket(holder: &Holder) -> AdminResult<()> {
     Ok(holder.require(Endpoint::CreateBucket.name(), "allow a key to create buckets")?)
 }
 
@@ -184,7 +177,7 @@ pub(super) fn permissions(rights: Permissions) -> BucketPermissions {
 }
 
 /// The part of a list that `offset` and `limit` ask for.
-pub(super) fn paged<T>(call: &Call, items: Vec<T>) -> Result<Vec<T>, AdminError> {
+pub(super) fn paged<T>(call: &Call, items: Vec<T>) -> AdminResult<Vec<T>> {
     let number = |name: &str, default: usize| match call.query.get(name) {
         None => Ok(default),
         Some(text) => text.parse().map_err(|_| AdminError::bad(format!("`{name}` is not a number"))),

@@ -4,7 +4,7 @@ mod peak;
 
 use super::cluster::node_role;
 use super::health::layout_warnings;
-use super::{Admin, AdminError};
+use super::{Admin, AdminResult};
 use crate::admin::layout_changes::{Applied, ApplyError, Plan};
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
@@ -26,15 +26,12 @@ const MAX_REPORT_AGE: Duration = Duration::from_secs(1);
 const COUNT_DEADLINE: Duration = Duration::from_secs(5);
 
 impl Admin {
-    pub(super) async fn cluster_layout(&self) -> Result<ClusterLayout, AdminError> {
+    pub(super) async fn cluster_layout(&self) -> AdminResult<ClusterLayout> {
         let (layout, staged) = self.layout.current().await?;
         Ok(self.described(layout.newest(), &staged))
     }
 
-    pub(super) async fn update_layout(
-        &self,
-        request: UpdateClusterLayout,
-    ) -> Result<ClusterLayout, AdminError> {
+    pub(super) async fn update_layout(&self, request: UpdateClusterLayout) -> AdminResult<ClusterLayout> {
         let (before, staged) = self.layout.current().await?;
         let newest = before.newest();
         let mut roles: Vec<(NodeId, Option<Role>)> = Vec::new();
@@ -44,10 +41,8 @@ impl Admin {
             }
             roles.push(check_change(newest, &staged, change)?);
         }
-        let parameters = match request.parameters {
-            Some(wanted) => Some(check_parameters(staged.parameters_for(newest), wanted)?),
-            None => None,
-        };
+        let check = |wanted| check_parameters(staged.parameters_for(newest), wanted);
+        let parameters = request.parameters.map(check).transpose()?;
         let partition_bits = match request.parameters.and_then(|wanted| wanted.partition_bits) {
             Some(bits) => self.partition_bits_to_stage(newest, bits)?,
             None => None,
@@ -91,7 +86,7 @@ impl Admin {
         }
     }
 
-    pub(super) async fn preview_layout(&self) -> Result<LayoutPreview, AdminError> {
+    pub(super) async fn preview_layout(&self) -> AdminResult<LayoutPreview> {
         let (layout, staged) = self.layout.current().await?;
         self.refresh_usage(&layout).await;
         let fits = |plan: Plan| self.check_usage(&layout, &plan.layout).map(|()| plan);
@@ -105,10 +100,7 @@ impl Admin {
         }
     }
 
-    pub(super) async fn apply_layout(
-        &self,
-        request: ApplyClusterLayout,
-    ) -> Result<AppliedLayout, AdminError> {
+    pub(super) async fn apply_layout(&self, request: ApplyClusterLayout) -> AdminResult<AppliedLayout> {
         self.refresh_usage(&self.membership.cluster().layout()).await;
         let applied =
             self.layout.apply_if(request.version, |before, next| self.check_usage(before, next)).await;
@@ -183,15 +175,12 @@ impl Admin {
         ApplyError::BadRequest(nodes.into_iter().fold(error.to_string(), name))
     }
 
-    pub(super) async fn revert_layout(&self) -> Result<ClusterLayout, AdminError> {
+    pub(super) async fn revert_layout(&self) -> AdminResult<ClusterLayout> {
         let (layout, staged) = self.layout.stage(StagedChanges::clear).await?;
         Ok(self.described(layout.newest(), &staged))
     }
 
-    pub(super) async fn skip_dead_nodes(
-        &self,
-        request: SkipDeadNodes,
-    ) -> Result<SkippedDeadNodes, AdminError> {
+    pub(super) async fn skip_dead_nodes(&self, request: SkipDeadNodes) -> AdminResult<SkippedDeadNodes> {
         let skipped = self
             .layout
             .skip_dead(request.version, request.allow_missing_data, self.monitor.losses().await)

@@ -22,7 +22,6 @@ use hayloft_proto::membership::Membership;
 use hayloft_proto::membership::layout_consensus::{AgreeError, Agreement};
 use hayloft_proto::message::Message;
 use hayloft_proto::message::membership::{ReadStatus, StageChanges};
-use hayloft_proto::transport::body::Body;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -175,11 +174,8 @@ impl LayoutManager {
         nodes: Vec<NodeId>,
         message: &M,
     ) -> Vec<(NodeId, Result<M::Reply, RpcError>)> {
-        let calls = nodes.into_iter().map(|node| async move {
-            let answer = self.cluster().call(node, message, Body::empty(), DEADLINE).await;
-            (node, answer.map(|(reply, _)| reply))
-        });
-        futures::future::join_all(calls).await
+        let call = |node| async move { (node, self.cluster().request(node, message, DEADLINE).await) };
+        futures::future::join_all(nodes.into_iter().map(call)).await
     }
 
     /// Computes what applying would do, without doing it: the layout that follows the newest one.
@@ -298,13 +294,9 @@ impl LayoutManager {
         if newest.shares.is_empty() {
             nodes.extend(before.storage_nodes());
             nodes.extend(before.queued.iter().flat_map(Layout::storage_nodes));
-            old.extend(
-                self.cluster()
-                    .require(Capability::Shares)
-                    .err()
-                    .into_iter()
-                    .flat_map(|refusal| refusal.members),
-            );
+            if let Err(refusal) = self.cluster().require(Capability::Shares) {
+                old.extend(refusal.members);
+            }
         } else {
             nodes.retain(|node| !newest.roles.contains_key(node));
         }

@@ -113,6 +113,8 @@ pub struct AdminError {
     location: Option<String>,
 }
 
+type AdminResult<T> = Result<T, AdminError>;
+
 impl AdminError {
     fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
         Self { status, code, message: message.into(), location: None }
@@ -223,13 +225,12 @@ struct Call {
 }
 
 impl Call {
-    /// The body as JSON.
-    fn json<T: DeserializeOwned>(&self) -> Result<T, AdminError> {
+    fn json<T: DeserializeOwned>(&self) -> AdminResult<T> {
         strict::read(&self.body).map_err(AdminError::bad)
     }
 
     /// The body as JSON, for endpoints at which it is optional.
-    fn json_or_default<T: DeserializeOwned + Default>(&self) -> Result<T, AdminError> {
+    fn json_or_default<T: DeserializeOwned + Default>(&self) -> AdminResult<T> {
         if self.body.is_empty() { Ok(T::default()) } else { self.json() }
     }
 
@@ -239,7 +240,7 @@ impl Call {
     }
 
     /// A required query parameter.
-    fn need(&self, name: &str) -> Result<&str, AdminError> {
+    fn need(&self, name: &str) -> AdminResult<&str> {
         self.query
             .get(name)
             .ok_or_else(|| AdminError::bad(format!("the query parameter `{name}` is missing")))
@@ -274,11 +275,7 @@ impl Handler for Admin {
 }
 
 impl Admin {
-    async fn route(
-        &self,
-        path: &str,
-        request: Request<RequestBody>,
-    ) -> Result<Response<ResponseBody>, AdminError> {
+    async fn route(&self, path: &str, request: Request<RequestBody>) -> AdminResult<Response<ResponseBody>> {
         match (request.method(), path) {
             (&Method::GET, "/health") => return Ok(self.health()),
             (&Method::GET, "/metrics") => return self.render_metrics(bearer(&request)).await,
@@ -309,9 +306,8 @@ impl Admin {
         holder: Holder,
         path: &str,
         request: Request<RequestBody>,
-    ) -> Result<Response<ResponseBody>, AdminError> {
-        let endpoint = path.strip_prefix("/v2/").and_then(Endpoint::from_name);
-        let Some(endpoint) = endpoint else {
+    ) -> AdminResult<Response<ResponseBody>> {
+        let Some(endpoint) = path.strip_prefix("/v2/").and_then(Endpoint::from_name) else {
             return Err(AdminError::bad(format!("there is no endpoint {path}")));
         };
         if !holder.covers(endpoint.name()) {
@@ -339,7 +335,7 @@ impl Admin {
         Ok(response)
     }
 
-    async fn run(&self, endpoint: Endpoint, call: &Call) -> Result<Response<ResponseBody>, AdminError> {
+    async fn run(&self, endpoint: Endpoint, call: &Call) -> AdminResult<Response<ResponseBody>> {
         match endpoint {
             Endpoint::GetClusterStatus => json(&self.cluster_status().await?),
             Endpoint::GetClusterHealth => json(&self.monitor.current_health().await),
@@ -428,7 +424,7 @@ impl Admin {
         }
     }
 
-    async fn render_metrics(&self, given: Option<&str>) -> Result<Response<ResponseBody>, AdminError> {
+    async fn render_metrics(&self, given: Option<&str>) -> AdminResult<Response<ResponseBody>> {
         let allowed = {
             let access = self.access.load();
             match (&access.metrics_token, given) {
@@ -487,7 +483,7 @@ fn bearer<T>(request: &Request<T>) -> Option<&str> {
     Some(token.trim()).filter(|token| !token.is_empty())
 }
 
-async fn read_body(mut body: RequestBody) -> Result<Bytes, AdminError> {
+async fn read_body(mut body: RequestBody) -> AdminResult<Bytes> {
     let mut all = Vec::new();
     while let Some(chunk) = body.next().await {
         let chunk = chunk.map_err(|_| AdminError::bad("the body could not be read"))?;
@@ -500,7 +496,7 @@ async fn read_body(mut body: RequestBody) -> Result<Bytes, AdminError> {
     Ok(all.into())
 }
 
-fn json<T: Serialize>(value: &T) -> Result<Response<ResponseBody>, AdminError> {
+fn json<T: Serialize>(value: &T) -> AdminResult<Response<ResponseBody>> {
     let body = serde_json::to_vec(value).map_err(|e| AdminError::internal(e.to_string()))?;
     Ok(response(StatusCode::OK, "application/json", body.into()))
 }

@@ -1,8 +1,8 @@
 //! Information and statistics of single nodes, and of the whole cluster.
 
 use super::health::{assess, usable_metadata};
-use super::operate::Named;
-use super::{Admin, AdminError, Call};
+use super::operate::{Named, per_node};
+use super::{Admin, AdminResult, Call};
 use futures::future::join_all;
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
@@ -10,33 +10,44 @@ use hayloft_proto::admin::{
     BlockStatistics, ClusterStatistics, ConnectionParameters, ConnectionResult, NodeInfo, NodeUsage, PerNode,
     StoredData,
 };
+use hayloft_proto::message::membership::NodeStatus;
 use hayloft_proto::message::operate::ListBlockErrors;
-use hayloft_proto::transport::body::Body;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(5);
 
+fn no_response() -> String {
+    "the node did not respond".to_owned()
+}
+
+fn node_usage(status: &NodeStatus, resync_errors: usize) -> NodeUsage {
+    let disks = status.disks.iter().map(|disk| {
+        let (available, total) = (human_size(disk.available), human_size(disk.total));
+        format!("{}: {available} of {total} free, {}", disk.path, disk.health)
+    });
+    let resync_queue_len = status.to_fetch.map_or(0, |left| left.blocks);
+    NodeUsage {
+        freeform: disks.collect::<Vec<_>>().join("\n"),
+        table_stats: Vec::new(),
+        block_manager_stats: BlockStatistics { rc_entries: 0, resync_queue_len, resync_errors },
+    }
+}
+
 impl Admin {
-    pub(super) async fn node_info(&self, call: &Call) -> Result<PerNode<NodeInfo>, AdminError> {
+    pub(super) async fn node_info(&self, call: &Call) -> AdminResult<PerNode<NodeInfo>> {
         let layout = self.membership.cluster().layout();
-        let mut out = PerNode { success: BTreeMap::new(), error: BTreeMap::new() };
         let nodes = match self.named(call)? {
             Named::Gateway => {
                 let id = self.membership.cluster().pool().local_id();
-                out.success.insert(id, self.common_info(id));
-                return Ok(out);
+                return Ok(per_node([(id, Ok(self.common_info(id)))]));
             }
             Named::Nodes(nodes) => nodes,
         };
         let statuses = join_all(nodes.iter().map(|node| self.fetch_status(*node))).await;
-        for (node, status) in nodes.into_iter().zip(statuses) {
-            if status.is_none() {
-                out.error.insert(node, "the node did not respond".to_owned());
-                continue;
-            }
-            let (shown, common) = (self.node(&layout, node, status), self.common_info(node));
-            let info = NodeInfo {
+        let info = |node: NodeId, status: Option<NodeStatus>| {
+            let status = status.ok_or_else(no_response)?;
+            let (shown, common) = (self.node(&layout, node, Some(status)), self.common_info(node));
+            Ok(NodeInfo {
                 draining: shown.draining,
                 addr: shown.addr,
                 hostname: shown.hostname,
@@ -46,10 +57,9 @@ impl Admin {
                 disks: shown.disks,
                 garage_version: shown.garage_version.unwrap_or(common.garage_version),
                 ..common
-            };
-            out.success.insert(node, info);
-        }
-        Ok(out)
+            })
+        };
+        Ok(per_node(nodes.into_iter().zip(statuses).map(|(node, status)| (node, info(node, status)))))
     }
 
     /// The fields common to every running member, including this gateway.
@@ -75,43 +85,19 @@ impl Admin {
         }
     }
 
-    pub(super) async fn node_statistics(&self, call: &Call) -> Result<PerNode<NodeUsage>, AdminError> {
+    pub(super) async fn node_statistics(&self, call: &Call) -> AdminResult<PerNode<NodeUsage>> {
         let cluster = self.membership.cluster();
-        let mut out = PerNode { success: BTreeMap::new(), error: BTreeMap::new() };
-        let ask = |node: NodeId| async move {
-            let errors = cluster.call(node, &ListBlockErrors {}, Body::empty(), DEADLINE).await;
-            (node, self.fetch_status(node).await, errors)
+        let fetch = |node: NodeId| async move {
+            let errors = cluster.request(node, &ListBlockErrors {}, DEADLINE).await;
+            match (self.fetch_status(node).await, errors) {
+                (Some(status), Ok(reply)) => (node, Ok(node_usage(&status, reply.errors.len()))),
+                _ => (node, Err(no_response())),
+            }
         };
-        for (node, status, errors) in join_all(self.nodes(call)?.into_iter().map(ask)).await {
-            let (Some(status), Ok((errors, _))) = (status, errors) else {
-                out.error.insert(node, "the node did not respond".to_owned());
-                continue;
-            };
-            let disks = status.disks.iter().map(|disk| {
-                format!(
-                    "{}: {} of {} free, {}",
-                    disk.path,
-                    human_size(disk.available),
-                    human_size(disk.total),
-                    disk.health
-                )
-            });
-            let waiting = status.to_fetch.map_or(0, |left| left.blocks);
-            let statistics = NodeUsage {
-                freeform: disks.collect::<Vec<_>>().join("\n"),
-                table_stats: Vec::new(),
-                block_manager_stats: BlockStatistics {
-                    rc_entries: 0,
-                    resync_queue_len: waiting,
-                    resync_errors: errors.errors.len(),
-                },
-            };
-            out.success.insert(node, statistics);
-        }
-        Ok(out)
+        Ok(per_node(join_all(self.nodes(call)?.into_iter().map(fetch)).await))
     }
 
-    pub(super) async fn cluster_statistics(&self) -> Result<ClusterStatistics, AdminError> {
+    pub(super) async fn cluster_statistics(&self) -> AdminResult<ClusterStatistics> {
         let (stored, ()) = futures::future::join(self.monitor.count(), self.monitor.poll_nodes()).await;
         let StoredData { buckets, objects, bytes, .. } = stored?;
         let facts = self.monitor.facts();

@@ -1,7 +1,7 @@
 //! Object endpoints: inspection, point-in-time restore, snapshots and cleanup of uploads.
 
 use super::buckets::bucket_id;
-use super::{Admin, AdminError, Call};
+use super::{Admin, AdminError, AdminResult, Call};
 use crate::data::{Bucket, Restore};
 use crate::http::date;
 use hayloft_common::config::size::parse_duration;
@@ -21,10 +21,7 @@ use std::time::Duration;
 
 impl Admin {
     /// Restores objects to their state at a point in time.
-    pub(super) async fn restore_objects(
-        &self,
-        request: RestoreObjects,
-    ) -> Result<RestoredObjects, AdminError> {
+    pub(super) async fn restore_objects(&self, request: RestoreObjects) -> AdminResult<RestoredObjects> {
         let RestoreObjects { bucket_id, prefix, at, exact, dry_run, after } = request;
         let kept = self.gateway.control.read_settings(bucket_id).await?.get::<Snapshots>()?;
         let at_ms = match kept.as_ref().and_then(|kept| kept.named(&at)) {
@@ -52,7 +49,7 @@ impl Admin {
     }
 
     /// Parses a point in time: a date, or a duration before now.
-    fn parse_time(&self, text: &str) -> Result<u64, AdminError> {
+    fn parse_time(&self, text: &str) -> AdminResult<u64> {
         let now_ms = self.monitor.now_ms();
         let ago = |ago: Duration| now_ms.saturating_sub(ago.as_millis() as u64);
         read_iso(text).or_else(|| parse_duration(text).ok().map(ago)).ok_or_else(|| {
@@ -61,15 +58,12 @@ impl Admin {
         })
     }
 
-    pub(super) async fn stored_bucket(&self, id: BucketId) -> Result<Arc<Bucket>, AdminError> {
+    pub(super) async fn stored_bucket(&self, id: BucketId) -> AdminResult<Arc<Bucket>> {
         let row = self.gateway.control.bucket_row(id).await?;
         Ok(Arc::new(Bucket { name: row.id.to_string(), row }))
     }
 
-    pub(super) async fn create_snapshot(
-        &self,
-        request: CreateBucketSnapshot,
-    ) -> Result<BucketSnapshot, AdminError> {
+    pub(super) async fn create_snapshot(&self, request: CreateBucketSnapshot) -> AdminResult<BucketSnapshot> {
         let CreateBucketSnapshot { bucket_id, name, at } = request;
         let row = self.gateway.control.bucket_row(bucket_id).await?;
         let at_ms = at.map(|at| self.parse_time(&at)).transpose()?;
@@ -77,15 +71,12 @@ impl Admin {
         Ok(BucketSnapshot { name: snapshot.name, at: snapshot.at })
     }
 
-    pub(super) async fn delete_snapshot(&self, request: DeleteBucketSnapshot) -> Result<Value, AdminError> {
+    pub(super) async fn delete_snapshot(&self, request: DeleteBucketSnapshot) -> AdminResult<Value> {
         self.gateway.control.drop_snapshot(request.bucket_id, &request.name).await?;
         Ok(json!({}))
     }
 
-    pub(super) async fn schedule_snapshots(
-        &self,
-        request: ScheduleBucketSnapshots,
-    ) -> Result<Value, AdminError> {
+    pub(super) async fn schedule_snapshots(&self, request: ScheduleBucketSnapshots) -> AdminResult<Value> {
         let ScheduleBucketSnapshots { bucket_id, every_hours, keep } = request;
         let row = self.gateway.control.bucket_row(bucket_id).await?;
         let schedule = (every_hours > 0).then_some(Schedule { every_hours, keep });
@@ -97,7 +88,7 @@ impl Admin {
     pub(super) async fn cleanup_uploads(
         &self,
         request: CleanupIncompleteUploads,
-    ) -> Result<CleanedUploads, AdminError> {
+    ) -> AdminResult<CleanedUploads> {
         let bucket = self.stored_bucket(request.bucket_id).await?;
         let now_ms = self.gateway.env().confirmed_wall_millis().ok_or_else(|| {
             AdminError::unavailable(
@@ -109,7 +100,7 @@ impl Admin {
     }
 
     /// Describes how an object is stored, without revealing any key.
-    pub(super) async fn inspect_object(&self, call: &Call) -> Result<InspectedObject, AdminError> {
+    pub(super) async fn inspect_object(&self, call: &Call) -> AdminResult<InspectedObject> {
         let (id, key) = (bucket_id(call.need("bucketId")?)?, call.need("key")?);
         let bucket = self.stored_bucket(id).await?;
         let head = self.gateway.overlay.head(&bucket, key, None, None).await?;

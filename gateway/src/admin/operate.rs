@@ -1,7 +1,7 @@
 //! Per-node endpoints: forwards a request to the nodes concurrently and collects their responses.
 
 use super::search::ambiguous;
-use super::{Admin, AdminError, Call};
+use super::{Admin, AdminError, AdminResult, Call};
 use crate::data::{DomainError, PurgedVersion};
 use hayloft_common::block;
 use hayloft_common::hash::Hash;
@@ -19,7 +19,6 @@ use hayloft_proto::message::Message;
 use hayloft_proto::message::operate as wire;
 use hayloft_proto::quorum::QuorumError;
 use hayloft_proto::quorum::fetch::{self, Length};
-use hayloft_proto::transport::body::Body;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -35,10 +34,21 @@ pub(super) enum Named {
     Nodes(Vec<NodeId>),
 }
 
+pub(super) fn per_node<T>(results: impl IntoIterator<Item = (NodeId, Result<T, String>)>) -> PerNode<T> {
+    let mut response = PerNode { success: BTreeMap::new(), error: BTreeMap::new() };
+    for (node, result) in results {
+        match result {
+            Ok(value) => drop(response.success.insert(node, value)),
+            Err(error) => drop(response.error.insert(node, error)),
+        }
+    }
+    response
+}
+
 impl Admin {
     /// As [`Admin::nodes`], for endpoints that a gateway can also answer for itself. `self` is the gateway only while no storage node answers:
     /// clients pass the id on to other endpoints and other gateways, and only a storage node's is valid in all of them.
-    pub(super) fn named(&self, call: &Call) -> Result<Named, AdminError> {
+    pub(super) fn named(&self, call: &Call) -> AdminResult<Named> {
         match (call.query.get("node"), self.nodes(call)) {
             (Some(wanted), _) if self.is_own_id(wanted) => Ok(Named::Gateway),
             (Some("self"), Err(_)) => Ok(Named::Gateway),
@@ -53,7 +63,7 @@ impl Admin {
     /// The nodes that `?node=` selects: an id or its prefix, a machine or host name, or `*` (the default). `*` is all nodes of the layout plus
     /// connected nodes without a role, so a replaced node that is gone is not asked. `self` is the storage node nearest to this gateway, which
     /// stores nothing itself.
-    pub(super) fn nodes(&self, call: &Call) -> Result<Vec<NodeId>, AdminError> {
+    pub(super) fn nodes(&self, call: &Call) -> AdminResult<Vec<NodeId>> {
         let mut known: BTreeMap<NodeId, String> =
             self.membership.peers().into_iter().map(|peer| (peer.id, peer.hostname)).collect();
         for node in self.membership.cluster().layout().storage_nodes() {
@@ -103,23 +113,14 @@ impl Admin {
         message: M,
         deadline: Duration,
         answer: impl Fn(M::Reply) -> T,
-    ) -> Result<PerNode<T>, AdminError> {
+    ) -> AdminResult<PerNode<T>> {
         let (cluster, message) = (self.membership.cluster(), &message);
-        let calls = self
-            .nodes(call)?
-            .into_iter()
-            .map(|node| async move { (node, cluster.call(node, message, Body::empty(), deadline).await) });
-        let mut out = PerNode { success: BTreeMap::new(), error: BTreeMap::new() };
-        for (node, result) in futures::future::join_all(calls).await {
-            match result {
-                Ok((reply, _)) => drop(out.success.insert(node, answer(reply))),
-                Err(error) => drop(out.error.insert(node, error.to_string())),
-            }
-        }
-        Ok(out)
+        let send = |node| async move { (node, cluster.request(node, message, deadline).await) };
+        let replies = futures::future::join_all(self.nodes(call)?.into_iter().map(send)).await.into_iter();
+        Ok(per_node(replies.map(|(node, reply)| (node, reply.map(&answer).map_err(|e| e.to_string())))))
     }
 
-    pub(super) async fn launch_repair(&self, call: &Call) -> Result<PerNode<()>, AdminError> {
+    pub(super) async fn launch_repair(&self, call: &Call) -> AdminResult<PerNode<()>> {
         let request: LaunchRepairOperation = call.json()?;
         let repair = match request.repair_type {
             RepairType::Tables => wire::Repair::Tables,
@@ -142,27 +143,19 @@ impl Admin {
         self.ask(call, wire::LaunchRepair { repair }, DEADLINE, |()| ()).await
     }
 
-    pub(super) async fn preview_trust(
-        &self,
-        call: &Call,
-    ) -> Result<PerNode<MetadataTrustPreview>, AdminError> {
+    pub(super) async fn preview_trust(&self, call: &Call) -> AdminResult<PerNode<MetadataTrustPreview>> {
         let nodes = self.nodes(call)?;
         self.monitor.poll_nodes().await;
         let facts = self.monitor.facts();
-        let mut out = PerNode { success: BTreeMap::new(), error: BTreeMap::new() };
-        for id in nodes {
-            if let Some(report) = facts.report(id) {
-                // Any of the node's rows may be missing, so it does not count as a copy.
-                let loss = facts.loss_without(&[id].into());
-                out.success.insert(id, trust_preview(report.not_serving.len(), loss));
-            } else {
-                out.error.insert(id, "the node did not answer".to_owned());
-            }
-        }
-        Ok(out)
+        let preview = |id: NodeId| {
+            let report = facts.report(id).ok_or_else(|| "the node did not answer".to_owned())?;
+            // Any of the node's rows may be missing, so it does not count as a copy.
+            Ok(trust_preview(report.not_serving.len(), facts.loss_without(&[id].into())))
+        };
+        Ok(per_node(nodes.into_iter().map(|id| (id, preview(id)))))
     }
 
-    pub(super) async fn list_workers(&self, call: &Call) -> Result<WorkerList, AdminError> {
+    pub(super) async fn list_workers(&self, call: &Call) -> AdminResult<WorkerList> {
         let request: ListWorkersRequest = call.json_or_default()?;
         let wanted = |worker: &Worker| {
             (!request.busy_only || worker.state == WorkerState::Busy)
@@ -179,24 +172,19 @@ impl Admin {
         Ok(WorkerList { success, error, gateway })
     }
 
-    pub(super) async fn worker_info(&self, call: &Call) -> Result<PerNode<Worker>, AdminError> {
+    pub(super) async fn worker_info(&self, call: &Call) -> AdminResult<PerNode<Worker>> {
         let request: GetWorkerInfo = call.json()?;
         let found = |workers| shown(workers).into_iter().find(|worker| worker.id == request.id);
         let all = self.ask(call, wire::ListWorkers {}, DEADLINE, found).await?;
-        let mut out = PerNode { success: BTreeMap::new(), error: all.error };
-        for (node, worker) in all.success {
-            match worker {
-                Some(worker) => drop(out.success.insert(node, worker)),
-                None => drop(out.error.insert(node, format!("there is no worker {}", request.id))),
-            }
-        }
-        Ok(out)
+        let missing = || format!("there is no worker {}", request.id);
+        let replied = all.success.into_iter().map(|(node, worker)| (node, worker.ok_or_else(missing)));
+        Ok(per_node(replied.chain(all.error.into_iter().map(|(node, error)| (node, Err(error))))))
     }
 
     pub(super) async fn worker_variables(
         &self,
         call: &Call,
-    ) -> Result<PerNode<BTreeMap<String, String>>, AdminError> {
+    ) -> AdminResult<PerNode<BTreeMap<String, String>>> {
         let request: GetWorkerVariable = call.json_or_default()?;
         let chosen = |mut variables: wire::Variables| {
             if let Some(name) = &request.variable {
@@ -216,7 +204,7 @@ impl Admin {
     pub(super) async fn set_worker_variable(
         &self,
         call: &Call,
-    ) -> Result<PerNode<BTreeMap<String, String>>, AdminError> {
+    ) -> AdminResult<PerNode<BTreeMap<String, String>>> {
         let SetWorkerVariable { variable, value } = call.json()?;
         let name = variable.clone();
         let chosen = move |mut variables: wire::Variables| {
@@ -229,7 +217,7 @@ impl Admin {
         self.ask(call, wire::SetVariable { name: variable, value }, DEADLINE, chosen).await
     }
 
-    pub(super) async fn block_errors(&self, call: &Call) -> Result<PerNode<Vec<BlockError>>, AdminError> {
+    pub(super) async fn block_errors(&self, call: &Call) -> AdminResult<PerNode<Vec<BlockError>>> {
         let error = |error: wire::BlockErrorInfo| BlockError {
             block_hash: error.block,
             refcount: error.references,
@@ -242,12 +230,12 @@ impl Admin {
         self.ask(call, wire::ListBlockErrors {}, DEADLINE, shown).await
     }
 
-    pub(super) async fn block_info(&self, call: &Call) -> Result<PerNode<BlockDetails>, AdminError> {
+    pub(super) async fn block_info(&self, call: &Call) -> AdminResult<PerNode<BlockDetails>> {
         let GetBlockInfo { block_hash } = call.json()?;
         self.ask(call, wire::ReadBlockInfo { block: block_hash }, DEADLINE, details).await
     }
 
-    pub(super) async fn retry_blocks(&self, call: &Call) -> Result<PerNode<Retried>, AdminError> {
+    pub(super) async fn retry_blocks(&self, call: &Call) -> AdminResult<PerNode<Retried>> {
         let RetryBlockResync { all, block_hashes } = call.json()?;
         if !all && block_hashes.is_empty() {
             return Err(AdminError::bad("no blocks were given: set `blockHashes`, or set `all` to true"));
@@ -258,7 +246,7 @@ impl Admin {
 
     /// Purges permanently lost blocks: deletes every object version that needs one of them. A version that a lock or
     /// snapshot protects is kept, and its loss is acknowledged.
-    pub(super) async fn purge_blocks(&self, call: &Call) -> Result<PurgedBlocks, AdminError> {
+    pub(super) async fn purge_blocks(&self, call: &Call) -> AdminResult<PurgedBlocks> {
         let blocks: BTreeSet<Hash> = call.json()?;
         let connected: Vec<NodeId> = (self.monitor.facts().nodes.iter())
             .filter(|(_, node)| node.connected && !node.removed && !node.bridge_only)
@@ -290,7 +278,7 @@ impl Admin {
         Ok(out)
     }
 
-    async fn refuse_readable(&self, hash: Hash, connected: &[NodeId]) -> Result<(), AdminError> {
+    async fn refuse_readable(&self, hash: Hash, connected: &[NodeId]) -> AdminResult<()> {
         let open = |envelope: bytes::Bytes| block::open(&envelope, &hash, MAX_BLOCK_SIZE).map(drop);
         let length = Length { expected: DEFAULT_BLOCK_SIZE, max: 2 * MAX_BLOCK_SIZE };
         let cluster = self.membership.cluster();
@@ -322,15 +310,12 @@ impl Admin {
         )))
     }
 
-    pub(super) async fn snapshot(&self, call: &Call) -> Result<PerNode<Snapshot>, AdminError> {
-        let shown = |taken: wire::SnapshotTaken| {
-            let wire::SnapshotTaken { path, bytes, entries } = taken;
-            Snapshot { path, bytes, entries }
-        };
+    pub(super) async fn snapshot(&self, call: &Call) -> AdminResult<PerNode<Snapshot>> {
+        let shown = |wire::SnapshotTaken { path, bytes, entries }| Snapshot { path, bytes, entries };
         self.ask(call, wire::TakeSnapshot {}, SNAPSHOT_DEADLINE, shown).await
     }
 
-    pub(super) async fn verification(&self, call: &Call) -> Result<PerNode<Verification>, AdminError> {
+    pub(super) async fn verification(&self, call: &Call) -> AdminResult<PerNode<Verification>> {
         let mut answers = self.ask(call, wire::ReadFindings {}, DEADLINE, |findings| findings).await?;
         // Such a node has verified another cluster, in which the blocks of this one may be lost.
         for (id, _) in self.monitor.facts().nodes.iter().filter(|(_, node)| node.split.is_some()) {
@@ -366,18 +351,15 @@ fn trust_preview(waiting: usize, loss: Loss) -> MetadataTrustPreview {
 
 fn details(info: wire::BlockInfo) -> BlockDetails {
     let (disk, stored_bytes) = info.location.map_or((None, 0), |(disk, len)| (Some(disk), u64::from(len)));
+    let version = |reference: wire::ReferenceInfo| BlockVersion {
+        version_id: reference.version,
+        ref_deleted: reference.deleted,
+        owner: reference.owner,
+    };
     BlockDetails {
         block_hash: info.block,
         refcount: info.references.iter().filter(|reference| !reference.deleted).count() as u64,
-        versions: info
-            .references
-            .into_iter()
-            .map(|reference| BlockVersion {
-                version_id: reference.version,
-                ref_deleted: reference.deleted,
-                owner: reference.owner,
-            })
-            .collect(),
+        versions: info.references.into_iter().map(version).collect(),
         disk,
         stored_bytes,
         readable: info.readable,

@@ -1,7 +1,7 @@
 //! The admin endpoints of migration and export, and the verification of a replica.
 
 use super::buckets::bucket_id;
-use super::{Admin, AdminError, Call};
+use super::{Admin, AdminError, AdminResult, Call};
 use crate::data::{Bucket, DomainError};
 use crate::jobs::delivery::replicate;
 use crate::remote::migration::{Depth, MigrationError, export, origin, verify};
@@ -30,14 +30,11 @@ impl Admin {
         Ok(Arc::new(Bucket { name: row.names().into_iter().next().unwrap_or_default(), row }))
     }
 
-    pub(super) async fn bucket_origin(&self, call: &Call) -> Result<BucketOrigin, AdminError> {
+    pub(super) async fn bucket_origin(&self, call: &Call) -> AdminResult<BucketOrigin> {
         Ok(origin::status(&self.gateway, bucket_id(call.need("id")?)?).await?)
     }
 
-    pub(super) async fn set_bucket_origin(
-        &self,
-        request: SetBucketOrigin,
-    ) -> Result<BucketOrigin, AdminError> {
+    pub(super) async fn set_bucket_origin(&self, request: SetBucketOrigin) -> AdminResult<BucketOrigin> {
         let bucket = self.bucket(request.bucket_id).await?;
         Ok(origin::set(&self.gateway, &bucket, origin::setting_of(request.origin)?, request.dry_run).await?)
     }
@@ -45,26 +42,23 @@ impl Admin {
     pub(super) async fn remove_bucket_origin(
         &self,
         request: RemoveBucketOrigin,
-    ) -> Result<BucketOrigin, AdminError> {
+    ) -> AdminResult<BucketOrigin> {
         let bucket = self.bucket(request.bucket_id).await?;
         Ok(origin::remove(&self.gateway, &bucket, request.incomplete).await?)
     }
 
-    pub(super) async fn verify_origin(&self, request: VerifyBucketOrigin) -> Result<Comparison, AdminError> {
+    pub(super) async fn verify_origin(&self, request: VerifyBucketOrigin) -> AdminResult<Comparison> {
         let bucket = self.bucket(request.bucket_id).await?;
         let depth = if request.deep { Depth::Contents } else { Depth::Attributes };
         Ok(verify::step(&self.gateway, &bucket, depth, request.after).await?)
     }
 
-    pub(super) async fn verify_replica(
-        &self,
-        request: VerifyReplica,
-    ) -> Result<ReplicaComparison, AdminError> {
+    pub(super) async fn verify_replica(&self, request: VerifyReplica) -> AdminResult<ReplicaComparison> {
         let bucket = self.bucket(request.bucket_id).await?;
         Ok(replicate::verify(&self.gateway, bucket, request.deep, request.after).await?)
     }
 
-    pub(super) async fn export(&self, request: ExportObjects) -> Result<ExportedObjects, AdminError> {
+    pub(super) async fn export(&self, request: ExportObjects) -> AdminResult<ExportedObjects> {
         Ok(export::step(&self.gateway, &self.bucket(request.bucket_id).await?, request).await?)
     }
 }

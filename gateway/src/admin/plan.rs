@@ -1,12 +1,12 @@
 //! PlanCluster: capacity planning for given sites, or for the zones of the cluster.
 
 use super::health::{Facts, has_open_port};
-use super::{Admin, AdminError};
+use super::{Admin, AdminError, AdminResult};
 use hayloft_common::plan::{self, OffSite, Plan, PlanRequest, PlanSite, Scheme};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Admin {
-    pub(super) async fn plan(&self, mut request: PlanRequest) -> Result<Plan, AdminError> {
+    pub(super) async fn plan(&self, mut request: PlanRequest) -> AdminResult<Plan> {
         let mut current = Vec::new();
         if request.sites.is_empty() {
             self.membership.round().await;

@@ -1,6 +1,6 @@
 //! The `search` parameter: finds the one key, token or bucket that a text means.
 
-use super::AdminError;
+use super::{AdminError, AdminResult};
 
 /// Candidates listed in a refusal.
 const MAX_LISTED: usize = 20;
@@ -12,7 +12,7 @@ pub(super) fn find_one<'a, T>(
     text: &str,
     items: &'a [T],
     id_and_name: impl Fn(&T) -> (String, String),
-) -> Result<Option<&'a T>, AdminError> {
+) -> AdminResult<Option<&'a T>> {
     if text.is_empty() {
         return Err(AdminError::bad("the search text is empty: give a name or an id"));
     }

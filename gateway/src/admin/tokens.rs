@@ -3,7 +3,7 @@
 use super::delegation::{KEY_SECRETS, METRICS};
 use super::search::find_one;
 use super::state::Holder;
-use super::{Admin, AdminError, Call};
+use super::{Admin, AdminError, AdminResult, Call};
 use crate::data::TokenChange;
 use crate::http::date;
 use hayloft_common::schema::AdminTokenRow;
@@ -16,7 +16,7 @@ fn no_such_token(id: &str) -> AdminError {
 
 /// `None`: leave as it is.
 #[expect(clippy::option_option, reason = "leave it, remove it, or set it")]
-pub(super) fn expiration(text: Option<&str>, never: bool) -> Result<Option<Option<u64>>, AdminError> {
+pub(super) fn expiration(text: Option<&str>, never: bool) -> AdminResult<Option<Option<u64>>> {
     match (text, never) {
         (Some(_), true) => Err(AdminError::bad("`expiration` and `neverExpires` cannot be used together")),
         (None, true) => Ok(Some(None)),
@@ -30,7 +30,7 @@ pub(super) fn expiration(text: Option<&str>, never: bool) -> Result<Option<Optio
     }
 }
 
-fn change(settings: AdminTokenSettings) -> Result<TokenChange, AdminError> {
+fn change(settings: AdminTokenSettings) -> AdminResult<TokenChange> {
     let AdminTokenSettings { name, expiration: text, never_expires, scope } = settings;
     let is_unknown = |name: &&String| {
         Endpoint::from_name(name).is_none() && !["*", METRICS, KEY_SECRETS].contains(&name.as_str())
@@ -45,7 +45,7 @@ fn change(settings: AdminTokenSettings) -> Result<TokenChange, AdminError> {
 
 impl Admin {
     /// Authenticates a bearer token.
-    pub(crate) async fn holder(&self, given: Option<&str>) -> Result<Holder, AdminError> {
+    pub(crate) async fn holder(&self, given: Option<&str>) -> AdminResult<Holder> {
         let wrong = || AdminError::forbidden("the admin token is missing or wrong");
         let given = given.ok_or_else(wrong)?;
         if self.access.load().admin_token.as_ref().is_some_and(|token| token.matches(given)) {
@@ -70,13 +70,9 @@ impl Admin {
     /// A token of the configuration.
     fn configured(name: &str, scope: &str) -> AdminToken {
         AdminToken {
-            id: None,
-            created: None,
             name: format!("{name} (from the configuration file)"),
-            expiration: None,
-            expired: false,
             scope: vec![scope.to_owned()],
-            secret_token: None,
+            ..AdminToken::default()
         }
     }
 
@@ -88,7 +84,7 @@ impl Admin {
         }
     }
 
-    pub(super) async fn list_tokens(&self) -> Result<Vec<AdminToken>, AdminError> {
+    pub(super) async fn list_tokens(&self) -> AdminResult<Vec<AdminToken>> {
         let rows = self.gateway.control.list_admin_tokens().await?;
         let access = self.access.load();
         let configured = [
@@ -98,11 +94,11 @@ impl Admin {
         Ok(configured.into_iter().flatten().chain(rows.iter().map(|row| self.token_to_api(row))).collect())
     }
 
-    async fn token_row(&self, id: &str) -> Result<Arc<AdminTokenRow>, AdminError> {
+    async fn token_row(&self, id: &str) -> AdminResult<Arc<AdminTokenRow>> {
         self.gateway.control.admin_token(id).await?.ok_or_else(|| no_such_token(id))
     }
 
-    pub(super) async fn token_info(&self, call: &Call) -> Result<AdminToken, AdminError> {
+    pub(super) async fn token_info(&self, call: &Call) -> AdminResult<AdminToken> {
         match (call.query.get("id"), call.query.get("search")) {
             (Some(id), None) => Ok(self.token_to_api(&*self.token_row(id).await?)),
             (None, Some(text)) => {
@@ -118,7 +114,7 @@ impl Admin {
         &self,
         holder: &Holder,
         settings: AdminTokenSettings,
-    ) -> Result<AdminToken, AdminError> {
+    ) -> AdminResult<AdminToken> {
         let new = holder.authorize_new_token(change(settings)?)?;
         let (row, text) = self.gateway.control.create_admin_token(new).await?;
         Ok(AdminToken { secret_token: Some(text), ..self.token_to_api(&row) })
@@ -129,13 +125,13 @@ impl Admin {
         holder: &Holder,
         id: &str,
         settings: AdminTokenSettings,
-    ) -> Result<AdminToken, AdminError> {
+    ) -> AdminResult<AdminToken> {
         let (row, change) = (self.token_row(id).await?, change(settings)?);
         holder.authorize_token_change(&row, &change)?;
         Ok(self.token_to_api(&self.gateway.control.update_admin_token(&row, change).await?))
     }
 
-    pub(super) async fn delete_token(&self, id: &str) -> Result<(), AdminError> {
+    pub(super) async fn delete_token(&self, id: &str) -> AdminResult<()> {
         Ok(self.gateway.control.delete_admin_token(&*self.token_row(id).await?).await?)
     }
 }

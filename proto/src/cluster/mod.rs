@@ -166,11 +166,6 @@ impl Cluster {
         self.pool.peers().into_iter().find(is_beside)
     }
 
-    /// Whether a storage node on this machine counts this gateway's traffic.
-    pub fn has_colocated_node(&self) -> bool {
-        self.colocated_node().is_some()
-    }
-
     /// Starts recording call metrics. Only the first call has an effect.
     pub fn observe(&self, metrics: RpcMetrics) {
         let _ = self.calls.set(Calls::new(metrics, self.pool.local_id()));
@@ -308,7 +303,7 @@ impl Cluster {
         let this = self.clone();
         self.env.spawn("teach the layout", async move {
             let learn = LearnLayout { layout: (*layout).clone() };
-            if let Err(error) = this.call(node, &learn, Body::empty(), SEND_LAYOUT_DEADLINE).await {
+            if let Err(error) = this.request(node, &learn, SEND_LAYOUT_DEADLINE).await {
                 tracing::debug!(node = %node.short(), %error, "cannot send the layout to an outdated node");
             }
         });
@@ -324,6 +319,17 @@ impl Cluster {
     ) -> Result<(M::Reply, Body), RpcError> {
         let epoch = self.layout.load().epoch;
         self.call_at(epoch, node, request, body, deadline).await
+    }
+
+    /// As [`Cluster::call`], for a request and a reply without bodies.
+    pub async fn request<M: Message>(
+        &self,
+        node: NodeId,
+        request: &M,
+        deadline: Duration,
+    ) -> Result<M::Reply, RpcError> {
+        let epoch = self.layout.load().epoch;
+        Ok(self.call_at(epoch, node, request, Body::empty(), deadline).await?.0)
     }
 
     /// Calls one node at `epoch`, which must be that of the layout by which the node was chosen and its reply is counted. With a later epoch,

@@ -90,7 +90,7 @@ impl Bandwidth {
             upload: LimitedRate { rate: rates.upload, limit: limits.upload },
             download: LimitedRate { rate: rates.download, limit: limits.download },
             is_file_invalid: self.file.lock().error.is_some(),
-            is_counted_by_node: self.cluster.has_colocated_node(),
+            is_counted_by_node: self.cluster.colocated_node().is_some(),
         }
     }
 

@@ -5,11 +5,8 @@ use super::clock_reading::Reading;
 use super::journal::{Cursor, Entries};
 use crate::cluster::forced_layout;
 use crate::membership::one_way::Direction;
-use crate::message::{
-    self,
-    membership::{Exchange, ExchangeReply, Notices},
-};
-use crate::transport::body::Body;
+use crate::message;
+use crate::message::membership::{Exchange, ExchangeReply, Notices};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Progress, is_forced_since};
@@ -145,14 +142,14 @@ impl Membership {
             known,
             forgotten: entries.forgotten,
         };
-        let answer = self.cluster.call(id, &request, Body::empty(), DEADLINE).await;
+        let answer = self.cluster.request(id, &request, DEADLINE).await;
         self.record_outcome(id, answer.is_ok());
-        match before.filter(|_| answer.as_ref().is_ok_and(|(reply, _)| self.is_in_sync(&request, reply))) {
+        match before.filter(|_| answer.as_ref().is_ok_and(|reply| self.is_in_sync(&request, reply))) {
             Some(before) => self.in_sync.lock().insert(id, before),
             None => self.in_sync.lock().remove(&id),
         };
         let reply = match answer {
-            Ok((reply, _)) => reply,
+            Ok(reply) => reply,
             Err(error) => {
                 tracing::debug!(peer = %id.short(), %error, "gossip failed");
                 // A node that is down could never withdraw its report.

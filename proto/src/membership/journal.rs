@@ -1,9 +1,7 @@
 //! A member's entries about storage nodes, in order of arrival, so that sparse gossip can send only the changes.
 
-use crate::message::{
-    self,
-    membership::{Forgotten, PeerInfo},
-};
+use crate::message;
+use crate::message::membership::{Forgotten, PeerInfo};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Acks, Progress};

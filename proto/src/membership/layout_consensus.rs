@@ -9,7 +9,6 @@ use crate::error::RpcError;
 use crate::membership::Membership;
 use crate::message::Message;
 use crate::message::membership::{AcceptLayout, LearnLayout, PrepareLayout};
-use crate::transport::body::Body;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -57,6 +56,11 @@ pub enum AgreeError {
 
 fn names(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::short).collect::<Vec<_>>().join(", ")
+}
+
+/// A node that was sent the layout and is still behind counts as failed.
+fn fail_if_behind(proposer: &mut Proposer, node: NodeId, step: Step) -> Step {
+    if matches!(step, Step::SendLearn(_)) { proposer.fail(node) } else { step }
 }
 
 /// Proposes layout changes.
@@ -136,14 +140,9 @@ impl Agreement {
                     proposer.fail(node)
                 }
             };
-            match step {
-                // The node was sent the layout and is still behind, so it counts as failed.
-                Step::SendLearn(_) => match proposer.fail(node) {
-                    Step::Wait => {}
-                    step => break step,
-                },
-                Step::Wait => {}
-                step => break step,
+            let step = fail_if_behind(proposer, node, step);
+            if step != Step::Wait {
+                break step;
             }
         };
         if step != Step::Accept {
@@ -153,13 +152,11 @@ impl Agreement {
         let mut calls =
             self.call_acceptors(proposer, accept, |reply| matches!(reply, AcceptReply::Behind { .. }));
         while let Some((node, result)) = calls.next().await {
-            let mut step = match result {
+            let step = match result {
                 Ok(reply) => proposer.on_accept(node, ballot, reply),
                 Err(_) => proposer.fail(node),
             };
-            if matches!(step, Step::SendLearn(_)) {
-                step = proposer.fail(node);
-            }
+            let step = fail_if_behind(proposer, node, step);
             if step != Step::Wait {
                 return step;
             }
@@ -179,14 +176,14 @@ impl Agreement {
         let call = |node: NodeId| -> Call<M::Reply> {
             let (cluster, message, learn) = (self.cluster().clone(), message.clone(), learn.clone());
             Box::pin(async move {
-                let first = call(&cluster, node, &*message).await;
+                let first = cluster.request(node, &*message, DEADLINE).await;
                 if !first.as_ref().is_ok_and(is_behind) {
                     return (node, first);
                 }
-                if let Err(error) = call(&cluster, node, &*learn).await {
+                if let Err(error) = cluster.request(node, &*learn, DEADLINE).await {
                     return (node, Err(error));
                 }
-                (node, call(&cluster, node, &*message).await)
+                (node, cluster.request(node, &*message, DEADLINE).await)
             })
         };
         proposer.nodes().iter().copied().map(call).collect()
@@ -201,7 +198,7 @@ impl Agreement {
         let learn = Arc::new(LearnLayout { layout: agreed.clone() });
         let send = |node: NodeId| {
             let (cluster, learn) = (self.cluster().clone(), learn.clone());
-            async move { (node, call(&cluster, node, &*learn).await) }
+            async move { (node, cluster.request(node, &*learn, DEADLINE).await) }
         };
         let mut calls: FuturesUnordered<_> = nodes.into_iter().map(send).collect();
         let all = async {
@@ -216,8 +213,4 @@ impl Agreement {
             self.cluster().env().spawn("layout news", rest);
         }
     }
-}
-
-async fn call<M: Message>(cluster: &Cluster, node: NodeId, message: &M) -> Result<M::Reply, RpcError> {
-    cluster.call(node, message, Body::empty(), DEADLINE).await.map(|(reply, _)| reply)
 }

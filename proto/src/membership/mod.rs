@@ -360,12 +360,8 @@ impl Membership {
     fn addresses(&self, node: NodeId, reported: &[String]) -> Vec<String> {
         let configured = self.configured.lock().get(&node).cloned();
         let own = self.me.as_ref().map(|me| me.lock().info.addresses.clone()).unwrap_or_default();
-        reported
-            .iter()
-            .filter(|addr| !own.contains(addr))
-            .cloned()
-            .chain(configured.filter(|addr| !reported.contains(addr)))
-            .collect()
+        let advertised = reported.iter().filter(|addr| !own.contains(addr)).cloned();
+        advertised.chain(configured.filter(|addr| !reported.contains(addr))).collect()
     }
 
     fn merge_progress(&self, reported: &Acks) {

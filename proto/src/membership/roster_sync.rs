@@ -49,10 +49,8 @@ impl Membership {
     pub async fn sync_roster_everywhere(&self) -> Vec<(NodeId, Result<(), RpcError>)> {
         let trust = self.cluster.pool().trust();
         let nodes = self.others().into_iter().map(|info| info.id).filter(|node| trust.role_of(*node).is_ok());
-        futures::future::join_all(
-            nodes.map(|node| async move { (node, self.cluster.sync_roster(node).await) }),
-        )
-        .await
+        let calls = nodes.map(|node| async move { (node, self.cluster.sync_roster(node).await) });
+        futures::future::join_all(calls).await
     }
 
     /// Answers a peer's [`SyncRoster`].

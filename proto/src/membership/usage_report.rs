@@ -4,7 +4,6 @@
 
 use crate::cluster::Cluster;
 use crate::message::flow::ReportUsage;
-use crate::transport::body::Body;
 use crate::transport::flow_control::RateLimits;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +23,8 @@ pub async fn run(cluster: Arc<Cluster>) {
             continue;
         }
         let Some(node) = cluster.colocated_node() else { continue };
-        match cluster.call(node, &ReportUsage { upload, download }, Body::empty(), DEADLINE).await {
-            Ok((pause, _)) => {
+        match cluster.request(node, &ReportUsage { upload, download }, DEADLINE).await {
+            Ok(pause) => {
                 flow.pause([pause.upload_micros, pause.download_micros].map(Duration::from_micros));
             }
             Err(error) => {

@@ -54,8 +54,6 @@ pub trait Message: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// (`common/docs/design.md`, "Layout").
     const CHECKS_EPOCH: bool;
     const SENDERS: Senders;
-    /// Whether repeating it has no further effect, so that it may be retried and hedged.
-    const IDEMPOTENT: bool = true;
     /// Whether the request or its reply holds rows, so that a gateway needs the cluster's keys for it.
     const HAS_ROWS: bool = false;
     type Reply: Serialize + DeserializeOwned + Send + Sync + 'static;

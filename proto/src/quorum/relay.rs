@@ -120,10 +120,8 @@ impl Relay {
     /// Waits until the link has space for a block.
     pub async fn admit(&self, block: &Hash, bytes: usize) -> Admission<'_> {
         let began = Instant::now();
-        Admission {
-            began,
-            in_flight: distance::admit(&self.cluster, &place_of_block(block), Upload, bytes).await,
-        }
+        let in_flight = distance::admit(&self.cluster, &place_of_block(block), Upload, bytes).await;
+        Admission { began, in_flight }
     }
 
     pub(crate) async fn put_admitted(
@@ -236,7 +234,8 @@ impl Relay {
         let send = |node: NodeId| self.send(epoch, node, put.clone(), envelope.clone());
         let first = |node: &NodeId| {
             if Some(*node) == relayer {
-                self.send_for_relay(epoch, *node, put.clone(), others.clone(), envelope.clone())
+                let pass = PassBlock { put: put.clone(), others: others.clone() };
+                self.send_for_relay(epoch, *node, pass, envelope.clone())
             } else {
                 send(*node)
             }
@@ -317,15 +316,8 @@ impl Relay {
         })
     }
 
-    fn send_for_relay(
-        &self,
-        epoch: u64,
-        node: NodeId,
-        put: PutBlock,
-        others: Vec<NodeId>,
-        envelope: Bytes,
-    ) -> BlockCall {
-        let (cluster, pass) = (self.cluster.clone(), PassBlock { put, others });
+    fn send_for_relay(&self, epoch: u64, node: NodeId, pass: PassBlock, envelope: Bytes) -> BlockCall {
+        let cluster = self.cluster.clone();
         Box::pin(async move {
             let done = cluster.call_at(epoch, node, &pass, Body::from(envelope), CALL_DEADLINE).await;
             (node, done.map(|(reply, _)| reply.passes))

@@ -8,7 +8,6 @@ use super::calls::Call;
 use crate::cluster::Cluster;
 use crate::message::block::ReferBlocks;
 use crate::message::table::RowBytes;
-use crate::transport::body::Body;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use hayloft_common::id::NodeId;
@@ -107,11 +106,10 @@ async fn send_reference(cluster: &Cluster, nodes: Vec<NodeId>, reference: RowByt
     let refer = ReferBlocks { references: vec![reference] };
     for node in nodes {
         // A node that is down catches up by anti-entropy.
-        if cluster.pool().peer_stats(node).connected {
-            let epoch = cluster.layout().epoch;
-            if let Err(error) = cluster.call_at(epoch, node, &refer, Body::empty(), CALL_DEADLINE).await {
-                tracing::debug!(node = %node.short(), %error, "cannot notify a node that it is missing a block");
-            }
+        if cluster.pool().peer_stats(node).connected
+            && let Err(error) = cluster.request(node, &refer, CALL_DEADLINE).await
+        {
+            tracing::debug!(node = %node.short(), %error, "cannot notify a node that it is missing a block");
         }
     }
 }

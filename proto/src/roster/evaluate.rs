@@ -171,10 +171,8 @@ impl Evaluation {
         let gateway = keys.gateway.filter(|_| grant.gateway);
         for (id, role) in [(keys.node, node_role), (gateway, MemberRole::Gateway)] {
             if let Some(id) = id.filter(|id| !self.basis.contains_key(id)) {
-                self.members.insert(
-                    id,
-                    RosterMember { id, name: grant.name.clone(), zone: grant.zone.clone(), role },
-                );
+                let member = RosterMember { id, name: grant.name.clone(), zone: grant.zone.clone(), role };
+                self.members.insert(id, member);
                 self.basis.insert(id, basis.to_vec());
             }
         }

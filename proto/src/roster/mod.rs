@@ -170,6 +170,10 @@ impl Roster {
         self.state.members.values().filter(|member| !self.is_removed(member.id))
     }
 
+    pub fn gateways(&self) -> impl Iterator<Item = &RosterMember> {
+        self.members().filter(|member| member.role == MemberRole::Gateway)
+    }
+
     pub fn removed_members(&self) -> impl Iterator<Item = &RosterMember> {
         self.state.members.values().filter(|member| self.is_removed(member.id))
     }
@@ -237,9 +241,8 @@ impl Roster {
     /// The gateways of an encrypted cluster that wait for the newest key.
     pub fn gateways_without_key(&self) -> impl Iterator<Item = &RosterMember> {
         let encryption = &self.state.encryption;
-        self.members().filter(|member| {
-            member.role == MemberRole::Gateway
-                && encryption.state.is_encrypted()
+        self.gateways().filter(|member| {
+            encryption.state.is_encrypted()
                 && !encryption.wrapped_keys.contains_key(&member.id)
                 && !encryption.excluded.iter().any(|excluded| excluded.contains(&member.id))
         })

@@ -125,8 +125,7 @@ impl Body {
         if self.length.is_some_and(|length| length > limit as u64) {
             return Err(BodyError::TooLong { limit });
         }
-        let Some(first) = self.next().await else { return Ok(Bytes::new()) };
-        let first = first?;
+        let Some(first) = self.next().await.transpose()? else { return Ok(Bytes::new()) };
         let Some(second) = self.next().await else {
             return if first.len() > limit { Err(BodyError::TooLong { limit }) } else { Ok(first) };
         };
@@ -259,11 +258,6 @@ impl BodySender {
     pub async fn fail(self, reason: impl Into<String>) {
         // If the reader is gone, nobody needs the reason.
         let _ = self.0.send(Piece::Error(BodyError::Failed(reason.into()))).await;
-    }
-
-    /// Waits until the reader has dropped the body.
-    pub async fn closed(&self) {
-        self.0.closed().await;
     }
 }
 

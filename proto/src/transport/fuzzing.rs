@@ -2,11 +2,11 @@
 
 use crate::error::{Refusal, RpcError};
 use crate::limits::{MAX_DATA_FRAME, MAX_HEAD};
-use crate::transport::frame::{Decoder, Outbox};
+use crate::transport::frame::{BodyHeader, Decoder, Outbox, Request};
 use crate::transport::handshake::hello::{
     Hello, Kind, Member, Role, RpcSecret, Session, Side, decode_verdict,
 };
-use crate::transport::multiplex::{End, Multiplexer, Settings};
+use crate::transport::multiplex::{End, Event, Multiplexer, Settings};
 use bytes::Bytes;
 use hayloft_common::id::NodeId;
 
@@ -31,15 +31,8 @@ pub fn conn(bytes: &[u8]) {
     for end in [End::Client, End::Server] {
         let mut conn = Multiplexer::new(end, settings);
         if end == End::Client {
-            for body in [None, Some(crate::transport::frame::BodyHeader(None))] {
-                let request = crate::transport::frame::Request {
-                    method: 1,
-                    deadline_ms: 1,
-                    trace: None,
-                    body,
-                    head: Bytes::new(),
-                };
-                conn.open(request);
+            for body in [None, Some(BodyHeader(None))] {
+                conn.open(Request { method: 1, deadline_ms: 1, trace: None, body, head: Bytes::new() });
             }
         }
         let mut decoder = Decoder::new(MAX_HEAD, MAX_DATA_FRAME);
@@ -47,10 +40,10 @@ pub fn conn(bytes: &[u8]) {
         while let Ok(Some(frame)) = decoder.next_frame() {
             let Ok(event) = conn.receive(frame) else { break };
             match event {
-                Some(crate::transport::multiplex::Event::Request { stream, request }) => {
+                Some(Event::Request { stream, request }) => {
                     conn.respond(stream, false, request.body, request.head);
                 }
-                Some(crate::transport::multiplex::Event::Data { stream, bytes, end }) => {
+                Some(Event::Data { stream, bytes, end }) => {
                     conn.consumed(stream, bytes.len() as u64);
                     conn.push_data(stream, bytes, end);
                 }

@@ -84,10 +84,7 @@ impl PeerMeter {
 
     pub(crate) fn round_trip(&self, sample: Duration) {
         let mut state = self.state.lock();
-        state.stats.srtt = Some(match state.stats.srtt {
-            None => sample,
-            Some(srtt) => (srtt * 7 + sample) / 8,
-        });
+        state.stats.srtt = Some(state.stats.srtt.map_or(sample, |srtt| (srtt * 7 + sample) / 8));
         if state.round_trips.len() == MIN_RTT_SAMPLES {
             state.round_trips.pop_front();
         }

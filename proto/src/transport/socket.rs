@@ -19,7 +19,6 @@ use futures::future::{AbortHandle, Abortable};
 use futures::stream::FuturesUnordered;
 use hayloft_common::env::{BoxStream, Env};
 use hayloft_common::map::HashMap;
-use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -391,11 +390,7 @@ impl FramedSocket {
             }
         }
         if self.unflushed {
-            match Pin::new(&mut self.stream).poll_flush(cx) {
-                Poll::Ready(Ok(())) => self.unflushed = false,
-                Poll::Ready(Err(error)) => return Err(error.into()),
-                Poll::Pending => {}
-            }
+            self.unflushed = Pin::new(&mut self.stream).poll_flush(cx)?.is_pending();
         }
         Ok(progressed)
     }

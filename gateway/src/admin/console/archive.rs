@@ -233,21 +233,17 @@ impl Archive<'_> {
     }
 
     async fn add_object(&mut self, key: &str) -> Result<(), Ended> {
-        let open = match open(self.gateway, self.listing, key).await? {
-            Ok(open) => open,
-            Err(Skipped::Deleted) => return Ok(()),
-            Err(Skipped::Denied) => {
-                self.denied.add(key);
-                return Ok(());
+        match open(self.gateway, self.listing, key).await? {
+            Ok(open) => {
+                let (size, modified_ms) = (open.head.version.size, open.head.version.modified_ms);
+                let name = key.get(self.above..).unwrap_or(key).trim_start_matches('/');
+                self.add_entry(name, size, modified_ms, open.read(0..u64::MAX)).await?;
             }
-            Err(Skipped::NeedsCustomerKey) => {
-                self.encrypted.add(key);
-                return Ok(());
-            }
-        };
-        let (size, modified_ms) = (open.head.version.size, open.head.version.modified_ms);
-        let name = key.get(self.above..).unwrap_or(key).trim_start_matches('/');
-        self.add_entry(name, size, modified_ms, open.read(0..u64::MAX)).await
+            Err(Skipped::Deleted) => {}
+            Err(Skipped::Denied) => self.denied.add(key),
+            Err(Skipped::NeedsCustomerKey) => self.encrypted.add(key),
+        }
+        Ok(())
     }
 
     async fn add_list(

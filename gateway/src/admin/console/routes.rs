@@ -1,7 +1,7 @@
 //! Routes a request: pages and sign-in need no session, everything else does.
 
 use super::answer::{Answer, Denied, answer};
-use super::forward::KEY_IN_QUERY;
+use super::forward::{KEY_IN_QUERY, forward, s3_target, without_prefix};
 use super::user::{User, caller, is_own};
 use super::{CSRF_HEADER, Console, pages};
 use crate::admin::Holder;
@@ -60,10 +60,12 @@ impl Console {
         }
         let caller = caller(&user)?;
         if path.starts_with("/s3/") || path.starts_with(KEY_IN_QUERY) {
-            return self.forward_s3(caller, request, info).await;
+            return forward(&self.s3, s3_target(request.uri()), caller, request, info).await;
         }
         if path.starts_with("/k2v/") {
-            return self.forward_k2v(caller, request, info).await;
+            let disabled = "K2V is disabled on this gateway: set k2v_api.api_bind_addr to enable it";
+            let k2v = self.k2v.as_ref().ok_or_else(|| Denied::new(StatusCode::NOT_FOUND, disabled))?;
+            return forward(k2v, without_prefix(request.uri(), "/k2v"), caller, request, info).await;
         }
         match (request.method(), path.as_str()) {
             (&Method::POST, "/share") => self.share(&user, caller, request, info).await,

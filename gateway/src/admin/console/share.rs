@@ -79,12 +79,8 @@ impl Console {
     async fn encryption_of(&self, requester: Requester, read: Call<'_>) -> Option<Encryption> {
         let wanted = actions::access_request(requester, read).ok()?;
         let permit = authorize::authorize(&self.gateway, wanted).await.ok()?;
-        let head = self
-            .gateway
-            .objects
-            .head_version(permit.bucket(), read.object, permit.version(), None)
-            .await
-            .ok()?;
+        let objects = &self.gateway.objects;
+        let head = objects.head_version(permit.bucket(), read.object, permit.version(), None).await.ok()?;
         permit.check_object(head.metadata()).ok()?;
         head.metadata().encryption()
     }

@@ -33,6 +33,7 @@ pub(crate) fn encryption_state(facts: &Facts) -> EncryptionState {
 pub(crate) fn encryption_status(facts: &Facts) -> EncryptionStatus {
     let (encryption, state) = (&facts.encryption, encryption_state(facts));
     let progress = &encryption.progress;
+    let needs_operator = |wait: &Wait| matches!(wait, Wait::Uploads { .. } | Wait::Objects { .. });
     EncryptionStatus {
         state,
         generation: encryption.keys.newest,
@@ -49,11 +50,7 @@ pub(crate) fn encryption_status(facts: &Facts) -> EncryptionStatus {
             remaining: progress.remaining.map(|remaining| remaining.count),
             remaining_bytes: progress.remaining.map(|remaining| remaining.bytes),
             waiting_for: progress.waiting.iter().map(|wait| awaited(facts, wait)).collect(),
-            is_blocked: !progress.waiting.is_empty()
-                && progress
-                    .waiting
-                    .iter()
-                    .all(|wait| matches!(wait, Wait::Uploads { .. } | Wait::Objects { .. })),
+            is_blocked: !progress.waiting.is_empty() && progress.waiting.iter().all(needs_operator),
             error: progress.last_error.clone(),
         }),
     }
@@ -212,11 +209,8 @@ pub(super) fn stalled_change(facts: &Facts) -> Vec<Problem> {
     };
     let progress = &facts.encryption.progress;
     let waits = |wait: &Wait| {
-        Some(problem(
-            manual,
-            format!("{subject} is waiting for {}.", awaited(facts, wait)),
-            remedy(facts, wait)?,
-        ))
+        let what = format!("{subject} is waiting for {}.", awaited(facts, wait));
+        Some(problem(manual, what, remedy(facts, wait)?))
     };
     let mut all: Vec<Problem> = progress.waiting.iter().filter_map(waits).collect();
     if let Some(error) = progress.last_error.as_ref().filter(|_| all.is_empty()) {

@@ -170,6 +170,11 @@ impl Facts {
         name.map_or(id.short(), |name| format!("{name} ({})", id.short()))
     }
 
+    /// The nodes' names, separated by commas. Empty if there are none.
+    pub(super) fn names<'a>(&self, ids: impl IntoIterator<Item = &'a NodeId>) -> String {
+        ids.into_iter().map(|id| self.name(*id)).collect::<Vec<_>>().join(", ")
+    }
+
     /// What names a node in a suggested command: its machine's name if that is plain and unique, or else its ID.
     pub(super) fn argument(&self, id: NodeId) -> String {
         let is_unique = |name: &str| {
@@ -203,6 +208,10 @@ impl Facts {
 
     pub(super) fn reports(&self) -> impl Iterator<Item = &NodeReport> {
         self.nodes.values().filter_map(NodeFacts::current)
+    }
+
+    pub(super) fn reports_by_node(&self) -> impl Iterator<Item = (NodeId, &NodeReport)> {
+        self.nodes.iter().filter_map(|(id, node)| Some((*id, node.current()?)))
     }
 
     /// The members whose release keeps a capability unavailable.
@@ -281,8 +290,7 @@ impl Facts {
 
     /// The nodes whose last verification found problems, and how many.
     pub(super) fn failed_verifications(&self) -> impl Iterator<Item = (NodeId, u64)> {
-        let problems =
-            self.nodes.iter().filter_map(|(id, node)| Some((*id, node.current()?.verify_problems)));
+        let problems = self.reports_by_node().map(|(id, report)| (id, report.verify_problems));
         problems.filter(|(id, count)| *count > 0 && self.is_member(*id))
     }
 
@@ -368,15 +376,13 @@ impl Facts {
     /// Why no first layout may be applied: a node would take the blocks of its lost database for garbage.
     pub fn first_layout_risk(&self) -> Option<String> {
         let has_blocks = |report: &NodeReport| report.status.epoch == 0 && report.used_bytes > Some(0);
-        let (id, _) = self
-            .nodes
-            .iter()
-            .find(|(_, node)| self.layout.is_empty() && node.current().is_some_and(has_blocks))?;
+        let (id, _) =
+            self.reports_by_node().find(|(_, report)| self.layout.is_empty() && has_blocks(report))?;
         Some(format!(
             "Node {} has blocks on its disks but no metadata, and a first layout would erase them. Restore its metadata database or a \
              snapshot, or start the other nodes of its cluster. To start over without that data, stop the node and move its data \
              directories and its database away.",
-            self.name(*id)
+            self.name(id)
         ))
     }
 

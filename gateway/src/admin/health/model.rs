@@ -70,6 +70,8 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
     };
     let (warning_manual, warnings) =
         warnings(facts, &states).into_iter().map(|(manual, text)| (manual.to_owned(), text)).unzip();
+    // No survey succeeds during an outage, and the last one would look current.
+    let feeds = facts.feeds.as_deref().filter(|_| status != HealthStatus::Unavailable);
     ClusterHealth {
         status,
         known_nodes: facts.nodes.len(),
@@ -92,13 +94,7 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         failed_links: facts.nodes.keys().flat_map(|id| facts.failed_links_to(*id)).collect(),
         nodes: states.into_iter().map(node).collect(),
         encryption: (!facts.is_recovering).then(|| encryption_status(facts)),
-        // No survey succeeds during an outage, and the last one would look current.
-        feeds: facts
-            .feeds
-            .as_deref()
-            .filter(|_| status != HealthStatus::Unavailable)
-            .unwrap_or_default()
-            .to_vec(),
+        feeds: feeds.unwrap_or_default().to_vec(),
         shares,
         witness,
     }

@@ -19,7 +19,6 @@ use hayloft_proto::membership::Membership;
 use hayloft_proto::message::membership::{NodeReport, NodeStatus, PeerInfo, ReadReport, ReadStatus};
 use hayloft_proto::message::operate::WorkerInfo;
 use hayloft_proto::roster::{MemberRole, Roster, RosterMember};
-use hayloft_proto::transport::body::Body;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -181,8 +180,8 @@ impl Monitor {
         let roster = self.membership.cluster().pool().trust().roster();
         let mut silent: BTreeMap<NodeId, String> = roster
             .iter()
-            .flat_map(|roster| roster.members())
-            .filter(|member| member.role == MemberRole::Gateway && member.id != announcer.id())
+            .flat_map(|roster| roster.gateways())
+            .filter(|member| member.id != announcer.id())
             .map(|member| (member.id, member.name.clone()))
             .collect();
         let accepts_secret = roster.as_ref().is_none_or(|roster| !roster.is_secret_retired());
@@ -263,10 +262,7 @@ impl Monitor {
         let unfinished = roster.as_ref().filter(|roster| !roster.is_secret_retired());
         let is_recovering = cluster.pool().trust().secret().is_none()
             && unfinished.is_some_and(|roster| roster.entries().len() == 1);
-        let gateways = roster
-            .iter()
-            .flat_map(|roster| roster.members())
-            .filter(|member| member.role == MemberRole::Gateway);
+        let gateways = roster.iter().flat_map(|roster| roster.gateways());
         let state = self.state.lock();
         let node = |id: NodeId| {
             let (member, stats) = (members.get(&id), cluster.pool().peer_stats(id));
@@ -427,12 +423,12 @@ impl Monitor {
 
     async fn ask(&self, id: NodeId) -> Result<NodeReport, RpcError> {
         let cluster = self.membership.cluster();
-        match cluster.call(id, &ReadReport {}, Body::empty(), REPORT_DEADLINE).await {
+        match cluster.request(id, &ReadReport {}, REPORT_DEADLINE).await {
             Err(RpcError::Remote { code: RemoteCode::Unsupported, .. }) => {
-                let (status, _) = cluster.call(id, &ReadStatus {}, Body::empty(), REPORT_DEADLINE).await?;
+                let status = cluster.request(id, &ReadStatus {}, REPORT_DEADLINE).await?;
                 Ok(self.report_of_old_node(id, status))
             }
-            answer => answer.map(|(report, _)| report),
+            result => result,
         }
     }
 
@@ -445,10 +441,9 @@ impl Monitor {
         } else {
             Vec::new()
         };
-        let synced = progress.synced;
         NodeReport {
             status,
-            synced,
+            synced: progress.synced,
             not_serving,
             metadata_writable: true,
             used_bytes: None,

@@ -64,14 +64,9 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
     }
     if !removed.is_empty() && !has_live_majority(facts) {
         let nodes = layout.storage_nodes();
-        let down: Vec<String> = nodes
-            .iter()
-            .filter(|id| !facts.is_connected(**id) && !removed.contains(*id))
-            .map(|id| facts.name(*id))
-            .collect();
+        let down = facts.names(nodes.iter().filter(|id| !facts.is_connected(**id) && !removed.contains(*id)));
         let text = format!(
-            "Bring back {}: too few nodes are up to agree on a layout without the removed machine.",
-            down.join(", ")
+            "Bring back {down}: too few nodes are up to agree on a layout without the removed machine."
         );
         return vec![step(text, Vec::new())];
     }
@@ -92,13 +87,9 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
     let joined: Vec<NodeId> =
         roles.keys().copied().filter(|id| !newest.roles.contains_key(id) && facts.is_machine(*id)).collect();
     let is_leaving = removed.iter().any(|id| newest.roles.contains_key(id));
-    let not_started: Vec<String> =
-        joined.iter().filter(|id| !facts.is_connected(**id)).map(|id| facts.name(*id)).collect();
+    let not_started = facts.names(joined.iter().filter(|id| !facts.is_connected(**id)));
     if !not_started.is_empty() {
-        let text = format!(
-            "Start the storage node on {}: it has joined, but is not connected.",
-            not_started.join(", ")
-        );
+        let text = format!("Start the storage node on {not_started}: it has joined, but is not connected.");
         steps.push(step(text, Vec::new()));
     }
     if let Some(step) = after_recovery(facts, &roles) {
@@ -129,11 +120,8 @@ fn after_recovery(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextS
     let zone = facts.gateway_machines.get(own.machine.as_ref()?)?;
     let is_down = |id: NodeId| facts.state(id) == NodeState::Down;
     let has_gateway = |id: &NodeId| {
-        facts
-            .nodes
-            .get(id)
-            .and_then(|node| node.machine.as_ref())
-            .is_some_and(|name| facts.gateway_machines.contains_key(name))
+        let machine = facts.nodes.get(id).and_then(|node| node.machine.as_ref());
+        machine.is_some_and(|name| facts.gateway_machines.contains_key(name))
     };
     let lost: Vec<NodeId> = roles.keys().copied().filter(has_gateway).filter(|other| other != id).collect();
     if lost.is_empty() || !lost.iter().copied().all(is_down) || !has_majority(facts, is_down) {
@@ -206,11 +194,8 @@ fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextSt
     let (now, zones) =
         (facts.staged.parameters_for(facts.layout.newest()).replication_factor, zones_of(roles).len());
     // One copy spread over several nodes is less safe than on one.
-    let wanted = now.max(zones.min(RECOMMENDED_COPIES)).max(if now == 1 {
-        roles.len().min(RECOMMENDED_COPIES)
-    } else {
-        0
-    });
+    let failure_domains = if now == 1 { roles.len() } else { zones };
+    let wanted = now.max(failure_domains.min(RECOMMENDED_COPIES));
     let copies = copies_for(wanted, roles.len())?;
     let text = match (copies, zones) {
         (1, _) => "Apply the staged role to start storing data, with 1 copy for now.".to_owned(),

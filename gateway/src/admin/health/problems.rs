@@ -55,7 +55,7 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     let members = || states.iter().filter(|(id, _)| facts.matters(**id));
     let mut all: Vec<Problem> = lost_blocks(facts).into_iter().collect();
     all.extend(members().filter_map(|(id, state)| connection(facts, *id, *state)));
-    let reports = || facts.nodes.iter().filter_map(|(id, node)| Some((*id, node.current()?)));
+    let reports = || facts.reports_by_node();
     let cloned: BTreeSet<&NodeId> = reports().flat_map(|(_, report)| &report.cloned_peers).collect();
     all.extend(cloned.into_iter().map(|id| {
         problem(
@@ -74,17 +74,12 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
             ),
         )
     }));
-    all.extend(
-        reports()
-            .filter(|(id, _)| !facts.is_bridge_only(*id))
-            .flat_map(|(id, report)| disks(&facts.name(id), report, free_space_advice(facts, id))),
-    );
-    all.extend(
-        facts
-            .nodes
-            .iter()
-            .filter_map(|(id, node)| clock(&facts.name(*id), node.clock_ahead_ms, facts.is_time_disputed)),
-    );
+    for (id, report) in reports().filter(|(id, _)| !facts.is_bridge_only(*id)) {
+        all.extend(disks(&facts.name(id), report, free_space_advice(facts, id)));
+    }
+    for (id, node) in &facts.nodes {
+        all.extend(clock(&facts.name(*id), node.clock_ahead_ms, facts.is_time_disputed));
+    }
     all.extend(match &facts.certificate_renewal {
         Renewal::Manual => facts.certificate_secs_left.and_then(certificate),
         Renewal::Automatic { failure } => acme_certificate(facts.certificate_secs_left, failure.as_deref()),
@@ -206,11 +201,11 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
 /// The problem of a node that is cut off because its bridges are down. A dial error would mislead: the node's
 /// private address leads elsewhere from this site.
 fn without_bridge(facts: &Facts, id: NodeId) -> Option<Problem> {
-    let bridges: Vec<String> = lost_bridges(facts, id).into_iter().map(|bridge| facts.name(bridge)).collect();
+    let bridges = facts.names(&lost_bridges(facts, id));
     (!bridges.is_empty()).then(|| {
         problem(
             LOST_BRIDGE,
-            format!("Storage node {} has no public address, and every bridge to it is down: {}.", facts.name(id), bridges.join(", ")),
+            format!("Storage node {} has no public address, and every bridge to it is down: {bridges}.", facts.name(id)),
             "It may be intact: do not remove it, and do not force a new cluster. Check this site's internet connection, then bring \
              a bridge back. If they are lost for good, open a port at another site, and run `hayloft add-peer HOST` with that \
              address on this node's machine.",

@@ -83,10 +83,9 @@ fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
     } else {
         return backlog_risk(facts, node).or_else(|| spare_risk(facts, node));
     };
-    let names: Vec<String> = unfit.iter().map(|id| facts.name(*id)).collect();
     Some(format!(
         "{effect}, because other nodes are down, incomplete or removed: {}. First repair them, or finish their replacement; see `hayloft status`.",
-        names.join(", ")
+        facts.names(&unfit)
     ))
 }
 

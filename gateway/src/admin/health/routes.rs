@@ -13,11 +13,8 @@ pub(super) type Pair = (Option<NodeId>, NodeId);
 pub(crate) fn bridged_routes(facts: &Facts) -> Vec<BridgedRoute> {
     let mut routes = Vec::new();
     for (id, node) in &facts.nodes {
-        routes.extend(node.via.filter(|_| node.connected).map(|via| BridgedRoute {
-            from: None,
-            to: *id,
-            via,
-        }));
+        let via = node.via.filter(|_| node.connected);
+        routes.extend(via.map(|via| BridgedRoute { from: None, to: *id, via }));
         let links = node.current().into_iter().flat_map(|report| &report.peers).filter(|link| link.connected);
         routes.extend(
             links.filter_map(|link| Some(BridgedRoute { from: Some(*id), to: link.id, via: link.via? })),

@@ -105,16 +105,11 @@ fn down_without_role(facts: &Facts, id: NodeId, cause: &str) -> String {
 }
 
 fn conversion_warning(facts: &Facts) -> String {
-    let left: Vec<String> = facts
-        .nodes
-        .iter()
-        .filter(|(_, node)| node.machine.is_none())
-        .map(|(id, _)| facts.name(*id))
-        .collect();
+    let left = facts.names(facts.nodes.keys().filter(|id| !facts.is_machine(**id)));
     let first = if left.is_empty() {
         "When `hayloft machines` lists every gateway,".to_owned()
     } else {
-        format!("Run `hayloft init --existing` on {}. Then", left.join(", "))
+        format!("Run `hayloft init --existing` on {left}. Then")
     };
     format!(
         "The conversion to a roster is not finished: rpc_secret still gives full access. {first} run `hayloft init --existing --finish`."

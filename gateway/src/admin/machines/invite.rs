@@ -3,7 +3,7 @@
 use super::{FULL_SCOPE, gateway_machines, list};
 use crate::admin::health::{AddressScope, choose_registrar, encryption_state, is_plain_name};
 use crate::admin::state::Holder;
-use crate::admin::{Admin, AdminError};
+use crate::admin::{Admin, AdminError, AdminResult};
 use crate::http::date;
 use hayloft_common::config::size::format_duration;
 use hayloft_common::crypt::KeyState;
@@ -23,7 +23,7 @@ const MAX_LIFETIME: Duration = Duration::from_hours(30 * 24);
 const MAX_ADDRESSES: usize = 4;
 
 /// Checks what does not depend on the cluster, and returns the grant and its lifetime.
-fn validate(request: &CreateInvitation) -> Result<(Grant, Duration), AdminError> {
+fn validate(request: &CreateInvitation) -> AdminResult<(Grant, Duration)> {
     if !is_plain_name(&request.name) || request.name.len() > MAX_NAME {
         return Err(AdminError::bad(format!(
             "the machine's name is invalid: use up to {MAX_NAME} ASCII letters, digits, hyphens, underscores and dots, and start with a letter or digit"
@@ -64,7 +64,7 @@ fn validate(request: &CreateInvitation) -> Result<(Grant, Duration), AdminError>
     Ok((grant, lifetime))
 }
 
-fn check_roster(roster: &Roster, grant: &Grant) -> Result<(), AdminError> {
+fn check_roster(roster: &Roster, grant: &Grant) -> AdminResult<()> {
     if !roster.is_secret_retired() {
         let text = "machines cannot be invited while rpc_secret is accepted: finish the conversion with `hayloft init --existing --finish`";
         return Err(AdminError::conflict("ConversionUnfinished", text));
@@ -89,7 +89,7 @@ fn check_roster(roster: &Roster, grant: &Grant) -> Result<(), AdminError> {
 }
 
 /// Refuses a witness that could never be applied in its zone, and otherwise says what the layout still lacks for it.
-fn check_witness(roles: &BTreeMap<NodeId, Role>, grant: &Grant) -> Result<Vec<String>, AdminError> {
+fn check_witness(roles: &BTreeMap<NodeId, Role>, grant: &Grant) -> AdminResult<Vec<String>> {
     if !grant.witness {
         return Ok(Vec::new());
     }
@@ -157,7 +157,7 @@ impl Admin {
         &self,
         holder: &Holder,
         request: CreateInvitation,
-    ) -> Result<CreatedInvitation, AdminError> {
+    ) -> AdminResult<CreatedInvitation> {
         holder.require(FULL_SCOPE, "invite a machine, which can store and delete data")?;
         let (mut grant, lifetime) = validate(&request)?;
         let (roster, facts) = self.refresh().await;

@@ -7,7 +7,7 @@ mod remove;
 use super::announce;
 use super::health::Facts;
 use super::state::Holder;
-use super::{Admin, AdminError};
+use super::{Admin, AdminError, AdminResult};
 use crate::data::DomainError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -42,7 +42,7 @@ impl From<TrustError> for AdminError {
     }
 }
 
-fn decode_base64(text: &str) -> Result<Vec<u8>, AdminError> {
+fn decode_base64(text: &str) -> AdminResult<Vec<u8>> {
     BASE64.decode(text).map_err(|_| AdminError::bad("`roster` is not standard base 64"))
 }
 
@@ -51,11 +51,7 @@ fn decode_roster(encoded: &str) -> Option<Roster> {
 }
 
 fn gateway_machines(roster: &Roster) -> BTreeSet<&str> {
-    roster
-        .members()
-        .filter(|member| member.role == MemberRole::Gateway)
-        .map(|member| member.name.as_str())
-        .collect()
+    roster.gateways().map(|member| member.name.as_str()).collect()
 }
 
 /// Whether a daemon can connect only with `rpc_secret`.
@@ -64,7 +60,7 @@ fn needs_secret(roster: &Roster, id: NodeId) -> bool {
 }
 
 /// `outside` names the members that are not in the roster.
-fn refuse_if_secret_is_needed(outside: &[String]) -> Result<(), AdminError> {
+fn refuse_if_secret_is_needed(outside: &[String]) -> AdminResult<()> {
     if outside.is_empty() {
         return Ok(());
     }
@@ -160,7 +156,7 @@ impl Admin {
         &self,
         holder: &Holder,
         request: ImportRoster,
-    ) -> Result<RosterDelivery, AdminError> {
+    ) -> AdminResult<RosterDelivery> {
         holder.require(FULL_SCOPE, "import a roster")?;
         let bytes = decode_base64(&request.roster)?;
         // A node may hold a roster that this gateway has not seen, and two with different root keys never merge.
@@ -181,7 +177,7 @@ impl Admin {
         Ok(self.deliver_roster().await)
     }
 
-    fn first_roster(&self, bytes: &[u8]) -> Result<Roster, AdminError> {
+    fn first_roster(&self, bytes: &[u8]) -> AdminResult<Roster> {
         let roster = Roster::decode(bytes)?;
         if roster.authority().cluster != self.trust().cluster() {
             return Err(RosterError::OtherAuthority.into());
@@ -195,21 +191,17 @@ impl Admin {
     }
 
     /// Retiring the secret cannot be undone, so it must not cut off this gateway or a node that holds data.
-    fn check_retirement(&self, roster: &Roster, facts: &Facts) -> Result<(), AdminError> {
+    fn check_retirement(&self, roster: &Roster, facts: &Facts) -> AdminResult<()> {
         let is_outside = |id: &NodeId| needs_secret(roster, *id);
-        let nodes = facts
-            .layout
-            .storage_nodes()
-            .into_iter()
-            .filter(is_outside)
-            .map(|id| format!("node {}", self.name_of(id)));
+        let nodes = facts.layout.storage_nodes().into_iter().filter(is_outside);
+        let nodes = nodes.map(|id| format!("node {}", self.name_of(id)));
         let outside: Vec<String> =
             nodes.chain(is_outside(&self.announcer.id()).then(|| "this gateway".to_owned())).collect();
         refuse_if_secret_is_needed(&outside)
     }
 
     /// Fails unless the nodes confirm that every running gateway is in the roster.
-    async fn check_other_gateways(&self, roster: &Roster) -> Result<(), AdminError> {
+    async fn check_other_gateways(&self, roster: &Roster) -> AdminResult<()> {
         // A gateway that has just started is unknown until its first announcement.
         tokio::time::sleep(announce::INTERVAL + announce::DEADLINE).await;
         let gateways = self.announcer.gateways(false).await;

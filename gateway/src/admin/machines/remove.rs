@@ -4,7 +4,7 @@ use super::list::{self, FindError, Target};
 use super::{FULL_SCOPE, decode_base64};
 use crate::admin::health::{Facts, encryption_state, next_steps, removal_ends_majority, removal_risks};
 use crate::admin::state::Holder;
-use crate::admin::{Admin, AdminError};
+use crate::admin::{Admin, AdminError, AdminResult};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{Machine, RemoveMachine, RemovedMachine, RosterDelivery};
 use hayloft_proto::roster::trust::TrustError;
@@ -44,7 +44,7 @@ impl Admin {
         &self,
         holder: &Holder,
         request: RemoveMachine,
-    ) -> Result<RemovedMachine, AdminError> {
+    ) -> AdminResult<RemovedMachine> {
         // The removal voids every entry of the machine that this gateway does not know.
         let (roster, facts) = self.refresh().await;
         let roster = roster.ok_or(TrustError::NoRoster)?;
@@ -124,8 +124,7 @@ impl Admin {
 
     fn risks(&self, roster: &Roster, facts: &Facts, machine: &Machine) -> Vec<String> {
         let mut risks = machine.node.map(|node| removal_risks(facts, node)).unwrap_or_default();
-        let gateways = roster.members().filter(|member| member.role == MemberRole::Gateway).count();
-        if machine.gateway.is_some() && gateways == 1 {
+        if machine.gateway.is_some() && roster.gateways().count() == 1 {
             risks.push(
                 "It runs the last gateway, so no client or command could reach the cluster. First add another with `hayloft invite \
                  NAME --gateway`."
@@ -148,7 +147,7 @@ impl Admin {
     }
 
     /// Stages the removal of the roles of `node` and of all removed nodes, and withdraws those that were only staged.
-    async fn stage_removals(&self, facts: &Facts, node: Option<NodeId>) -> Result<(), AdminError> {
+    async fn stage_removals(&self, facts: &Facts, node: Option<NodeId>) -> AdminResult<()> {
         let newest = facts.layout.newest();
         let is_gone = |id: &NodeId| {
             node == Some(*id) || self.trust().roster().is_some_and(|roster| roster.is_removed(*id))

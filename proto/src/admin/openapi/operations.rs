@@ -69,12 +69,36 @@ pub(super) struct Operation {
     pub response: SchemaOf,
 }
 
-impl Operation {
-    fn new<Response: JsonSchema>(tag: &'static str, summary: &'static str) -> Self {
-        let response = SchemaGenerator::subschema_for::<Response>;
-        Self { tag, summary, parameters: &[], request: None, is_request_optional: false, response }
+/// A section of the API reference.
+#[derive(Clone, Copy)]
+struct Tag(&'static str);
+
+const CLUSTER: Tag = Tag("Cluster");
+const MACHINES: Tag = Tag("Machines");
+const LAYOUT: Tag = Tag("Layout");
+const TOKENS: Tag = Tag("Admin tokens");
+const KEYS: Tag = Tag("Access keys");
+const BUCKETS: Tag = Tag("Buckets");
+const OBJECTS: Tag = Tag("Objects and snapshots");
+const NODES: Tag = Tag("Nodes");
+const WORKERS: Tag = Tag("Workers");
+const BLOCKS: Tag = Tag("Blocks");
+const MIGRATION: Tag = Tag("Migration");
+const TARGETS: Tag = Tag("Targets and feeds");
+
+impl Tag {
+    fn op<Response: JsonSchema>(self, summary: &'static str) -> Operation {
+        let (tag, response) = (self.0, SchemaGenerator::subschema_for::<Response>);
+        Operation { tag, summary, parameters: &[], request: None, is_request_optional: false, response }
     }
 
+    /// An operation that takes `?node=`, and returns a `Response` for each node.
+    fn per_node<Response: JsonSchema>(self, summary: &'static str) -> Operation {
+        self.op::<api::PerNode<Response>>(summary).query(&[NODE])
+    }
+}
+
+impl Operation {
     fn query(self, parameters: &'static [Parameter]) -> Self {
         Self { parameters, ..self }
     }
@@ -94,315 +118,251 @@ impl Operation {
     pub(super) fn of(endpoint: Endpoint) -> Self {
         use Endpoint as E;
         match endpoint {
-            E::GetClusterStatus => Self::new::<api::ClusterStatus>(
-                "Cluster",
-                "List the storage nodes with their roles and disks",
-            ),
+            E::GetClusterStatus => {
+                CLUSTER.op::<api::ClusterStatus>("List the storage nodes with their roles and disks")
+            }
             E::GetClusterHealth => {
-                Self::new::<api::ClusterHealth>("Cluster", "Get the cluster's health, problems and capacity")
+                CLUSTER.op::<api::ClusterHealth>("Get the cluster's health, problems and capacity")
             }
             E::GetClusterStatistics => {
-                Self::new::<api::ClusterStatistics>("Cluster", "Get the totals of stored data and free space")
+                CLUSTER.op::<api::ClusterStatistics>("Get the totals of stored data and free space")
             }
-            E::ConnectClusterNodes => Self::new::<Vec<api::ConnectionResult>>(
-                "Cluster",
-                "Connect to nodes, each given as `HOST:PORT` or `ID@HOST:PORT`",
-            )
-            .body::<Vec<String>>(),
-            E::ForgetClusterNode => {
-                Self::new::<api::ForgetClusterNode>("Cluster", "Forget a node that is down and has no role")
-                    .body::<api::ForgetClusterNode>()
+            E::ConnectClusterNodes => CLUSTER
+                .op::<Vec<api::ConnectionResult>>(
+                    "Connect to nodes, each given as `HOST:PORT` or `ID@HOST:PORT`",
+                )
+                .body::<Vec<String>>(),
+            E::ForgetClusterNode => CLUSTER
+                .op::<api::ForgetClusterNode>("Forget a node that is down and has no role")
+                .body::<api::ForgetClusterNode>(),
+            E::GetClusterTopology => {
+                CLUSTER.op::<api::ClusterTopology>("List the gateways and the round-trip times between zones")
             }
-            E::GetClusterTopology => Self::new::<api::ClusterTopology>(
-                "Cluster",
-                "List the gateways and the round-trip times between zones",
-            ),
-            E::GetClusterTraffic => Self::new::<api::ClusterTraffic>(
-                "Cluster",
-                "Get the requests, errors and latency of the last hour",
-            ),
-            E::ListEvents => {
-                Self::new::<api::EventList>("Cluster", "List incidents and administrative changes")
-                    .query(&[EVENT_LIMIT, BEFORE])
+            E::GetClusterTraffic => {
+                CLUSTER.op::<api::ClusterTraffic>("Get the requests, errors and latency of the last hour")
             }
-            E::GetRoster => {
-                Self::new::<api::RosterInfo>("Machines", "List the machines and the open invitations")
-            }
-            E::ImportRoster => Self::new::<api::RosterDelivery>(
-                "Machines",
-                "Merge a roster that was signed with the recovery key; needs the scope `*`",
-            )
-            .body::<api::ImportRoster>(),
-            E::CreateInvitation => Self::new::<api::CreatedInvitation>(
-                "Machines",
-                "Create a token with which one machine can join; needs the scope `*`",
-            )
-            .body::<api::CreateInvitation>(),
-            E::RemoveMachine => Self::new::<api::RemovedMachine>(
-                "Machines",
-                "Cut a machine off and stage the removal of its role, or cancel an invitation",
-            )
-            .body::<api::RemoveMachine>(),
-            E::GetEncryption => Self::new::<api::EncryptionInfo>(
-                "Cluster",
-                "Get the state of encryption, the progress of a key change, and the rejected rows",
-            )
-            .query(&[RECHECK]),
+            E::ListEvents => CLUSTER
+                .op::<api::EventList>("List incidents and administrative changes")
+                .query(&[EVENT_LIMIT, BEFORE]),
+            E::GetRoster => MACHINES.op::<api::RosterInfo>("List the machines and the open invitations"),
+            E::ImportRoster => MACHINES
+                .op::<api::RosterDelivery>(
+                    "Merge a roster that was signed with the recovery key; needs the scope `*`",
+                )
+                .body::<api::ImportRoster>(),
+            E::CreateInvitation => MACHINES
+                .op::<api::CreatedInvitation>(
+                    "Create a token with which one machine can join; needs the scope `*`",
+                )
+                .body::<api::CreateInvitation>(),
+            E::RemoveMachine => MACHINES
+                .op::<api::RemovedMachine>(
+                    "Cut a machine off and stage the removal of its role, or cancel an invitation",
+                )
+                .body::<api::RemoveMachine>(),
+            E::GetEncryption => CLUSTER
+                .op::<api::EncryptionInfo>(
+                    "Get the state of encryption, the progress of a key change, and the rejected rows",
+                )
+                .query(&[RECHECK]),
             E::GetClusterLayout => {
-                Self::new::<api::ClusterLayout>("Layout", "Get the newest layout and the staged changes")
+                LAYOUT.op::<api::ClusterLayout>("Get the newest layout and the staged changes")
             }
             E::GetClusterLayoutHistory => {
-                Self::new::<api::ClusterLayoutHistory>("Layout", "Get the progress of a layout change")
+                LAYOUT.op::<api::ClusterLayoutHistory>("Get the progress of a layout change")
             }
-            E::UpdateClusterLayout => {
-                Self::new::<api::ClusterLayout>("Layout", "Stage changes to the layout")
-                    .body::<api::UpdateClusterLayout>()
+            E::UpdateClusterLayout => LAYOUT
+                .op::<api::ClusterLayout>("Stage changes to the layout")
+                .body::<api::UpdateClusterLayout>(),
+            E::PreviewClusterLayoutChanges => {
+                LAYOUT.op::<api::LayoutPreview>("Compute the layout that the staged changes would give")
             }
-            E::PreviewClusterLayoutChanges => Self::new::<api::LayoutPreview>(
-                "Layout",
-                "Compute the layout that the staged changes would give",
-            ),
-            E::ApplyClusterLayout => Self::new::<api::AppliedLayout>("Layout", "Apply the staged changes")
-                .body::<api::ApplyClusterLayout>(),
-            E::RevertClusterLayout => Self::new::<api::ClusterLayout>("Layout", "Discard the staged changes"),
-            E::ClusterLayoutSkipDeadNodes => Self::new::<api::SkippedDeadNodes>(
-                "Layout",
-                "Continue a layout change without the nodes that are down",
-            )
-            .body::<api::SkipDeadNodes>(),
-            E::PlanCluster => Self::new::<Plan>(
-                "Layout",
-                "Estimate the usable space, risk of data loss, downtime and repair time of each scheme",
-            )
-            .body::<PlanRequest>(),
-            E::ListAdminTokens => Self::new::<Vec<api::AdminToken>>("Admin tokens", "List the admin tokens"),
-            E::GetAdminTokenInfo => {
-                Self::new::<api::AdminToken>("Admin tokens", "Get an admin token by `id` or `search`")
-                    .query(&[OPTIONAL_ID, SEARCH])
+            E::ApplyClusterLayout => {
+                LAYOUT.op::<api::AppliedLayout>("Apply the staged changes").body::<api::ApplyClusterLayout>()
             }
+            E::RevertClusterLayout => LAYOUT.op::<api::ClusterLayout>("Discard the staged changes"),
+            E::ClusterLayoutSkipDeadNodes => LAYOUT
+                .op::<api::SkippedDeadNodes>("Continue a layout change without the nodes that are down")
+                .body::<api::SkipDeadNodes>(),
+            E::PlanCluster => LAYOUT
+                .op::<Plan>(
+                    "Estimate the usable space, risk of data loss, downtime and repair time of each scheme",
+                )
+                .body::<PlanRequest>(),
+            E::ListAdminTokens => TOKENS.op::<Vec<api::AdminToken>>("List the admin tokens"),
+            E::GetAdminTokenInfo => TOKENS
+                .op::<api::AdminToken>("Get an admin token by `id` or `search`")
+                .query(&[OPTIONAL_ID, SEARCH]),
             E::GetCurrentAdminTokenInfo => {
-                Self::new::<api::AdminToken>("Admin tokens", "Get the token that authenticated this request")
+                TOKENS.op::<api::AdminToken>("Get the token that authenticated this request")
             }
-            E::CreateAdminToken => Self::new::<api::AdminToken>("Admin tokens", "Create an admin token")
-                .body::<api::AdminTokenSettings>(),
-            E::UpdateAdminToken => Self::new::<api::AdminToken>("Admin tokens", "Change an admin token")
+            E::CreateAdminToken => {
+                TOKENS.op::<api::AdminToken>("Create an admin token").body::<api::AdminTokenSettings>()
+            }
+            E::UpdateAdminToken => TOKENS
+                .op::<api::AdminToken>("Change an admin token")
                 .query(&[ID])
                 .body::<api::AdminTokenSettings>(),
-            E::DeleteAdminToken => Self::new::<()>("Admin tokens", "Delete an admin token").query(&[ID]),
-            E::ListKeys => Self::new::<Vec<api::KeyListItem>>("Access keys", "List the access keys")
+            E::DeleteAdminToken => TOKENS.op::<()>("Delete an admin token").query(&[ID]),
+            E::ListKeys => KEYS.op::<Vec<api::KeyListItem>>("List the access keys").query(&[OFFSET, LIMIT]),
+            E::ListKeysInfo => KEYS
+                .op::<Vec<api::KeyInfo>>("List the access keys with their details")
                 .query(&[OFFSET, LIMIT]),
-            E::ListKeysInfo => {
-                Self::new::<Vec<api::KeyInfo>>("Access keys", "List the access keys with their details")
-                    .query(&[OFFSET, LIMIT])
+            E::GetKeyInfo => KEYS.op::<api::KeyInfo>("Get an access key by `id` or `search`").query(&[
+                OPTIONAL_ID,
+                SEARCH,
+                SHOW_SECRET,
+                ACCESS,
+            ]),
+            E::CreateKey => KEYS.op::<api::KeyInfo>("Create an access key").body::<api::KeySettings>(),
+            E::ImportKey => KEYS
+                .op::<api::KeyInfo>("Create an access key with a given ID and secret")
+                .body::<api::ImportKey>(),
+            E::UpdateKey => {
+                KEYS.op::<api::KeyInfo>("Change an access key").query(&[ID]).body::<api::KeySettings>()
             }
-            E::GetKeyInfo => {
-                Self::new::<api::KeyInfo>("Access keys", "Get an access key by `id` or `search`").query(&[
-                    OPTIONAL_ID,
-                    SEARCH,
-                    SHOW_SECRET,
-                    ACCESS,
-                ])
-            }
-            E::CreateKey => {
-                Self::new::<api::KeyInfo>("Access keys", "Create an access key").body::<api::KeySettings>()
-            }
-            E::ImportKey => {
-                Self::new::<api::KeyInfo>("Access keys", "Create an access key with a given ID and secret")
-                    .body::<api::ImportKey>()
-            }
-            E::UpdateKey => Self::new::<api::KeyInfo>("Access keys", "Change an access key")
-                .query(&[ID])
-                .body::<api::KeySettings>(),
-            E::DeleteKey => Self::new::<()>("Access keys", "Delete an access key").query(&[ID]),
-            E::ListBuckets => Self::new::<Vec<api::BucketListItem>>("Buckets", "List the buckets")
+            E::DeleteKey => KEYS.op::<()>("Delete an access key").query(&[ID]),
+            E::ListBuckets => BUCKETS
+                .op::<Vec<api::BucketListItem>>("List the buckets")
                 .query(&[OFFSET, LIMIT, IDS, SIZES, ACCESS]),
-            E::ListBucketsInfo => {
-                Self::new::<Vec<api::BucketInfo>>("Buckets", "List the buckets with their details")
-                    .query(&[OFFSET, LIMIT])
-            }
-            E::GetBucketInfo => {
-                Self::new::<api::BucketInfo>("Buckets", "Get a bucket by `id`, `globalAlias` or `search`")
-                    .query(&[OPTIONAL_ID, GLOBAL_ALIAS, SEARCH, ACCESS])
-            }
-            E::CreateBucket => {
-                Self::new::<api::BucketInfo>("Buckets", "Create a bucket").body::<api::CreateBucket>()
-            }
-            E::UpdateBucket => {
-                Self::new::<api::BucketInfo>("Buckets", "Change a bucket's quotas and settings")
-                    .query(&[ID])
-                    .body::<api::UpdateBucket>()
-            }
-            E::DeleteBucket => Self::new::<()>("Buckets", "Delete an empty bucket").query(&[ID]),
+            E::ListBucketsInfo => BUCKETS
+                .op::<Vec<api::BucketInfo>>("List the buckets with their details")
+                .query(&[OFFSET, LIMIT]),
+            E::GetBucketInfo => BUCKETS
+                .op::<api::BucketInfo>("Get a bucket by `id`, `globalAlias` or `search`")
+                .query(&[OPTIONAL_ID, GLOBAL_ALIAS, SEARCH, ACCESS]),
+            E::CreateBucket => BUCKETS.op::<api::BucketInfo>("Create a bucket").body::<api::CreateBucket>(),
+            E::UpdateBucket => BUCKETS
+                .op::<api::BucketInfo>("Change a bucket's quotas and settings")
+                .query(&[ID])
+                .body::<api::UpdateBucket>(),
+            E::DeleteBucket => BUCKETS.op::<()>("Delete an empty bucket").query(&[ID]),
             E::AddBucketAlias => {
-                Self::new::<api::BucketInfo>("Buckets", "Add a name to a bucket").body::<api::BucketAlias>()
+                BUCKETS.op::<api::BucketInfo>("Add a name to a bucket").body::<api::BucketAlias>()
             }
-            E::RemoveBucketAlias => Self::new::<api::BucketInfo>("Buckets", "Remove a name from a bucket")
-                .body::<api::BucketAlias>(),
-            E::AllowBucketKey => Self::new::<api::BucketInfo>("Buckets", "Grant a key rights on a bucket")
-                .body::<api::BucketKeyPermissions>(),
-            E::DenyBucketKey => Self::new::<api::BucketInfo>("Buckets", "Revoke a key's rights on a bucket")
-                .body::<api::BucketKeyPermissions>(),
-            E::CleanupIncompleteUploads => {
-                Self::new::<api::CleanedUploads>("Objects and snapshots", "Abort old multipart uploads")
-                    .body::<api::CleanupIncompleteUploads>()
+            E::RemoveBucketAlias => {
+                BUCKETS.op::<api::BucketInfo>("Remove a name from a bucket").body::<api::BucketAlias>()
             }
+            E::AllowBucketKey => BUCKETS
+                .op::<api::BucketInfo>("Grant a key rights on a bucket")
+                .body::<api::BucketKeyPermissions>(),
+            E::DenyBucketKey => BUCKETS
+                .op::<api::BucketInfo>("Revoke a key's rights on a bucket")
+                .body::<api::BucketKeyPermissions>(),
+            E::CleanupIncompleteUploads => OBJECTS
+                .op::<api::CleanedUploads>("Abort old multipart uploads")
+                .body::<api::CleanupIncompleteUploads>(),
             E::InspectObject => {
-                Self::new::<api::InspectedObject>("Objects and snapshots", "Show how an object is stored")
-                    .query(&[BUCKET_ID, KEY])
+                OBJECTS.op::<api::InspectedObject>("Show how an object is stored").query(&[BUCKET_ID, KEY])
             }
-            E::RestoreObjects => Self::new::<api::RestoredObjects>(
-                "Objects and snapshots",
-                "Restore objects to an earlier point in time",
-            )
-            .body::<api::RestoreObjects>(),
-            E::CreateBucketSnapshot => Self::new::<api::BucketSnapshot>(
-                "Objects and snapshots",
-                "Take a snapshot of a versioned bucket",
-            )
-            .body::<api::CreateBucketSnapshot>(),
+            E::RestoreObjects => OBJECTS
+                .op::<api::RestoredObjects>("Restore objects to an earlier point in time")
+                .body::<api::RestoreObjects>(),
+            E::CreateBucketSnapshot => OBJECTS
+                .op::<api::BucketSnapshot>("Take a snapshot of a versioned bucket")
+                .body::<api::CreateBucketSnapshot>(),
             E::DeleteBucketSnapshot => {
-                Self::new::<Empty>("Objects and snapshots", "Delete a bucket snapshot")
-                    .body::<api::DeleteBucketSnapshot>()
+                OBJECTS.op::<Empty>("Delete a bucket snapshot").body::<api::DeleteBucketSnapshot>()
             }
             E::ScheduleBucketSnapshots => {
-                Self::new::<Empty>("Objects and snapshots", "Set a bucket's snapshot schedule")
-                    .body::<api::ScheduleBucketSnapshots>()
+                OBJECTS.op::<Empty>("Set a bucket's snapshot schedule").body::<api::ScheduleBucketSnapshots>()
             }
-            E::GetNodeInfo => {
-                Self::new::<api::PerNode<api::NodeInfo>>("Nodes", "Get the version, role and disks of nodes")
-                    .query(&[NODE])
+            E::GetNodeInfo => NODES.per_node::<api::NodeInfo>("Get the version, role and disks of nodes"),
+            E::GetNodeStatistics => {
+                NODES.per_node::<api::NodeUsage>("Get the disk usage and resync queue of nodes")
             }
-            E::GetNodeStatistics => Self::new::<api::PerNode<api::NodeUsage>>(
-                "Nodes",
-                "Get the disk usage and resync queue of nodes",
-            )
-            .query(&[NODE]),
-            E::LaunchRepairOperation => {
-                Self::new::<api::PerNode<()>>("Nodes", "Start a repair, a scrub or a verification")
-                    .query(&[NODE])
-                    .body::<api::LaunchRepairOperation>()
+            E::LaunchRepairOperation => NODES
+                .per_node::<()>("Start a repair, a scrub or a verification")
+                .body::<api::LaunchRepairOperation>(),
+            E::GetMetadataTrustPreview => {
+                NODES.per_node::<api::MetadataTrustPreview>("Show what the repair `trustLost` would lose")
             }
-            E::GetMetadataTrustPreview => Self::new::<api::PerNode<api::MetadataTrustPreview>>(
-                "Nodes",
-                "Show what the repair `trustLost` would lose",
-            )
-            .query(&[NODE]),
-            E::GetVerification => Self::new::<api::PerNode<api::Verification>>(
-                "Nodes",
-                "Get the findings of the latest verification",
-            )
-            .query(&[NODE]),
+            E::GetVerification => {
+                NODES.per_node::<api::Verification>("Get the findings of the latest verification")
+            }
             E::CreateMetadataSnapshot => {
-                Self::new::<api::PerNode<api::Snapshot>>("Nodes", "Take a snapshot of the nodes' metadata")
-                    .query(&[NODE])
+                NODES.per_node::<api::Snapshot>("Take a snapshot of the nodes' metadata")
             }
-            E::ListWorkers => {
-                Self::new::<api::WorkerList>("Workers", "List the background workers")
-                    .query(&[NODE])
-                    .optional_body::<api::ListWorkersRequest>()
-            }
+            E::ListWorkers => WORKERS
+                .op::<api::WorkerList>("List the background workers")
+                .query(&[NODE])
+                .optional_body::<api::ListWorkersRequest>(),
             E::GetWorkerInfo => {
-                Self::new::<api::PerNode<api::Worker>>("Workers", "Get one background worker")
-                    .query(&[NODE])
-                    .body::<api::GetWorkerInfo>()
+                WORKERS.per_node::<api::Worker>("Get one background worker").body::<api::GetWorkerInfo>()
             }
-            E::GetWorkerVariable => Self::new::<api::PerNode<Strings>>(
-                "Workers",
-                "Get worker variables, as a map of names to values",
-            )
-            .query(&[NODE])
-            .optional_body::<api::GetWorkerVariable>(),
-            E::SetWorkerVariable => Self::new::<api::PerNode<Strings>>(
-                "Workers",
-                "Set a worker variable. Nodes return `variable` and `value`",
-            )
-            .query(&[NODE])
-            .body::<api::SetWorkerVariable>(),
-            E::ListBlockErrors => Self::new::<api::PerNode<Vec<api::BlockError>>>(
-                "Blocks",
-                "List the blocks that could not be fetched",
-            )
-            .query(&[NODE]),
-            E::GetBlockInfo => Self::new::<api::PerNode<api::BlockDetails>>(
-                "Blocks",
-                "Get a block's location and the object versions that use it",
-            )
-            .query(&[NODE])
-            .body::<api::GetBlockInfo>(),
+            E::GetWorkerVariable => WORKERS
+                .per_node::<Strings>("Get worker variables, as a map of names to values")
+                .optional_body::<api::GetWorkerVariable>(),
+            E::SetWorkerVariable => WORKERS
+                .per_node::<Strings>("Set a worker variable. Nodes return `variable` and `value`")
+                .body::<api::SetWorkerVariable>(),
+            E::ListBlockErrors => {
+                BLOCKS.per_node::<Vec<api::BlockError>>("List the blocks that could not be fetched")
+            }
+            E::GetBlockInfo => BLOCKS
+                .per_node::<api::BlockDetails>("Get a block's location and the object versions that use it")
+                .body::<api::GetBlockInfo>(),
             E::RetryBlockResync => {
-                Self::new::<api::PerNode<api::Retried>>("Blocks", "Retry fetching blocks now")
-                    .query(&[NODE])
-                    .body::<api::RetryBlockResync>()
+                BLOCKS.per_node::<api::Retried>("Retry fetching blocks now").body::<api::RetryBlockResync>()
             }
-            E::PurgeBlocks => Self::new::<api::PurgedBlocks>(
-                "Blocks",
-                "Permanently delete every object version that uses one of these blocks, unless one of the blocks can be read. Versions under a lock or snapshot are kept, and their loss is acknowledged",
-            )
-            .query(&[NODE])
-            .body::<Vec<Hash>>(),
+            E::PurgeBlocks => BLOCKS
+                .op::<api::PurgedBlocks>(
+                    "Permanently delete every object version that uses one of these blocks, unless one of the blocks can be read. Versions under a lock or snapshot are kept, and their loss is acknowledged",
+                )
+                .query(&[NODE])
+                .body::<Vec<Hash>>(),
             E::GetBucketOrigin => {
-                Self::new::<api::BucketOrigin>("Migration", "Get the progress of a bucket's migration")
-                    .query(&[ID])
+                MIGRATION.op::<api::BucketOrigin>("Get the progress of a bucket's migration").query(&[ID])
             }
-            E::SetBucketOrigin => {
-                Self::new::<api::BucketOrigin>("Migration", "Start migrating a bucket from another store")
-                    .body::<api::SetBucketOrigin>()
-            }
-            E::VerifyBucketOrigin => {
-                Self::new::<api::Comparison>("Migration", "Compare a bucket with its origin")
-                    .body::<api::VerifyBucketOrigin>()
-            }
-            E::RemoveBucketOrigin => Self::new::<api::BucketOrigin>("Migration", "End a bucket's migration")
+            E::SetBucketOrigin => MIGRATION
+                .op::<api::BucketOrigin>("Start migrating a bucket from another store")
+                .body::<api::SetBucketOrigin>(),
+            E::VerifyBucketOrigin => MIGRATION
+                .op::<api::Comparison>("Compare a bucket with its origin")
+                .body::<api::VerifyBucketOrigin>(),
+            E::RemoveBucketOrigin => MIGRATION
+                .op::<api::BucketOrigin>("End a bucket's migration")
                 .body::<api::RemoveBucketOrigin>(),
-            E::ExportObjects => {
-                Self::new::<api::ExportedObjects>("Migration", "Copy a bucket's objects to another store")
-                    .body::<api::ExportObjects>()
-            }
-            E::VerifyReplica => Self::new::<api::ReplicaComparison>("Targets and feeds", "Compare a bucket with its replica")
+            E::ExportObjects => MIGRATION
+                .op::<api::ExportedObjects>("Copy a bucket's objects to another store")
+                .body::<api::ExportObjects>(),
+            E::VerifyReplica => TARGETS
+                .op::<api::ReplicaComparison>("Compare a bucket with its replica")
                 .body::<api::VerifyReplica>(),
-            E::ListTargets => Self::new::<Vec<api::TargetInfo>>("Targets and feeds", "List the targets"),
-            E::GetTargetInfo => {
-                Self::new::<api::TargetInfo>("Targets and feeds", "Get a target").query(&[TARGET])
+            E::ListTargets => TARGETS.op::<Vec<api::TargetInfo>>("List the targets"),
+            E::GetTargetInfo => TARGETS.op::<api::TargetInfo>("Get a target").query(&[TARGET]),
+            E::CreateTarget => TARGETS
+                .op::<api::TargetInfo>(
+                    "Add a webhook or an S3 store; use by buckets needs the scope `ExportObjects`, and alerts `GetClusterHealth`",
+                )
+                .query(&[TARGET])
+                .body::<api::TargetSettings>(),
+            E::UpdateTarget => TARGETS
+                .op::<api::TargetInfo>(
+                    "Change a target; needs the further scopes that creating the result would need",
+                )
+                .query(&[TARGET, FORCE])
+                .body::<api::TargetSettings>(),
+            E::DeleteTarget => {
+                TARGETS.op::<()>("Delete a target that no bucket uses").query(&[TARGET, FORCE])
             }
-            E::CreateTarget => Self::new::<api::TargetInfo>(
-                "Targets and feeds",
-                "Add a webhook or an S3 store; use by buckets needs the scope `ExportObjects`, and alerts `GetClusterHealth`",
-            )
-            .query(&[TARGET])
-            .body::<api::TargetSettings>(),
-            E::UpdateTarget => Self::new::<api::TargetInfo>(
-                "Targets and feeds",
-                "Change a target; needs the further scopes that creating the result would need",
-            )
-            .query(&[TARGET, FORCE])
-            .body::<api::TargetSettings>(),
-            E::DeleteTarget => Self::new::<()>("Targets and feeds", "Delete a target that no bucket uses")
-                .query(&[TARGET, FORCE]),
-            E::TestTarget => Self::new::<api::TargetTest>(
-                "Targets and feeds",
-                "Send a test message to a webhook, or check access to an S3 store",
-            )
-            .query(&[TARGET])
-            .optional_body::<api::TestTarget>(),
-            E::ListBucketFeeds => Self::new::<Vec<api::BucketFeed>>(
-                "Targets and feeds",
+            E::TestTarget => TARGETS
+                .op::<api::TargetTest>("Send a test message to a webhook, or check access to an S3 store")
+                .query(&[TARGET])
+                .optional_body::<api::TestTarget>(),
+            E::ListBucketFeeds => TARGETS.op::<Vec<api::BucketFeed>>(
                 "List the buckets that have notifications or replication, with their backlogs",
             ),
-            E::GetBucketFeed => Self::new::<api::BucketFeed>(
-                "Targets and feeds",
-                "Get the subscribers and limits of a bucket's change feed",
-            )
-            .query(&[ID]),
-            E::UpdateBucketFeed => {
-                Self::new::<api::BucketFeed>("Targets and feeds", "Set the limits of a bucket's change feed")
-                    .query(&[ID])
-                    .body::<api::UpdateBucketFeed>()
-            }
-            E::SkipFeedEvents => Self::new::<api::SkippedEvents>(
-                "Targets and feeds",
-                "Drop notifications that a webhook does not accept",
-            )
-            .body::<api::SkipFeedEvents>(),
+            E::GetBucketFeed => TARGETS
+                .op::<api::BucketFeed>("Get the subscribers and limits of a bucket's change feed")
+                .query(&[ID]),
+            E::UpdateBucketFeed => TARGETS
+                .op::<api::BucketFeed>("Set the limits of a bucket's change feed")
+                .query(&[ID])
+                .body::<api::UpdateBucketFeed>(),
+            E::SkipFeedEvents => TARGETS
+                .op::<api::SkippedEvents>("Drop notifications that a webhook does not accept")
+                .body::<api::SkipFeedEvents>(),
         }
     }
 }

@@ -35,7 +35,6 @@ use crate::quorum::driver::{Attempt, Driver, Wait};
 use crate::quorum::error::QuorumError;
 use crate::quorum::feed::Receipt;
 use crate::quorum::writes::{self, Verdict};
-use crate::transport::body::Body;
 use bytes::Bytes;
 use hayloft_common::cas::{
     self, Accept, Answer, CasRow, Condition, End, IdempotencyToken, Next, Prepared, Proposer, ReplicaSets,
@@ -241,8 +240,7 @@ impl Operation {
             self.proposer.restart();
             return self.drive(Next::Again).await;
         }
-        let next = self.proposer.on_condition(Condition::Holds);
-        let next = match next {
+        let next = match self.proposer.on_condition(Condition::Holds) {
             Next::Accept(_) => {
                 let rows = self.companion_rows.write(self.stamp(), rows);
                 self.accept(rows, events).await?
@@ -343,8 +341,8 @@ impl Operation {
         loop {
             let mut attempt = self.driver.attempt();
             self.layout = attempt.layout().clone();
-            let sets = sets(&self.layout, &self.read.partition_key).map_err(|e| self.failed(e))?;
-            self.nodes = nodes(&sets);
+            let sets = replica_sets(&self.layout, &self.read.partition_key).map_err(|e| self.failed(e))?;
+            self.nodes = Tracker::new(&sets.sets, |_| 1).nodes().collect();
             self.prepared_at = self.cluster.env().now();
             self.prepared_ms = self.cluster.env().wall_millis();
             let ballot = self.proposer.with_token(cas::ballot(self.clock.above(self.proposer.above())));
@@ -478,8 +476,7 @@ impl Operation {
         for node in self.nodes.clone() {
             let (cluster, release) = (self.cluster.clone(), release.clone());
             self.cluster.env().spawn("release of a promise", async move {
-                let told = cluster.call(node, &*release, Body::empty(), RELEASE_DEADLINE).await;
-                if let Err(error) = told {
+                if let Err(error) = cluster.request(node, &*release, RELEASE_DEADLINE).await {
                     tracing::debug!(node = %node.short(), %error, "cannot release a promise");
                 }
             });
@@ -493,14 +490,10 @@ impl Drop for Operation {
     }
 }
 
-fn sets(layout: &ActiveLayout, partition_key: &[u8]) -> Result<ReplicaSets, QuorumError> {
+fn replica_sets(layout: &ActiveLayout, partition_key: &[u8]) -> Result<ReplicaSets, QuorumError> {
     let partition = layout.partition_of_key(partition_key);
     let sets = layout.write_sets(partition).map_err(|_| QuorumError::NoLayout)?;
     Ok(ReplicaSets { sets, version: layout.current.version })
-}
-
-fn nodes(sets: &ReplicaSets) -> Vec<NodeId> {
-    Tracker::new(&sets.sets, |_| 1).nodes().collect()
 }
 
 /// How a conditional write ended, and on which row.

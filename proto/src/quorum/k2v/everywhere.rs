@@ -1,6 +1,7 @@
 //! Reads that need all nodes, because a bucket's partition keys lie in all partitions: the listing of partition keys, and the bucket's
 //! totals. A result is complete when a read quorum of every partition has replied.
 
+use super::range::is_before;
 use super::types::{IndexPage, IndexQuery, K2vError};
 use crate::cluster::Cluster;
 use crate::message::Message;
@@ -85,14 +86,9 @@ pub(super) async fn index(
         let replies = read_all_nodes(cluster, ask, |reply| &reply.refused).await?;
         let ends = replies.iter().filter_map(|reply| reply.next.as_ref().map(|next| next.to_vec()));
         let next = if range.reverse { ends.max() } else { ends.min() };
-        let is_inside = |key: &str| match &next {
-            None => true,
-            Some(next) if range.reverse => key.as_bytes() > &next[..],
-            Some(next) => key.as_bytes() < &next[..],
-        };
         let mut merged: BTreeMap<String, K2vCounts> = BTreeMap::new();
         for (key, counts) in replies.into_iter().flat_map(|reply| reply.entries) {
-            if is_inside(&key) {
+            if is_before(&range, key.as_bytes(), next.as_deref()) {
                 let known = merged.entry(key).or_default();
                 *known = max_counts(*known, counts);
             }

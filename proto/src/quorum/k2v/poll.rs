@@ -11,7 +11,6 @@ use super::read::Reader;
 use super::session::WakeReason;
 use super::types::{Items, K2vError, RangeChanges};
 use crate::message::k2v::{K2vWatch, K2vWatched, Want};
-use hayloft_common::codec;
 use hayloft_common::env::BackOff;
 use hayloft_common::id::{BucketId, NodeId};
 use hayloft_common::k2v::{Context, Item, KeyRange, LogId, Marker, MarkerError};
@@ -327,13 +326,5 @@ async fn unseen(
         next.seen.retain(|seen| done.get(&seen.sort_key[..]) != Some(&&seen.context));
         next.logs = whole;
         return Ok((next, items, logs.nodes.into_iter().collect()));
-    }
-}
-
-impl RangeChanges {
-    /// Bytes of the items and the marker, for budgets.
-    pub fn bytes(&self) -> usize {
-        let items: usize = self.items.iter().map(|(key, item)| key.len() + item.value_bytes()).sum();
-        items + codec::encode(&self.marker).len()
     }
 }

@@ -101,7 +101,7 @@ fn classify(cluster: &Cluster, sent: &Sent<'_>, keep_hashes: bool) -> Result<Ver
 }
 
 /// Whether a page that ends at `next` covers this key.
-fn is_before(range: &KeyRange, key: &[u8], next: Option<&[u8]>) -> bool {
+pub(super) fn is_before(range: &KeyRange, key: &[u8], next: Option<&[u8]>) -> bool {
     match next {
         None => true,
         Some(next) if range.reverse => key > next,

@@ -125,8 +125,7 @@ impl Reader {
             }
             let mut differing = Vec::new();
             for index in 0..given.min(rest.len()) {
-                let row = |reply: &crate::message::k2v::ReadK2vItemsReply| reply.rows[index].clone();
-                let rows: Vec<_> = replies.all.iter().map(|(_, reply)| row(reply)).collect();
+                let rows: Vec<_> = replies.all.iter().map(|(_, reply)| &reply.rows[index]).collect();
                 let (merged, agree) = merge_rows(rows.iter().map(|row| row.as_ref().map(|r| &r[..])))?;
                 if let Some(row) =
                     merged.as_ref().filter(|_| !agree || (self.monotonic && !replies.is_stable))

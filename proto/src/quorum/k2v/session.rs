@@ -247,23 +247,9 @@ impl Session {
                 done = poll_change(&mut self.change) => {
                     self.change = None;
                     self.begun = true;
-                    let refused = done?.refused;
-                    for id in &refused {
-                        self.watched.remove(id);
-                    }
-                    if let Some(sessions) = sessions.upgrade() {
-                        sessions.notify(refused, WakeReason::Lost);
-                    }
+                    self.end_watches(sessions, done?.refused, WakeReason::Lost);
                 }
-                Some(done) = self.waits.next() => {
-                    let fired = done?.fired;
-                    for id in &fired {
-                        self.watched.remove(id);
-                    }
-                    if let Some(sessions) = sessions.upgrade() {
-                        sessions.notify(fired, WakeReason::Fired(self.node));
-                    }
-                }
+                Some(done) = self.waits.next() => self.end_watches(sessions, done?.fired, WakeReason::Fired(self.node)),
                 Some(command) = commands.recv() => {
                     self.take(command);
                     while let Ok(command) = commands.try_recv() {
@@ -271,6 +257,15 @@ impl Session {
                     }
                 }
             }
+        }
+    }
+
+    fn end_watches(&mut self, sessions: &Weak<Sessions>, ids: Vec<u64>, reason: WakeReason) {
+        for id in &ids {
+            self.watched.remove(id);
+        }
+        if let Some(sessions) = sessions.upgrade() {
+            sessions.notify(ids, reason);
         }
     }
 

@@ -44,9 +44,7 @@ impl Plan {
         let mut sets: BTreeSet<Vec<Vec<NodeId>>> = BTreeSet::new();
         for (index, row) in rows.iter().enumerate() {
             let own = layout.write_sets(layout.partition_of(&row.place)).ok()?;
-            let mut nodes: Vec<NodeId> = own.iter().flatten().copied().collect();
-            nodes.sort_unstable();
-            nodes.dedup();
+            let nodes: BTreeSet<NodeId> = own.iter().flatten().copied().collect();
             for node in nodes {
                 of_node.entry(node).or_default().push(index);
             }

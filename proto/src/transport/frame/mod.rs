@@ -128,10 +128,8 @@ impl Decoder {
 
     /// The buffer for received bytes. It has capacity for `at_least` bytes, and for the rest of a partly received frame.
     pub fn buffer(&mut self, at_least: usize) -> &mut BytesMut {
-        let missing = match self.peek_length() {
-            Some(length) => (HEADER + length as usize).saturating_sub(self.buffer.len()),
-            None => HEADER,
-        };
+        let rest_of_frame = |length: u32| (HEADER + length as usize).saturating_sub(self.buffer.len());
+        let missing = self.peek_length().map_or(HEADER, rest_of_frame);
         // `next_frame` has already rejected any frame over the limit.
         let cap = (self.max_head + FRAME_OVERHEAD) as usize;
         self.buffer.reserve(missing.min(cap).max(at_least));
@@ -210,10 +208,8 @@ fn parse(kind: u8, stream: u32, mut payload: Bytes) -> Option<Frame> {
             if flags & !(FLAG_BODY | FLAG_LENGTH | FLAG_TRACE) != 0 {
                 return None;
             }
-            return Some(Frame::Request {
-                stream,
-                request: Request { method, deadline_ms, trace, body, head: payload },
-            });
+            let request = Request { method, deadline_ms, trace, body, head: payload };
+            return Some(Frame::Request { stream, request });
         }
         RESPONSE => {
             let flags = payload.try_get_u8().ok()?;

@@ -138,6 +138,7 @@ pub struct Hello {
 impl Hello {
     /// The hello that `member` sends in `session`.
     pub fn make(member: &Member, session: &Session, kind: Kind, params: Params) -> Self {
+        let credential = member.trust.roster().map(|roster| roster.credential(session.local));
         Self {
             min: member.protocol.0,
             max: member.protocol.1,
@@ -146,11 +147,7 @@ impl Hello {
             kind,
             params,
             proof: member.trust.secret().map_or([0; 32], |secret| proof(secret.own(), session, session.side)),
-            credential: member
-                .trust
-                .roster()
-                .map(|roster| roster.credential(session.local))
-                .unwrap_or_default(),
+            credential: credential.unwrap_or_default(),
         }
     }
 
@@ -170,12 +167,8 @@ impl Hello {
             Kind::Small => 1,
             Kind::Bulk => 2,
         });
-        for number in [
-            self.params.max_head,
-            self.params.stream_window,
-            self.params.max_streams,
-            self.params.max_data_frame,
-        ] {
+        let Params { max_head, stream_window, max_streams, max_data_frame } = self.params;
+        for number in [max_head, stream_window, max_streams, max_data_frame] {
             out.extend_from_slice(&number.to_be_bytes());
         }
         out.extend_from_slice(&self.proof);
@@ -232,16 +225,8 @@ impl Hello {
         }
         let proof = fields.take()?;
         let credential = fields.u16().ok().and_then(|length| fields.0.get(..usize::from(length)));
-        Ok(Self {
-            min,
-            max,
-            cluster,
-            role,
-            kind,
-            params,
-            proof,
-            credential: credential.unwrap_or_default().to_vec(),
-        })
+        let credential = credential.unwrap_or_default().to_vec();
+        Ok(Self { min, max, cluster, role, kind, params, proof, credential })
     }
 
     /// Authenticates the peer's hello and negotiates the connection's parameters. `kind` is used only on the dialling side.

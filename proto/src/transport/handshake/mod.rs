@@ -9,7 +9,7 @@ use crate::limits::Limits;
 use crate::transport::handshake::hello::{
     Hello, Kind, Member, Negotiated, Params, Session, Side, VERDICT_LEN, decode_verdict, encode_verdict,
 };
-use crate::transport::secure::{Secure, SecureError, SocketKind};
+use crate::transport::secure::{Secure, SecureError, Secured, SocketKind};
 use hayloft_common::env::BoxStream;
 use hayloft_common::id::NodeId;
 use std::io;
@@ -84,14 +84,9 @@ pub(crate) async fn dialled(
     limits: &Limits,
 ) -> Result<Established, HandshakeError> {
     let work = async {
-        let secured = secure.client(stream, way, expect).await?;
-        let session = Session {
-            side: Side::Dialled,
-            local: secure.local_id(),
-            peer: secured.peer,
-            binding: secured.binding,
-        };
-        exchange_hellos((secured.stream, way), member, session, kind, limits, &mut || Ok(())).await
+        let Secured { stream, peer, binding } = secure.client(stream, way, expect).await?;
+        let session = Session { side: Side::Dialled, local: secure.local_id(), peer, binding };
+        exchange_hellos((stream, way), member, session, kind, limits, &mut || Ok(())).await
     };
     with_timeout(work, limits.hello_timeout).await
 }
@@ -108,14 +103,9 @@ pub(crate) async fn accepted(
     admit: Admit<'_>,
 ) -> Result<Established, HandshakeError> {
     let work = async {
-        let secured = secure.server(stream, way).await?;
-        let session = Session {
-            side: Side::Accepted,
-            local: secure.local_id(),
-            peer: secured.peer,
-            binding: secured.binding,
-        };
-        exchange_hellos((secured.stream, way), member, session, Kind::Small, limits, admit).await
+        let Secured { stream, peer, binding } = secure.server(stream, way).await?;
+        let session = Session { side: Side::Accepted, local: secure.local_id(), peer, binding };
+        exchange_hellos((stream, way), member, session, Kind::Small, limits, admit).await
     };
     with_timeout(work, limits.hello_timeout).await
 }
@@ -140,13 +130,10 @@ async fn exchange_hellos(
     let ours = Hello::make(member, &session, kind, Params::of(limits));
     stream.write_all(&ours.encode()).await.map_err(broken)?;
     stream.flush().await.map_err(broken)?;
-    let evaluated = match read_hello(&mut stream).await.map_err(broken)? {
-        Ok(theirs) => {
-            member.trust.learn_credential(&theirs.credential);
-            theirs.evaluate(member, &session, kind)
-        }
-        Err(refusal) => Err(refusal),
-    };
+    let evaluated = read_hello(&mut stream).await.map_err(broken)?.and_then(|theirs| {
+        member.trust.learn_credential(&theirs.credential);
+        theirs.evaluate(member, &session, kind)
+    });
     let evaluated = evaluated.and_then(|negotiated| admit().map(|()| negotiated));
     stream.write_all(&encode_verdict(evaluated.map(|_| ()))).await.map_err(broken)?;
     stream.flush().await.map_err(broken)?;

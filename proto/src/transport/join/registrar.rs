@@ -70,11 +70,8 @@ async fn decide(
     let Invited { invitation: Invitation { grant, .. }, .. } = check(&roster)?;
     let observed = from.to_owned();
     let Some(Application { admission, capacity, probe }) = request.application else {
-        return Ok(Reply {
-            roster: roster.credential(request.invitation).into(),
-            peers: Vec::new(),
-            observed,
-        });
+        let roster = roster.credential(request.invitation).into();
+        return Ok(Reply { roster, peers: Vec::new(), observed });
     };
     let keys = match admission.statement() {
         Some(Statement::Admit { invitation, keys })

@@ -261,15 +261,6 @@ impl Multiplexer {
         }
     }
 
-    /// The reader of an incoming body was dropped. A client cancels the call. A server stops extending the window, and still replies.
-    pub fn discard(&mut self, stream: u32) {
-        match self.end {
-            End::Client => self.cancel(stream),
-            // Without window updates the peer stops sending. The connection's task drops the data in flight.
-            End::Server => {}
-        }
-    }
-
     /// Acknowledges incoming bytes with a window update of zero. Every release accepts that for any stream that was opened.
     pub fn acknowledge(&mut self) {
         if self.last_stream > 0 {

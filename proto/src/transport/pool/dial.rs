@@ -152,12 +152,8 @@ impl Inner {
 
     /// Applies the link's rate limits to a connection. `hop` is the node at the other end of its socket.
     fn pace(&self, hop: NodeId, established: Established, socket: Socket) -> Established {
-        let traffic = Traffic {
-            hop,
-            kind: established.negotiated.kind,
-            caller: self.member.role,
-            answers: Direction::Download,
-        };
+        let kind = established.negotiated.kind;
+        let traffic = Traffic { hop, kind, caller: self.member.role, answers: Direction::Download };
         Established { stream: self.flow.pace(established.stream, socket, traffic), ..established }
     }
 
@@ -223,12 +219,8 @@ impl Inner {
                 let stats = peer.meter.stats();
                 let is_silent =
                     stats.silent_since.is_some_and(|since| now.saturating_sub(since) > OPEN_DEADLINE);
-                let rank = (
-                    is_silent,
-                    Some(peer.id) != last,
-                    !stats.is_colocated,
-                    stats.srtt.unwrap_or(Duration::MAX),
-                );
+                let round_trip = stats.srtt.unwrap_or(Duration::MAX);
+                let rank = (is_silent, Some(peer.id) != last, !stats.is_colocated, round_trip);
                 ranked.push((rank, Candidate { id: peer.id, connection, endpoint }));
             }
         }

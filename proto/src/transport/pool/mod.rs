@@ -171,9 +171,7 @@ impl Pool {
                 min_rtt: zero,
                 p95: zero,
                 last_received: now,
-                last_answer: None,
-                is_colocated: false,
-                silent_since: None,
+                ..PeerStats::default()
             };
         }
         let peers = self.inner.peers.read();
@@ -353,9 +351,7 @@ impl Pool {
 
     /// Returns the connection to a peer, opening it if necessary.
     async fn connection(&self, node: NodeId, kind: Kind) -> Result<ConnectionHandle, RpcError> {
-        let Some(peer) = self.peer(node) else {
-            return Err(HandshakeError::NoAddress.to_rpc());
-        };
+        let peer = self.peer(node).ok_or_else(|| HandshakeError::NoAddress.to_rpc())?;
         self.inner.hold(&peer, kind);
         let slot = peer.slot(kind);
         match slot.state.get() {
@@ -377,11 +373,10 @@ impl Pool {
             State::Down(_) | State::Removed => true,
             State::Unused | State::Connecting => false,
         };
-        let gone = || RpcError::Unreachable { sent: false, reason: "the peer was removed".into() };
         match slot.state.wait_for(settled).await {
             State::Up(connection) => Ok(connection),
             State::Down(error) => Err(error),
-            _ => Err(gone()),
+            _ => Err(RpcError::Unreachable { sent: false, reason: "the peer was removed".into() }),
         }
     }
 }

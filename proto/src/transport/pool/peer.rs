@@ -46,7 +46,6 @@ pub(super) enum State {
     Up(ConnectionHandle),
     /// Calls fail at once, while reconnection continues in the background.
     Down(RpcError),
-    /// The peer was removed.
     Removed,
 }
 
@@ -62,6 +61,7 @@ pub(super) struct Peer {
     pub(super) addresses: Mutex<Vec<String>>,
     /// The route of the current small connection, or else of the previous one.
     pub(super) route: Mutex<Option<Route>>,
+    /// Indexed by [`Kind`].
     pub(super) slots: [Slot; 2],
     pub(super) meter: Arc<PeerMeter>,
     /// Interrupts the reconnect back-off, after an address change or on request.
@@ -91,10 +91,7 @@ impl Peer {
     }
 
     pub(super) fn slot(&self, kind: Kind) -> &Slot {
-        match kind {
-            Kind::Small => &self.slots[0],
-            Kind::Bulk => &self.slots[1],
-        }
+        &self.slots[kind as usize]
     }
 
     pub(super) fn bridge(&self) -> Option<NodeId> {

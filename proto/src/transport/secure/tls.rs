@@ -171,18 +171,14 @@ fn finish_session<Side>(
     way: SocketKind,
 ) -> Result<(NodeId, [u8; 32]), SecureError> {
     session.set_buffer_limit(Some(MAX_BYTES_AHEAD));
-    let peer = peer_id(session.peer_certificates())?;
+    let certificate = session.peer_certificates().and_then(<[_]>::first);
+    let peer = key_of(certificate.ok_or(SecureError::NoCertificate)?)?;
     // If the two sides disagree on the kind of socket, their bindings differ and they refuse each other.
     let context: Option<&[u8]> = match way {
         SocketKind::Network => None,
         SocketKind::LocalSocket => Some(b"local socket"),
     };
     Ok((peer, session.export_keying_material([0; 32], EXPORTER_LABEL, context)?))
-}
-
-fn peer_id(certificates: Option<&[CertificateDer<'_>]>) -> Result<NodeId, SecureError> {
-    let certificate = certificates.and_then(<[_]>::first).ok_or(SecureError::NoCertificate)?;
-    Ok(key_of(certificate)?)
 }
 
 /// The Ed25519 key in a certificate.
@@ -206,15 +202,6 @@ struct KeyVerifier {
 impl KeyVerifier {
     fn new(provider: Arc<CryptoProvider>, expect: Option<NodeId>) -> Self {
         Self { provider, expect, seen: OnceLock::new() }
-    }
-
-    fn check_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
     }
 }
 
@@ -250,7 +237,7 @@ impl ServerCertVerifier for KeyVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.check_signature(message, certificate, signed)
+        verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -288,7 +275,7 @@ impl ClientCertVerifier for KeyVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.check_signature(message, certificate, signed)
+        verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

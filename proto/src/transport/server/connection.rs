@@ -141,10 +141,8 @@ impl ServerConnection<'_> {
             }
             progressed |= self.socket.poll_write(cx)?;
             self.sweep();
-            if self.must_close {
-                return Err(CloseReason::Done);
-            }
-            if self.stopping && self.socket.mux.streams() == 0 && self.socket.is_flushed() {
+            let is_drained = self.socket.mux.streams() == 0 && self.socket.is_flushed();
+            if self.must_close || (self.stopping && is_drained) {
                 return Err(CloseReason::Done);
             }
             if !progressed {
@@ -169,7 +167,7 @@ impl ServerConnection<'_> {
             Command::Respond { stream, answer } => self.respond(stream, answer),
             Command::Consumed { stream, bytes } => self.socket.mux.consumed(stream, u64::from(bytes)),
             Command::BodyDropped { stream } => {
-                self.socket.mux.discard(stream);
+                // The call still gets its reply. Without window updates the peer stops sending, and data in flight is dropped.
                 if let Some(call) = self.calls.get_mut(&stream) {
                     call.arriving = None;
                 }
