@@ -161,12 +161,10 @@ impl RpcError {
         Self::Remote { code, message: message.into() }
     }
 
-    /// [`RemoteCode::BadRequest`] with a text.
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::remote(RemoteCode::BadRequest, message)
     }
 
-    /// [`RemoteCode::Internal`] with a text.
     pub fn internal(message: impl Into<String>) -> Self {
         Self::remote(RemoteCode::Internal, message)
     }

@@ -15,7 +15,7 @@ use hayloft_proto::admin::{
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A key that no policy or ACL names. Where a policy uses a key's name or id in a pattern, the variable shows through.
+/// A key that no policy or ACL names. Where a policy uses a key's name or id in a pattern, the report shows the variable itself.
 fn unnamed_key() -> Arc<KeyRow> {
     Arc::new(KeyRow {
         id: KeyId("${aws:userid}".to_owned()),

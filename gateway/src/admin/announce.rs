@@ -109,7 +109,7 @@ impl Announcer {
     pub async fn run(self: Arc<Self>) {
         let interval_ms = INTERVAL.as_millis() as u64;
         let (mut before, mut traffic) = (RequestTotals::default(), TrafficSamples::new());
-        let mut reached = LastBroadcast::default();
+        let mut last_broadcast = LastBroadcast::default();
         loop {
             tokio::time::sleep(Duration::from_millis(interval_ms - self.env.wall_millis() % interval_ms))
                 .await;
@@ -124,24 +124,25 @@ impl Announcer {
             *sample = sample.plus(&totals.minus(&before));
             before = totals;
             traffic.retain(|other, _| other.abs_diff(step) < ANNOUNCED_SAMPLES);
-            self.announce(traffic.clone(), &mut reached).await;
+            self.announce(traffic.clone(), &mut last_broadcast).await;
         }
     }
 
-    async fn announce(&self, traffic: TrafficSamples, reached: &mut LastBroadcast) {
+    async fn announce(&self, traffic: TrafficSamples, last_broadcast: &mut LastBroadcast) {
         let bandwidth = Some(self.bandwidth.report());
         let announcement = &AnnounceGateway { info: self.info.clone(), traffic, bandwidth };
         self.own.record(announcement.clone(), self.env.now());
         let nodes = self.membership.connected_nodes();
         let is_small = self.membership.peers().len() <= NODES_READ;
-        reached.rounds_ago += 1;
+        last_broadcast.rounds_ago += 1;
         let is_idle = announcement
             .traffic
             .values()
             .all(|sample| sample.requests == 0 && sample.sent_bytes == 0 && sample.received_bytes == 0)
             && !self.is_outside_roster()
-            && INTERVAL * reached.rounds_ago < if is_small { IDLE_INTERVAL } else { IDLE_INTERVAL_LARGE }
-            && nodes.iter().all(|node| reached.nodes.contains(node));
+            && INTERVAL * last_broadcast.rounds_ago
+                < if is_small { IDLE_INTERVAL } else { IDLE_INTERVAL_LARGE }
+            && nodes.iter().all(|node| last_broadcast.nodes.contains(node));
         if is_idle
             && let Some(nearest) = nodes.first()
             && self.send(*nearest, announcement).await
@@ -150,7 +151,7 @@ impl Announcer {
         }
         let accepted = join_all(nodes.iter().map(|node| self.send(*node, announcement))).await;
         let nodes = nodes.into_iter().zip(accepted).filter_map(|(node, accepted)| accepted.then_some(node));
-        *reached = LastBroadcast { nodes: nodes.collect(), rounds_ago: 0 };
+        *last_broadcast = LastBroadcast { nodes: nodes.collect(), rounds_ago: 0 };
     }
 
     /// If so, the cluster secret must not be retired, whichever nodes the retiring gateway reaches.
@@ -174,18 +175,18 @@ impl Announcer {
 
     pub(super) async fn gateways(&self, with_traffic: bool) -> Gateways {
         let (cluster, request) = (self.membership.cluster(), ListGateways { with_traffic });
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         for nodes in self.membership.connected_nodes().chunks(NODES_READ) {
             let calls = nodes.iter().map(|node| cluster.request(*node, &request, DEADLINE));
-            answers.extend(join_all(calls).await.into_iter().flatten());
-            if !answers.is_empty() {
+            replies.extend(join_all(calls).await.into_iter().flatten());
+            if !replies.is_empty() {
                 break;
             }
         }
-        let is_cluster_wide = !answers.is_empty();
+        let is_cluster_wide = !replies.is_empty();
         let own = self.own.list(with_traffic, self.env.now());
         let own = own.into_iter().map(|record| GatewayRecord { silent_secs: 0, ..record });
-        Gateways { records: merge(own.chain(answers.into_iter().flatten())), is_cluster_wide }
+        Gateways { records: merge(own.chain(replies.into_iter().flatten())), is_cluster_wide }
     }
 }
 

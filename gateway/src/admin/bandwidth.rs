@@ -20,11 +20,11 @@ pub(super) struct Reports {
 impl Admin {
     pub(super) async fn bandwidth_reports(&self) -> Reports {
         let cluster = self.membership.cluster();
-        let ask = |node: NodeId| async move {
+        let fetch_report = |node: NodeId| async move {
             // A node that is down, or too old to know the message, is shown as such.
             Some((node, cluster.request(node, &ReadBandwidth {}, DEADLINE).await.ok()?))
         };
-        let nodes = join_all(self.membership.peers().into_iter().map(|peer| ask(peer.id)));
+        let nodes = join_all(self.membership.peers().into_iter().map(|peer| fetch_report(peer.id)));
         // The list tries node after node, and the status must not wait for that while many are unresponsive.
         let gateways = tokio::time::timeout(DEADLINE * 2, self.announcer.gateways(false));
         let (nodes, gateways) = join(nodes, gateways).await;

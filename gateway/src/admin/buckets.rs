@@ -20,8 +20,8 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-fn rights(given: BucketPermissions) -> Permissions {
-    Permissions { read: given.read, write: given.write, owner: given.owner }
+fn rights(permissions: BucketPermissions) -> Permissions {
+    Permissions { read: permissions.read, write: permissions.write, owner: permissions.owner }
 }
 
 fn quotas_to_api(row: &BucketRow) -> Quotas {
@@ -53,8 +53,8 @@ impl Admin {
         }
         let mut sizes = Vec::new();
         if call.flag("sizes") {
-            for some in buckets.chunks(FAN_OUT) {
-                let counted = some.iter().map(|row| self.gateway.control.counters(row));
+            for batch in buckets.chunks(FAN_OUT) {
+                let counted = batch.iter().map(|row| self.gateway.control.counters(row));
                 sizes.extend(futures::future::try_join_all(counted).await?);
             }
         }
@@ -127,12 +127,13 @@ impl Admin {
         let has_origin = matches!(settings.active_origin(), Ok(Some(_)));
         let (storage_class, conversion) = (settings.default_class()?, settings.class_conversion()?);
         let offline_reads = Some(settings.has_offline_reads());
-        let shown = |kind: &Kind| {
+        let parse_setting = |kind: &Kind| {
             let json = settings.row.document(kind.number)?;
             let damaged = |e| DomainError::Damaged { detail: format!("the setting `{}`: {e}", kind.name) };
             Some(serde_json::from_slice(json).map_err(damaged).map(|json| (kind.name.to_owned(), json)))
         };
-        let settings = SETTINGS.iter().filter_map(shown).collect::<Result<BTreeMap<String, Value>, _>>()?;
+        let settings =
+            SETTINGS.iter().filter_map(parse_setting).collect::<Result<BTreeMap<String, Value>, _>>()?;
         let list = |setting: &str, field: &str| settings.get(setting)?.get(field)?.as_array().cloned();
         let website = settings.get("website").map(|website| WebsiteConfig {
             index_document: text(&website["IndexDocument"]["Suffix"]).unwrap_or_default(),
@@ -182,8 +183,8 @@ impl Admin {
             global_alias: request.global_alias,
             allow: local
                 .as_ref()
-                .filter(|(_, _, give)| give.any())
-                .map(|(key, _, give)| (key.clone(), *give)),
+                .filter(|(_, _, grant)| grant.any())
+                .map(|(key, _, grant)| (key.clone(), *grant)),
             local_alias: local.map(|(key, alias, _)| (key, alias)),
             index_shards: request.index_shards,
         };
@@ -263,7 +264,7 @@ impl Admin {
     /// Enables or disables website hosting, together with public read access.
     async fn set_website(&self, id: BucketId, access: &WebsiteAccess) -> AdminResult<()> {
         let row = self.gateway.control.bucket_row(id).await?;
-        let shown = self.bucket_to_api(id).await?;
+        let current = self.bucket_to_api(id).await?;
         let name = row.names().into_iter().next();
         let WebsiteAccess { enabled, index_document, error_document, routing_rules } = access;
         let website = enabled.then(|| {
@@ -285,11 +286,11 @@ impl Admin {
                 }
             };
         };
-        let old = shown.settings.get("policy");
+        let old = current.settings.get("policy");
         let wanted = website.is_some().then_some(("", false));
         let policy = policy::publish(policy::WEBSITE, old, &name, wanted)
             .map_err(|e| AdminError::bad(format!("the bucket's policy cannot be read: {e}")))?;
-        if website.as_ref() != shown.settings.get("website") {
+        if website.as_ref() != current.settings.get("website") {
             self.set_setting(id, "website", &website.unwrap_or_default()).await?;
         }
         if policy.as_ref() != old {
@@ -329,9 +330,9 @@ impl Admin {
         self.bucket_to_api(id).await
     }
 
-    pub(super) async fn allow(&self, request: BucketKeyPermissions, give: bool) -> AdminResult<BucketInfo> {
+    pub(super) async fn allow(&self, request: BucketKeyPermissions, grant: bool) -> AdminResult<BucketInfo> {
         let (id, key) = (request.bucket_id, KeyId(request.access_key_id));
-        if give {
+        if grant {
             self.gateway.control.allow(id, &key, rights(request.permissions)).await?;
         } else {
             self.gateway.control.deny(id, &key, rights(request.permissions)).await?;

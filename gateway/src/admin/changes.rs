@@ -54,17 +54,17 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// The text of a field between two others; empty if the field is missing or empty.
-fn around(before: &str, value: &Value, after: &str) -> String {
+/// A field's text with a prefix and a suffix; empty if the field is missing or empty.
+fn with_affixes(before: &str, value: &Value, after: &str) -> String {
     let value = text(value);
     if value.is_empty() { value } else { format!("{before}{value}{after}") }
 }
 
 fn quoted(value: &Value) -> String {
-    around(" \"", value, "\"")
+    with_affixes(" \"", value, "\"")
 }
 
-fn when(flag: &Value, words: &str) -> String {
+fn text_if(flag: &Value, words: &str) -> String {
     if *flag == true { words.to_owned() } else { String::new() }
 }
 
@@ -77,12 +77,12 @@ fn details(parts: impl IntoIterator<Item = String>) -> String {
 /// What a request sets on a key or token, besides its first name.
 fn credential_details(body: &Value, is_update: bool) -> String {
     details([
-        if is_update { around("name \"", &body["name"], "\"") } else { String::new() },
-        around("scope ", &body["scope"], ""),
-        around("expires ", &body["expiration"], ""),
-        when(&body["neverExpires"], "never expires"),
-        when(&body["allow"]["createBucket"], "may create buckets"),
-        when(&body["deny"]["createBucket"], "may not create buckets"),
+        if is_update { with_affixes("name \"", &body["name"], "\"") } else { String::new() },
+        with_affixes("scope ", &body["scope"], ""),
+        with_affixes("expires ", &body["expiration"], ""),
+        text_if(&body["neverExpires"], "never expires"),
+        text_if(&body["allow"]["createBucket"], "may create buckets"),
+        text_if(&body["deny"]["createBucket"], "may not create buckets"),
     ])
 }
 
@@ -98,7 +98,7 @@ fn bucket_details(body: &Value) -> String {
     let quotas = body["quotas"].is_object().then(|| {
         let size = body["quotas"]["maxSize"].as_u64().map_or("none".to_owned(), human_size);
         let objects =
-            body["quotas"]["maxObjects"].as_u64().map_or("none".to_owned(), |most| most.to_string());
+            body["quotas"]["maxObjects"].as_u64().map_or("none".to_owned(), |limit| limit.to_string());
         format!("size limit {size}, object limit {objects}")
     });
     let settings = body["settings"].as_object().into_iter().flatten().map(|(name, value)| {
@@ -145,8 +145,8 @@ fn target_details(body: &Value, buckets: &[String]) -> String {
         address("S3 store at", &body["endpoint"]),
         switch("all buckets", &body["allBuckets"]),
         switch("alerts", &body["alerts"]),
-        Some(around("format ", &body["format"], "")),
-        Some(around("key ", &body["accessKeyId"], "")),
+        Some(with_affixes("format ", &body["format"], "")),
+        Some(with_affixes("key ", &body["accessKeyId"], "")),
         secret("token", &body["token"]),
         secret("secret key", &body["secretAccessKey"]),
         secret("CA certificates", &body["caCertificates"]),
@@ -158,7 +158,7 @@ fn target_details(body: &Value, buckets: &[String]) -> String {
 fn feed_details(body: &Value) -> String {
     let keep =
         body["keepSecs"].as_u64().map(|secs| format!("keep {}", human_duration(Duration::from_secs(secs))));
-    details([keep.unwrap_or_default(), around("at most ", &body["maxEvents"], " events")])
+    details([keep.unwrap_or_default(), with_affixes("at most ", &body["maxEvents"], " events")])
 }
 
 fn skipped_events(body: &Value) -> String {
@@ -336,8 +336,8 @@ impl Admin {
             E::DenyBucketKey => format!("revoked {} on {bucket} from {key}", rights(body)),
             E::RestoreObjects => {
                 let only = [
-                    around("only under ", &body["prefix"], ""),
-                    when(&body["exact"], "newer objects deleted"),
+                    with_affixes("only under ", &body["prefix"], ""),
+                    text_if(&body["exact"], "newer objects deleted"),
                 ];
                 format!("restored {bucket} to {}{}", text(&body["at"]), details(only))
             }
@@ -347,7 +347,7 @@ impl Admin {
                 format!("stopped scheduled snapshots of {bucket}")
             }
             E::ScheduleBucketSnapshots => {
-                let keep = around(", keeping ", &body["keep"], "");
+                let keep = with_affixes(", keeping ", &body["keep"], "");
                 format!("scheduled a snapshot of {bucket} every {} h{keep}", body["everyHours"])
             }
             E::CleanupIncompleteUploads => {
@@ -371,7 +371,7 @@ impl Admin {
             return format!("remove {node}");
         }
         let capacity = role["capacity"].as_u64().map(|bytes| format!(" with {}", human_size(bytes)));
-        let tags = around(" and the tags ", &role["tags"], "");
+        let tags = with_affixes(" and the tags ", &role["tags"], "");
         format!("assign {node} to zone{}{}{tags}", quoted(&role["zone"]), capacity.unwrap_or_default())
     }
 
@@ -381,29 +381,31 @@ impl Admin {
         match endpoint {
             E::UpdateClusterLayout => {
                 let roles = body["roles"].as_array().into_iter().flatten().map(|role| self.role_change(role));
-                let (given, zones) = (&body["parameters"], &body["parameters"]["zoneRedundancy"]);
+                let (requested, zones) = (&body["parameters"], &body["parameters"]["zoneRedundancy"]);
                 let parameters = [
-                    around("replication factor ", &given["replicationFactor"], ""),
-                    around("zone redundancy ", zones.get("atLeast").unwrap_or(zones), ""),
-                    around("partition bits ", &given["partitionBits"], ""),
+                    with_affixes("replication factor ", &requested["replicationFactor"], ""),
+                    with_affixes("zone redundancy ", zones.get("atLeast").unwrap_or(zones), ""),
+                    with_affixes("partition bits ", &requested["partitionBits"], ""),
                 ];
                 format!("staged a layout change{}", details(roles.chain(parameters)))
             }
             E::ForgetClusterNode => format!("forgot node {}", self.node_label(&text(&body["id"]))),
             E::ImportRoster => format!("applied a signed change{}", signed()),
             E::CreateInvitation => {
-                let grant =
-                    [around("zone \"", &body["zone"], "\""), when(&body["bridgeOnly"], "bridge only")];
+                let grant = [
+                    with_affixes("zone \"", &body["zone"], "\""),
+                    text_if(&body["bridgeOnly"], "bridge only"),
+                ];
                 format!("invited the machine{}{}", quoted(&body["name"]), details(grant))
             }
             E::RemoveMachine => {
-                let force = when(&body["force"], ", with force");
+                let force = text_if(&body["force"], ", with force");
                 format!("removed {}{force}{}", self.removal_label(&text(&body["name"])), signed())
             }
             E::RevertClusterLayout => "discarded the staged layout changes".to_owned(),
             E::ApplyClusterLayout => format!("applied layout version {}", body["version"]),
             E::ClusterLayoutSkipDeadNodes => {
-                let risk = when(&body["allowMissingData"], ", accepting missing data");
+                let risk = text_if(&body["allowMissingData"], ", accepting missing data");
                 format!("skipped dead nodes for layout version {}{risk}", body["version"])
             }
             E::LaunchRepairOperation => match body["repairType"]["scrub"].as_str() {
@@ -415,7 +417,7 @@ impl Admin {
             }
             E::CreateMetadataSnapshot => "took a metadata snapshot".to_owned(),
             E::RetryBlockResync => "retried failed blocks".to_owned(),
-            E::PurgeBlocks => format!("purged lost blocks{}", around(": ", body, "")),
+            E::PurgeBlocks => format!("purged lost blocks{}", with_affixes(": ", body, "")),
             other => format!("called {}", other.name()),
         }
     }

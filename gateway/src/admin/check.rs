@@ -17,10 +17,10 @@ impl Admin {
             query.get("domain").ok_or_else(|| AdminError::bad("the query parameter `domain` is missing"))?;
         let domain = without_port(domain).trim_end_matches('.').to_ascii_lowercase();
         let is_served = if let Some(bucket) = bucket_of_host(&domain, self.domains.s3.as_deref()) {
-            self.is_there(&bucket, false).await?
+            self.bucket_exists(&bucket, false).await?
         } else {
             let bucket = bucket_of_host(&domain, self.domains.web.as_deref());
-            self.is_there(bucket.as_deref().unwrap_or(&domain), true).await?
+            self.bucket_exists(bucket.as_deref().unwrap_or(&domain), true).await?
         };
         if is_served {
             let text = Bytes::from(format!("{domain} is served here\n"));
@@ -29,7 +29,7 @@ impl Admin {
         Err(AdminError::bad(format!("no bucket is served as {domain}")))
     }
 
-    async fn is_there(&self, bucket: &str, as_website: bool) -> Result<bool, DomainError> {
+    async fn bucket_exists(&self, bucket: &str, as_website: bool) -> Result<bool, DomainError> {
         match self.gateway.control.bucket_access(None, bucket, false).await {
             Err(DomainError::NoSuchBucket { .. }) => Ok(false),
             Err(error) => Err(error),

@@ -29,7 +29,7 @@ impl Admin {
         }
         let Facts { layout, staged, nodes, .. } = facts;
         let staged_role = |id: NodeId| staged.roles().find(|(node, _)| *node == id)?.1.map(node_role);
-        let shown = |(id, node): (NodeId, NodeFacts)| Node {
+        let to_api = |(id, node): (NodeId, NodeFacts)| Node {
             used_bytes: node.current().and_then(|report| report.used_bytes),
             machine: node.machine.clone(),
             bridge_only: node.bridge_only,
@@ -39,7 +39,7 @@ impl Admin {
         };
         Ok(ClusterStatus {
             layout_version: layout.current.version,
-            nodes: nodes.into_iter().map(shown).collect(),
+            nodes: nodes.into_iter().map(to_api).collect(),
             routes,
             next_steps,
             bandwidth,

@@ -14,23 +14,23 @@ const CONFIRMING_POLLS: u32 = 3;
 /// How long the answer to a change of the roster waits for its event to be stored.
 const STORE_WAIT: Duration = Duration::from_secs(2);
 
-/// What a gateway has seen so far.
+/// Turns successive health polls into events.
 #[derive(Default)]
 pub(super) struct HealthTracker {
     /// Logged problems that are not resolved, by their `problem_key`.
     logged: BTreeMap<String, String>,
     /// For how many consecutive polls a problem has differed from the log.
-    differs: BTreeMap<String, u32>,
+    unconfirmed: BTreeMap<String, u32>,
     layout: Option<(u64, Phase)>,
 }
 
 /// A problem's text without its numbers and their units, which change while it lasts.
 pub(super) fn problem_key(problem: &str) -> String {
     const UNITS: [&str; 12] = ["B", "kB", "MB", "GB", "TB", "PB", "EB", "s", "min", "h", "days", "years"];
-    let is_figure = |word: &&str| {
+    let is_quantity = |word: &&str| {
         word.starts_with(|c: char| c.is_ascii_digit()) || UNITS.contains(&word.trim_end_matches(['.', ',']))
     };
-    problem.split(' ').filter(|word| !is_figure(word)).collect::<Vec<_>>().join(" ")
+    problem.split(' ').filter(|word| !is_quantity(word)).collect::<Vec<_>>().join(" ")
 }
 
 impl HealthTracker {
@@ -52,23 +52,23 @@ impl HealthTracker {
     /// The events to log after a poll.
     pub(super) fn observe(&mut self, problems: &[String], layout: (u64, Phase)) -> Vec<(EventKind, String)> {
         let now: BTreeMap<String, &String> = problems.iter().map(|text| (problem_key(text), text)).collect();
-        let mut news = Vec::new();
+        let mut to_log = Vec::new();
         let new = now.keys().filter(|problem_key| !self.logged.contains_key(*problem_key));
-        let over = self.logged.keys().filter(|problem_key| !now.contains_key(*problem_key));
-        let differs: Vec<String> = new.chain(over).cloned().collect();
-        self.differs.retain(|problem_key, _| differs.contains(problem_key));
-        for problem_key in differs {
-            let looks = self.differs.entry(problem_key.clone()).or_default();
-            *looks += 1;
-            if *looks < CONFIRMING_POLLS {
+        let resolved = self.logged.keys().filter(|problem_key| !now.contains_key(*problem_key));
+        let unconfirmed: Vec<String> = new.chain(resolved).cloned().collect();
+        self.unconfirmed.retain(|problem_key, _| unconfirmed.contains(problem_key));
+        for problem_key in unconfirmed {
+            let polls = self.unconfirmed.entry(problem_key.clone()).or_default();
+            *polls += 1;
+            if *polls < CONFIRMING_POLLS {
                 continue;
             }
-            self.differs.remove(&problem_key);
+            self.unconfirmed.remove(&problem_key);
             match (self.logged.remove(&problem_key), now.get(&problem_key)) {
-                (Some(text), _) => news.push((EventKind::Over, text)),
+                (Some(text), _) => to_log.push((EventKind::Over, text)),
                 (None, Some(text)) => {
                     self.logged.insert(problem_key, (*text).clone());
-                    news.push((EventKind::Problem, (*text).clone()));
+                    to_log.push((EventKind::Problem, (*text).clone()));
                 }
                 (None, None) => {}
             }
@@ -78,15 +78,15 @@ impl HealthTracker {
             let (version, phase) = layout;
             match phase {
                 Phase::Stable => {
-                    news.push((EventKind::News, format!("Layout version {version} is active.")));
+                    to_log.push((EventKind::News, format!("Layout version {version} is active.")));
                 }
                 Phase::Introduced => {
-                    news.push((EventKind::News, format!("Data is moving to layout version {version}.")));
+                    to_log.push((EventKind::News, format!("Data is moving to layout version {version}.")));
                 }
                 Phase::Synced => {}
             }
         }
-        news
+        to_log
     }
 }
 
@@ -121,31 +121,31 @@ mod tests {
     use hayloft_proto::admin::Event;
 
     #[test]
-    fn a_problem_is_told_once_and_so_is_its_end() {
-        let mut watched = HealthTracker::default();
+    fn a_problem_and_its_resolution_are_each_logged_once() {
+        let mut tracker = HealthTracker::default();
         let stable = (1, Phase::Stable);
         let full =
             |left: u32| vec![format!("Storage node a1: disk /1 is nearly full: {left} GB of 40 GB left.")];
-        assert!(watched.observe(&full(3), stable).is_empty());
-        assert!(watched.observe(&[], stable).is_empty(), "it was only once");
-        let logged: Vec<_> = (0..9).flat_map(|left| watched.observe(&full(left), stable)).collect();
+        assert!(tracker.observe(&full(3), stable).is_empty());
+        assert!(tracker.observe(&[], stable).is_empty(), "it was only once");
+        let logged: Vec<_> = (0..9).flat_map(|left| tracker.observe(&full(left), stable)).collect();
         assert_eq!(logged, [(EventKind::Problem, full(2).remove(0))]);
-        let logged: Vec<_> = (0..9).flat_map(|_| watched.observe(&[], stable)).collect();
+        let logged: Vec<_> = (0..9).flat_map(|_| tracker.observe(&[], stable)).collect();
         assert_eq!(logged, [(EventKind::Over, full(2).remove(0))]);
-        let moving = watched.observe(&[], (2, Phase::Introduced));
+        let moving = tracker.observe(&[], (2, Phase::Introduced));
         assert_eq!(moving[0].1, "Data is moving to layout version 2.");
     }
 
     #[test]
-    fn a_gateway_that_starts_knows_what_was_told() {
+    fn a_restarted_gateway_does_not_log_a_problem_again() {
         let event = |kind, what: &str| Event { at: String::new(), kind, who: None, what: what.into() };
         let events = vec![
             event(EventKind::Over, "a is down."),
             event(EventKind::Problem, "b is down."),
             event(EventKind::Problem, "a is down."),
         ];
-        let mut watched = HealthTracker::of(&EventList { events, next: None });
+        let mut tracker = HealthTracker::of(&EventList { events, next: None });
         let problems = ["b is down.".to_owned()];
-        assert!((0..9).all(|_| watched.observe(&problems, (1, Phase::Stable)).is_empty()));
+        assert!((0..9).all(|_| tracker.observe(&problems, (1, Phase::Stable)).is_empty()));
     }
 }

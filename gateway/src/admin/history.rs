@@ -115,7 +115,7 @@ fn nodes(
     let down: BTreeSet<NodeId> =
         liveness.iter().filter(|(_, liveness)| liveness.is_down).map(|(node, _)| *node).collect();
     // Nodes that are down block a phase only if skipping them would put a quorum at risk.
-    let down_matter = risk(layout, acks, &down) > 0;
+    let needs_down_nodes = risk(layout, acks, &down) > 0;
     let mut to_sync: BTreeMap<NodeId, usize> = BTreeMap::new();
     for partition in layout.changed_partitions() {
         for node in layout.current.nodes_of(partition).unwrap_or_default() {
@@ -126,19 +126,19 @@ fn nodes(
         let progress = acks.get(node);
         let synced = progress.is_some_and(|progress| progress.synced >= layout.current.version);
         // Progress from an earlier epoch refers to another change.
-        let told = progress.filter(|progress| progress.epoch >= layout.epoch);
+        let current_progress = progress.filter(|progress| progress.epoch >= layout.epoch);
         LayoutNodeProgress {
             id: *node,
             hostname: liveness.hostname.clone(),
             is_up: liveness.is_up,
             last_seen_secs_ago: liveness.secs_ago.filter(|_| !liveness.is_up),
-            waited_for: waits.contains(node) && (down_matter || !down.contains(node)),
+            waited_for: waits.contains(node) && (needs_down_nodes || !down.contains(node)),
             skipped: layout.skipped.contains(node),
             epoch: progress.map(|progress| progress.epoch),
             synced,
             partitions_to_sync: to_sync.get(node).copied().unwrap_or(0),
-            partitions_left: told.map(|progress| u64::from(progress.partitions_left)),
-            blocks_left: told.map(|progress| progress.blocks_left),
+            partitions_left: current_progress.map(|progress| u64::from(progress.partitions_left)),
+            blocks_left: current_progress.map(|progress| progress.blocks_left),
         }
     };
     liveness.iter().map(row).collect()

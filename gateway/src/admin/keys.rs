@@ -143,15 +143,15 @@ impl Admin {
             })
         };
         for (id, rights) in row.buckets.iter().filter(|(_, rights)| rights.value.any()) {
-            if let Some(shown) = entry(id) {
-                entries.entry(*id).or_insert(shown).permissions = permissions(rights.value);
+            if let Some(key_bucket) = entry(id) {
+                entries.entry(*id).or_insert(key_bucket).permissions = permissions(rights.value);
             }
         }
         for (alias, target) in &row.local_aliases {
             if let Some(id) = target.value
-                && let Some(shown) = entry(&id)
+                && let Some(key_bucket) = entry(&id)
             {
-                entries.entry(id).or_insert(shown).local_aliases.push(alias.clone());
+                entries.entry(id).or_insert(key_bucket).local_aliases.push(alias.clone());
             }
         }
         KeyInfo {

@@ -28,7 +28,7 @@ const COUNT_DEADLINE: Duration = Duration::from_secs(5);
 impl Admin {
     pub(super) async fn cluster_layout(&self) -> AdminResult<ClusterLayout> {
         let (layout, staged) = self.layout.current().await?;
-        Ok(self.described(layout.newest(), &staged))
+        Ok(self.annotated(layout.newest(), &staged))
     }
 
     pub(super) async fn update_layout(&self, request: UpdateClusterLayout) -> AdminResult<ClusterLayout> {
@@ -62,15 +62,15 @@ impl Admin {
             })
             .await?;
         let newest = layout.newest();
-        let mut described = self.described(newest, &staged);
+        let mut annotated = self.annotated(newest, &staged);
         // The rules for erasure coding and witnesses are easy to break. Further changes may still satisfy them.
         if has_shares(&staged.apply_to(newest), staged.parameters_for(newest).coding)
             && let Err(error @ ApplyError::Layout(_)) = self.layout.plan(&layout, &staged).await
         {
             let error = self.name_witnesses(error);
-            described.warnings.push(format!("The staged changes cannot be applied yet: {error}."));
+            annotated.warnings.push(format!("The staged changes cannot be applied yet: {error}."));
         }
-        Ok(described)
+        Ok(annotated)
     }
 
     /// `None` if the request only repeats the present number, and no other could be chosen.
@@ -93,7 +93,7 @@ impl Admin {
         match self.layout.plan(&layout, &staged).await.and_then(fits) {
             Ok(plan) => Ok(LayoutPreview::Possible {
                 message: self.explain(layout.newest(), &plan.layout, &plan.explanation).await,
-                new_layout: Box::new(self.described(&plan.layout, &StagedChanges::default())),
+                new_layout: Box::new(self.annotated(&plan.layout, &StagedChanges::default())),
                 statistics: Some(Box::new(plan.explanation.statistics)),
             }),
             Err(error) => Ok(LayoutPreview::Impossible { error: self.name_witnesses(error).to_string() }),
@@ -113,7 +113,7 @@ impl Admin {
         };
         Ok(AppliedLayout {
             message: self.explain(&previous, &layout, &explanation).await,
-            layout: self.described(&layout, &self.membership.staged()),
+            layout: self.annotated(&layout, &self.membership.staged()),
             state,
             statistics: Some(explanation.statistics),
         })
@@ -177,7 +177,7 @@ impl Admin {
 
     pub(super) async fn revert_layout(&self) -> AdminResult<ClusterLayout> {
         let (layout, staged) = self.layout.stage(StagedChanges::clear).await?;
-        Ok(self.described(layout.newest(), &staged))
+        Ok(self.annotated(layout.newest(), &staged))
     }
 
     pub(super) async fn skip_dead_nodes(&self, request: SkipDeadNodes) -> AdminResult<SkippedDeadNodes> {
@@ -216,7 +216,7 @@ impl Admin {
             } else {
                 None
             };
-            lines.extend(moves(before, next, moved, stored));
+            lines.extend(describe_moves(before, next, moved, stored));
         }
         if before.parameters.coding && !next.parameters.coding {
             let facts = self.monitor.facts();
@@ -239,7 +239,7 @@ impl Admin {
     }
 
     /// A layout with staged changes, with host names and warnings.
-    fn described(&self, layout: &Layout, staged: &StagedChanges) -> ClusterLayout {
+    fn annotated(&self, layout: &Layout, staged: &StagedChanges) -> ClusterLayout {
         let facts = self.monitor.facts();
         let ids = layout.roles.keys().copied().chain(staged.roles().map(|(id, _)| id));
         let hostnames = ids.filter_map(|id| Some((id, facts.nodes.get(&id)?.name()?.to_owned()))).collect();
@@ -248,7 +248,7 @@ impl Admin {
         if has_shares(&roles, wanted.coding) {
             warnings.extend(majority_warning(&roles));
         }
-        ClusterLayout { hostnames, warnings, ..shown(layout, staged) }
+        ClusterLayout { hostnames, warnings, ..layout_to_api(layout, staged) }
     }
 }
 
@@ -271,16 +271,16 @@ fn majority_warning(roles: &BTreeMap<NodeId, Role>) -> Option<String> {
 }
 
 /// Describes the copies that a change makes and drops.
-fn moves(before: &Layout, next: &Layout, moved: usize, stored: Option<u64>) -> Vec<String> {
+fn describe_moves(before: &Layout, next: &Layout, moved: usize, stored: Option<u64>) -> Vec<String> {
     let mut lines = Vec::new();
-    let (was, is) = (before.parameters.replication_factor, next.parameters.replication_factor);
+    let (old_copies, new_copies) = (before.parameters.replication_factor, next.parameters.replication_factor);
     let partitions = next.partitions();
-    let dropped = (before.partitions() * was + moved).saturating_sub(partitions * is);
+    let dropped = (before.partitions() * old_copies + moved).saturating_sub(partitions * new_copies);
     let has_witness = before.witness().or(next.witness()).is_some();
-    if was != is {
+    if old_copies != new_copies {
         let what = if has_witness { "each partition's metadata" } else { "each partition" };
         lines.push(format!(
-            "Copies of {what}: {was} before, {is} after; {moved} are made and {dropped} dropped. Writes need a \
+            "Copies of {what}: {old_copies} before, {new_copies} after; {moved} are made and {dropped} dropped. Writes need a \
              quorum of both until the change is over."
         ));
     }
@@ -362,7 +362,7 @@ fn check_parameters(now: Parameters, wanted: LayoutParameters) -> Result<Paramet
 }
 
 /// A layout with staged changes, as the admin API returns it.
-fn shown(layout: &Layout, staged: &StagedChanges) -> ClusterLayout {
+fn layout_to_api(layout: &Layout, staged: &StagedChanges) -> ClusterLayout {
     let stored = layout.partition_counts();
     let roles = layout.roles.iter().map(|(id, role)| {
         let partitions = stored.get(id).copied().unwrap_or(0);
@@ -447,15 +447,15 @@ mod tests {
     fn a_change_says_what_is_copied_and_dropped() {
         let (three, _) = layout(None, 5, 3);
         let (five, moved) = layout(Some(&three), 5, 5);
-        let lines = moves(&three, &five, moved, Some(1_000_000));
+        let lines = describe_moves(&three, &five, moved, Some(1_000_000));
         assert!(
             lines[0].starts_with("Copies of each partition: 3 before, 5 after; 32 are made and 0 dropped.")
         );
         assert!(lines[1].starts_with("Data to copy: about 2.0 MB at most (1.0 MB stored"), "{lines:?}");
         let (back, moved) = layout(Some(&five), 5, 3);
-        let lines = moves(&five, &back, moved, Some(1_000_000));
+        let lines = describe_moves(&five, &back, moved, Some(1_000_000));
         assert!(lines[0].contains("5 before, 3 after; 0 are made and 32 dropped"), "{lines:?}");
         assert_eq!(lines.len(), 1, "nothing is copied");
-        assert!(moves(&three, &three, 4, None).is_empty(), "what is not known is not said");
+        assert!(describe_moves(&three, &three, 4, None).is_empty(), "what is not known is not said");
     }
 }

@@ -34,8 +34,10 @@ const MAX_INLINE_NODES: usize = 32;
 /// Why changes were not staged, a layout not applied, or nodes not skipped.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    #[error("version {asked} cannot be applied: the next version is {next}; review the staged changes again")]
-    WrongVersion { asked: u64, next: u64 },
+    #[error(
+        "version {requested} cannot be applied: the next version is {next}; review the staged changes again"
+    )]
+    WrongVersion { requested: u64, next: u64 },
     #[error("no changes are staged: assign or remove roles first")]
     NothingStaged,
     #[error(transparent)]
@@ -52,8 +54,10 @@ pub enum ApplyError {
     Unreachable { detail: String },
     #[error("no layout change is in progress, so there are no nodes to skip")]
     NoChangeInProgress,
-    #[error("the change in progress is to version {under_way}, not {asked}; check `hayloft layout history`")]
-    OtherChange { asked: u64, under_way: u64 },
+    #[error(
+        "the change in progress is to version {in_progress}, not {requested}; check `hayloft layout history`"
+    )]
+    OtherChange { requested: u64, in_progress: u64 },
     #[error("every node that the change to version {version} waits for is reachable, so none can be skipped")]
     NoDeadNodes { version: u64 },
     #[error(
@@ -142,9 +146,9 @@ impl LayoutManager {
     ) -> Result<(Arc<ActiveLayout>, StagedChanges), ApplyError> {
         let (layout, mut staged) = self.current().await?;
         let stamp = self.clock.above(staged.floor());
-        let had_shares = asks_for_shares(&staged);
+        let had_shares = uses_shares(&staged);
         edit(&mut staged, stamp);
-        if asks_for_shares(&staged) && !had_shares {
+        if uses_shares(&staged) && !had_shares {
             self.check_releases(&layout, &[])?;
         }
         self.send_staged(&staged).await?;
@@ -155,21 +159,21 @@ impl LayoutManager {
     async fn send_staged(&self, staged: &StagedChanges) -> Result<(), ApplyError> {
         let message = StageChanges { staged: staged.clone() };
         let nodes = self.membership.peers().into_iter().map(|peer| peer.id).collect();
-        let mut kept = false;
+        let mut is_accepted = false;
         let mut errors = Vec::new();
-        for (node, result) in self.ask_all(nodes, &message).await {
+        for (node, result) in self.call_all(nodes, &message).await {
             match result {
                 Ok(merged) => {
-                    kept = true;
+                    is_accepted = true;
                     self.membership.merge_staged(&merged);
                 }
                 Err(error) => errors.push(format!("{}: {error}", node.short())),
             }
         }
-        if kept { Ok(()) } else { Err(ApplyError::Unreachable { detail: errors.join("; ") }) }
+        if is_accepted { Ok(()) } else { Err(ApplyError::Unreachable { detail: errors.join("; ") }) }
     }
 
-    async fn ask_all<M: Message>(
+    async fn call_all<M: Message>(
         &self,
         nodes: Vec<NodeId>,
         message: &M,
@@ -212,7 +216,7 @@ impl LayoutManager {
         let (before, staged) = self.current().await?;
         let next = before.newest().version.saturating_add(1);
         if version != next {
-            return Err(ApplyError::WrongVersion { asked: version, next });
+            return Err(ApplyError::WrongVersion { requested: version, next });
         }
         // Changes staged after this stamp are not part of this layout, and stay staged.
         let cleared = self.clock.above(staged.floor());
@@ -326,11 +330,11 @@ impl LayoutManager {
     ) -> Result<Skipped, ApplyError> {
         let (before, _) = self.current().await?;
         Self::check_change(&before, version)?;
-        let asked: Vec<NodeId> =
+        let awaited: Vec<NodeId> =
             before.storage_nodes().into_iter().filter(|node| !before.skipped.contains(node)).collect();
-        let answers = self.ask_all(asked, &ReadStatus {}).await;
+        let replies = self.call_all(awaited, &ReadStatus {}).await;
         let dead: BTreeSet<NodeId> =
-            answers.into_iter().filter(|(_, answer)| answer.is_err()).map(|(node, _)| node).collect();
+            replies.into_iter().filter(|(_, reply)| reply.is_err()).map(|(node, _)| node).collect();
         if dead.is_empty() {
             return Err(ApplyError::NoDeadNodes { version });
         }
@@ -367,7 +371,7 @@ impl LayoutManager {
             return Err(ApplyError::NoChangeInProgress);
         }
         if layout.current.version != version {
-            return Err(ApplyError::OtherChange { asked: version, under_way: layout.current.version });
+            return Err(ApplyError::OtherChange { requested: version, in_progress: layout.current.version });
         }
         Ok(())
     }
@@ -390,12 +394,12 @@ fn check_partitions(
     })
 }
 
-fn asks_for_shares(staged: &StagedChanges) -> bool {
+fn uses_shares(staged: &StagedChanges) -> bool {
     staged.parameters().is_some_and(|parameters| parameters.coding)
         || staged.roles().any(|(_, role)| role.is_some_and(|role| role.witness))
 }
 
-/// Short ids in one line.
+/// The nodes' short IDs, separated by commas.
 fn names(nodes: &BTreeSet<NodeId>) -> String {
     nodes.iter().map(NodeId::short).collect::<Vec<_>>().join(", ")
 }

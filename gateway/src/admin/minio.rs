@@ -62,7 +62,7 @@ impl<H: Handler> WithMinioPaths<H> {
         matches!(tokio::time::timeout(LOOKUP_TIMEOUT, self.gateway.control.resolve(name)).await, Ok(Ok(_)))
     }
 
-    fn answer(&self, route: Route) -> Response<ResponseBody> {
+    fn respond(&self, route: Route) -> Response<ResponseBody> {
         let mut response = Response::new(ResponseBody::Empty);
         *response.status_mut() = match route {
             Route::Ready if self.monitor.health().status == HealthStatus::Unavailable => {
@@ -111,7 +111,7 @@ impl<H: Handler> Handler for WithMinioPaths<H> {
                     return response;
                 }
             }
-            self.answer(route)
+            self.respond(route)
         })
     }
 

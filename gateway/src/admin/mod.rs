@@ -424,16 +424,17 @@ impl Admin {
         }
     }
 
-    async fn render_metrics(&self, given: Option<&str>) -> AdminResult<Response<ResponseBody>> {
+    async fn render_metrics(&self, bearer_token: Option<&str>) -> AdminResult<Response<ResponseBody>> {
         let allowed = {
             let access = self.access.load();
-            match (&access.metrics_token, given) {
-                (Some(token), Some(given)) => token.matches(given),
+            match (&access.metrics_token, bearer_token) {
+                (Some(token), Some(bearer_token)) => token.matches(bearer_token),
                 (Some(_), None) => false,
                 (None, _) => !access.metrics_require_token,
             }
         };
-        if !allowed && !self.holder(given).await.is_ok_and(|holder| holder.covers(delegation::METRICS)) {
+        if !allowed && !self.holder(bearer_token).await.is_ok_and(|holder| holder.covers(delegation::METRICS))
+        {
             return Err(AdminError::forbidden("the metrics token is missing or wrong"));
         }
         let text = self.metrics.render().map_err(|e| AdminError::internal(e.to_string()))?;

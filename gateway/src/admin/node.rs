@@ -1,7 +1,7 @@
 //! Information and statistics of single nodes, and of the whole cluster.
 
 use super::health::{assess, usable_metadata};
-use super::operate::{Named, per_node};
+use super::operate::{NodeSelection, per_node};
 use super::{Admin, AdminResult, Call};
 use futures::future::join_all;
 use hayloft_common::config::size::human_size;
@@ -36,26 +36,26 @@ fn node_usage(status: &NodeStatus, resync_errors: usize) -> NodeUsage {
 impl Admin {
     pub(super) async fn node_info(&self, call: &Call) -> AdminResult<PerNode<NodeInfo>> {
         let layout = self.membership.cluster().layout();
-        let nodes = match self.named(call)? {
-            Named::Gateway => {
+        let nodes = match self.selection(call)? {
+            NodeSelection::Gateway => {
                 let id = self.membership.cluster().pool().local_id();
                 return Ok(per_node([(id, Ok(self.common_info(id)))]));
             }
-            Named::Nodes(nodes) => nodes,
+            NodeSelection::Nodes(nodes) => nodes,
         };
         let statuses = join_all(nodes.iter().map(|node| self.fetch_status(*node))).await;
         let info = |node: NodeId, status: Option<NodeStatus>| {
             let status = status.ok_or_else(no_response)?;
-            let (shown, common) = (self.node(&layout, node, Some(status)), self.common_info(node));
+            let (details, common) = (self.node(&layout, node, Some(status)), self.common_info(node));
             Ok(NodeInfo {
-                draining: shown.draining,
-                addr: shown.addr,
-                hostname: shown.hostname,
-                role: shown.role,
-                data_partition: shown.data_partition,
-                metadata_partition: shown.metadata_partition,
-                disks: shown.disks,
-                garage_version: shown.garage_version.unwrap_or(common.garage_version),
+                draining: details.draining,
+                addr: details.addr,
+                hostname: details.hostname,
+                role: details.role,
+                data_partition: details.data_partition,
+                metadata_partition: details.metadata_partition,
+                disks: details.disks,
+                garage_version: details.garage_version.unwrap_or(common.garage_version),
                 ..common
             })
         };

@@ -23,8 +23,8 @@ impl Admin {
     /// Restores objects to their state at a point in time.
     pub(super) async fn restore_objects(&self, request: RestoreObjects) -> AdminResult<RestoredObjects> {
         let RestoreObjects { bucket_id, prefix, at, exact, dry_run, after } = request;
-        let kept = self.gateway.control.read_settings(bucket_id).await?.get::<Snapshots>()?;
-        let at_ms = match kept.as_ref().and_then(|kept| kept.named(&at)) {
+        let snapshots = self.gateway.control.read_settings(bucket_id).await?.get::<Snapshots>()?;
+        let at_ms = match snapshots.as_ref().and_then(|snapshots| snapshots.named(&at)) {
             Some(snapshot) => snapshot.at_ms(),
             None => self.parse_time(&at)?,
         };
@@ -53,8 +53,8 @@ impl Admin {
         let now_ms = self.monitor.now_ms();
         let ago = |ago: Duration| now_ms.saturating_sub(ago.as_millis() as u64);
         read_iso(text).or_else(|| parse_duration(text).ok().map(ago)).ok_or_else(|| {
-            let ways = "such as 2030-01-31 or 2030-01-31T12:00:00Z, a duration such as 2h, or a snapshot of the bucket";
-            AdminError::bad(format!("`{text}` is not a date {ways}"))
+            let examples = "such as 2030-01-31 or 2030-01-31T12:00:00Z, a duration such as 2h, or a snapshot of the bucket";
+            AdminError::bad(format!("`{text}` is not a date {examples}"))
         })
     }
 

@@ -27,9 +27,8 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A snapshot copies the whole metadata.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_mins(30);
 
-/// The target of `?node=`.
-pub(super) enum Named {
-    /// This gateway.
+/// What `?node=` selects: this gateway, or storage nodes.
+pub(super) enum NodeSelection {
     Gateway,
     Nodes(Vec<NodeId>),
 }
@@ -46,13 +45,13 @@ pub(super) fn per_node<T>(results: impl IntoIterator<Item = (NodeId, Result<T, S
 }
 
 impl Admin {
-    /// As [`Admin::nodes`], for endpoints that a gateway can also answer for itself. `self` is the gateway only while no storage node answers:
-    /// clients pass the id on to other endpoints and other gateways, and only a storage node's is valid in all of them.
-    pub(super) fn named(&self, call: &Call) -> AdminResult<Named> {
+    /// As [`Admin::nodes`], for endpoints that can also describe this gateway. `?node=self` selects the gateway only if no storage node is up,
+    /// because clients reuse the returned ID at other endpoints and gateways, where only a storage node's ID is valid.
+    pub(super) fn selection(&self, call: &Call) -> AdminResult<NodeSelection> {
         match (call.query.get("node"), self.nodes(call)) {
-            (Some(wanted), _) if self.is_own_id(wanted) => Ok(Named::Gateway),
-            (Some("self"), Err(_)) => Ok(Named::Gateway),
-            (_, nodes) => nodes.map(Named::Nodes),
+            (Some(selector), _) if self.is_own_id(selector) => Ok(NodeSelection::Gateway),
+            (Some("self"), Err(_)) => Ok(NodeSelection::Gateway),
+            (_, nodes) => nodes.map(NodeSelection::Nodes),
         }
     }
 
@@ -69,55 +68,56 @@ impl Admin {
         for node in self.membership.cluster().layout().storage_nodes() {
             known.entry(node).or_default();
         }
-        let wanted = match call.query.get("node") {
+        let selector = match call.query.get("node") {
             None | Some("*") => {
                 let (cluster, layout) = (self.membership.cluster(), self.membership.cluster().layout());
                 let members: BTreeSet<NodeId> = layout.storage_nodes().into_iter().collect();
                 known.retain(|node, _| members.contains(node) || cluster.pool().peer_stats(*node).connected);
                 return Ok(known.into_keys().collect());
             }
-            Some(wanted) if wanted == "self" || self.is_own_id(wanted) => {
+            Some(selector) if selector == "self" || self.is_own_id(selector) => {
                 let pool = self.membership.cluster().pool();
                 let up = known.into_keys().filter(|node| pool.peer_stats(*node).connected);
                 let nearest = up.min_by_key(|node| pool.peer_stats(*node).srtt);
                 let none = || AdminError::not_found("NoSuchNode", "no storage node responded");
                 return Ok(vec![nearest.ok_or_else(none)?]);
             }
-            Some(wanted) => wanted,
+            Some(selector) => selector,
         };
         // A machine's name comes first, since machines often share a host name. A removed one cannot be asked.
         let is_machine = |id: &NodeId| {
             self.trust().role_of(*id).is_ok()
-                && self.machine_name(*id).is_some_and(|name| name.eq_ignore_ascii_case(wanted))
+                && self.machine_name(*id).is_some_and(|name| name.eq_ignore_ascii_case(selector))
         };
         if let [id] = known.keys().copied().filter(is_machine).collect::<Vec<_>>()[..] {
             return Ok(vec![id]);
         }
-        let hit = |(id, host): &(&NodeId, &String)| {
-            id.to_string().starts_with(wanted) || *host == wanted || is_machine(id)
+        let is_match = |(id, host): &(&NodeId, &String)| {
+            id.to_string().starts_with(selector) || *host == selector || is_machine(id)
         };
-        let found: Vec<NodeId> = known.iter().filter(hit).map(|(id, _)| *id).collect();
+        let found: Vec<NodeId> = known.iter().filter(is_match).map(|(id, _)| *id).collect();
         match found.len() {
             1 => Ok(found),
-            0 => Err(AdminError::not_found("NoSuchNode", format!("no storage node {wanted} is known"))),
+            0 => Err(AdminError::not_found("NoSuchNode", format!("no storage node {selector} is known"))),
             _ => {
-                let found = known.iter().filter(hit).map(|(id, host)| (id.to_string(), host.clone()));
-                Err(ambiguous("nodes", wanted, found.collect()))
+                let found = known.iter().filter(is_match).map(|(id, host)| (id.to_string(), host.clone()));
+                Err(ambiguous("nodes", selector, found.collect()))
             }
         }
     }
 
-    async fn ask<M: Message, T>(
+    /// Sends `message` to the nodes that `?node=` selects, concurrently, and converts each reply.
+    async fn call_nodes<M: Message, T>(
         &self,
         call: &Call,
         message: M,
         deadline: Duration,
-        answer: impl Fn(M::Reply) -> T,
+        convert: impl Fn(M::Reply) -> T,
     ) -> AdminResult<PerNode<T>> {
         let (cluster, message) = (self.membership.cluster(), &message);
         let send = |node| async move { (node, cluster.request(node, message, deadline).await) };
         let replies = futures::future::join_all(self.nodes(call)?.into_iter().map(send)).await.into_iter();
-        Ok(per_node(replies.map(|(node, reply)| (node, reply.map(&answer).map_err(|e| e.to_string())))))
+        Ok(per_node(replies.map(|(node, reply)| (node, reply.map(&convert).map_err(|e| e.to_string())))))
     }
 
     pub(super) async fn launch_repair(&self, call: &Call) -> AdminResult<PerNode<()>> {
@@ -140,7 +140,7 @@ impl Admin {
         let (pool, mut absent) = (self.membership.cluster().pool(), self.nodes(call)?);
         absent.retain(|node| !pool.peer_stats(*node).connected);
         futures::future::join_all(absent.chunks(1).map(|node| pool.reach(node, RECONNECT_TIMEOUT))).await;
-        self.ask(call, wire::LaunchRepair { repair }, DEADLINE, |()| ()).await
+        self.call_nodes(call, wire::LaunchRepair { repair }, DEADLINE, |()| ()).await
     }
 
     pub(super) async fn preview_trust(&self, call: &Call) -> AdminResult<PerNode<MetadataTrustPreview>> {
@@ -157,15 +157,16 @@ impl Admin {
 
     pub(super) async fn list_workers(&self, call: &Call) -> AdminResult<WorkerList> {
         let request: ListWorkersRequest = call.json_or_default()?;
-        let wanted = |worker: &Worker| {
+        let is_selected = |worker: &Worker| {
             (!request.busy_only || worker.state == WorkerState::Busy)
                 && (!request.error_only || worker.errors > 0)
         };
-        let shown = |workers| shown(workers).into_iter().filter(wanted).collect();
-        let PerNode { success, error } = self.ask(call, wire::ListWorkers {}, DEADLINE, shown).await?;
+        let select = |workers| workers_to_api(workers).into_iter().filter(is_selected).collect();
+        let PerNode { success, error } =
+            self.call_nodes(call, wire::ListWorkers {}, DEADLINE, select).await?;
         let gateway = match call.query.get("node") {
             None | Some("*") => {
-                shown(wire::WorkerInfo::list(self.gateway.workers(), self.gateway.env().now()))
+                select(wire::WorkerInfo::list(self.gateway.workers(), self.gateway.env().now()))
             }
             Some(_) => Vec::new(),
         };
@@ -174,8 +175,8 @@ impl Admin {
 
     pub(super) async fn worker_info(&self, call: &Call) -> AdminResult<PerNode<Worker>> {
         let request: GetWorkerInfo = call.json()?;
-        let found = |workers| shown(workers).into_iter().find(|worker| worker.id == request.id);
-        let all = self.ask(call, wire::ListWorkers {}, DEADLINE, found).await?;
+        let found = |workers| workers_to_api(workers).into_iter().find(|worker| worker.id == request.id);
+        let all = self.call_nodes(call, wire::ListWorkers {}, DEADLINE, found).await?;
         let missing = || format!("there is no worker {}", request.id);
         let replied = all.success.into_iter().map(|(node, worker)| (node, worker.ok_or_else(missing)));
         Ok(per_node(replied.chain(all.error.into_iter().map(|(node, error)| (node, Err(error))))))
@@ -186,18 +187,20 @@ impl Admin {
         call: &Call,
     ) -> AdminResult<PerNode<BTreeMap<String, String>>> {
         let request: GetWorkerVariable = call.json_or_default()?;
-        let chosen = |mut variables: wire::Variables| {
+        let select_values = |mut variables: wire::Variables| {
             if let Some(name) = &request.variable {
                 variables.values.retain(|known, _| known == name);
             }
             variables.values
         };
-        let out = self.ask(call, wire::ReadVariables {}, DEADLINE, chosen).await?;
+        let response = self.call_nodes(call, wire::ReadVariables {}, DEADLINE, select_values).await?;
         match &request.variable {
-            Some(name) if !out.success.is_empty() && out.success.values().all(BTreeMap::is_empty) => {
+            Some(name)
+                if !response.success.is_empty() && response.success.values().all(BTreeMap::is_empty) =>
+            {
                 Err(AdminError::not_found("NoSuchVariable", format!("there is no worker variable {name}")))
             }
-            _ => Ok(out),
+            _ => Ok(response),
         }
     }
 
@@ -207,14 +210,14 @@ impl Admin {
     ) -> AdminResult<PerNode<BTreeMap<String, String>>> {
         let SetWorkerVariable { variable, value } = call.json()?;
         let name = variable.clone();
-        let chosen = move |mut variables: wire::Variables| {
+        let select_values = move |mut variables: wire::Variables| {
             variables.values.retain(|known, _| *known == name);
             // `{variable, value}` is the shape of API v2; the entry under the variable's own name is that of release 0.2.
             let value = variables.values.get(&name).cloned().unwrap_or_default();
             variables.values.extend([("variable".to_owned(), name.clone()), ("value".to_owned(), value)]);
             variables.values
         };
-        self.ask(call, wire::SetVariable { name: variable, value }, DEADLINE, chosen).await
+        self.call_nodes(call, wire::SetVariable { name: variable, value }, DEADLINE, select_values).await
     }
 
     pub(super) async fn block_errors(&self, call: &Call) -> AdminResult<PerNode<Vec<BlockError>>> {
@@ -226,13 +229,13 @@ impl Admin {
             next_try_in_secs: error.next_try_in_secs,
             last_error: error.last_error,
         };
-        let shown = |errors: wire::BlockErrors| errors.errors.into_iter().map(error).collect();
-        self.ask(call, wire::ListBlockErrors {}, DEADLINE, shown).await
+        let to_api = |errors: wire::BlockErrors| errors.errors.into_iter().map(error).collect();
+        self.call_nodes(call, wire::ListBlockErrors {}, DEADLINE, to_api).await
     }
 
     pub(super) async fn block_info(&self, call: &Call) -> AdminResult<PerNode<BlockDetails>> {
         let GetBlockInfo { block_hash } = call.json()?;
-        self.ask(call, wire::ReadBlockInfo { block: block_hash }, DEADLINE, details).await
+        self.call_nodes(call, wire::ReadBlockInfo { block: block_hash }, DEADLINE, block_details).await
     }
 
     pub(super) async fn retry_blocks(&self, call: &Call) -> AdminResult<PerNode<Retried>> {
@@ -241,7 +244,7 @@ impl Admin {
             return Err(AdminError::bad("no blocks were given: set `blockHashes`, or set `all` to true"));
         }
         let retry = wire::RetryBlocks { all, blocks: block_hashes };
-        self.ask(call, retry, DEADLINE, |count| Retried { count }).await
+        self.call_nodes(call, retry, DEADLINE, |count| Retried { count }).await
     }
 
     /// Purges permanently lost blocks: deletes every object version that needs one of them. A version that a lock or
@@ -253,32 +256,33 @@ impl Admin {
             .map(|(id, _)| *id)
             .collect();
         for block in &blocks {
-            self.refuse_readable(*block, &connected).await?;
+            self.ensure_lost(*block, &connected).await?;
         }
-        let (mut out, mut kept) = (PurgedBlocks::default(), BTreeSet::new());
+        let (mut response, mut locked) = (PurgedBlocks::default(), BTreeSet::new());
         for block in blocks {
-            out.blocks_purged += 1;
+            response.blocks_purged += 1;
             for reference in self.gateway.objects.references_to(block).await? {
                 match self.gateway.overlay.purge_version(reference.version, &reference.owner).await {
-                    Ok(PurgedVersion::Object) => out.objects_deleted += 1,
-                    Ok(PurgedVersion::Upload) => out.uploads_deleted += 1,
+                    Ok(PurgedVersion::Object) => response.objects_deleted += 1,
+                    Ok(PurgedVersion::Upload) => response.uploads_deleted += 1,
                     Ok(PurgedVersion::Gone) => {}
                     Err(DomainError::Locked { .. }) => {
-                        kept.insert(reference.version);
+                        locked.insert(reference.version);
                         self.gateway.objects.acknowledge_loss(reference).await?;
                         continue;
                     }
                     Err(error) => return Err(error.into()),
                 }
-                out.block_refs_purged += 1;
+                response.block_refs_purged += 1;
             }
         }
-        out.versions_deleted = out.objects_deleted + out.uploads_deleted;
-        out.versions_kept = kept.len() as u64;
-        Ok(out)
+        response.versions_deleted = response.objects_deleted + response.uploads_deleted;
+        response.versions_kept = locked.len() as u64;
+        Ok(response)
     }
 
-    async fn refuse_readable(&self, hash: Hash, connected: &[NodeId]) -> AdminResult<()> {
+    /// Fails if the block can be read, or if a node that may hold it cannot be checked.
+    async fn ensure_lost(&self, hash: Hash, connected: &[NodeId]) -> AdminResult<()> {
         let open = |envelope: bytes::Bytes| block::open(&envelope, &hash, MAX_BLOCK_SIZE).map(drop);
         let length = Length { expected: DEFAULT_BLOCK_SIZE, max: 2 * MAX_BLOCK_SIZE };
         let cluster = self.membership.cluster();
@@ -287,43 +291,44 @@ impl Admin {
         let partition = layout.partition_of_key(hash.as_bytes());
         let others: Vec<NodeId> =
             connected.iter().copied().filter(|id| !layout.holds(*id, partition)).collect();
-        let is_given_up = |node: NodeId| {
+        let is_abandoned = |node: NodeId| {
             let has_left = !layout.newest().roles.contains_key(&node) && !others.contains(&node);
             has_left || cluster.pool().trust().role_of(node).is_err()
         };
-        let unanswered = match fetch::block_with_fallback(cluster, (hash, &others), length, None, open).await
-        {
+        let reason = match fetch::block_with_fallback(cluster, (hash, &others), length, None, open).await {
             Ok(_) => {
                 return Err(AdminError::bad(format!(
                     "nothing was purged, because block {hash} can be read. `hayloft block retry {hash}` repairs its other copies"
                 )));
             }
             Err(QuorumError::NoQuorum { errors, .. }) => {
-                let silent = errors.iter().find(|(node, error)| !error.is_bad_copy() && !is_given_up(*node));
-                let Some((node, error)) = silent else { return Ok(()) };
+                let unchecked =
+                    errors.iter().find(|(node, error)| !error.is_bad_copy() && !is_abandoned(*node));
+                let Some((node, error)) = unchecked else { return Ok(()) };
                 format!("node {} could not look for it ({error})", self.name_of(*node))
             }
             Err(error) => error.to_string(),
         };
         Err(AdminError::unavailable(format!(
-            "nothing was purged, because block {hash} may still exist: {unanswered}. Bring the node and its disks back as `hayloft status` advises, or first take it out of the layout"
+            "nothing was purged, because block {hash} may still exist: {reason}. Bring the node and its disks back as `hayloft status` advises, or first take it out of the layout"
         )))
     }
 
     pub(super) async fn snapshot(&self, call: &Call) -> AdminResult<PerNode<Snapshot>> {
-        let shown = |wire::SnapshotTaken { path, bytes, entries }| Snapshot { path, bytes, entries };
-        self.ask(call, wire::TakeSnapshot {}, SNAPSHOT_DEADLINE, shown).await
+        let to_api = |wire::SnapshotTaken { path, bytes, entries }| Snapshot { path, bytes, entries };
+        self.call_nodes(call, wire::TakeSnapshot {}, SNAPSHOT_DEADLINE, to_api).await
     }
 
     pub(super) async fn verification(&self, call: &Call) -> AdminResult<PerNode<Verification>> {
-        let mut answers = self.ask(call, wire::ReadFindings {}, DEADLINE, |findings| findings).await?;
+        let mut response =
+            self.call_nodes(call, wire::ReadFindings {}, DEADLINE, |findings| findings).await?;
         // Such a node has verified another cluster, in which the blocks of this one may be lost.
         for (id, _) in self.monitor.facts().nodes.iter().filter(|(_, node)| node.split.is_some()) {
-            if answers.success.remove(id).is_some() {
-                answers.error.insert(*id, "a forced layout has split it from this cluster".to_owned());
+            if response.success.remove(id).is_some() {
+                response.error.insert(*id, "a forced layout has split it from this cluster".to_owned());
             }
         }
-        Ok(answers)
+        Ok(response)
     }
 }
 
@@ -349,7 +354,7 @@ fn trust_preview(waiting: usize, loss: Loss) -> MetadataTrustPreview {
     MetadataTrustPreview { partitions_waiting: waiting, partitions_at_risk: at_risk, message }
 }
 
-fn details(info: wire::BlockInfo) -> BlockDetails {
+fn block_details(info: wire::BlockInfo) -> BlockDetails {
     let (disk, stored_bytes) = info.location.map_or((None, 0), |(disk, len)| (Some(disk), u64::from(len)));
     let version = |reference: wire::ReferenceInfo| BlockVersion {
         version_id: reference.version,
@@ -368,8 +373,8 @@ fn details(info: wire::BlockInfo) -> BlockDetails {
 }
 
 /// Converts workers to the API's type. A worker's id is its index in the node's list.
-fn shown(workers: Vec<wire::WorkerInfo>) -> Vec<Worker> {
-    let show = |(id, worker): (u64, wire::WorkerInfo)| Worker {
+fn workers_to_api(workers: Vec<wire::WorkerInfo>) -> Vec<Worker> {
+    let to_api = |(id, worker): (u64, wire::WorkerInfo)| Worker {
         id,
         name: worker.name,
         state: match worker.state {
@@ -391,7 +396,7 @@ fn shown(workers: Vec<wire::WorkerInfo>) -> Vec<Worker> {
         bytes: worker.bytes,
         eta_secs: worker.eta_secs,
     };
-    (0..).zip(workers).map(show).collect()
+    (0..).zip(workers).map(to_api).collect()
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ impl Admin {
             }
             request.sites = sites(&facts);
             current = Scheme::of_layout(facts.layout.newest());
-            request.off_site = connect(&mut request.sites, &facts, self.gateway_zones(&facts).await);
+            request.off_site = mark_access(&mut request.sites, &facts, self.gateway_zones(&facts).await);
         }
         let planned = self.membership.cluster().env().run_blocking(move || plan::plan(&request)).await;
         let planned = planned.map_err(|_| AdminError::unavailable("the gateway is stopping"))?;
@@ -37,7 +37,7 @@ impl Admin {
 }
 
 /// Marks the sites without a gateway or an open port, and counts the gateways and bridges elsewhere.
-fn connect(sites: &mut [PlanSite], facts: &Facts, mut gateways: BTreeSet<Option<String>>) -> OffSite {
+fn mark_access(sites: &mut [PlanSite], facts: &Facts, mut gateways: BTreeSet<Option<String>>) -> OffSite {
     let open = facts.nodes.keys().filter(|id| has_open_port(facts, **id));
     let open: Vec<Option<&str>> = open.map(|id| facts.layout.newest().zone_of(*id)).collect();
     for site in sites {

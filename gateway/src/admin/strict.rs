@@ -144,7 +144,7 @@ mod tests {
     use hayloft_proto::admin::{KeySettings, UpdateBucket};
 
     #[test]
-    fn what_is_not_known_is_named() {
+    fn unknown_fields_are_named_in_the_error() {
         assert!(read::<KeySettings>(br#"{"name": "a", "neverExpires": true}"#).is_ok());
         let error = read::<UpdateBucket>(
             br#"{"quotas": null, "colour": 1, "websiteAccess": {"enabled": true, "x": 1}}"#,
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_ours_are_left_out_wherever_they_stand() {
+    fn extension_fields_are_removed_at_every_depth() {
         let bucket = r#"[{"id": "1", "items": 3, "keys": [{"name": "items"}]}]"#;
         let mut response = Response::new(ResponseBody::from(bucket));
         remove_extensions(Endpoint::ListBucketsInfo, &mut response);

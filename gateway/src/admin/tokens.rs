@@ -14,7 +14,7 @@ fn no_such_token(id: &str) -> AdminError {
     AdminError::not_found("NoSuchAdminToken", format!("there is no admin token `{id}`"))
 }
 
-/// `None`: leave as it is.
+/// Parses a requested expiry. `None` leaves it unchanged, and `Some(None)` removes it.
 #[expect(clippy::option_option, reason = "leave it, remove it, or set it")]
 pub(super) fn expiration(text: Option<&str>, never: bool) -> AdminResult<Option<Option<u64>>> {
     match (text, never) {
@@ -45,13 +45,13 @@ fn change(settings: AdminTokenSettings) -> AdminResult<TokenChange> {
 
 impl Admin {
     /// Authenticates a bearer token.
-    pub(crate) async fn holder(&self, given: Option<&str>) -> AdminResult<Holder> {
+    pub(crate) async fn holder(&self, bearer_token: Option<&str>) -> AdminResult<Holder> {
         let wrong = || AdminError::forbidden("the admin token is missing or wrong");
-        let given = given.ok_or_else(wrong)?;
-        if self.access.load().admin_token.as_ref().is_some_and(|token| token.matches(given)) {
+        let bearer_token = bearer_token.ok_or_else(wrong)?;
+        if self.access.load().admin_token.as_ref().is_some_and(|token| token.matches(bearer_token)) {
             return Ok(Holder::Master);
         }
-        let row = self.gateway.control.find_admin_token(given).await?;
+        let row = self.gateway.control.find_admin_token(bearer_token).await?;
         row.map(Holder::Token).ok_or_else(wrong)
     }
 

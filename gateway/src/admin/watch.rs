@@ -15,34 +15,34 @@ impl Admin {
     pub async fn watch_nodes(self: Arc<Self>) {
         let (weak, mut epochs) = (Arc::downgrade(&self), self.membership.cluster().epochs());
         drop(self);
-        let mut watched = None;
+        let mut tracker = None;
         while let Some(admin) = weak.upgrade() {
             admin.monitor.poll_nodes_if_due().await;
-            admin.log_events(&mut watched).await;
+            admin.log_events(&mut tracker).await;
             drop(admin);
             // Reports from before a new epoch would make complete nodes look behind.
             let _ = tokio::time::timeout(INTERVAL, epochs.changed()).await;
         }
     }
 
-    async fn log_events(&self, watched: &mut Option<HealthTracker>) {
+    async fn log_events(&self, tracker: &mut Option<HealthTracker>) {
         let layout = self.membership.cluster().layout();
         if layout.is_empty() {
             return;
         }
-        let watched = match watched {
-            Some(watched) => watched,
+        let tracker = match tracker {
+            Some(tracker) => tracker,
             None => match self.gateway.events.list(&self.gateway.items, None, KNOWN_EVENTS).await {
                 Ok(events) => {
                     // The cluster has answered for the first time. Count now, so that the first scrape has a value.
                     self.monitor.count_for_metrics();
-                    watched.insert(HealthTracker::of(&events))
+                    tracker.insert(HealthTracker::of(&events))
                 }
                 Err(_) => return,
             },
         };
         let problems = self.monitor.last_health().problems;
-        for (kind, what) in watched.observe(&problems, (layout.current.version, layout.phase)) {
+        for (kind, what) in tracker.observe(&problems, (layout.current.version, layout.phase)) {
             self.gateway.events.seen(kind, what);
         }
     }

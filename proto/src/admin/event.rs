@@ -1,4 +1,4 @@
-//! What happened in the cluster, and who changed what (*extension*).
+//! JSON of the event log: incidents and administrative changes (*extension*).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

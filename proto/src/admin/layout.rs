@@ -1,7 +1,7 @@
-//! JSON of the layout's endpoints: look, stage, preview, apply, follow, unblock.
+//! JSON of the layout's endpoints: get, stage, preview, apply, show progress, and skip dead nodes.
 //!
-//! While a layout is being moved to, others may queue behind it. GetClusterLayout shows the newest of all, since the
-//! next one is computed from it; GetClusterLayoutHistory shows which of them is acted upon.
+//! While data moves to a new layout, later layouts may be queued. GetClusterLayout shows the newest of all, since the
+//! next one is computed from it; GetClusterLayoutHistory shows which are in use.
 
 use super::NodeRole;
 use hayloft_common::id::NodeId;
@@ -156,7 +156,6 @@ impl From<RoleChange> for RawRoleChange {
 }
 
 impl RoleChange {
-    /// The node it is about.
     pub fn id(&self) -> NodeId {
         match self {
             Self::Assign { id, .. } | Self::Remove { id } => *id,

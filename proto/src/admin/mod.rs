@@ -1,6 +1,6 @@
 //! JSON of the admin interface, version 2: what gateways serve and `hayloft` calls.
 //!
-//! Names and shapes are those that consoles, Terraform providers and operators of this field already speak;
+//! Names and shapes are those that existing consoles, Terraform providers and operators already use;
 //! fields of our own are marked *extension* and may be left out by clients. Dates are RFC 3339 texts, sizes bytes.
 //! The comments on these types are published in the OpenAPI document (see [`openapi`]).
 
@@ -55,7 +55,6 @@ macro_rules! endpoints {
         }
 
         impl Endpoint {
-            /// Every endpoint.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
             /// Its name, as in paths and token scopes.
@@ -155,12 +154,10 @@ endpoints! {
 }
 
 impl Endpoint {
-    /// The endpoint of that name.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|endpoint| endpoint.name() == name)
     }
 
-    /// `/v2/<name>`.
     pub fn path(self) -> String {
         format!("/v2/{}", self.name())
     }

@@ -1,4 +1,4 @@
-//! What is done with many objects of a bucket at once.
+//! JSON of the object endpoints: restore, snapshots, inspection and cleanup of uploads.
 
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, VersionId};

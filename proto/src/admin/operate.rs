@@ -1,4 +1,4 @@
-//! Nodes from inside: workers, repairs, blocks in trouble, snapshots, verification. All take `?node=` (an id, or `*`).
+//! JSON of the per-node endpoints: workers, repairs, resync errors, snapshots, verification. All take `?node=` (an id, or `*`).
 
 use crate::message::operate::Findings;
 use hayloft_common::hash::Hash;

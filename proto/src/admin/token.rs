@@ -1,4 +1,4 @@
-//! Tokens of the interface itself.
+//! JSON of the admin token endpoints.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -162,8 +162,8 @@ impl Cluster {
 
     /// The storage node on this gateway's machine, which also accounts for the gateway's traffic.
     pub(crate) fn colocated_node(&self) -> Option<NodeId> {
-        let is_beside = |node: &NodeId| matches!(self.pool.peer_stats(*node), stats if stats.is_colocated && stats.connected);
-        self.pool.peers().into_iter().find(is_beside)
+        let is_local = |node: &NodeId| matches!(self.pool.peer_stats(*node), stats if stats.is_colocated && stats.connected);
+        self.pool.peers().into_iter().find(is_local)
     }
 
     /// Starts recording call metrics. Only the first call has an effect.
@@ -375,12 +375,12 @@ impl Cluster {
         let (options, began) = (CallOptions { class: M::CLASS, deadline, trace }, self.env.now());
         let call = self.pool.call(node, options, M::METHOD, head, body).instrument(span);
         // Garbage collection relies on a fixed deadline for everything but blocks.
-        let answer = if M::CLASS == Class::Bulk && !TRANSFERS.contains(&M::METHOD) {
+        let response = if M::CLASS == Class::Bulk && !TRANSFERS.contains(&M::METHOD) {
             Box::pin(tokio::time::timeout(deadline, call)).await.unwrap_or(Err(RpcError::Timeout))
         } else {
             call.await
         };
-        let result = match answer {
+        let result = match response {
             Ok((head, body)) => self.decode(node, request, &head, opened).await.map(|reply| (reply, body)),
             Err(error @ RpcError::StaleKeys { .. }) if self.pool.role() == Role::Gateway => {
                 Box::pin(self.update_keys(node)).await;
@@ -533,13 +533,13 @@ impl Cluster {
     /// and link time of a block.
     pub fn hedge_delay(&self, node: NodeId, class: Class) -> Duration {
         let stats = self.pool.peer_stats(node);
-        let usual = match stats.p95 {
+        let base = match stats.p95 {
             Some(p95) => (p95 + p95 / 2).clamp(HEDGE_MIN, HEDGE_MAX),
             None => HEDGE_MAX / 5,
         };
         match class {
-            Class::Small => usual,
-            Class::Bulk => usual + BULK_HEDGE_MARGIN,
+            Class::Small => base,
+            Class::Bulk => base + BULK_HEDGE_MARGIN,
         }
     }
 

@@ -80,8 +80,8 @@ impl Releases {
     }
 
     /// Drops the reports of the nodes that are no longer asked.
-    pub(crate) fn retain_reports(&self, is_asked: impl Fn(NodeId) -> bool) {
-        self.0.lock().reported.retain(|node, _| is_asked(*node));
+    pub(crate) fn retain_reports(&self, is_polled: impl Fn(NodeId) -> bool) {
+        self.0.lock().reported.retain(|node, _| is_polled(*node));
     }
 
     /// The members that are known to lack a capability. Only storage nodes with a role count; `local` is this member.

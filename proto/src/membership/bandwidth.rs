@@ -53,10 +53,10 @@ impl Bandwidth {
         let Ok(limits) = self.cluster.env().run_blocking(move || this.read(&path)).await else { return };
         let flow = self.cluster.pool().flow();
         if flow.limits() != limits {
-            let shown = |limit: Option<u64>| limit.map_or("off".to_owned(), human_rate);
+            let format_limit = |limit: Option<u64>| limit.map_or("off".to_owned(), human_rate);
             tracing::info!(
-                upload = shown(limits.upload),
-                download = shown(limits.download),
+                upload = format_limit(limits.upload),
+                download = format_limit(limits.download),
                 "bandwidth limits changed"
             );
             flow.set_limits(limits);

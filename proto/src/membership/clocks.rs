@@ -54,8 +54,8 @@ impl Membership {
         }
         let (clocks, uptime_ms) = (self.clocks.lock(), env.now().as_millis() as u64);
         let time = |node: &NodeId| {
-            let heard = clocks.get(node).map(|read| read.origin_ms.saturating_add(uptime_ms));
-            if *node == own { Some(env.wall_millis()) } else { heard }
+            let reported = clocks.get(node).map(|read| read.origin_ms.saturating_add(uptime_ms));
+            if *node == own { Some(env.wall_millis()) } else { reported }
         };
         let times: Vec<u64> = voters.iter().filter_map(time).collect();
         if self.cluster.pool().trust().has_bug(PlantedBug::HeardClocksDecide) {

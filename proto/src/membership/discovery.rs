@@ -20,12 +20,12 @@ impl Membership {
         for bootstrap in self.bootstrap.clone() {
             env.spawn("bootstrap", self.clone().watch_bootstrap(bootstrap));
         }
-        let (own, remembered) = (pool.local_id(), pool.trust().addresses());
-        let count = remembered.iter().filter(|(node, _)| **node != own).count();
-        let place = remembered.iter().filter(|(node, _)| **node < own).count();
+        let (own, saved) = (pool.local_id(), pool.trust().addresses());
+        let count = saved.iter().filter(|(node, _)| **node != own).count();
+        let own_index = saved.iter().filter(|(node, _)| **node < own).count();
         let is_staggered = self.me.is_some() && count > pool.sparse().above;
-        for (index, (node, addresses)) in remembered.iter().filter(|(node, _)| **node != own).enumerate() {
-            let turn = if is_staggered { (index + count - place) % count } else { 0 };
+        for (index, (node, addresses)) in saved.iter().filter(|(node, _)| **node != own).enumerate() {
+            let turn = if is_staggered { (index + count - own_index) % count } else { 0 };
             let delay = SAVED_PEER_STAGGER * turn as u32;
             env.spawn("remembered peer", self.clone().dial_saved_peer(*node, addresses.clone(), delay));
         }

@@ -28,8 +28,8 @@ impl Membership {
         if request.epoch > layout.epoch {
             self.gossip_now();
         }
-        let (entries, known) = if let Some(asked) = Cursor::decode(&request.known) {
-            let (entries, cursor) = self.changes_after(asked);
+        let (entries, known) = if let Some(requested) = Cursor::decode(&request.known) {
+            let (entries, cursor) = self.changes_after(requested);
             (entries, cursor.encode())
         } else {
             self.entries_unless_equal(&request.known)

@@ -280,8 +280,8 @@ impl Membership {
         if node == pool.local_id() || pool.is_undialled(node) {
             return Duration::ZERO;
         }
-        let heard = pool.peer_stats(node).last_received.max(pool.dialled_at(node)).unwrap_or(self.started);
-        self.cluster.env().now().saturating_sub(heard)
+        let latest = pool.peer_stats(node).last_received.max(pool.dialled_at(node)).unwrap_or(self.started);
+        self.cluster.env().now().saturating_sub(latest)
     }
 
     /// The storage nodes of the current layout that were removed, or have been silent for `after`.
@@ -310,9 +310,9 @@ impl Membership {
         me.info.incarnation = incarnation;
         me.progress = Progress { incarnation, ..Progress::default() };
         drop(me);
-        self.newer_incarnation.send_modify(|heard| {
-            if *heard < incarnation {
-                *heard = 0;
+        self.newer_incarnation.send_modify(|latest| {
+            if *latest < incarnation {
+                *latest = 0;
             }
         });
         self.gossip_now();
@@ -393,9 +393,9 @@ impl Membership {
     }
 
     fn record_newer_incarnation(&self, incarnation: u64) {
-        let higher = self.newer_incarnation.send_if_modified(|heard| {
-            let higher = *heard < incarnation;
-            *heard = incarnation.max(*heard);
+        let higher = self.newer_incarnation.send_if_modified(|latest| {
+            let higher = *latest < incarnation;
+            *latest = incarnation.max(*latest);
             higher
         });
         if higher {

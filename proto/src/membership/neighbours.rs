@@ -1,7 +1,7 @@
 //! Chooses the storage nodes that a member of a large cluster gossips with.
 //!
 //! The nodes form a ring in order of id. A member's neighbours are 1, 2, 4 … places before and after it, so the relation is
-//! symmetric and news needs a logarithmic number of hops. Ids are random, so the nodes of a zone are spread over the ring.
+//! symmetric and an update needs a logarithmic number of hops. Ids are random, so the nodes of a zone are spread over the ring.
 
 use hayloft_common::id::NodeId;
 use std::collections::BTreeSet;
@@ -17,13 +17,13 @@ pub(super) fn neighbours(
     strides: u32,
     is_silent: impl Fn(NodeId) -> bool,
 ) -> BTreeSet<NodeId> {
-    let (count, place) = (others.len(), others.partition_point(|node| *node < own));
+    let (count, own_index) = (others.len(), others.partition_point(|node| *node < own));
     let distances = (0..strides.clamp(1, usize::BITS)).map(|stride| 1_usize << stride);
     let mut chosen = BTreeSet::new();
     for distance in distances.take_while(|distance| *distance <= count.div_ceil(2)) {
         for is_forward in [true, false] {
             for steps in (distance..=count).take(1 + MAX_SUBSTITUTES) {
-                let index = if is_forward { place + steps - 1 } else { place + count - steps };
+                let index = if is_forward { own_index + steps - 1 } else { own_index + count - steps };
                 let node = others[index % count];
                 chosen.insert(node);
                 if !is_silent(node) {
@@ -50,7 +50,7 @@ mod tests {
         neighbours(own, &others, strides, |other| silent.contains(&other))
     }
 
-    /// The hops after which news from node 1 has reached every live node; `None` if it never does.
+    /// The hops after which an update from node 1 has reached every live node; `None` if it never does.
     fn hops(count: u16, strides: u32, lost: &BTreeSet<NodeId>, silent: &BTreeSet<NodeId>) -> Option<usize> {
         let mut reached = BTreeSet::from([node(1)]);
         for hop in 1..=20 {

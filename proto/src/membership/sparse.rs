@@ -50,7 +50,7 @@ impl Membership {
     /// Decides whether gossip is sparse, and returns the nodes to call in this round.
     pub(super) fn plan_round(&self) -> Vec<NodeId> {
         let (pool, now) = (self.cluster.pool(), self.cluster.env().now());
-        let (others, is_sparse) = self.census();
+        let (others, is_sparse) = self.other_nodes();
         pool.set_on_demand(is_sparse && self.me.is_some());
         let mut overlay = self.overlay.lock();
         overlay.is_sparse = is_sparse;
@@ -88,7 +88,7 @@ impl Membership {
     }
 
     /// The other storage nodes in order of id, and whether the cluster is large and new enough for sparse gossip.
-    fn census(&self) -> (Vec<NodeId>, bool) {
+    fn other_nodes(&self) -> (Vec<NodeId>, bool) {
         let is_old = |program: &str| Release::of(program).is_some_and(|release| release < FIRST_RELEASE);
         let mut nodes: Vec<(NodeId, bool)> =
             self.peers.lock().values().map(|info| (info.id, is_old(&info.program))).collect();
@@ -128,8 +128,8 @@ impl Membership {
         let journal = self.journal.lock();
         let mut cursor = Cursor { digest: journal.digest(), is_bridged, ..Cursor::default() };
         // A gateway calls all nodes, and would get every change from each of them.
-        let is_brief = self.me.is_none() && !overlay.partners.contains(&peer);
-        let entries = if is_brief {
+        let wants_own_entries_only = self.me.is_none() && !overlay.partners.contains(&peer);
+        let entries = if wants_own_entries_only {
             cursor.position = Cursor::OWN_ENTRIES;
             Entries::default()
         } else if let Some(link) = overlay.links.get(&peer) {
@@ -142,21 +142,21 @@ impl Membership {
     }
 
     /// What to reply to a request, after its entries were merged.
-    pub(super) fn changes_after(&self, asked: Cursor) -> (Entries, Cursor) {
+    pub(super) fn changes_after(&self, requested: Cursor) -> (Entries, Cursor) {
         self.publish();
         let env = self.cluster.env();
-        if asked.is_bridged {
+        if requested.is_bridged {
             self.overlay.lock().bridged_until = env.now() + BRIDGED_FOR;
         }
         // Random, because a node that was restored from a copy repeats an incarnation. Never 0, which a first request names.
         let name = *self.journal_name.get_or_init(|| env.random_u64() | 1);
         let journal = self.journal.lock();
-        let entries = if asked.digest == journal.digest() {
+        let entries = if requested.digest == journal.digest() {
             Entries::default()
-        } else if asked.position == Cursor::OWN_ENTRIES {
+        } else if requested.position == Cursor::OWN_ENTRIES {
             journal.about(self.cluster.pool().local_id())
         } else {
-            journal.after(if asked.journal == name { asked.position } else { 0 })
+            journal.after(if requested.journal == name { requested.position } else { 0 })
         };
         let (position, digest) = (journal.head(), journal.digest());
         (entries, Cursor { journal: name, position, digest, is_bridged: false })

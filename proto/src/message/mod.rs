@@ -91,7 +91,6 @@ pub fn encode_request<M: Message>(epoch: u64, message: &M) -> Bytes {
     encode(&Borrowed(epoch, message))
 }
 
-/// Decodes a request.
 pub fn decode_request<M: Message>(bytes: &[u8]) -> Result<Head<M>, MessageError> {
     decode(M::NAME, bytes)
 }

@@ -193,7 +193,7 @@ impl<R> Attempt<R> {
         self.called.iter().map(|(node, _)| self.cluster.hedge_delay(*node, class)).max().unwrap_or_default()
     }
 
-    /// The result of the next call that ends. `None` if none does within `wait`, or if the attempt [is over](Attempt::is_finished).
+    /// The result of the next call that ends. `None` if none does within `wait`, or if the attempt [has finished](Attempt::is_finished).
     pub(super) async fn next(&mut self, wait: Wait) -> Option<(NodeId, Result<R, &RpcError>)> {
         let limit = match wait {
             Wait::Fully => None,

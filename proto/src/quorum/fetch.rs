@@ -77,10 +77,10 @@ pub async fn block<T, E: Display>(
     block_with_fallback(cluster, (block, &[]), length, own, open).await
 }
 
-/// As [`block()`], and finally asks the nodes in `also`, which are not replicas.
+/// As [`block()`], and finally asks the nodes in `fallback`, which are not replicas.
 pub async fn block_with_fallback<T, E: Display>(
     cluster: &Arc<Cluster>,
-    (block, also): (Hash, &[NodeId]),
+    (block, fallback): (Hash, &[NodeId]),
     length: impl Into<Length>,
     own: Option<Bytes>,
     open: impl Fn(Bytes) -> Result<T, E>,
@@ -100,7 +100,7 @@ pub async fn block_with_fallback<T, E: Display>(
         }
         Ok(None)
     };
-    gather(cluster, (place_of_block(&block), also), GetBlock { block }, length.into(), check).await
+    gather(cluster, (place_of_block(&block), fallback), GetBlock { block }, length.into(), check).await
 }
 
 fn corrupt(error: impl Display) -> RpcError {
@@ -110,7 +110,7 @@ fn corrupt(error: impl Display) -> RpcError {
 /// Calls replicas until `check` returns a value. It returns `None` for a reply that is good, but not enough.
 async fn gather<M: Message, T>(
     cluster: &Arc<Cluster>,
-    (place, also): (Hash, &[NodeId]),
+    (place, fallback): (Hash, &[NodeId]),
     message: M,
     length: Length,
     mut check: impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
@@ -122,7 +122,7 @@ async fn gather<M: Message, T>(
         check(reply, body)
     };
     let found = loop {
-        match call_replicas(cluster, (place, also), &message, length, &mut check).await {
+        match call_replicas(cluster, (place, fallback), &message, length, &mut check).await {
             Err(error) if has_reconnected(cluster, &error, began).await => {}
             found => break found?,
         }
@@ -135,7 +135,7 @@ async fn gather<M: Message, T>(
 
 async fn call_replicas<M: Message, T>(
     cluster: &Arc<Cluster>,
-    (place, also): (Hash, &[NodeId]),
+    (place, fallback): (Hash, &[NodeId]),
     message: &Arc<M>,
     length: Length,
     check: &mut impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
@@ -144,36 +144,37 @@ async fn call_replicas<M: Message, T>(
     loop {
         let mut attempt = driver.attempt();
         let layout = attempt.layout().clone();
-        let mut waiting = candidates(cluster, &layout, place).ok_or(QuorumError::NoLayout)?;
-        waiting.splice(..0, also.iter().copied());
-        waiting.retain(|node| *node != cluster.pool().local_id());
-        let (mut asked, mut bad, mut needs_another) = (Vec::<PendingCall>::new(), Vec::new(), true);
+        let mut untried = candidates(cluster, &layout, place).ok_or(QuorumError::NoLayout)?;
+        untried.splice(..0, fallback.iter().copied());
+        untried.retain(|node| *node != cluster.pool().local_id());
+        let (mut pending_calls, mut bad, mut needs_another) = (Vec::<PendingCall>::new(), Vec::new(), true);
         while !attempt.is_obsolete() {
-            if (std::mem::take(&mut needs_another) || asked.is_empty())
-                && let Some(node) = take_best(cluster, &layout, &place, &mut waiting, length.expected)
+            if (std::mem::take(&mut needs_another) || pending_calls.is_empty())
+                && let Some(node) = take_best(cluster, &layout, &place, &mut untried, length.expected)
             {
-                let request = PendingCall { node, at: Instant::now(), answered: Arc::default() };
+                let request = PendingCall { node, at: Instant::now(), head_received: Arc::default() };
                 let call = calls::unicast(cluster, layout.epoch, node, message, None);
                 attempt.add(node, with_body(cluster, &request, call, length));
-                asked.push(request);
+                pending_calls.push(request);
             }
-            if asked.is_empty() {
+            if pending_calls.is_empty() {
                 break;
             }
-            let overdue = until_overdue(cluster, &asked, &waiting, length.expected);
+            let overdue = until_overdue(cluster, &pending_calls, &untried, length.expected);
             let Some((node, result)) = attempt.next_before(overdue).await else {
                 attempt.pending().for_each(|node| cluster.suspect(node));
                 needs_another = true;
                 continue;
             };
-            asked.retain(|request| request.node != node);
+            pending_calls.retain(|request| request.node != node);
             match result.map(|(reply, body)| check(&reply, body)) {
                 Ok(Ok(Some(value))) => return Ok(GoodReply { value, bad }),
                 Ok(Ok(None)) => {
                     attempt.reject(node, RpcError::remote(RemoteCode::NotFound, ONLY_A_FRAGMENT));
-                    spread(cluster, &place, &mut waiting);
+                    spread(cluster, &place, &mut untried);
                     // Call another node unless one has begun to reply, so that the second fragment does not depend on a slow node alone.
-                    needs_another = asked.iter().all(|request| request.answered.last().is_none());
+                    needs_another =
+                        pending_calls.iter().all(|request| request.head_received.last().is_none());
                 }
                 Ok(Err(invalid)) => {
                     bad.extend(needs_repair(&layout, &place, node, &invalid).then_some(node));
@@ -186,24 +187,24 @@ async fn call_replicas<M: Message, T>(
     }
 }
 
-/// Takes the last of `waiting`, unless a node that is as likely to have the block has a shorter queue.
+/// Takes the last of `untried`, unless a node that is as likely to have the block has a shorter queue.
 fn take_best(
     cluster: &Cluster,
     layout: &ActiveLayout,
     place: &Hash,
-    waiting: &mut Vec<NodeId>,
+    untried: &mut Vec<NodeId>,
     bytes: usize,
 ) -> Option<NodeId> {
     let cost = |node: &NodeId, choices: &[NodeId]| distance::cost(cluster, *node, choices, Download, bytes);
-    if cost(waiting.last()?, waiting) != Cost::default() {
-        let choices = waiting.clone();
+    if cost(untried.last()?, untried) != Cost::default() {
+        let choices = untried.clone();
         let readers = layout.read_set(layout.partition_of(place)).unwrap_or_default();
-        waiting.sort_by_cached_key(|node| {
+        untried.sort_by_cached_key(|node| {
             let is_doubtful = !readers.contains(node) || layout.read_layout().is_witness(*node);
             std::cmp::Reverse((is_doubtful, cluster.preference(*node).down, cost(node, &choices)))
         });
     }
-    waiting.pop()
+    untried.pop()
 }
 
 /// Whether `error` shows that `node` has a bad copy, or lacks one that it should have.
@@ -218,7 +219,7 @@ struct PendingCall {
     node: NodeId,
     at: Instant,
     /// When the head of its reply arrived.
-    answered: Arc<Progress>,
+    head_received: Arc<Progress>,
 }
 
 impl PendingCall {
@@ -228,8 +229,8 @@ impl PendingCall {
         let pool = cluster.pool();
         let meter = pool.meter(self.node);
         let timeout = stall_timeout(cluster, self.node, Download, bytes);
-        if let Some(answered) = self.answered.last() {
-            return meter.progress.last().unwrap_or(answered) + timeout.max(PAUSE_TIMEOUT);
+        if let Some(head_received) = self.head_received.last() {
+            return meter.progress.last().unwrap_or(head_received) + timeout.max(PAUSE_TIMEOUT);
         }
         let is_unmeasured = meter.backlog(Download).time_for(bytes).is_none();
         let progress = meter.progress.last().filter(|_| is_unmeasured && pool.flow().is_remote(self.node));
@@ -243,18 +244,18 @@ impl PendingCall {
 }
 
 /// Completes when each call is overdue, or outrun by one of `others`. A site that is outrun is then asked last for a while.
-async fn until_overdue(cluster: &Cluster, asked: &[PendingCall], others: &[NodeId], bytes: usize) {
+async fn until_overdue(cluster: &Cluster, pending_calls: &[PendingCall], others: &[NodeId], bytes: usize) {
     if others.is_empty() {
         return std::future::pending().await;
     }
     let is_outrun = |request: &&PendingCall| request.is_outrun(cluster, others, bytes);
-    let in_time = || asked.iter().filter(|request| !is_outrun(request));
+    let in_time = || pending_calls.iter().filter(|request| !is_outrun(request));
     while let Some(at) = in_time().map(|request| request.overdue_at(cluster, bytes)).max()
         && at > Instant::now()
     {
         tokio::time::sleep_until(at.min(Instant::now() + OUTRUN_INTERVAL)).await;
     }
-    for request in asked.iter().filter(is_outrun) {
+    for request in pending_calls.iter().filter(is_outrun) {
         cluster.pool().meter(request.node).backlog(Download).mark_overdue();
     }
 }
@@ -272,13 +273,13 @@ fn with_body<R: Send + 'static>(
     length: Length,
 ) -> Call<(R, Bytes)> {
     let node = request.node;
-    let (meter, answered) = (cluster.pool().meter(node), request.answered.clone());
+    let (meter, head_received) = (cluster.pool().meter(node), request.head_received.clone());
     let queued = meter.backlog(Download).add(length.expected);
     Box::pin(async move {
         let result = call.await;
         let receive = async {
             let (reply, body) = result?;
-            answered.touch();
+            head_received.touch();
             let body =
                 with_stall_timeout(CALL_DEADLINE, || meter.progress.last(), body.collect(length.max)).await;
             let body = body.ok_or(RpcError::Timeout)??;

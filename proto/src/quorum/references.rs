@@ -33,26 +33,26 @@ pub enum RefPurpose {
 }
 
 /// The nodes that have taken the references, each with the blocks that it does not hold whole.
-type Answers = BTreeMap<NodeId, BTreeMap<Hash, Share>>;
+type Holdings = BTreeMap<NodeId, BTreeMap<Hash, Share>>;
 
 /// Writes references of one partition. Returns the blocks that must be put again before anything relies on the references.
 pub async fn write(
     cluster: &Arc<Cluster>,
     place: Hash,
     references: Vec<RowBytes>,
-    refer: RefPurpose,
+    purpose: RefPurpose,
 ) -> Result<Vec<Hash>, QuorumError> {
     let message = ReferBlocks { references };
     let has_shares = || {
         let layout = cluster.layout();
         layout.has_shares(layout.partition_of(&place))
     };
-    let RefPurpose::New(class) = refer else { return on_quorum(cluster, place, message, refer).await };
+    let RefPurpose::New(class) = purpose else { return on_quorum(cluster, place, message, purpose).await };
     if cluster.has_bug(PlantedBug::ReferOnQuorum) {
         return on_quorum(cluster, place, message, RefPurpose::Renewal).await;
     }
     if !has_shares() {
-        let missing = on_quorum(cluster, place, message.clone(), refer).await?;
+        let missing = on_quorum(cluster, place, message.clone(), purpose).await?;
         // The write may have been retried under a newer layout.
         if !has_shares() {
             return Ok(missing);
@@ -66,11 +66,11 @@ async fn on_quorum(
     cluster: &Arc<Cluster>,
     place: Hash,
     message: ReferBlocks,
-    refer: RefPurpose,
+    purpose: RefPurpose,
 ) -> Result<Vec<Hash>, QuorumError> {
     let replies = writes::write(cluster, place, message, Bytes::new(), |_| Verdict::Accept).await;
     let lacking = |reply: ReferBlocksReply| -> Vec<Hash> {
-        let fragments = reply.fragments.into_iter().filter(|_| refer != RefPurpose::Renewal);
+        let fragments = reply.fragments.into_iter().filter(|_| purpose != RefPurpose::Renewal);
         reply.missing.into_iter().chain(fragments.map(|(block, _)| block)).collect()
     };
     let mut replies = replies.map_err(QuorumError::without_replies)?.into_iter().map(lacking);
@@ -92,21 +92,21 @@ async fn with_shares(
         let mut attempt = driver.attempt();
         let mut tracker = attempt.write_tracker(&attempt.write_sets(&place)?);
         attempt.call_all(tracker.nodes(), &message, &Bytes::new());
-        let (layout, mut answers) = (attempt.layout().clone(), Answers::new());
-        let at_risk = |answers: &Answers| {
-            at_risk(&layout, layout.partition_of(&place), class, answers, |size| cluster.write_quorum(size))
+        let (layout, mut holdings) = (attempt.layout().clone(), Holdings::new());
+        let at_risk = |holdings: &Holdings| {
+            at_risk(&layout, layout.partition_of(&place), class, holdings, |size| cluster.write_quorum(size))
         };
         loop {
             let wait = match tracker.state() {
                 QuorumState::Pending => Wait::Fully,
-                QuorumState::Reached if !at_risk(&answers).is_empty() => Wait::For(LAST_NODE_TIMEOUT),
+                QuorumState::Reached if !at_risk(&holdings).is_empty() => Wait::For(LAST_NODE_TIMEOUT),
                 QuorumState::Reached | QuorumState::Impossible => break,
             };
             match attempt.next(wait).await {
                 None => break,
                 Some((node, Ok(reply))) => {
                     tracker.ok(node);
-                    answers.insert(node, reply.shares());
+                    holdings.insert(node, reply.shares());
                 }
                 Some((_, Err(error))) if error.is_conflict() => {
                     return Err(attempt.no_quorum(tracker.wanted()));
@@ -116,7 +116,7 @@ async fn with_shares(
         }
         if tracker.state() == QuorumState::Reached && !attempt.is_obsolete() {
             attempt.detach();
-            return Ok(at_risk(&answers));
+            return Ok(at_risk(&holdings));
         }
         driver.retry(attempt, tracker.wanted()).await?;
     }
@@ -128,18 +128,18 @@ fn at_risk(
     active: &ActiveLayout,
     partition: Partition,
     class: StorageClass,
-    answers: &Answers,
+    holdings: &Holdings,
     write_quorum: impl Fn(usize) -> usize,
 ) -> Vec<Hash> {
     let is_safe = |layout: &Layout, block: &Hash| {
         let set = layout.nodes_of(partition).unwrap_or_default();
-        let held = |node: &NodeId| Some(answers.get(node)?.get(block).copied().unwrap_or(Share::Whole));
+        let held = |node: &NodeId| Some(holdings.get(node)?.get(block).copied().unwrap_or(Share::Whole));
         let has_share =
             |node: &NodeId| held(node).is_some_and(|held| held.covers(layout.share(*node, partition, class)));
         let whole = set.iter().filter(|node| held(node) == Some(Share::Whole)).count();
         whole >= write_quorum(set.len()) || set.iter().all(has_share)
     };
-    let doubtful: BTreeSet<Hash> = answers.values().flat_map(BTreeMap::keys).copied().collect();
+    let doubtful: BTreeSet<Hash> = holdings.values().flat_map(BTreeMap::keys).copied().collect();
     doubtful.into_iter().filter(|block| !active.live().all(|layout| is_safe(layout, block))).collect()
 }
 
@@ -166,11 +166,11 @@ mod tests {
     }
 
     fn is_safe(layout: &ActiveLayout, class: StorageClass, held: [Option<Share>; 3]) -> bool {
-        let answer = |(node, held): (NodeId, Option<Share>)| {
+        let holding = |(node, held): (NodeId, Option<Share>)| {
             Some((node, [(BLOCK, held?)].into_iter().filter(|(_, held)| *held != Share::Whole).collect()))
         };
-        let answers = NODES.into_iter().zip(held).filter_map(answer).collect();
-        at_risk(layout, PARTITION, class, &answers, |_| 2).is_empty()
+        let holdings = NODES.into_iter().zip(held).filter_map(holding).collect();
+        at_risk(layout, PARTITION, class, &holdings, |_| 2).is_empty()
     }
 
     #[test]

@@ -57,7 +57,7 @@ const DECLINED_FOR: Duration = Duration::from_mins(1);
 /// Writes blocks, directly or through a relaying node.
 pub struct Relay {
     cluster: Arc<Cluster>,
-    when: BlockRelay,
+    mode: BlockRelay,
     stragglers: Arc<Stragglers>,
     /// Bytes of the blocks that are being put.
     in_progress: AtomicUsize,
@@ -103,8 +103,8 @@ impl Drop for InProgress<'_> {
 
 impl Relay {
     /// `stragglers` limits the memory of copies beyond the quorum.
-    pub fn new(cluster: Arc<Cluster>, when: BlockRelay, stragglers: Arc<Stragglers>) -> Self {
-        Self { cluster, when, stragglers, in_progress: AtomicUsize::new(0), declined: Mutex::default() }
+    pub fn new(cluster: Arc<Cluster>, mode: BlockRelay, stragglers: Arc<Stragglers>) -> Self {
+        Self { cluster, mode, stragglers, in_progress: AtomicUsize::new(0), declined: Mutex::default() }
     }
 
     pub(crate) fn cluster(&self) -> &Arc<Cluster> {
@@ -178,7 +178,7 @@ impl Relay {
     }
 
     fn plan_relay(&self, epoch: u64, set: &[NodeId], bytes: usize) -> Option<Plan> {
-        let always = match self.when {
+        let always = match self.mode {
             BlockRelay::Never => return None,
             BlockRelay::Always => true,
             BlockRelay::Auto => false,
@@ -241,9 +241,9 @@ impl Relay {
             }
         };
         let mut calls: FuturesUnordered<BlockCall> = direct.iter().map(first).collect();
-        let (mut wanted, mut passed) = (direct.len(), false);
+        let (mut wanted, mut is_relayed) = (direct.len(), false);
         let all = [&direct[..], &others[..]].concat();
-        let mut silent = direct;
+        let mut pending = direct;
         let mut check_at = began + if relayer.is_none() { STANDBY_TIMEOUT } else { OUTRUN_INTERVAL };
         while wanted > 0 {
             // Biased, so that a ready reply wins over the timer. The timer cannot starve, because each call ends once.
@@ -251,24 +251,24 @@ impl Relay {
                 next = calls.next() => next,
                 () = tokio::time::sleep_until(check_at), if !others.is_empty() => {
                     check_at = Instant::now() + OUTRUN_INTERVAL;
-                    if !silent.iter().any(|node| self.is_overdue(*node, &all, envelope.len(), began)) {
+                    if !pending.iter().any(|node| self.is_overdue(*node, &all, envelope.len(), began)) {
                         continue;
                     }
-                    for node in &silent {
+                    for node in &pending {
                         self.cluster.suspect(*node);
                         self.cluster.pool().meter(*node).backlog(Upload).mark_overdue();
                     }
-                    silent.extend(&others);
+                    pending.extend(&others);
                     calls.extend(others.drain(..).map(send));
                     continue;
                 }
             };
-            let Some((node, answer)) = next else { return false };
-            silent.retain(|other| *other != node);
-            match answer {
+            let Some((node, result)) = next else { return false };
+            pending.retain(|other| *other != node);
+            match result {
                 Ok(passes) => {
                     wanted -= 1;
-                    passed |= passes;
+                    is_relayed |= passes;
                 }
                 // The ordinary write reports the conflict.
                 Err(error) if error.is_conflict() => return false,
@@ -276,28 +276,28 @@ impl Relay {
                     tracing::debug!(node = %node.short(), %error, "cannot relay a block");
                     if matches!(error, RpcError::Remote { code: RemoteCode::Unsupported, .. }) {
                         // A node of an earlier release stores blocks, but cannot relay them.
-                        silent.push(node);
+                        pending.push(node);
                         calls.push(send(node));
                     }
-                    silent.extend(&others);
+                    pending.extend(&others);
                     calls.extend(others.drain(..).map(send));
                 }
             }
         }
         match relayer {
-            Some(_) if passed || others.is_empty() => {}
+            Some(_) if is_relayed || others.is_empty() => {}
             // Client traffic has priority, so the other nodes fetch the block later by repair.
             Some(relayer) if self.cluster.pool().flow().is_saturated() => {
                 self.declined.lock().insert(relayer, Instant::now());
                 self.send_reference(epoch, others, &put.reference);
             }
             Some(_) => {
-                silent.extend(&others);
+                pending.extend(&others);
                 calls.extend(others.drain(..).map(send));
             }
             None => self.send_reference(epoch, others, &put.reference),
         }
-        self.stragglers.detach(&self.cluster, calls, silent, envelope.len(), Some(&put.reference));
+        self.stragglers.detach(&self.cluster, calls, pending, envelope.len(), Some(&put.reference));
         true
     }
 

@@ -123,10 +123,10 @@ mod tests {
     fn a_saved_key_gives_the_same_id_and_only_its_owner_may_read_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node_key.pem");
-        let made = Identity::load_or_create(&path).unwrap();
+        let created = Identity::load_or_create(&path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(Identity::load_or_create(&path).unwrap().id(), made.id());
-        assert_ne!(Identity::generate().unwrap().id(), made.id());
+        assert_eq!(Identity::load_or_create(&path).unwrap().id(), created.id());
+        assert_ne!(Identity::generate().unwrap().id(), created.id());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 

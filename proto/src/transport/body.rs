@@ -46,7 +46,7 @@ impl From<BodyError> for RpcError {
 pub struct BodyClosed;
 
 #[derive(Debug)]
-pub(crate) enum Piece {
+pub(crate) enum BodyEvent {
     Data(Bytes),
     End,
     Error(BodyError),
@@ -54,8 +54,8 @@ pub(crate) enum Piece {
 
 enum Source {
     Chunks(VecDeque<Bytes>),
-    Channel(mpsc::Receiver<Piece>),
-    Peer { pieces: mpsc::UnboundedReceiver<Piece>, feedback: ReadFeedback },
+    Channel(mpsc::Receiver<BodyEvent>),
+    Peer { events: mpsc::UnboundedReceiver<BodyEvent>, feedback: ReadFeedback },
     Stream(Pin<Box<dyn Stream<Item = Result<Bytes, BodyError>> + Send>>),
     Done,
 }
@@ -100,9 +100,9 @@ impl Body {
     pub(crate) fn from_peer(
         length: Option<u64>,
         feedback: ReadFeedback,
-    ) -> (mpsc::UnboundedSender<Piece>, Self) {
-        let (tx, pieces) = mpsc::unbounded_channel();
-        (tx, Self::new(Source::Peer { pieces, feedback }, length))
+    ) -> (mpsc::UnboundedSender<BodyEvent>, Self) {
+        let (tx, events) = mpsc::unbounded_channel();
+        (tx, Self::new(Source::Peer { events, feedback }, length))
     }
 
     /// The declared length in bytes, if known.
@@ -146,24 +146,24 @@ impl Body {
     }
 
     fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
-        let piece = match &mut self.source {
+        let event = match &mut self.source {
             Source::Done => return Poll::Ready(None),
             Source::Chunks(chunks) => return Poll::Ready(chunks.pop_front().map(Ok)),
             Source::Stream(stream) => return stream.as_mut().poll_next(cx),
             Source::Channel(rx) => ready!(rx.poll_recv(cx)),
-            Source::Peer { pieces, feedback } => {
-                let piece = ready!(pieces.poll_recv(cx));
-                match &piece {
-                    Some(Piece::Data(bytes)) => feedback.consumed(bytes.len()),
+            Source::Peer { events, feedback } => {
+                let event = ready!(events.poll_recv(cx));
+                match &event {
+                    Some(BodyEvent::Data(bytes)) => feedback.consumed(bytes.len()),
                     _ => feedback.finished(),
                 }
-                piece
+                event
             }
         };
-        Poll::Ready(match piece {
-            Some(Piece::Data(bytes)) => Some(Ok(bytes)),
-            Some(Piece::End) => None,
-            Some(Piece::Error(error)) => Some(Err(error)),
+        Poll::Ready(match event {
+            Some(BodyEvent::Data(bytes)) => Some(Ok(bytes)),
+            Some(BodyEvent::End) => None,
+            Some(BodyEvent::Error(error)) => Some(Err(error)),
             None => Some(Err(BodyError::Truncated)),
         })
     }
@@ -241,23 +241,23 @@ impl std::fmt::Debug for Body {
 /// The writing end of [`Body::channel`]. Dropping it without [`BodySender::finish`] is an error at the
 /// reader.
 #[derive(Debug)]
-pub struct BodySender(mpsc::Sender<Piece>);
+pub struct BodySender(mpsc::Sender<BodyEvent>);
 
 impl BodySender {
     /// Sends a chunk, waiting while the channel is full.
     pub async fn send(&self, chunk: Bytes) -> Result<(), BodyClosed> {
-        self.0.send(Piece::Data(chunk)).await.map_err(|_| BodyClosed)
+        self.0.send(BodyEvent::Data(chunk)).await.map_err(|_| BodyClosed)
     }
 
     /// Ends the body successfully.
     pub async fn finish(self) -> Result<(), BodyClosed> {
-        self.0.send(Piece::End).await.map_err(|_| BodyClosed)
+        self.0.send(BodyEvent::End).await.map_err(|_| BodyClosed)
     }
 
     /// Ends the body with an error for the reader.
     pub async fn fail(self, reason: impl Into<String>) {
         // If the reader is gone, nobody needs the reason.
-        let _ = self.0.send(Piece::Error(BodyError::Failed(reason.into()))).await;
+        let _ = self.0.send(BodyEvent::Error(BodyError::Failed(reason.into()))).await;
     }
 }
 
@@ -268,7 +268,7 @@ pub(crate) enum Command {
     CancelCall(u64),
     Respond {
         stream: u32,
-        answer: Result<(Bytes, Body), RpcError>,
+        response: Result<(Bytes, Body), RpcError>,
     },
     Consumed {
         stream: u32,

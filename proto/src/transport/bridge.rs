@@ -64,14 +64,15 @@ pub(crate) struct Expected {
 
 impl Expected {
     pub(crate) async fn arrive(mut self) -> io::Result<(Accepted, SocketKind)> {
-        let Ok(Ok((accepted, way))) = timeout(self.bridge.limits.connect_timeout, &mut self.arrival).await
+        let Ok(Ok((accepted, socket_kind))) =
+            timeout(self.bridge.limits.connect_timeout, &mut self.arrival).await
         else {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the node did not call back"));
         };
         if self.bulk {
             accepted.socket.tune_for_bulk();
         }
-        Ok((accepted, way))
+        Ok((accepted, socket_kind))
     }
 }
 
@@ -164,8 +165,8 @@ impl Bridge {
                 let (near, far) = futures::future::try_join(near.arrive(), far.arrive()).await?;
                 let kind = if bulk { Kind::Bulk } else { Kind::Small };
                 let role = if this.flow.is_storage_node(caller) { Role::Storage } else { Role::Gateway };
-                let near = this.pace(near, Traffic { hop: caller, kind, caller: role, answers: Direction::Upload });
-                let far = this.pace(far, Traffic { hop: target, kind, caller: role, answers: Direction::Download });
+                let near = this.pace(near, Traffic { hop: caller, kind, caller: role, reply_direction: Direction::Upload });
+                let far = this.pace(far, Traffic { hop: target, kind, caller: role, reply_direction: Direction::Download });
                 this.splice(near, far, if bulk { BULK_BUFFER } else { SMALL_BUFFER }).await
             };
             let result = tokio::select! { biased;
@@ -179,13 +180,13 @@ impl Bridge {
     }
 
     /// Accepts a connection that presented a ticket. False if the ticket is unknown, used or expired.
-    pub(crate) fn accept(&self, ticket: Ticket, accepted: Accepted, way: SocketKind) -> bool {
+    pub(crate) fn accept(&self, ticket: Ticket, accepted: Accepted, socket_kind: SocketKind) -> bool {
         let expected = self.tickets.lock().remove(&ticket);
-        expected.is_some_and(|expected| expected.send((accepted, way)).is_ok())
+        expected.is_some_and(|expected| expected.send((accepted, socket_kind)).is_ok())
     }
 
-    fn pace(&self, (accepted, way): (Accepted, SocketKind), traffic: Traffic) -> BoxStream {
-        match way {
+    fn pace(&self, (accepted, socket_kind): (Accepted, SocketKind), traffic: Traffic) -> BoxStream {
+        match socket_kind {
             SocketKind::Network => self.flow.pace(accepted.stream, accepted.socket, traffic),
             SocketKind::LocalSocket => accepted.stream,
         }

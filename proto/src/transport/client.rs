@@ -3,7 +3,7 @@
 
 use crate::error::RpcError;
 use crate::limits::Limits;
-use crate::transport::body::{Body, BodyError, Call, Command, Piece, ReadFeedback};
+use crate::transport::body::{Body, BodyError, BodyEvent, Call, Command, ReadFeedback};
 use crate::transport::frame::{Frame, Request};
 use crate::transport::handshake::Established;
 use crate::transport::handshake::hello::Negotiated;
@@ -88,16 +88,16 @@ impl ConnectionHandle {
         }
         request.body = body_header(&body);
         let body = request.body.is_some().then_some(body);
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let number = self.state.next_call.fetch_add(1, Ordering::Relaxed);
         let call = Call { number, request, body, reply, measured };
         if self.commands.send(Command::Call(Box::new(call))).is_err() {
             return Err(RpcError::Unreachable { sent: false, reason: "the connection closed".into() });
         }
         let mut guard = CancelOnDrop { commands: &self.commands, number, armed: true };
-        let answer = answer.await;
+        let response = response.await;
         guard.armed = false;
-        answer.unwrap_or_else(|_| Err(RpcError::lost("the connection closed")))
+        response.unwrap_or_else(|_| Err(RpcError::lost("the connection closed")))
     }
 }
 
@@ -106,7 +106,7 @@ struct Pending {
     number: u64,
     reply: Option<oneshot::Sender<Result<(Bytes, Body), RpcError>>>,
     /// Forwards the reply's body to its reader.
-    arriving: Option<mpsc::UnboundedSender<Piece>>,
+    body_sender: Option<mpsc::UnboundedSender<BodyEvent>>,
     sent: Duration,
     measured: bool,
 }
@@ -171,24 +171,24 @@ impl ClientConnection {
             meter.connection_opened(self.socket.env.now());
         }
         let mut frames = Vec::new();
-        let why = std::future::poll_fn(|cx| self.poll(cx, &mut frames)).await;
+        let close_reason = std::future::poll_fn(|cx| self.poll(cx, &mut frames)).await;
         self.state.0.closed.store(true, Ordering::Release);
         if let Some(meter) = &self.socket.meter {
             meter.connection_closed();
         }
-        self.fail_all(&why.to_string());
-        if why.is_violation() {
-            tracing::warn!(peer = %self.peer, error = %why, "closing a connection: protocol violation by the peer");
+        self.fail_all(&close_reason.to_string());
+        if close_reason.is_violation() {
+            tracing::warn!(peer = %self.peer, error = %close_reason, "closing a connection: protocol violation by the peer");
         }
-        let goaway = why.goaway();
-        self.notify_ended(why);
+        let goaway = close_reason.goaway();
+        self.notify_ended(close_reason);
         self.socket.close(goaway).await;
     }
 
     fn poll(&mut self, cx: &mut Context<'_>, frames: &mut Vec<Frame>) -> Poll<CloseReason> {
         match self.poll_all(cx, frames) {
             Ok(()) => Poll::Pending,
-            Err(why) => Poll::Ready(why),
+            Err(close_reason) => Poll::Ready(close_reason),
         }
     }
 
@@ -286,17 +286,18 @@ impl ClientConnection {
                 self.socket.send_body(stream, body);
             }
             let sent = self.socket.env.now();
-            self.calls.insert(stream, Pending { number, reply: Some(reply), arriving: None, sent, measured });
+            self.calls
+                .insert(stream, Pending { number, reply: Some(reply), body_sender: None, sent, measured });
         }
         if self.socket.mux.is_exhausted() {
             self.retire();
         }
     }
 
-    fn notify_ended(&mut self, why: CloseReason) {
+    fn notify_ended(&mut self, close_reason: CloseReason) {
         if let Some(ended) = self.ended.take() {
             // The receiver may have been dropped.
-            let _ = ended.send(why);
+            let _ = ended.send(close_reason);
         }
     }
 
@@ -316,7 +317,7 @@ impl ClientConnection {
                     meter.record_latency(now.saturating_sub(call.sent), now);
                 }
                 let Some(reply) = call.reply.take() else { return };
-                let answer = if error {
+                let response = if error {
                     Err(RpcError::decode(&head).unwrap_or_else(|e| {
                         RpcError::internal(format!("cannot decode the peer's error: {e}"))
                     }))
@@ -324,25 +325,25 @@ impl ClientConnection {
                     match (body, self.commands.upgrade()) {
                         (Some(body_header), Some(commands)) => {
                             let feedback = ReadFeedback::new(commands, stream, self.limits.stream_window);
-                            let (pieces, body) = Body::from_peer(body_header.0, feedback);
-                            call.arriving = Some(pieces);
+                            let (events, body) = Body::from_peer(body_header.0, feedback);
+                            call.body_sender = Some(events);
                             Ok((head, body))
                         }
                         _ => Ok((head, Body::empty())),
                     }
                 };
                 // If the caller is gone, it has cancelled the call, or dropping the body here does.
-                let _ = reply.send(answer);
+                let _ = reply.send(response);
                 if body.is_none() {
                     self.finish(stream);
                 }
             }
             Event::Data { stream, end, bytes } => {
-                if let Some(pieces) = self.calls.get(&stream).and_then(|call| call.arriving.as_ref()) {
+                if let Some(events) = self.calls.get(&stream).and_then(|call| call.body_sender.as_ref()) {
                     // A dropped reader has already cancelled the call.
-                    let _ = pieces.send(Piece::Data(bytes));
+                    let _ = events.send(BodyEvent::Data(bytes));
                     if end {
-                        let _ = pieces.send(Piece::End);
+                        let _ = events.send(BodyEvent::End);
                     }
                 }
                 if end {
@@ -351,8 +352,8 @@ impl ClientConnection {
             }
             Event::Failed { stream, reason } => {
                 let reason = String::from_utf8_lossy(&reason).into_owned();
-                if let Some(pieces) = self.calls.get(&stream).and_then(|call| call.arriving.as_ref()) {
-                    let _ = pieces.send(Piece::Error(BodyError::Failed(reason)));
+                if let Some(events) = self.calls.get(&stream).and_then(|call| call.body_sender.as_ref()) {
+                    let _ = events.send(BodyEvent::Error(BodyError::Failed(reason)));
                 }
                 self.finish(stream);
             }
@@ -384,8 +385,8 @@ impl ClientConnection {
         if let Some(call) = self.calls.get_mut(&stream) {
             if let Some(reply) = call.reply.take() {
                 let _ = reply.send(Err(error.into()));
-            } else if let Some(pieces) = &call.arriving {
-                let _ = pieces.send(Piece::Error(error));
+            } else if let Some(events) = &call.body_sender {
+                let _ = events.send(BodyEvent::Error(error));
             }
         }
         self.cancel(stream);
@@ -398,8 +399,8 @@ impl ClientConnection {
         for (_, call) in self.calls.drain() {
             if let Some(reply) = call.reply {
                 let _ = reply.send(Err(RpcError::lost(reason)));
-            } else if let Some(pieces) = call.arriving {
-                let _ = pieces.send(Piece::Error(BodyError::Disconnected(reason.into())));
+            } else if let Some(events) = call.body_sender {
+                let _ = events.send(BodyEvent::Error(BodyError::Disconnected(reason.into())));
             }
         }
     }

@@ -68,13 +68,13 @@ impl PeerMeter {
         state.stats.silent_since = None;
     }
 
-    pub(crate) fn heard(&self, now: Duration) {
+    pub(crate) fn record_received(&self, now: Duration) {
         let mut state = self.state.lock();
         state.stats.last_received = Some(now);
         state.stats.silent_since = None;
     }
 
-    pub(crate) fn awaiting(&self, now: Duration) {
+    pub(crate) fn record_ping_sent(&self, now: Duration) {
         self.state.lock().stats.silent_since.get_or_insert(now);
     }
 
@@ -151,10 +151,10 @@ mod tests {
         let meter = PeerMeter::default();
         let at = Duration::from_secs;
         meter.connection_opened(at(1));
-        meter.awaiting(at(2));
-        meter.awaiting(at(5));
+        meter.record_ping_sent(at(2));
+        meter.record_ping_sent(at(5));
         assert_eq!(meter.stats().silent_since, Some(at(2)));
-        meter.heard(at(6));
+        meter.record_received(at(6));
         assert_eq!(meter.stats().silent_since, None);
         assert_eq!(meter.stats().last_received, Some(at(6)));
     }

@@ -135,12 +135,12 @@ pub(crate) struct FramedSocket {
 impl FramedSocket {
     pub(crate) fn new(
         env: Env,
-        Established { stream, way, negotiated, .. }: Established,
+        Established { stream, socket_kind, negotiated, .. }: Established,
         end: End,
         limits: Arc<Limits>,
         meter: Option<Arc<PeerMeter>>,
     ) -> Self {
-        let (data_frame, max_data) = match way {
+        let (data_frame, max_data) = match socket_kind {
             SocketKind::Network => (limits.data_frame.min(negotiated.params.max_data_frame), MAX_DATA_FRAME),
             SocketKind::LocalSocket => (LOCAL_DATA_FRAME, LOCAL_DATA_FRAME),
         };
@@ -205,7 +205,7 @@ impl FramedSocket {
         cx: &mut Context<'_>,
         frames: &mut Vec<Frame>,
     ) -> Poll<Result<(), CloseReason>> {
-        let mut heard = false;
+        let mut has_read = false;
         for _ in 0..MAX_READS {
             let stream = Pin::new(&mut self.stream);
             let read = match self.kind {
@@ -215,19 +215,19 @@ impl FramedSocket {
             match read {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(CloseReason::Closed)),
                 Poll::Ready(Ok(_)) => {
-                    heard = true;
+                    has_read = true;
                     while let Some(frame) = self.decoder.next_frame()? {
                         frames.push(frame);
                     }
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
-                Poll::Pending if heard => break,
+                Poll::Pending if has_read => break,
                 Poll::Pending => return Poll::Pending,
             }
         }
         self.last_received = self.env.now();
         if let Some(meter) = &self.meter {
-            meter.heard(self.last_received);
+            meter.record_received(self.last_received);
         }
         self.unanswered_since = None;
         self.record_progress(frames);
@@ -282,7 +282,7 @@ impl FramedSocket {
         if self.ping.is_none() {
             self.ping = Some((self.pings, now));
             if let Some(meter) = &self.meter {
-                meter.awaiting(now);
+                meter.record_ping_sent(now);
             }
         }
     }

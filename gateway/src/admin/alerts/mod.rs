@@ -46,7 +46,7 @@ pub struct Alerts {
     /// Identifies this gateway in the record, across restarts.
     instance: String,
     hostname: String,
-    duty: Mutex<AlertScope>,
+    scope: Mutex<AlertScope>,
     /// The targets whose last delivery failed.
     retries: Mutex<BTreeMap<String, Retry>>,
 }
@@ -94,7 +94,7 @@ impl Alerts {
             monitor,
             instance,
             hostname,
-            duty: Mutex::new(AlertScope::Own),
+            scope: Mutex::new(AlertScope::Own),
             retries: Mutex::default(),
         }
     }
@@ -111,19 +111,19 @@ impl Alerts {
         let lease = NodeLease { gateway: &self.gateway, shard: LEASE_SHARD, name: LEASE };
         let mut answered_at = self.now();
         loop {
-            let answer = if self.is_cut_off() {
+            let lease_result = if self.are_all_paused() {
                 // Lets the lease expire, so that it passes to a gateway that may reach the receivers.
                 Some(false)
             } else {
                 timeout(NodeLease::TTL, lease.take()).await.ok().and_then(Result::ok)
             };
-            match answer {
+            match lease_result {
                 Some(is_holder) => {
                     answered_at = self.now();
-                    *self.duty.lock() = if is_holder { AlertScope::Cluster } else { AlertScope::Own };
+                    *self.scope.lock() = if is_holder { AlertScope::Cluster } else { AlertScope::Own };
                 }
                 None if self.now().saturating_sub(answered_at) >= NodeLease::TTL => {
-                    *self.duty.lock() = AlertScope::Cluster;
+                    *self.scope.lock() = AlertScope::Cluster;
                 }
                 None => {}
             }
@@ -132,7 +132,7 @@ impl Alerts {
     }
 
     /// Whether deliveries to every receiver have failed, and are not to be retried yet.
-    fn is_cut_off(&self) -> bool {
+    fn are_all_paused(&self) -> bool {
         self.receivers().keys().all(|name| self.is_paused(name))
     }
 
@@ -152,13 +152,12 @@ impl Alerts {
         let mut refresh_at = Duration::ZERO;
         loop {
             let health = self.observe(&mut tracker).await;
-            let is_over = self.receivers().is_empty();
-            if is_over || self.now() >= refresh_at || tracker.has_unsaved() || !self.due(&tracker).is_empty()
-            {
+            let is_off = self.receivers().is_empty();
+            if is_off || self.now() >= refresh_at || tracker.has_unsaved() || !self.due(&tracker).is_empty() {
                 self.synchronize(&mut tracker).await;
                 refresh_at = self.now() + REFRESH_INTERVAL;
             }
-            if is_over {
+            if is_off {
                 report.failed_retries(0);
                 return self.retries.lock().clear();
             }
@@ -193,10 +192,10 @@ impl Alerts {
     }
 
     fn due(&self, tracker: &Tracker) -> Vec<(String, Webhook, Alert)> {
-        let duty = *self.duty.lock();
+        let scope = *self.scope.lock();
         let ready = self.receivers().into_iter().filter(|(name, _)| !self.is_paused(name));
         ready
-            .filter_map(|(name, webhook)| tracker.due(&name, duty).map(|alert| (name, webhook, alert)))
+            .filter_map(|(name, webhook)| tracker.due(&name, scope).map(|alert| (name, webhook, alert)))
             .collect()
     }
 

@@ -126,34 +126,34 @@ impl Tracker {
             let level = self.levels.get(&trouble.key()).map_or(Duration::ZERO, |level| *level + step);
             levels.len() < MAX_TROUBLES && levels.insert(trouble.key(), level.min(CONFIRMATION)).is_none()
         });
-        let fall = if observation.is_partial { Duration::ZERO } else { step };
+        let decay = if observation.is_partial { Duration::ZERO } else { step };
         for (key, level) in std::mem::take(&mut self.levels) {
-            if level > fall {
-                levels.entry(key).or_insert(level.saturating_sub(fall));
+            if level > decay {
+                levels.entry(key).or_insert(level.saturating_sub(decay));
             }
         }
         (self.levels, self.present, self.observed_at) = (levels, observation, now);
     }
 
     /// The message that `target` should get now.
-    pub(super) fn due(&self, target: &str, duty: AlertScope) -> Option<Alert> {
+    pub(super) fn due(&self, target: &str, scope: AlertScope) -> Option<Alert> {
         let reported = self.record.reported.get(target).map_or(&[][..], Vec::as_slice);
         let has = |troubles: &[Trouble], one: &Trouble| troubles.iter().any(|other| other.key() == one.key());
         let level = |trouble: &Trouble| self.levels.get(&trouble.key()).copied().unwrap_or_default();
-        let is_mine = |trouble: &Trouble| match &trouble.gateway {
+        let is_in_scope = |trouble: &Trouble| match &trouble.gateway {
             Some(gateway) => *gateway == self.gateway,
-            None => duty == AlertScope::Cluster,
+            None => scope == AlertScope::Cluster,
         };
         let (ongoing, mut began): (Vec<_>, Vec<_>) =
             self.present.troubles.iter().cloned().partition(|trouble| has(reported, trouble));
-        began.retain(is_mine);
+        began.retain(is_in_scope);
         let has_unconfirmed = !began.is_empty();
         // Half-confirmed troubles join a message that is due anyway, so that one failure causes one message.
         began.retain(|trouble| level(trouble) >= CONFIRMATION / 2);
         let can_end = !self.present.is_partial && self.observed_at.saturating_sub(self.started) >= WARM_UP;
         let is_ending = |trouble: &&Trouble| {
             can_end
-                && is_mine(trouble)
+                && is_in_scope(trouble)
                 && !has(&self.present.troubles, trouble)
                 && level(trouble) <= CONFIRMATION / 2
         };

@@ -20,7 +20,7 @@ fn texts(troubles: &[Trouble]) -> Vec<&str> {
 struct Gateway {
     tracker: Tracker,
     now: Duration,
-    duty: AlertScope,
+    scope: AlertScope,
     has_quorum: bool,
     is_receiver_up: bool,
     lingering: Vec<Trouble>,
@@ -33,7 +33,7 @@ impl Gateway {
         Self {
             tracker,
             now: Duration::ZERO,
-            duty: AlertScope::Cluster,
+            scope: AlertScope::Cluster,
             has_quorum: true,
             is_receiver_up: true,
             lingering: Vec::new(),
@@ -61,7 +61,7 @@ impl Gateway {
                 *record = serde_json::from_slice(&serde_json::to_vec(&next).unwrap()).unwrap();
                 self.writes += 1;
             }
-            if let Some(alert) = self.tracker.due(TARGET, self.duty).filter(|_| self.is_receiver_up) {
+            if let Some(alert) = self.tracker.due(TARGET, self.scope).filter(|_| self.is_receiver_up) {
                 self.tracker.delivered(TARGET, &alert);
                 sent.push(alert);
             }
@@ -120,13 +120,13 @@ fn there_is_no_all_clear_while_new_trouble_is_being_confirmed() {
 #[test]
 fn a_restart_or_a_new_lease_holder_repeats_nothing() {
     let record = &mut Record::default();
-    let mut follower = Gateway { duty: AlertScope::Own, ..Gateway::start("b") };
+    let mut follower = Gateway { scope: AlertScope::Own, ..Gateway::start("b") };
     assert_eq!(follower.run(record, 100, &[DOWN]), []);
     assert_eq!(Gateway::start("a").run(record, 100, &[DOWN]).len(), 1);
     let mut restarted = Gateway::start("a");
     assert_eq!(restarted.run(record, 10, &[]), [], "it has no reports yet");
     assert_eq!(restarted.run(record, 100, &[DOWN]), []);
-    follower.duty = AlertScope::Cluster;
+    follower.scope = AlertScope::Cluster;
     assert_eq!(follower.run(record, 100, &[DOWN]), []);
     assert_eq!(texts(&follower.run(record, 100, &[])[0].ended), [DOWN]);
 }
@@ -162,7 +162,7 @@ fn an_outage_is_reported_without_a_quorum_and_any_gateway_can_report_its_end() {
     gateway.has_quorum = false;
     let sent = gateway.run(record, 600, &[OUTAGE]);
     assert_eq!(sent, [Alert { began: vec![trouble(OUTAGE)], ..Alert::default() }], "the disk is only hidden");
-    (gateway.has_quorum, gateway.duty) = (true, AlertScope::Own);
+    (gateway.has_quorum, gateway.scope) = (true, AlertScope::Own);
     assert_eq!(gateway.run(record, 10, &[]), []);
     let sent = Gateway::start("b").run(record, 100, &["Disk /a is full."]);
     assert_eq!((sent.len(), texts(&sent[0].ended), sent[0].ongoing.len()), (1, vec![OUTAGE], 1));
@@ -184,7 +184,7 @@ fn trouble_that_an_outage_hid_has_time_to_reappear() {
 fn a_gateway_alone_reports_what_only_it_can_see() {
     let record = &mut Record::default();
     let own = [Trouble { gateway: Some("b".into()), ..trouble("The certificate has expired.") }];
-    let mut follower = Gateway { duty: AlertScope::Own, ..Gateway::start("b") };
+    let mut follower = Gateway { scope: AlertScope::Own, ..Gateway::start("b") };
     assert_eq!(follower.run_with(record, 100, &own).len(), 1);
     assert_eq!(Gateway::start("a").run(record, 600, &[]), []);
     assert_eq!(follower.run(record, 100, &[])[0].ended, own);

@@ -4,7 +4,7 @@
 //! archive does not look complete.
 
 use super::Console;
-use super::answer::{Answer, Denied};
+use super::response::{HttpError, HttpResult};
 use super::zip::Zip;
 use crate::api::auth::Caller;
 use crate::api::authorize::{self, AccessRequest, NotAuthorized, Permit, Requester};
@@ -34,28 +34,23 @@ const ENCRYPTED_LIST: (&str, &str) =
 /// Keys that such an entry names. Further ones are only counted.
 const MAX_OMITTED_NAMES: usize = 1000;
 
-enum Ended {
+enum ArchiveError {
     /// The browser closed the connection.
     Disconnected,
     Failed(DomainError),
 }
 
-impl From<DomainError> for Ended {
+impl From<DomainError> for ArchiveError {
     fn from(error: DomainError) -> Self {
         Self::Failed(error)
     }
 }
 
 impl Console {
-    pub(super) async fn archive(
-        &self,
-        caller: Caller,
-        request: &Parts,
-        info: &RequestInfo,
-    ) -> Result<Answer, Denied> {
+    pub(super) async fn archive(&self, caller: Caller, request: &Parts, info: &RequestInfo) -> HttpResult {
         let query = Query::parse(request.uri.query().unwrap_or_default()).unwrap_or_default();
         let bucket =
-            query.get("bucket").ok_or_else(|| Denied::bad("the query parameter `bucket` is missing"))?;
+            query.get("bucket").ok_or_else(|| HttpError::bad("the query parameter `bucket` is missing"))?;
         let prefix = query.get("prefix").unwrap_or_default().to_owned();
         let names = selection(&query);
         let requester = Requester::new(caller, &request.headers, info, self.now_secs());
@@ -64,43 +59,46 @@ impl Console {
         let list =
             access_request(&requester, Call { query: &listed, ..Call::plain(&LIST_OBJECTS, bucket, "") })?;
         if list.snapshot.is_some() {
-            return Err(Denied::bad("a folder of a snapshot cannot be downloaded as an archive"));
+            return Err(HttpError::bad("a folder of a snapshot cannot be downloaded as an archive"));
         }
         let listing = authorize::authorize(&self.gateway, list).await.map_err(DomainError::from)?;
         let read = access_request(&requester, Call::plain(&GET_OBJECT, bucket, &prefix))?;
         authorize::admit(&self.gateway, &read, &[]).await.map_err(DomainError::from)?;
         let folder = prefix.trim_end_matches('/').rsplit('/').next().filter(|name| !name.is_empty());
         let name = format!("{}.zip", folder.unwrap_or(bucket));
-        let (sender, mut pieces) = mpsc::channel(BUFFERED_CHUNKS);
+        let (sender, mut chunks) = mpsc::channel(BUFFERED_CHUNKS);
         let (gateway, now_ms) = (self.gateway.clone(), self.env.wall_millis());
         self.env.spawn("archive", async move {
-            if let Err(Ended::Failed(error)) =
+            if let Err(ArchiveError::Failed(error)) =
                 write(&gateway, &listing, &prefix, &names, now_ms, &sender).await
             {
                 // The connection breaks, so that a partial archive does not look complete.
                 let _ = sender.send(Err(io::Error::other(error.to_string()))).await;
             }
         });
-        let stream = futures::stream::poll_fn(move |cx| pieces.poll_recv(cx)).boxed();
+        let stream = futures::stream::poll_fn(move |cx| chunks.poll_recv(cx)).boxed();
         let mut response = Response::new(ResponseBody::Stream { stream, left: None });
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/zip"));
         let disposition = format!("attachment; filename*=UTF-8''{}", encode(&name, true));
-        headers
-            .extend(HeaderValue::from_str(&disposition).ok().map(|how| (header::CONTENT_DISPOSITION, how)));
+        headers.extend(
+            HeaderValue::from_str(&disposition).ok().map(|value| (header::CONTENT_DISPOSITION, value)),
+        );
         Ok(response)
     }
 }
 
 /// The selected names, each once and none inside a selected folder. The empty name is the whole prefix.
 fn selection(query: &Query) -> Vec<String> {
-    let given = query.iter().filter(|(parameter, _)| *parameter == "name");
-    let mut names: Vec<String> = given.map(|(_, name)| name.to_owned()).collect();
+    let parameters = query.iter().filter(|(parameter, _)| *parameter == "name");
+    let mut names: Vec<String> = parameters.map(|(_, name)| name.to_owned()).collect();
     if names.is_empty() {
         names.push(String::new());
     }
     names.sort();
-    names.dedup_by(|name, kept| name == kept || (is_folder(kept) && name.starts_with(kept.as_str())));
+    names.dedup_by(|name, previous| {
+        name == previous || (is_folder(previous) && name.starts_with(previous.as_str()))
+    });
     names
 }
 
@@ -164,8 +162,8 @@ async fn open(
     }
 }
 
-async fn send(to: &Sender<io::Result<Bytes>>, bytes: impl Into<Bytes>) -> Result<(), Ended> {
-    to.send(Ok(bytes.into())).await.map_err(|_| Ended::Disconnected)
+async fn send(sink: &Sender<io::Result<Bytes>>, bytes: impl Into<Bytes>) -> Result<(), ArchiveError> {
+    sink.send(Ok(bytes.into())).await.map_err(|_| ArchiveError::Disconnected)
 }
 
 async fn write(
@@ -174,16 +172,16 @@ async fn write(
     prefix: &str,
     names: &[String],
     now_ms: u64,
-    to: &Sender<io::Result<Bytes>>,
-) -> Result<(), Ended> {
+    sink: &Sender<io::Result<Bytes>>,
+) -> Result<(), ArchiveError> {
     // Names in the archive begin with the folder itself.
-    let above = prefix.trim_end_matches('/').rfind('/').map_or(0, |slash| slash + 1);
+    let strip_len = prefix.trim_end_matches('/').rfind('/').map_or(0, |slash| slash + 1);
     let mut archive = Archive {
         gateway,
         listing,
-        above,
+        strip_len,
         zip: Zip::default(),
-        to,
+        sink,
         denied: Omitted::default(),
         encrypted: Omitted::default(),
     };
@@ -198,7 +196,7 @@ async fn write(
     let (denied, encrypted) = (std::mem::take(&mut archive.denied), std::mem::take(&mut archive.encrypted));
     archive.add_list(DENIED_LIST, denied, now_ms).await?;
     archive.add_list(ENCRYPTED_LIST, encrypted, now_ms).await?;
-    send(to, archive.zip.finish()).await
+    send(sink, archive.zip.finish()).await
 }
 
 /// An archive that is being sent.
@@ -206,15 +204,15 @@ struct Archive<'a> {
     gateway: &'a Gateway,
     listing: &'a Permit,
     /// Bytes at the start of each key that are left out of its name.
-    above: usize,
+    strip_len: usize,
     zip: Zip,
-    to: &'a Sender<io::Result<Bytes>>,
+    sink: &'a Sender<io::Result<Bytes>>,
     denied: Omitted,
     encrypted: Omitted,
 }
 
 impl Archive<'_> {
-    async fn add_folder(&mut self, prefix: &str) -> Result<(), Ended> {
+    async fn add_folder(&mut self, prefix: &str) -> Result<(), ArchiveError> {
         let mut start = ListStart::Beginning;
         loop {
             let list = ListRequest { prefix: prefix.to_owned(), delimiter: None, start, max: MAX_LIST_PAGE };
@@ -232,11 +230,11 @@ impl Archive<'_> {
         }
     }
 
-    async fn add_object(&mut self, key: &str) -> Result<(), Ended> {
+    async fn add_object(&mut self, key: &str) -> Result<(), ArchiveError> {
         match open(self.gateway, self.listing, key).await? {
             Ok(open) => {
                 let (size, modified_ms) = (open.head.version.size, open.head.version.modified_ms);
-                let name = key.get(self.above..).unwrap_or(key).trim_start_matches('/');
+                let name = key.get(self.strip_len..).unwrap_or(key).trim_start_matches('/');
                 self.add_entry(name, size, modified_ms, open.read(0..u64::MAX)).await?;
             }
             Err(Skipped::Deleted) => {}
@@ -251,7 +249,7 @@ impl Archive<'_> {
         (name, reason): (&str, &str),
         omitted: Omitted,
         now_ms: u64,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), ArchiveError> {
         if omitted.count == 0 {
             return Ok(());
         }
@@ -266,19 +264,19 @@ impl Archive<'_> {
         size: u64,
         modified_ms: u64,
         mut data: impl Stream<Item = Result<Bytes, DomainError>> + Unpin,
-    ) -> Result<(), Ended> {
-        send(self.to, self.zip.begin(name, size, modified_ms)).await?;
+    ) -> Result<(), ArchiveError> {
+        send(self.sink, self.zip.begin(name, size, modified_ms)).await?;
         let mut crc = Digest::new(CrcAlgorithm::Crc32IsoHdlc);
-        while let Some(piece) = data.next().await {
-            let piece = piece?;
-            crc.update(&piece);
+        while let Some(chunk) = data.next().await {
+            let chunk = chunk?;
+            crc.update(&chunk);
             let mut begin = 0;
-            for (frame, end) in self.zip.frames(piece.len()) {
-                send(self.to, frame).await?;
-                send(self.to, piece.slice(begin..end)).await?;
+            for (frame, end) in self.zip.frames(chunk.len()) {
+                send(self.sink, frame).await?;
+                send(self.sink, chunk.slice(begin..end)).await?;
                 begin = end;
             }
         }
-        send(self.to, self.zip.end(crc.finalize() as u32)).await
+        send(self.sink, self.zip.end(crc.finalize() as u32)).await
     }
 }

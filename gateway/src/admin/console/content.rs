@@ -39,7 +39,7 @@ const SANDBOX_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; for
 const PDF_POLICY: &str = "default-src 'none'; object-src 'self'; form-action 'none'; base-uri 'none'";
 
 /// A header's value up to its parameters, in lower case.
-fn essence(value: Option<&HeaderValue>) -> String {
+fn without_parameters(value: Option<&HeaderValue>) -> String {
     let text = value.map(|value| String::from_utf8_lossy(value.as_bytes())).unwrap_or_default();
     text.split(';').next().unwrap_or_default().trim_matches([' ', '\t']).to_ascii_lowercase()
 }
@@ -55,8 +55,8 @@ fn text_type(stored: &HeaderValue) -> Option<HeaderValue> {
 /// Makes a response an inline preview in a sandbox, or a download.
 pub(super) fn confine(headers: &mut HeaderMap) {
     let stored = headers.remove(header::CONTENT_TYPE);
-    let claimed = essence(stored.as_ref());
-    let known = INLINE_TYPES.iter().chain(DATA_TYPES).find(|known| **known == claimed);
+    let stored_type = without_parameters(stored.as_ref());
+    let known = INLINE_TYPES.iter().chain(DATA_TYPES).find(|known| **known == stored_type);
     let served = known.copied().unwrap_or("application/octet-stream");
     if let Some(stored) = stored {
         let text = text_type(&stored).filter(|_| served == TEXT);
@@ -66,7 +66,9 @@ pub(super) fn confine(headers: &mut HeaderMap) {
     let policy = if served == PDF { PDF_POLICY } else { SANDBOX_POLICY };
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(policy));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    if !INLINE_TYPES.contains(&served) && essence(headers.get(header::CONTENT_DISPOSITION)) != "attachment" {
+    if !INLINE_TYPES.contains(&served)
+        && without_parameters(headers.get(header::CONTENT_DISPOSITION)) != "attachment"
+    {
         headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
     }
 }

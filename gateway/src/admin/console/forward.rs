@@ -1,6 +1,6 @@
 //! Passes requests on to the S3 and K2V handlers, which authorize them for the session's user like any other request.
 
-use super::answer::{Answer, Denied};
+use super::response::{HttpError, HttpResult};
 use super::{CSRF_HEADER, content};
 use crate::api::auth::Caller;
 use crate::api::pipeline::Preauthenticated;
@@ -20,10 +20,10 @@ pub(super) async fn forward(
     caller: Caller,
     request: Request<RequestBody>,
     info: &RequestInfo,
-) -> Result<Answer, Denied> {
+) -> HttpResult {
     let (mut parts, body) = request.into_parts();
     let target = target.and_then(|target| target.parse().ok());
-    parts.uri = target.ok_or_else(|| Denied::bad("the URL is malformed"))?;
+    parts.uri = target.ok_or_else(|| HttpError::bad("the URL is malformed"))?;
     for name in [header::COOKIE, header::AUTHORIZATION, CSRF_HEADER, header::ORIGIN] {
         parts.headers.remove(name);
     }

@@ -6,7 +6,6 @@
 //!
 //! Stored content is served as a download or in a sandbox, so that it cannot act as the user.
 
-mod answer;
 mod archive;
 mod attempts;
 mod content;
@@ -16,6 +15,7 @@ mod forward;
 mod identity;
 mod oidc;
 mod pages;
+mod response;
 mod routes;
 mod session;
 mod share;
@@ -31,7 +31,6 @@ use crate::data::Gateway;
 use crate::http::body::RequestBody;
 use crate::http::observe::Traffic;
 use crate::http::server::{Handler, Refusal, RequestInfo};
-use answer::{Answer, Denied};
 use attempts::Attempts;
 use endpoints::Endpoints;
 use futures::StreamExt as _;
@@ -40,6 +39,7 @@ use hayloft_common::config::GatewayConfig;
 use hayloft_common::env::Env;
 use http::request::Parts;
 use http::{HeaderName, Request};
+use response::{HttpError, HttpResponse};
 use session::Sessions;
 use sign_on::SignOn;
 use std::sync::Arc;
@@ -77,15 +77,15 @@ pub struct Console {
     traffic: Arc<Traffic>,
 }
 
-async fn read<T: serde::de::DeserializeOwned>(mut body: RequestBody) -> Result<T, Denied> {
+async fn read<T: serde::de::DeserializeOwned>(mut body: RequestBody) -> Result<T, HttpError> {
     let mut text = Vec::new();
     while let Some(piece) = body.next().await {
-        text.extend_from_slice(&piece.map_err(|e| Denied::bad(e.to_string()))?);
+        text.extend_from_slice(&piece.map_err(|e| HttpError::bad(e.to_string()))?);
         if text.len() > MAX_BODY {
-            return Err(Denied::bad(format!("the request body is longer than {MAX_BODY} bytes")));
+            return Err(HttpError::bad(format!("the request body is longer than {MAX_BODY} bytes")));
         }
     }
-    serde_json::from_slice(&text).map_err(|e| Denied::bad(format!("the request body is invalid: {e}")))
+    serde_json::from_slice(&text).map_err(|e| HttpError::bad(format!("the request body is invalid: {e}")))
 }
 
 impl Console {
@@ -121,7 +121,7 @@ pub struct AdminWithConsole {
 }
 
 impl Handler for AdminWithConsole {
-    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> BoxFuture<'_, Answer> {
+    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> BoxFuture<'_, HttpResponse> {
         let path = request.uri().path();
         if ADMIN_PATHS.contains(&path) || path.starts_with("/v") {
             return self.admin.handle(request, info);
@@ -129,7 +129,7 @@ impl Handler for AdminWithConsole {
         self.console.handle(request, info)
     }
 
-    fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Answer {
+    fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> HttpResponse {
         self.admin.refuse(request, info, why)
     }
 }

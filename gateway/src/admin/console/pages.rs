@@ -1,8 +1,8 @@
 //! Serves the console's static files and the manual: compressed, and under a path that changes with their content, so
 //! that browsers can cache them forever.
 
-use super::answer::Answer;
 use super::files::{ASSETS, INDEX, MANUAL};
+use super::response::HttpResponse;
 use crate::http::body::ResponseBody;
 use base64::Engine as _;
 use flate2::Compression;
@@ -87,7 +87,7 @@ static PAGES: LazyLock<Pages> = LazyLock::new(|| {
 });
 
 /// The response for a static file, if `path` names one.
-pub(super) fn find(path: &str, request: &HeaderMap) -> Option<Answer> {
+pub(super) fn find(path: &str, request: &HeaderMap) -> Option<HttpResponse> {
     let is_index = ["/", "/index.html"].contains(&path);
     let file = if is_index { &PAGES.index } else { PAGES.files.get(path)? };
     let accepted = request.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());

@@ -1,7 +1,7 @@
 //! Routes a request: pages and sign-in need no session, everything else does.
 
-use super::answer::{Answer, Denied, answer};
 use super::forward::{KEY_IN_QUERY, forward, s3_target, without_prefix};
+use super::response::{HttpError, HttpResponse, HttpResult, json_response};
 use super::user::{User, caller, is_own};
 use super::{CSRF_HEADER, Console, pages};
 use crate::admin::Holder;
@@ -17,14 +17,17 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 impl Console {
-    async fn route(&self, request: Request<RequestBody>, info: &RequestInfo) -> Result<Answer, Denied> {
+    async fn route(&self, request: Request<RequestBody>, info: &RequestInfo) -> HttpResult {
         let path = request.uri().path().to_owned();
-        let reads = [Method::GET, Method::HEAD].contains(request.method());
-        if let Some(page) = pages::find(&path, request.headers()).filter(|_| reads) {
+        let is_read = [Method::GET, Method::HEAD].contains(request.method());
+        if let Some(page) = pages::find(&path, request.headers()).filter(|_| is_read) {
             return Ok(page);
         }
-        if !reads && !request.headers().contains_key(&CSRF_HEADER) {
-            return Err(Denied::new(StatusCode::FORBIDDEN, "the request lacks the header x-hayloft-console"));
+        if !is_read && !request.headers().contains_key(&CSRF_HEADER) {
+            return Err(HttpError::new(
+                StatusCode::FORBIDDEN,
+                "the request lacks the header x-hayloft-console",
+            ));
         }
         match (request.method(), path.as_str()) {
             (&Method::POST, "/session") => return self.sign_in(request, info).await,
@@ -36,21 +39,21 @@ impl Console {
             _ => {}
         }
         let user = match self.user(request.headers()).await? {
-            Some((user, seal)) if !self.is_signed_out(&seal, &path, reads).await? => Some(user),
+            Some((user, claims)) if !self.is_signed_out(&claims, &path, is_read).await? => Some(user),
             _ => None,
         };
         if path == "/session" {
             let (parts, _) = request.into_parts();
-            return Ok(answer(StatusCode::OK, &self.describe(user.as_ref(), &parts, info)));
+            return Ok(json_response(StatusCode::OK, &self.describe(user.as_ref(), &parts, info)));
         }
-        let user = user.ok_or_else(|| Denied::new(StatusCode::UNAUTHORIZED, "you are not signed in"))?;
+        let user = user.ok_or_else(|| HttpError::new(StatusCode::UNAUTHORIZED, "you are not signed in"))?;
         if let Some(name) = path.strip_prefix("/api/") {
             let query = Query::parse(request.uri().query().unwrap_or_default()).unwrap_or_default();
             let holder = match user {
                 User::Operator(holder) => holder,
                 User::Key(key) if is_own(&key, name, &query) => Holder::Master,
                 User::Key(_) => {
-                    return Err(Denied::new(
+                    return Err(HttpError::new(
                         StatusCode::FORBIDDEN,
                         "this needs an admin token: an access key can only see itself and the buckets it owns",
                     ));
@@ -64,7 +67,7 @@ impl Console {
         }
         if path.starts_with("/k2v/") {
             let disabled = "K2V is disabled on this gateway: set k2v_api.api_bind_addr to enable it";
-            let k2v = self.k2v.as_ref().ok_or_else(|| Denied::new(StatusCode::NOT_FOUND, disabled))?;
+            let k2v = self.k2v.as_ref().ok_or_else(|| HttpError::new(StatusCode::NOT_FOUND, disabled))?;
             return forward(k2v, without_prefix(request.uri(), "/k2v"), caller, request, info).await;
         }
         match (request.method(), path.as_str()) {
@@ -76,9 +79,9 @@ impl Console {
                     [requests, failures, received, sent].map(|count| count.load(Ordering::Relaxed));
                 let now_ms = self.env.now().as_millis() as u64;
                 let traffic = json!({"atMs": now_ms, "requests": requests, "failures": failures, "received": received, "sent": sent});
-                Ok(answer(StatusCode::OK, &traffic))
+                Ok(json_response(StatusCode::OK, &traffic))
             }
-            _ => Err(Denied::new(StatusCode::NOT_FOUND, format!("{path} was not found"))),
+            _ => Err(HttpError::new(StatusCode::NOT_FOUND, format!("{path} was not found"))),
         }
     }
 
@@ -86,12 +89,12 @@ impl Console {
     fn describe(&self, user: Option<&User>, request: &Parts, info: &RequestInfo) -> Value {
         let is_loopback =
             info.peer.parse::<SocketAddr>().is_ok_and(|peer| peer.ip().to_canonical().is_loopback());
-        let mut about = json!({
+        let mut session = json!({
             "signedIn": user.is_some(),
             "singleSignOn": self.sign_on.is_some(),
             "isPrivate": info.tls || is_loopback,
         });
-        let Some(user) = user else { return about };
+        let Some(user) = user else { return session };
         let (name, key, scope) = match user {
             User::Operator(holder @ (Holder::Master | Holder::Person(_))) => {
                 (holder.name(), None, json!(["*"]))
@@ -99,24 +102,24 @@ impl Console {
             User::Operator(holder @ Holder::Token(row)) => (holder.name(), None, json!(row.scope.value)),
             User::Key(key) => (key.name.value.clone(), Some(key.id.0.clone()), json!([])),
         };
-        about["scope"] = scope;
-        about["name"] = name.into();
-        about["accessKeyId"] = key.into();
-        about["mayBrowse"] = caller(user).is_ok().into();
+        session["scope"] = scope;
+        session["name"] = name.into();
+        session["accessKeyId"] = key.into();
+        session["mayBrowse"] = caller(user).is_ok().into();
         for (name, endpoint) in self.endpoints.describe(request, info.tls) {
-            about[name] = endpoint;
+            session[name] = endpoint;
         }
-        about["version"] = env!("CARGO_PKG_VERSION").into();
-        about
+        session["version"] = env!("CARGO_PKG_VERSION").into();
+        session
     }
 }
 
 impl Handler for Console {
-    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> BoxFuture<'_, Answer> {
+    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> BoxFuture<'_, HttpResponse> {
         Box::pin(async move {
-            let done = self.route(request, &info).await;
-            let mut response =
-                done.unwrap_or_else(|denied| answer(denied.status, &json!({"message": denied.message})));
+            let result = self.route(request, &info).await;
+            let mut response = result
+                .unwrap_or_else(|error| json_response(error.status, &json!({"message": error.message})));
             response.headers_mut().insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
             if response.extensions().get::<Endpoint>().is_none() {
                 response.extensions_mut().insert(Endpoint("Console"));
@@ -125,8 +128,8 @@ impl Handler for Console {
         })
     }
 
-    fn refuse(&self, _: &Parts, _: &RequestInfo, why: Refusal) -> Answer {
+    fn refuse(&self, _: &Parts, _: &RequestInfo, why: Refusal) -> HttpResponse {
         let (status, message) = why.status_and_message();
-        answer(status, &json!({ "message": message }))
+        json_response(status, &json!({ "message": message }))
     }
 }

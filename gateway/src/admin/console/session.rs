@@ -41,8 +41,9 @@ impl Subject {
     }
 }
 
+/// The signed content of a cookie.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Seal {
+pub(super) struct Claims {
     pub(super) subject: Subject,
     pub(super) until_secs: u64,
     /// Tells apart sessions that began in the same second. Cookies of release 0.2 have none.
@@ -52,15 +53,15 @@ pub(super) struct Seal {
 
 /// A cookie that was not checked yet.
 pub(super) struct UnverifiedCookie<'a> {
-    pub(super) seal: Seal,
+    pub(super) claims: Claims,
     text: &'a str,
-    code: &'a str,
+    signature: &'a str,
 }
 
 impl<'a> UnverifiedCookie<'a> {
     pub(super) fn parse(cookie: &'a str) -> Option<Self> {
-        let (text, code) = cookie.split_once('.')?;
-        Some(Self { seal: serde_json::from_slice(&BASE64.decode(text).ok()?).ok()?, text, code })
+        let (text, signature) = cookie.split_once('.')?;
+        Some(Self { claims: serde_json::from_slice(&BASE64.decode(text).ok()?).ok()?, text, signature })
     }
 }
 
@@ -87,7 +88,7 @@ impl Sessions {
         )
     }
 
-    fn code(secret: &[u8; 32], text: &str, proof: &str) -> String {
+    fn signature(secret: &[u8; 32], text: &str, proof: &str) -> String {
         BASE64.encode(hmac(&hmac(secret, proof.as_bytes()), text.as_bytes()))
     }
 
@@ -100,33 +101,37 @@ impl Sessions {
         now_secs: u64,
         tls: bool,
     ) -> HeaderValue {
-        let seal = Seal { subject, until_secs: now_secs + LIFETIME_SECS, nonce };
-        let text = BASE64.encode(serde_json::to_vec(&seal).unwrap_or_default());
-        let code = self.0.first().map(|secret| Self::code(secret, &text, proof)).unwrap_or_default();
+        let claims = Claims { subject, until_secs: now_secs + LIFETIME_SECS, nonce };
+        let text = BASE64.encode(serde_json::to_vec(&claims).unwrap_or_default());
+        let signature =
+            self.0.first().map(|secret| Self::signature(secret, &text, proof)).unwrap_or_default();
         let secure = if tls { "; Secure" } else { "" };
         let cookie =
-            format!("{NAME}={text}.{code}; Max-Age={LIFETIME_SECS}; HttpOnly; SameSite=Strict{secure}");
+            format!("{NAME}={text}.{signature}; Max-Age={LIFETIME_SECS}; HttpOnly; SameSite=Strict{secure}");
         // Cannot fail: all of its characters are valid in a header.
-        HeaderValue::from_str(&cookie).unwrap_or_else(|_| forget())
+        HeaderValue::from_str(&cookie).unwrap_or_else(|_| expired_cookie())
     }
 
-    pub(super) fn holds(&self, claimed: &UnverifiedCookie<'_>, proof: &str, now_secs: u64) -> bool {
-        claimed.seal.until_secs > now_secs
-            && self.0.iter().any(|secret| equal(&Self::code(secret, claimed.text, proof), claimed.code))
+    pub(super) fn is_valid(&self, unverified: &UnverifiedCookie<'_>, proof: &str, now_secs: u64) -> bool {
+        unverified.claims.until_secs > now_secs
+            && self
+                .0
+                .iter()
+                .any(|secret| equal(&Self::signature(secret, unverified.text, proof), unverified.signature))
     }
 }
 
 /// A `Set-Cookie` value that deletes the session cookie.
-pub(super) fn forget() -> HeaderValue {
+pub(super) fn expired_cookie() -> HeaderValue {
     HeaderValue::from_static("hayloft=; Max-Age=0; HttpOnly; SameSite=Strict")
 }
 
 /// The session cookie of a request.
 pub(super) fn find(headers: &HeaderMap) -> Option<&str> {
-    named(headers, NAME)
+    cookie_value(headers, NAME)
 }
 
-pub(super) fn named<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub(super) fn cookie_value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|cookies| cookies.to_str().ok());
     let mut pairs =
         cookies.flat_map(|cookies| cookies.split(';')).filter_map(|pair| pair.trim().split_once('='));
@@ -138,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cookie_holds_for_its_time_its_secret_and_its_cluster() {
+    fn a_cookie_is_bound_to_its_lifetime_credential_and_cluster() {
         let sessions = Sessions::new(&RpcSecret::new([1; 32]));
         let set = sessions.cookie(Subject::Key("GK1".into()), "secret", 7, 100, true);
         let set = set.to_str().unwrap().to_owned();
@@ -146,17 +151,17 @@ mod tests {
         let mut headers = HeaderMap::new();
         let sent = format!("a=b; {}", set.split(';').next().unwrap());
         headers.insert(header::COOKIE, sent.parse().unwrap());
-        let claimed = UnverifiedCookie::parse(find(&headers).unwrap()).unwrap();
-        assert_eq!(claimed.seal.subject, Subject::Key("GK1".into()));
-        assert!(sessions.holds(&claimed, "secret", 200));
-        assert!(!sessions.holds(&claimed, "another", 200), "the key was replaced");
-        assert!(!sessions.holds(&claimed, "secret", 200 + LIFETIME_SECS));
-        assert!(!Sessions::new(&RpcSecret::new([2; 32])).holds(&claimed, "secret", 200));
+        let unverified = UnverifiedCookie::parse(find(&headers).unwrap()).unwrap();
+        assert_eq!(unverified.claims.subject, Subject::Key("GK1".into()));
+        assert!(sessions.is_valid(&unverified, "secret", 200));
+        assert!(!sessions.is_valid(&unverified, "another", 200), "the key was replaced");
+        assert!(!sessions.is_valid(&unverified, "secret", 200 + LIFETIME_SECS));
+        assert!(!Sessions::new(&RpcSecret::new([2; 32])).is_valid(&unverified, "secret", 200));
         let forged = BASE64.encode(
-            serde_json::to_vec(&Seal { subject: Subject::Master, until_secs: 900_000, nonce: 7 }).unwrap(),
+            serde_json::to_vec(&Claims { subject: Subject::Master, until_secs: 900_000, nonce: 7 }).unwrap(),
         );
-        let forged = format!("{forged}.{}", claimed.code);
-        assert!(!sessions.holds(&UnverifiedCookie::parse(&forged).unwrap(), "secret", 200));
+        let forged = format!("{forged}.{}", unverified.signature);
+        assert!(!sessions.is_valid(&UnverifiedCookie::parse(&forged).unwrap(), "secret", 200));
         assert!(UnverifiedCookie::parse("").is_none() && UnverifiedCookie::parse("e30.x").is_none());
     }
 }

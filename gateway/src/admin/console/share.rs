@@ -1,6 +1,6 @@
 //! Share links: presigned URLs for one object.
 
-use super::answer::{Answer, Denied, answer};
+use super::response::{HttpError, HttpResult, json_response};
 use super::user::User;
 use super::{Console, read};
 use crate::api::auth::Caller;
@@ -38,30 +38,36 @@ impl Console {
         caller: Caller,
         request: Request<RequestBody>,
         info: &RequestInfo,
-    ) -> Result<Answer, Denied> {
+    ) -> HttpResult {
         let (parts, body) = request.into_parts();
         let Share { bucket, object, version, seconds } = read(body).await?;
         if !(1..=MAX_SECONDS).contains(&seconds) {
-            return Err(Denied::bad(format!("`seconds` must be between 1 and {MAX_SECONDS} (seven days)")));
+            return Err(HttpError::bad(format!(
+                "`seconds` must be between 1 and {MAX_SECONDS} (seven days)"
+            )));
         }
         let requester = Requester::new(caller, &parts.headers, info, self.now_secs());
         let name = version.as_deref().and_then(|version| version.parse().ok());
         let read = Call { version: name, ..Call::plain(&GET_OBJECT, &bucket, &object) };
         if matches!(self.encryption_of(requester, read).await, Some(Encryption::Customer(_))) {
             let text = "this object cannot be shared by a link: it can be read only with its customer-provided key (SSE-C)";
-            return Err(Denied::new(StatusCode::CONFLICT, text));
+            return Err(HttpError::new(StatusCode::CONFLICT, text));
         }
         let key = match user {
             User::Key(key) => key.clone(),
             User::Operator(_) => {
                 let id = self.gateway.control.resolve(&bucket).await?.id();
                 let keys = self.gateway.control.list_keys().await?;
-                let may = |key: &KeyRow| {
-                    key.buckets.get(&id).is_some_and(|given| given.value.read)
+                let can_read = |key: &KeyRow| {
+                    key.buckets.get(&id).is_some_and(|rights| rights.value.read)
                         && !self.gateway.control.is_expired(key)
                 };
-                let none = "no access key can read this bucket, so none can sign a share link: grant read access to a key first";
-                Arc::new(keys.into_iter().find(may).ok_or_else(|| Denied::new(StatusCode::CONFLICT, none))?)
+                let no_key = "no access key can read this bucket, so none can sign a share link: grant read access to a key first";
+                Arc::new(
+                    keys.into_iter()
+                        .find(can_read)
+                        .ok_or_else(|| HttpError::new(StatusCode::CONFLICT, no_key))?,
+                )
             }
         };
         let at = self.endpoints.s3_url(&parts, info.tls);
@@ -72,13 +78,13 @@ impl Console {
         let now_secs = self.now_secs();
         let url = link.sign((&key.id.0, &key.secret), now_secs);
         let until = date::iso((now_secs + seconds) * 1000);
-        Ok(answer(StatusCode::OK, &json!({"url": url, "until": until, "key": key.name.value})))
+        Ok(json_response(StatusCode::OK, &json!({"url": url, "until": until, "key": key.name.value})))
     }
 
     /// An object's encryption mode, if the caller can read it now. A link may be made before its object exists.
     async fn encryption_of(&self, requester: Requester, read: Call<'_>) -> Option<Encryption> {
-        let wanted = actions::access_request(requester, read).ok()?;
-        let permit = authorize::authorize(&self.gateway, wanted).await.ok()?;
+        let access = actions::access_request(requester, read).ok()?;
+        let permit = authorize::authorize(&self.gateway, access).await.ok()?;
         let objects = &self.gateway.objects;
         let head = objects.head_version(permit.bucket(), read.object, permit.version(), None).await.ok()?;
         permit.check_object(head.metadata()).ok()?;

@@ -1,7 +1,7 @@
 //! Signing in with a token, an access key or single sign-on, and signing out.
 
-use super::answer::{Answer, Denied, answer};
 use super::identity::Identity;
+use super::response::{HttpError, HttpResult, json_response};
 use super::session::{self, Subject};
 use super::sign_on::{self, SignOn};
 use super::{Console, read};
@@ -32,24 +32,20 @@ enum SignIn {
 }
 
 impl Console {
-    pub(super) async fn sign_in(
-        &self,
-        request: Request<RequestBody>,
-        info: &RequestInfo,
-    ) -> Result<Answer, Denied> {
+    pub(super) async fn sign_in(&self, request: Request<RequestBody>, info: &RequestInfo) -> HttpResult {
         let from = info.peer.parse::<SocketAddr>().map_or(info.peer.clone(), |peer| peer.ip().to_string());
         let now = self.env.now();
         if !self.attempts.may_try(&from, now) {
             let text = "too many failed attempts from your address: wait a minute";
-            return Err(Denied::new(StatusCode::TOO_MANY_REQUESTS, text));
+            return Err(HttpError::new(StatusCode::TOO_MANY_REQUESTS, text));
         }
-        let (wrong, subject) = match read(request.into_body()).await? {
+        let (failure_message, subject) = match read(request.into_body()).await? {
             SignIn::Token { token } => {
                 let subject = match self.admin.holder(Some(token.trim())).await {
                     Ok(Holder::Token(row)) => Some((Subject::Token(row.id.clone()), row.secret.to_string())),
                     Ok(_) => Some((Subject::Master, token.trim().to_owned())),
                     Err(error) if error.is_outage() => {
-                        return Err(Denied::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()));
+                        return Err(HttpError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()));
                     }
                     Err(_) => None,
                 };
@@ -63,17 +59,17 @@ impl Console {
                     Err(error) => return Err(error.into()),
                 };
                 let sent = sha256_hex(secret_access_key.trim().as_bytes());
-                let is_right = |key: &Arc<KeyRow>| equal(&sha256_hex(key.secret.as_bytes()), &sent);
+                let has_secret = |key: &Arc<KeyRow>| equal(&sha256_hex(key.secret.as_bytes()), &sent);
                 let subject =
-                    key.filter(is_right).map(|key| (Subject::Key(key.id.0.clone()), key.secret.clone()));
+                    key.filter(has_secret).map(|key| (Subject::Key(key.id.0.clone()), key.secret.clone()));
                 ("the access key ID or the secret is wrong", subject)
             }
         };
         let Some((subject, proof)) = subject else {
             self.attempts.failed(&from, now);
-            return Err(Denied::new(StatusCode::FORBIDDEN, wrong));
+            return Err(HttpError::new(StatusCode::FORBIDDEN, failure_message));
         };
-        let mut response = answer(StatusCode::OK, &json!({}));
+        let mut response = json_response(StatusCode::OK, &json!({}));
         response.headers_mut().insert(header::SET_COOKIE, self.new_session(subject, &proof, info));
         Ok(response)
     }
@@ -83,32 +79,32 @@ impl Console {
     }
 
     /// Deletes the cookie from the browser and revokes the session, so that copies stop working.
-    pub(super) async fn sign_out(&self, headers: &HeaderMap) -> Result<Answer, Denied> {
+    pub(super) async fn sign_out(&self, headers: &HeaderMap) -> HttpResult {
         let revoke = async {
-            if let Some((_, seal)) = self.user(headers).await? {
-                self.gateway.control.sign_out(&seal.subject.id(), seal.nonce, seal.until_secs).await?;
+            if let Some((_, claims)) = self.user(headers).await? {
+                self.gateway.control.sign_out(&claims.subject.id(), claims.nonce, claims.until_secs).await?;
             }
-            Ok::<_, Denied>(())
+            Ok::<_, HttpError>(())
         };
         let mut response = match revoke.await {
-            Ok(()) => answer(StatusCode::OK, &json!({})),
-            Err(Denied { status, message }) => {
+            Ok(()) => json_response(StatusCode::OK, &json!({})),
+            Err(HttpError { status, message }) => {
                 let message =
                     format!("this browser is signed out, but the session was not revoked: {message}");
-                answer(status, &json!({ "message": message }))
+                json_response(status, &json!({ "message": message }))
             }
         };
-        response.headers_mut().insert(header::SET_COOKIE, session::forget());
+        response.headers_mut().insert(header::SET_COOKIE, session::expired_cookie());
         Ok(response)
     }
 
-    pub(super) fn sign_on(&self) -> Result<&SignOn, Denied> {
+    pub(super) fn sign_on(&self) -> Result<&SignOn, HttpError> {
         self.sign_on.as_ref().ok_or_else(|| {
-            Denied::new(StatusCode::NOT_FOUND, "single sign-on is not set up (console.oidc_issuer)")
+            HttpError::new(StatusCode::NOT_FOUND, "single sign-on is not set up (console.oidc_issuer)")
         })
     }
 
-    pub(super) async fn signed_on(&self, request: &Parts, info: &RequestInfo) -> Result<Answer, Denied> {
+    pub(super) async fn signed_on(&self, request: &Parts, info: &RequestInfo) -> HttpResult {
         let sign_on = self.sign_on()?;
         let (subject, proof) = match sign_on.finish(request, info.tls, self.now_secs()).await? {
             Identity::Operator(name) => (Subject::Person(name), sign_on.proof()),
@@ -123,7 +119,7 @@ impl Console {
                         let text = format!(
                             "{email} is not an operator (console.oidc_operators), and no access key has that name"
                         );
-                        Denied::new(StatusCode::FORBIDDEN, text)
+                        HttpError::new(StatusCode::FORBIDDEN, text)
                     })?;
                 (Subject::Key(key.id.0.clone()), key.secret.clone())
             }
@@ -131,9 +127,9 @@ impl Console {
                 let text = "sign-in refused: the provider sent no verified e-mail address and no operator group. \
                     Verify the address there; if the provider never sends `email_verified`, \
                     see console.oidc_assume_email_verified";
-                return Err(Denied::new(StatusCode::FORBIDDEN, text));
+                return Err(HttpError::new(StatusCode::FORBIDDEN, text));
             }
         };
-        Ok(sign_on::back(self.new_session(subject, &proof, info)))
+        Ok(sign_on::redirect_to_console(self.new_session(subject, &proof, info)))
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! The values of a sign-in in progress are kept in a cookie, so any gateway can finish it.
 
-use super::answer::{Answer, Denied};
 use super::identity::{Identity, IdentityRules};
 use super::oidc::{Grant, OidcError, Provider, secure_url};
-use super::session::named;
+use super::response::{HttpError, HttpResponse, HttpResult};
+use super::session::cookie_value;
 use crate::api::auth::sigv4::equal;
 use crate::api::pipeline::host_of;
 use crate::http::body::ResponseBody;
@@ -39,11 +39,11 @@ struct Pending {
     verifier: String,
 }
 
-fn failed(error: impl std::fmt::Display) -> Denied {
-    Denied::new(StatusCode::BAD_GATEWAY, format!("single sign-on failed: {error}"))
+fn failed(error: impl std::fmt::Display) -> HttpError {
+    HttpError::new(StatusCode::BAD_GATEWAY, format!("single sign-on failed: {error}"))
 }
 
-impl From<OidcError> for Denied {
+impl From<OidcError> for HttpError {
     fn from(error: OidcError) -> Self {
         failed(error)
     }
@@ -89,7 +89,7 @@ impl SignOn {
     }
 
     /// Redirects the browser to the provider.
-    pub(super) async fn begin(&self, request: &Parts, tls: bool) -> Result<Answer, Denied> {
+    pub(super) async fn begin(&self, request: &Parts, tls: bool) -> HttpResult {
         let metadata = self.provider.discover().await?;
         let random = || BASE64.encode(self.env.random_bytes::<32>());
         let pending = Pending { state: random(), nonce: random(), verifier: random() };
@@ -119,14 +119,19 @@ impl SignOn {
     }
 
     /// Identifies the user whom the provider has sent back.
-    pub(super) async fn finish(&self, request: &Parts, tls: bool, now_secs: u64) -> Result<Identity, Denied> {
+    pub(super) async fn finish(
+        &self,
+        request: &Parts,
+        tls: bool,
+        now_secs: u64,
+    ) -> Result<Identity, HttpError> {
         let query = Query::parse(request.uri.query().unwrap_or_default()).unwrap_or_default();
-        let pending = named(&request.headers, COOKIE).and_then(|text| BASE64.decode(text).ok());
+        let pending = cookie_value(&request.headers, COOKIE).and_then(|text| BASE64.decode(text).ok());
         let pending: Option<Pending> = pending.and_then(|json| serde_json::from_slice(&json).ok());
         let pending = pending
             .filter(|pending| query.get("state").is_some_and(|state| equal(&pending.state, state)))
             .ok_or_else(|| {
-                Denied::bad("this sign-in has expired or began in another browser; sign in again")
+                HttpError::bad("this sign-in has expired or began in another browser; sign in again")
             })?;
         let Some(code) = query.get("code") else {
             let reason = query.get("error_description").or_else(|| query.get("error"));
@@ -140,7 +145,7 @@ impl SignOn {
 
 /// Sends the browser to the console with its new cookie. It uses a page, because browsers withhold a `SameSite=Strict` cookie in a redirect that
 /// began on another site.
-pub(super) fn back(cookie: HeaderValue) -> Answer {
+pub(super) fn redirect_to_console(cookie: HeaderValue) -> HttpResponse {
     let page = "<!DOCTYPE html><meta http-equiv=\"refresh\" content=\"0; url=./\"><title>Hayloft</title>\
         <a href=\"./\">Continue to Hayloft</a>";
     let mut response = Response::new(ResponseBody::from(page));

@@ -1,8 +1,8 @@
 //! The user of a session, and that user's permissions.
 
 use super::Console;
-use super::answer::Denied;
-use super::session::{self, Seal, Subject};
+use super::response::HttpError;
+use super::session::{self, Claims, Subject};
 use crate::admin::Holder;
 use crate::api::auth::{Caller, Payload, Proof, SignatureVersion};
 use crate::data::DomainError;
@@ -23,11 +23,11 @@ pub(super) enum User {
 
 impl Console {
     /// The user and the session of a valid cookie. The session may have been signed out.
-    pub(super) async fn user(&self, headers: &HeaderMap) -> Result<Option<(User, Seal)>, Denied> {
-        let Some(claimed) = session::find(headers).and_then(session::UnverifiedCookie::parse) else {
+    pub(super) async fn user(&self, headers: &HeaderMap) -> Result<Option<(User, Claims)>, HttpError> {
+        let Some(unverified) = session::find(headers).and_then(session::UnverifiedCookie::parse) else {
             return Ok(None);
         };
-        let (user, proof) = match &claimed.seal.subject {
+        let (user, proof) = match &unverified.claims.subject {
             Subject::Master => match &self.admin.access.load().admin_token {
                 Some(token) => (User::Operator(Holder::Master), token.expose().to_owned()),
                 None => return Ok(None),
@@ -52,19 +52,24 @@ impl Console {
                 None => return Ok(None),
             },
         };
-        Ok(self.sessions.holds(&claimed, &proof, self.now_secs()).then_some((user, claimed.seal)))
+        Ok(self.sessions.is_valid(&unverified, &proof, self.now_secs()).then_some((user, unverified.claims)))
     }
 
     /// Whether a session was ended by signing out. If the record cannot be read, only cluster management stays available: operators
     /// need it precisely when there is no quorum, or no layout yet.
-    pub(super) async fn is_signed_out(&self, seal: &Seal, path: &str, reads: bool) -> Result<bool, Denied> {
-        let user = seal.subject.id();
-        let lookup = self.gateway.control.is_signed_out(&user, seal.nonce, seal.until_secs);
+    pub(super) async fn is_signed_out(
+        &self,
+        claims: &Claims,
+        path: &str,
+        is_read: bool,
+    ) -> Result<bool, HttpError> {
+        let user = claims.subject.id();
+        let lookup = self.gateway.control.is_signed_out(&user, claims.nonce, claims.until_secs);
         if !is_cluster_management(path) {
             return Ok(lookup.await?);
         }
         let found =
-            if reads { tokio::time::timeout(SIGN_OUT_TIMEOUT, lookup).await } else { Ok(lookup.await) };
+            if is_read { tokio::time::timeout(SIGN_OUT_TIMEOUT, lookup).await } else { Ok(lookup.await) };
         let reason = match found {
             Ok(Ok(is_signed_out)) => return Ok(is_signed_out),
             Ok(Err(error)) => error.to_string(),
@@ -80,7 +85,7 @@ impl Console {
 }
 
 /// The caller that S3 and K2V authorize for a user.
-pub(super) fn caller(user: &User) -> Result<Caller, Denied> {
+pub(super) fn caller(user: &User) -> Result<Caller, HttpError> {
     match user {
         User::Key(key) => Ok(Caller {
             key: Some(key.clone()),
@@ -92,7 +97,7 @@ pub(super) fn caller(user: &User) -> Result<Caller, Denied> {
         User::Operator(holder) if holder.covers("*") => {
             Ok(Caller { proof: Proof::Operator, ..Caller::anonymous() })
         }
-        User::Operator(_) => Err(Denied::new(
+        User::Operator(_) => Err(HttpError::new(
             StatusCode::FORBIDDEN,
             "access to objects and K2V items needs an admin token with the scope `*`",
         )),

@@ -19,9 +19,9 @@ struct Entry {
     dos_time: (u16, u16),
     begin: u64,
     crc: u32,
-    packed: u64,
+    deflated: u64,
     size: u64,
-    large: bool,
+    is_zip64: bool,
 }
 
 #[derive(Default)]
@@ -33,21 +33,21 @@ pub(super) struct Zip {
 struct Record(Vec<u8>);
 
 impl Record {
-    fn new(mark: u32) -> Self {
-        Self(mark.to_le_bytes().to_vec())
+    fn new(signature: u32) -> Self {
+        Self(signature.to_le_bytes().to_vec())
     }
 
-    fn short(mut self, values: &[u16]) -> Self {
+    fn u16s(mut self, values: &[u16]) -> Self {
         self.0.extend(values.iter().flat_map(|value| value.to_le_bytes()));
         self
     }
 
-    fn word(mut self, values: &[u32]) -> Self {
+    fn u32s(mut self, values: &[u32]) -> Self {
         self.0.extend(values.iter().flat_map(|value| value.to_le_bytes()));
         self
     }
 
-    fn long(mut self, values: &[u64]) -> Self {
+    fn u64s(mut self, values: &[u64]) -> Self {
         self.0.extend(values.iter().flat_map(|value| value.to_le_bytes()));
         self
     }
@@ -88,12 +88,12 @@ fn dos_time(modified_ms: u64) -> (u16, u16) {
     )
 }
 
-fn low(value: u64) -> u32 {
+fn saturate_u32(value: u64) -> u32 {
     u32::try_from(value).unwrap_or(u32::MAX)
 }
 
 impl Zip {
-    fn wrote(&mut self, bytes: Vec<u8>) -> Vec<u8> {
+    fn advance(&mut self, bytes: Vec<u8>) -> Vec<u8> {
         self.at += bytes.len() as u64;
         bytes
     }
@@ -102,18 +102,18 @@ impl Zip {
     pub(super) fn begin(&mut self, name: &str, size: u64, modified_ms: u64) -> Vec<u8> {
         let mut name = entry_name(name).into_bytes();
         name.truncate(usize::from(u16::MAX));
-        let (large, dos_time) = (size >= ZIP64_THRESHOLD, dos_time(modified_ms));
-        let sizes = if large { u32::MAX } else { 0 };
+        let (is_zip64, dos_time) = (size >= ZIP64_THRESHOLD, dos_time(modified_ms));
+        let sizes = if is_zip64 { u32::MAX } else { 0 };
         let mut head = Record::new(0x0403_4b50)
-            .short(&[if large { 45 } else { 20 }, FLAGS, DEFLATE, dos_time.0, dos_time.1])
-            .word(&[0, sizes, sizes])
-            .short(&[name.len() as u16, if large { 20 } else { 0 }])
+            .u16s(&[if is_zip64 { 45 } else { 20 }, FLAGS, DEFLATE, dos_time.0, dos_time.1])
+            .u32s(&[0, sizes, sizes])
+            .u16s(&[name.len() as u16, if is_zip64 { 20 } else { 0 }])
             .bytes(&name);
-        if large {
-            head = head.short(&[1, 16]).long(&[0, 0]);
+        if is_zip64 {
+            head = head.u16s(&[1, 16]).u64s(&[0, 0]);
         }
-        self.entries.push(Entry { name, dos_time, begin: self.at, crc: 0, packed: 0, size: 0, large });
-        self.wrote(head.0)
+        self.entries.push(Entry { name, dos_time, begin: self.at, crc: 0, deflated: 0, size: 0, is_zip64 });
+        self.advance(head.0)
     }
 
     /// The deflate block headers for the next `len` bytes, each with the offset at which its data ends.
@@ -128,7 +128,7 @@ impl Zip {
         let added = (len + 5 * frames.len()) as u64;
         self.at += added;
         if let Some(entry) = self.entries.last_mut() {
-            entry.packed += added;
+            entry.deflated += added;
             entry.size += len as u64;
         }
         frames
@@ -139,17 +139,17 @@ impl Zip {
         // An empty final block.
         let mut tail = vec![1, 0, 0, 0xFF, 0xFF];
         if let Some(entry) = self.entries.last_mut() {
-            entry.packed += 5;
+            entry.deflated += 5;
             entry.crc = crc;
-            let sums = Record::new(0x0807_4b50).word(&[crc]);
-            let sums = if entry.large {
-                sums.long(&[entry.packed, entry.size])
+            let descriptor = Record::new(0x0807_4b50).u32s(&[crc]);
+            let descriptor = if entry.is_zip64 {
+                descriptor.u64s(&[entry.deflated, entry.size])
             } else {
-                sums.word(&[low(entry.packed), low(entry.size)])
+                descriptor.u32s(&[saturate_u32(entry.deflated), saturate_u32(entry.size)])
             };
-            tail.extend(sums.0);
+            tail.extend(descriptor.0);
         }
-        self.wrote(tail)
+        self.advance(tail)
     }
 
     /// The central directory, which ends the archive.
@@ -157,34 +157,36 @@ impl Zip {
         let (begin, count) = (self.at, self.entries.len() as u64);
         let mut out = Vec::new();
         for entry in std::mem::take(&mut self.entries) {
-            let Entry { name, dos_time, begin, crc, packed, size, large } = entry;
-            let wide = large || begin >= ZIP64_THRESHOLD;
-            let field = |value| if wide { u32::MAX } else { low(value) };
+            let Entry { name, dos_time, begin, crc, deflated, size, is_zip64 } = entry;
+            let needs_zip64 = is_zip64 || begin >= ZIP64_THRESHOLD;
+            let field = |value| if needs_zip64 { u32::MAX } else { saturate_u32(value) };
             let mut record = Record::new(0x0201_4b50)
-                .short(&[45, if wide { 45 } else { 20 }, FLAGS, DEFLATE, dos_time.0, dos_time.1])
-                .word(&[crc, field(packed), field(size)])
-                .short(&[name.len() as u16, if wide { 28 } else { 0 }, 0, 0, 0])
-                .word(&[0, field(begin)])
+                .u16s(&[45, if needs_zip64 { 45 } else { 20 }, FLAGS, DEFLATE, dos_time.0, dos_time.1])
+                .u32s(&[crc, field(deflated), field(size)])
+                .u16s(&[name.len() as u16, if needs_zip64 { 28 } else { 0 }, 0, 0, 0])
+                .u32s(&[0, field(begin)])
                 .bytes(&name);
-            if wide {
-                record = record.short(&[1, 24]).long(&[size, packed, begin]);
+            if needs_zip64 {
+                record = record.u16s(&[1, 24]).u64s(&[size, deflated, begin]);
             }
             out.extend(record.0);
         }
         let len = out.len() as u64;
         if count >= u64::from(u16::MAX) || begin + len >= ZIP64_THRESHOLD {
             let record = Record::new(0x0606_4b50)
-                .long(&[44])
-                .short(&[45, 45])
-                .word(&[0, 0])
-                .long(&[count, count, len, begin]);
-            let place = Record::new(0x0706_4b50).word(&[0]).long(&[begin + len]).word(&[1]);
+                .u64s(&[44])
+                .u16s(&[45, 45])
+                .u32s(&[0, 0])
+                .u64s(&[count, count, len, begin]);
+            let locator = Record::new(0x0706_4b50).u32s(&[0]).u64s(&[begin + len]).u32s(&[1]);
             out.extend(record.0);
-            out.extend(place.0);
+            out.extend(locator.0);
         }
         let count = u16::try_from(count).unwrap_or(u16::MAX);
-        let end =
-            Record::new(0x0605_4b50).short(&[0, 0, count, count]).word(&[low(len), low(begin)]).short(&[0]);
+        let end = Record::new(0x0605_4b50)
+            .u16s(&[0, 0, count, count])
+            .u32s(&[saturate_u32(len), saturate_u32(begin)])
+            .u16s(&[0]);
         out.extend(end.0);
         out
     }

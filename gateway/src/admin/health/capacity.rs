@@ -22,8 +22,8 @@ pub(super) fn size_of_disks(report: &NodeReport) -> u64 {
     }
 }
 
-/// How much data the cluster accepts before some node has stored `bytes`, and that node. `halves` is what a node stores, in half bytes, when
-/// each partition gets one byte.
+/// How much data the cluster accepts before some node has stored `bytes`, and that node. `halves` is the node's share of all partitions,
+/// counting 2 for each whole copy and 1 for each fragment.
 fn limit(
     facts: &Facts,
     halves: impl Fn(NodeId) -> u64,

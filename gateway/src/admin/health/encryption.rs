@@ -49,14 +49,14 @@ pub(crate) fn encryption_status(facts: &Facts) -> EncryptionStatus {
             done_bytes: progress.done.bytes,
             remaining: progress.remaining.map(|remaining| remaining.count),
             remaining_bytes: progress.remaining.map(|remaining| remaining.bytes),
-            waiting_for: progress.waiting.iter().map(|wait| awaited(facts, wait)).collect(),
+            waiting_for: progress.waiting.iter().map(|wait| describe_wait(facts, wait)).collect(),
             is_blocked: !progress.waiting.is_empty() && progress.waiting.iter().all(needs_operator),
             error: progress.last_error.clone(),
         }),
     }
 }
 
-fn awaited(facts: &Facts, wait: &Wait) -> String {
+fn describe_wait(facts: &Facts, wait: &Wait) -> String {
     match wait {
         Wait::WritesInFlight => "writes in flight to end".to_owned(),
         Wait::LayoutChange => "the layout change".to_owned(),
@@ -85,7 +85,7 @@ pub(super) fn recent_rejections(facts: &Facts) -> Vec<RejectedRows> {
 pub(crate) fn rejected_rows(facts: &Facts) -> Vec<RejectedRows> {
     let mut all: Vec<(&NodeId, &Rejections)> = facts.encryption.rejections.iter().collect();
     all.sort_by_key(|(_, rejections)| rejections.first_at);
-    let shown = |(node, rejections): (&NodeId, &Rejections)| {
+    let to_api = |(node, rejections): (&NodeId, &Rejections)| {
         let age = facts.encryption.now.saturating_sub(rejections.last_at);
         RejectedRows {
             node: *node,
@@ -104,7 +104,7 @@ pub(crate) fn rejected_rows(facts: &Facts) -> Vec<RejectedRows> {
                 && facts.encryption.readmitted.get(node) != Some(&rejections.last_at),
         }
     };
-    all.into_iter().map(shown).collect()
+    all.into_iter().map(to_api).collect()
 }
 
 /// The problems with their advice, then the warnings. Unlike the health report, these name objects.
@@ -209,7 +209,7 @@ pub(super) fn stalled_change(facts: &Facts) -> Vec<Problem> {
     };
     let progress = &facts.encryption.progress;
     let waits = |wait: &Wait| {
-        let what = format!("{subject} is waiting for {}.", awaited(facts, wait));
+        let what = format!("{subject} is waiting for {}.", describe_wait(facts, wait));
         Some(problem(manual, what, remedy(facts, wait)?))
     };
     let mut all: Vec<Problem> = progress.waiting.iter().filter_map(waits).collect();

@@ -396,9 +396,9 @@ impl Facts {
             return NodeState::Down;
         }
         let Some(node) = self.nodes.get(&id).filter(|node| node.connected) else {
-            let is_heard = self.nodes.get(&id).is_some_and(|node| node.split.is_some())
+            let is_running = self.nodes.get(&id).is_some_and(|node| node.split.is_some())
                 || self.links_to(id).any(|(_, link)| link.connected || link.inbound_only);
-            return if is_heard { NodeState::Unreachable } else { NodeState::Down };
+            return if is_running { NodeState::Unreachable } else { NodeState::Down };
         };
         match node.current() {
             None => NodeState::Unresponsive,

@@ -60,13 +60,13 @@ struct State {
     polled_at: Option<Duration>,
     /// Until then, the background task polls in every turn.
     fast_poll_until: Duration,
-    outline: Option<Outline>,
+    summary: Option<ClusterSummary>,
     recovery_key_file: Option<PathBuf>,
     announcer: Option<Arc<Announcer>>,
     stopped_gateways: BTreeSet<String>,
     secret_gateway_zones: BTreeSet<Option<String>>,
     is_held: bool,
-    verdict: Option<(Duration, ClusterHealth)>,
+    cached_health: Option<(Duration, ClusterHealth)>,
     stored: Option<StoredData>,
     /// When the buckets may be counted again; `Duration::MAX` while they are being counted.
     next_count: Duration,
@@ -77,7 +77,7 @@ struct State {
 
 /// A change of any of this suggests that the nodes' reports are changing too.
 #[derive(PartialEq, Eq)]
-struct Outline {
+struct ClusterSummary {
     epoch: u64,
     /// Each node with its incarnation, and whether it is connected.
     nodes: Vec<(NodeId, u64, bool)>,
@@ -88,7 +88,7 @@ struct Outline {
 /// The latest request to a node.
 #[derive(Default)]
 struct Poll {
-    asked_at: Duration,
+    requested_at: Duration,
     answered: bool,
     report: Option<Arc<NodeReport>>,
     spool_trend: Option<SpoolTrend>,
@@ -132,13 +132,13 @@ impl Monitor {
     /// As [`Monitor::health`], for background tasks: it causes no polls.
     pub fn last_health(&self) -> ClusterHealth {
         let now = self.now();
-        if let Some((at, health)) = &self.state.lock().verdict
+        if let Some((at, health)) = &self.state.lock().cached_health
             && now.saturating_sub(*at) < HEALTH_CACHE_TTL
         {
             return health.clone();
         }
         let health = assess(&self.facts());
-        self.state.lock().verdict = Some((now, health.clone()));
+        self.state.lock().cached_health = Some((now, health.clone()));
         health
     }
 
@@ -153,20 +153,20 @@ impl Monitor {
 
     /// Asks every node for its report.
     pub async fn poll_nodes(&self) {
-        let asked_at = self.now();
-        self.state.lock().polled_at = Some(asked_at);
+        let requested_at = self.now();
+        self.state.lock().polled_at = Some(requested_at);
         let poll = |id: NodeId| async move {
-            let report = self.ask(id).await.ok();
+            let report = self.fetch_report(id).await.ok();
             let mut state = self.state.lock();
-            state.verdict = None;
+            state.cached_health = None;
             let last = state.polls.entry(id).or_default();
             // Polls overlap, and an earlier one may end later.
-            if last.asked_at <= asked_at {
-                (last.asked_at, last.answered) = (asked_at, report.is_some());
+            if last.requested_at <= requested_at {
+                (last.requested_at, last.answered) = (requested_at, report.is_some());
                 if let Some(report) = &report {
                     let spool = report.shares.as_ref().and_then(|shares| shares.spool.as_ref());
                     last.spool_trend =
-                        spool.map(|spool| SpoolTrend::observe(last.spool_trend, asked_at, spool.used));
+                        spool.map(|spool| SpoolTrend::observe(last.spool_trend, requested_at, spool.used));
                 }
                 last.report = report.map(Arc::new).or(last.report.take());
             }
@@ -200,7 +200,7 @@ impl Monitor {
             }
         }
         let mut state = self.state.lock();
-        (state.stopped_gateways, state.secret_gateway_zones, state.verdict) =
+        (state.stopped_gateways, state.secret_gateway_zones, state.cached_health) =
             (silent.into_values().collect(), zones, None);
     }
 
@@ -216,20 +216,20 @@ impl Monitor {
     pub async fn poll_nodes_if_due(&self) {
         let (cluster, health, now) = (self.membership.cluster(), self.last_health(), self.now());
         let node = |info: PeerInfo| (info.id, info.incarnation, cluster.pool().peer_stats(info.id).connected);
-        let outline = Some(Outline {
+        let summary = Some(ClusterSummary {
             epoch: cluster.layout().epoch,
             nodes: self.membership.peers().into_iter().map(node).collect(),
             status: health.status,
             problems: health.problems.len(),
         });
-        let is_attentive = {
+        let is_fast_polling = {
             let mut state = self.state.lock();
-            if state.outline != outline {
-                (state.outline, state.fast_poll_until) = (outline, now + FAST_POLL_PERIOD);
+            if state.summary != summary {
+                (state.summary, state.fast_poll_until) = (summary, now + FAST_POLL_PERIOD);
             }
             now < state.fast_poll_until
         };
-        self.poll_nodes_if_older(if is_attentive { Duration::ZERO } else { IDLE_POLL_INTERVAL }).await;
+        self.poll_nodes_if_older(if is_fast_polling { Duration::ZERO } else { IDLE_POLL_INTERVAL }).await;
     }
 
     /// [`Facts::loss_without`], from fresh reports.
@@ -395,8 +395,8 @@ impl Monitor {
     pub async fn count(&self) -> Result<StoredData, DomainError> {
         let buckets = self.gateway.control.list_buckets().await?;
         let mut stored = StoredData { buckets: buckets.len(), ..StoredData::default() };
-        for some in buckets.chunks(COUNT_CONCURRENCY) {
-            let counters = some.iter().map(|row| self.gateway.control.counters(row));
+        for batch in buckets.chunks(COUNT_CONCURRENCY) {
+            let counters = batch.iter().map(|row| self.gateway.control.counters(row));
             for counters in futures::future::try_join_all(counters).await? {
                 stored.objects = stored.objects.saturating_add(counters.objects);
                 stored.bytes = stored.bytes.saturating_add(counters.bytes);
@@ -404,7 +404,7 @@ impl Monitor {
             }
         }
         let mut state = self.state.lock();
-        (state.stored, state.counted_at, state.verdict) = (Some(stored), Some(self.now()), None);
+        (state.stored, state.counted_at, state.cached_health) = (Some(stored), Some(self.now()), None);
         Ok(stored)
     }
 
@@ -421,7 +421,7 @@ impl Monitor {
         known.chain(joined).chain(cluster.layout().storage_nodes()).collect()
     }
 
-    async fn ask(&self, id: NodeId) -> Result<NodeReport, RpcError> {
+    async fn fetch_report(&self, id: NodeId) -> Result<NodeReport, RpcError> {
         let cluster = self.membership.cluster();
         match cluster.request(id, &ReadReport {}, REPORT_DEADLINE).await {
             Err(RpcError::Remote { code: RemoteCode::Unsupported, .. }) => {

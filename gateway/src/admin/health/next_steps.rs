@@ -155,8 +155,8 @@ fn apply_commands(facts: &Facts, roles: &BTreeMap<NodeId, Role>, copies: usize) 
 /// The commands that turn the staged changes into a valid layout with these roles, and apply it. `None` if no node is left.
 pub(super) fn change_commands(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<Vec<String>> {
     let (roles, mut commands) = without_misplaced_witnesses(facts, roles);
-    let now = facts.staged.parameters_for(facts.layout.newest()).replication_factor;
-    commands.extend(apply_commands(facts, &roles, copies_for(now, roles.len())?));
+    let current_copies = facts.staged.parameters_for(facts.layout.newest()).replication_factor;
+    commands.extend(apply_commands(facts, &roles, copies_for(current_copies, roles.len())?));
     Some(commands)
 }
 
@@ -165,13 +165,13 @@ fn without_misplaced_witnesses(
     facts: &Facts,
     roles: &BTreeMap<NodeId, Role>,
 ) -> (BTreeMap<NodeId, Role>, Vec<String>) {
-    let (mut witnesses, mut kept): (BTreeMap<NodeId, Role>, BTreeMap<NodeId, Role>) =
+    let (mut witnesses, mut usable): (BTreeMap<NodeId, Role>, BTreeMap<NodeId, Role>) =
         roles.clone().into_iter().partition(|(_, role)| role.witness);
     let stays = witnesses.keys().copied().min_by_key(|id| facts.layout.newest().is_witness(*id));
-    if zones_of(&kept).len() == 2 {
-        kept.extend(stays.and_then(|id| witnesses.remove_entry(&id)));
+    if zones_of(&usable).len() == 2 {
+        usable.extend(stays.and_then(|id| witnesses.remove_entry(&id)));
     }
-    (kept, witnesses.keys().map(|id| format!("hayloft layout remove {}", id.short())).collect())
+    (usable, witnesses.keys().map(|id| format!("hayloft layout remove {}", id.short())).collect())
 }
 
 fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextStep> {
@@ -191,11 +191,11 @@ fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextSt
         };
         return Some(step(text, [removals, apply_commands(facts, &usable, RECOMMENDED_COPIES)].concat()));
     }
-    let (now, zones) =
+    let (current_copies, zones) =
         (facts.staged.parameters_for(facts.layout.newest()).replication_factor, zones_of(roles).len());
     // One copy spread over several nodes is less safe than on one.
-    let failure_domains = if now == 1 { roles.len() } else { zones };
-    let wanted = now.max(failure_domains.min(RECOMMENDED_COPIES));
+    let failure_domains = if current_copies == 1 { roles.len() } else { zones };
+    let wanted = current_copies.max(failure_domains.min(RECOMMENDED_COPIES));
     let copies = copies_for(wanted, roles.len())?;
     let text = match (copies, zones) {
         (1, _) => "Apply the staged role to start storing data, with 1 copy for now.".to_owned(),
@@ -211,17 +211,17 @@ fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextSt
 /// `unstaged` are the removed nodes whose role would stay.
 fn after_removal(facts: &Facts, roles: &BTreeMap<NodeId, Role>, unstaged: &[NodeId]) -> NextStep {
     let newest = facts.layout.newest();
-    let now = facts.staged.parameters_for(newest).replication_factor;
+    let current_copies = facts.staged.parameters_for(newest).replication_factor;
     let nodes = without_misplaced_witnesses(facts, roles).0.len();
-    let Some((copies, change)) = copies_for(now, nodes).zip(change_commands(facts, roles)) else {
+    let Some((copies, change)) = copies_for(current_copies, nodes).zip(change_commands(facts, roles)) else {
         return step("No storage node is left: invite another machine.", Vec::new());
     };
     let mut commands: Vec<String> =
         unstaged.iter().map(|id| format!("hayloft layout remove {}", id.short())).collect();
     commands.extend(change);
-    let mut text = if copies < now {
+    let mut text = if copies < current_copies {
         format!(
-            "Too few nodes are left for {now} copies, so another failure or restart can interrupt service. Invite a replacement, \
+            "Too few nodes are left for {current_copies} copies, so another failure or restart can interrupt service. Invite a replacement, \
              after which the status shows the next command, or continue with {copies}."
         )
     } else {

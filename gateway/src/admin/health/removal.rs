@@ -57,7 +57,7 @@ fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
     // The weaker modes still need these quorums to move data.
     let quorum = write_quorum(ConsistencyMode::Consistent, copies);
     let others = layout.current.roles.keys().copied().filter(|id| *id != node);
-    let unfit: BTreeSet<NodeId> = others.filter(|id| facts.state(*id) != NodeState::Up).collect();
+    let unhealthy: BTreeSet<NodeId> = others.filter(|id| facts.state(*id) != NodeState::Up).collect();
     if copies <= quorum {
         let effect = if copies == 1 {
             "It holds the only copy of some data, which would be lost."
@@ -72,20 +72,20 @@ fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
         return Some(format!("{effect}{stuck} {}", drain_advice(facts, node)));
     }
     let lacks_quorum =
-        |set: Vec<NodeId>| set.iter().filter(|id| **id != node && !unfit.contains(id)).count() < quorum;
+        |set: Vec<NodeId>| set.iter().filter(|id| **id != node && !unhealthy.contains(id)).count() < quorum;
     let partitions = layout.current.partitions_of(node).into_iter();
     let at_risk =
         partitions.filter(|partition| layout.current.nodes_of(*partition).is_ok_and(lacks_quorum)).count();
     let effect = if at_risk > 0 {
         format!("{at_risk} partitions would have no quorum, and could lose recent writes")
-    } else if !has_majority(facts, |id| id == node || unfit.contains(&id)) {
+    } else if !has_majority(facts, |id| id == node || unhealthy.contains(&id)) {
         "Too few nodes would be left to agree on the next layout".to_owned()
     } else {
         return backlog_risk(facts, node).or_else(|| spare_risk(facts, node));
     };
     Some(format!(
         "{effect}, because other nodes are down, incomplete or removed: {}. First repair them, or finish their replacement; see `hayloft status`.",
-        facts.names(&unfit)
+        facts.names(&unhealthy)
     ))
 }
 

@@ -55,9 +55,9 @@ pub(crate) async fn all_feeds(gateway: &Gateway, now_ms: u64) -> Result<Vec<Buck
         return Ok(Vec::new());
     }
     let (targets, mut feeds) = (gateway.control.targets().await?, Vec::new());
-    for some in rows.chunks(FAN_OUT) {
-        let surveyed = some.iter().map(|row| bucket_feed(gateway, row.bucket, &targets, now_ms));
-        for (row, feed) in some.iter().zip(futures::future::join_all(surveyed).await) {
+    for batch in rows.chunks(FAN_OUT) {
+        let surveyed = batch.iter().map(|row| bucket_feed(gateway, row.bucket, &targets, now_ms));
+        for (row, feed) in batch.iter().zip(futures::future::join_all(surveyed).await) {
             match feed {
                 Ok(feed) => feeds.push(feed),
                 Err(DomainError::NoSuchBucket { .. }) => {}

@@ -22,12 +22,12 @@ const FAILING_AFTER: u32 = 3;
 
 /// Each warning, with the section of the manual that covers it.
 pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<(&'static str, String)> {
-    let under = |manual: &'static str| move |text: String| (manual, text);
+    let with_manual = |manual: &'static str| move |text: String| (manual, text);
     let of_problem = |problem: Problem| (problem.manual, format!("{} {}", problem.what, problem.advice));
     let newest = facts.layout.newest();
-    let mut all: Vec<_> = encryption::warnings(facts).into_iter().map(under("encryption.md")).collect();
+    let mut all: Vec<_> = encryption::warnings(facts).into_iter().map(with_manual("encryption.md")).collect();
     let of_layout = layout_warnings(facts, &newest.roles, newest.parameters.replication_factor);
-    all.extend(of_layout.into_iter().chain(shared_zone(newest)).map(under("layout.md")));
+    all.extend(of_layout.into_iter().chain(shared_zone(newest)).map(with_manual("layout.md")));
     all.extend(witness_status(facts).as_ref().and_then(nearly_full_spool).map(of_problem));
     for (id, state) in states.iter().filter(|(id, _)| !facts.matters(**id)) {
         if *state == NodeState::Down && !facts.layout.has_role(*id) {
@@ -77,7 +77,7 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
          export`, then delete it here with `hayloft recovery-key remove`.";
         ("containers.md#save-the-recovery-key", text.to_owned())
     }));
-    all.extend(upgrade_warning(facts).map(under("upgrading.md#rolling-upgrade")));
+    all.extend(upgrade_warning(facts).map(with_manual("upgrading.md#rolling-upgrade")));
     all.extend(
         facts.is_converting.then(|| ("installation.md#convert-to-a-roster", conversion_warning(facts))),
     );

@@ -1,4 +1,4 @@
-//! CreateInvitation.
+//! CreateInvitation: validates the request, chooses a registrar, and signs the invitation into the roster.
 
 use super::{FULL_SCOPE, gateway_machines, list};
 use crate::admin::health::{AddressScope, choose_registrar, encryption_state, is_plain_name};

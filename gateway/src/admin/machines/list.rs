@@ -76,7 +76,7 @@ pub(super) fn unused(roster: &Roster) -> impl Iterator<Item = &Invited> {
 }
 
 pub(super) fn open_invitations(roster: &Roster, now_ms: u64) -> Vec<OpenInvitation> {
-    let shown = |Invited { invitation, .. }: &Invited| OpenInvitation {
+    let to_api = |Invited { invitation, .. }: &Invited| OpenInvitation {
         id: invitation.key,
         name: invitation.grant.name.clone(),
         zone: invitation.grant.zone.clone(),
@@ -86,7 +86,7 @@ pub(super) fn open_invitations(roster: &Roster, now_ms: u64) -> Vec<OpenInvitati
         expires: date::iso(invitation.expires_ms),
         expired: invitation.expires_ms <= now_ms,
     };
-    let mut all: Vec<OpenInvitation> = unused(roster).map(shown).collect();
+    let mut all: Vec<OpenInvitation> = unused(roster).map(to_api).collect();
     all.sort_by(|a, b| a.name.cmp(&b.name));
     all
 }
@@ -94,13 +94,13 @@ pub(super) fn open_invitations(roster: &Roster, now_ms: u64) -> Vec<OpenInvitati
 /// Members come first, then open invitations, then what was removed already, so that a removal can be repeated.
 pub(super) fn find(roster: &Roster, text: &str) -> Result<Target, FindError> {
     let prefix = text.to_ascii_lowercase();
-    let is_meant = |name: &str, key: NodeId| {
+    let is_match = |name: &str, key: NodeId| {
         name.eq_ignore_ascii_case(text)
             || prefix.len() >= MIN_KEY_DIGITS && key.to_string().starts_with(&prefix)
     };
     let matching = machines(roster, |_| false)
         .into_iter()
-        .filter(|machine| keys_of(machine).any(|key| is_meant(&machine.name, key)));
+        .filter(|machine| keys_of(machine).any(|key| is_match(&machine.name, key)));
     let (mut removed, mut members): (Vec<Machine>, Vec<Machine>) =
         matching.partition(|machine| machine.removed);
     if members.len() > 1 {
@@ -112,7 +112,7 @@ pub(super) fn find(roster: &Roster, text: &str) -> Result<Target, FindError> {
         let in_state =
             roster.invitations().filter(|invited| invited.state == state).map(|invited| &invited.invitation);
         let found: Vec<_> =
-            in_state.filter(|invitation| is_meant(&invitation.grant.name, invitation.key)).collect();
+            in_state.filter(|invitation| is_match(&invitation.grant.name, invitation.key)).collect();
         let keys =
             found.iter().map(|invitation| invitation.key).filter(|key| !roster.is_removed(*key)).collect();
         found.first().map(|first| Target::Invitation { name: first.grant.name.clone(), keys })

@@ -94,9 +94,9 @@ impl Admin {
 
     /// Sends this gateway's roster to all storage nodes.
     async fn deliver_roster(&self) -> RosterDelivery {
-        let answers = self.membership.sync_roster_everywhere().await.into_iter();
+        let replies = self.membership.sync_roster_everywhere().await.into_iter();
         let mut results: BTreeMap<NodeId, Result<(), String>> =
-            answers.map(|(id, result)| (id, result.map_err(|error| error.to_string()))).collect();
+            replies.map(|(id, result)| (id, result.map_err(|error| error.to_string()))).collect();
         if let Some(roster) = self.trust().roster() {
             for member in roster.members().filter(|member| member.role != MemberRole::Gateway) {
                 results

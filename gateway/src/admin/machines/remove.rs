@@ -1,4 +1,4 @@
-//! RemoveMachine.
+//! RemoveMachine: checks the risks, revokes the machine's keys, and stages the removal of its role.
 
 use super::list::{self, FindError, Target};
 use super::{FULL_SCOPE, decode_base64};

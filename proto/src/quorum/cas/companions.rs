@@ -77,7 +77,8 @@ impl CompanionRows {
         rows.extend(self.found.iter().cloned());
         let withdrawn = |row: &ObjectRow| bytes(&ObjectRow { stamp: ballot, ..row.clone() });
         if let Accept::Earlier(stamp) = what
-            && let Some((_, companions)) = self.attempts.iter().find(|(of, _)| *of == stamp)
+            && let Some((_, companions)) =
+                self.attempts.iter().find(|(attempt_stamp, _)| *attempt_stamp == stamp)
         {
             // Writes that built on the attempt may have changed its live companions, so these are restamped only if its row is still
             // current. What the attempt deleted stays deleted, so its tombstones are restamped in either case.
@@ -100,16 +101,16 @@ fn bytes(row: &ObjectRow) -> RowBytes {
     RowBytes { table: TableId::Object, bytes: codec::encode(row) }
 }
 
-/// Gives the object rows a new stamp, keeping only those that `counts` selects and only the latest state of each. Rows of other tables
+/// Gives the object rows a new stamp, keeping only those that `is_selected` accepts and only the latest state of each. Rows of other tables
 /// pass through unchanged.
 fn restamp_latest(
     rows: impl Iterator<Item = RowBytes>,
     stamp: Stamp,
-    counts: impl Fn(&ObjectRow) -> bool,
+    is_selected: impl Fn(&ObjectRow) -> bool,
 ) -> Vec<RowBytes> {
     let (objects, mut rows): (Vec<_>, Vec<_>) = rows.partition(|row| row.table == TableId::Object);
     let decoded = objects.iter().filter_map(|row| codec::decode::<ObjectRow>(&row.bytes).ok());
-    let mut objects: Vec<ObjectRow> = decoded.filter(counts).collect();
+    let mut objects: Vec<ObjectRow> = decoded.filter(is_selected).collect();
     objects.sort_by_cached_key(|row| (row.sort_key(), Reverse(row.stamp)));
     objects.dedup_by(|later, first| later.sort_key() == first.sort_key() && later.stamp < first.stamp);
     rows.extend(objects.into_iter().map(|object| bytes(&ObjectRow { stamp, ..object })));

@@ -99,10 +99,10 @@ impl RefusedWrite {
     /// Describes an outdated write of `rows`, where `what` lists the nodes that may have stored each row. Returns `None` if there is
     /// nothing to resolve, because no node stored a row on which a conditional write could have built.
     pub fn new(stamp: Stamp, what: Vec<UnackedWrite>, rows: &[RowBytes]) -> Option<Self> {
-        let taken =
+        let may_be_stored =
             |(row, tried): (&RowBytes, &UnackedWrite)| cas::supports_cas(row.table) && !tried.all_refused();
         let companions = || rows.get(1..).unwrap_or_default().to_vec();
-        rows.iter().zip(&what).any(taken).then(|| Self { stamp, companions: companions(), what })
+        rows.iter().zip(&what).any(may_be_stored).then(|| Self { stamp, companions: companions(), what })
     }
 
     /// The part that concerns row `n`, for a batch whose rows are each retried by a separate [`Operation`].
@@ -127,11 +127,11 @@ pub struct Operation {
     prepared_ms: u64,
     companion_rows: CompanionRows,
     receipt: Option<Receipt>,
-    pauses: u32,
+    backoffs: u32,
     /// The driver of the current step. It needs no retry window, because each retry begins by reading the row again.
     driver: Driver,
     /// The deadline of this step, after which a conflict is no longer retried.
-    until: Duration,
+    deadline: Duration,
 }
 
 impl Operation {
@@ -160,9 +160,9 @@ impl Operation {
             nodes: Vec::new(),
             prepared_at: Duration::ZERO,
             prepared_ms: 0,
-            pauses: 0,
+            backoffs: 0,
             driver: Driver::for_read(cluster),
-            until: Duration::ZERO,
+            deadline: Duration::ZERO,
         }
     }
 
@@ -280,8 +280,8 @@ impl Operation {
 
     /// Starts a step: one call of `prepare`, `write`, `fail` or `rewrite`.
     fn begin(&mut self) {
-        self.until = self.cluster.env().now() + CONDITIONAL_STEP;
-        // `pauses` is not reset: every conflict leads to a new step, and the backoff must keep growing across them.
+        self.deadline = self.cluster.env().now() + CONDITIONAL_STEP;
+        // `backoffs` is not reset: every conflict leads to a new step, and the backoff must keep growing across them.
         self.driver = Driver::for_read(&self.cluster);
     }
 
@@ -304,7 +304,7 @@ impl Operation {
                 }
                 Next::Again => self.run_prepare().await?,
                 Next::Restart => {
-                    self.pause().await?;
+                    self.back_off().await?;
                     Next::Again
                 }
                 Next::Accept(Accept::Same) if self.cluster.has_bug(PlantedBug::SkipWriteBack) => {
@@ -326,13 +326,13 @@ impl Operation {
     }
 
     /// Backs off after a conflict, or fails if the step's deadline has passed.
-    async fn pause(&mut self) -> Result<(), CasError> {
+    async fn back_off(&mut self) -> Result<(), CasError> {
         let env = self.cluster.env();
-        if env.now() >= self.until {
+        if env.now() >= self.deadline {
             return Err(self.failed(CasCause::Contended));
         }
-        self.pauses += 1;
-        tokio::time::sleep(CONTENTION.random(self.pauses, env.random_u64())).await;
+        self.backoffs += 1;
+        tokio::time::sleep(CONTENTION.random(self.backoffs, env.random_u64())).await;
         Ok(())
     }
 
@@ -503,19 +503,19 @@ pub struct Outcome {
     pub row: Option<CasRow>,
 }
 
-/// Runs a complete conditional write. `evaluate` evaluates the condition on the current row, and `make` builds the new rows for a given
+/// Runs a complete conditional write. `evaluate` evaluates the condition on the current row, and `build_rows` builds the new rows for a given
 /// stamp (see [`Operation::write`]).
 pub async fn compare_and_set(
     mut operation: Operation,
     evaluate: impl Fn(Option<&CasRow>) -> Condition,
-    make: impl Fn(Stamp) -> Vec<RowBytes>,
+    build_rows: impl Fn(Stamp) -> Vec<RowBytes>,
 ) -> Result<Outcome, CasError> {
     let mut found = operation.prepare().await?;
     loop {
         found = match found {
             StepOutcome::Finished(end) => return Ok(Outcome { end, row: operation.row().cloned() }),
             StepOutcome::Row if evaluate(operation.row()) == Condition::Holds => {
-                operation.write(make(operation.stamp()), Vec::new()).await?
+                operation.write(build_rows(operation.stamp()), Vec::new()).await?
             }
             StepOutcome::Row => operation.fail().await?,
         };

@@ -170,10 +170,10 @@ pub async fn await_quorum(
         tracker.ok(node);
     }
     let write = request.write.digest();
-    let ask = |node| async move { await_block(cluster, epoch, node, write).await.map(|()| node) };
-    let mut calls: FuturesUnordered<_> = others.into_iter().map(ask).collect();
-    while let Some(answer) = calls.next().await {
-        if let Ok(node) = answer {
+    let await_node = |node| async move { await_block(cluster, epoch, node, write).await.map(|()| node) };
+    let mut calls: FuturesUnordered<_> = others.into_iter().map(await_node).collect();
+    while let Some(result) = calls.next().await {
+        if let Ok(node) = result {
             tracker.ok(node);
         }
         if tracker.state() == QuorumState::Reached {
@@ -238,11 +238,11 @@ impl AfterBlock {
         let is_first = self.unanswered.lock().insert(node);
         let request = WriteAfterBlock { write: write.clone(), block: self.block, stored_on: near.nodes };
         let call = self.cluster.call_at(epoch, node, &request, Body::empty(), UNMEASURED_DEADLINE);
-        let answer = tokio::time::timeout(CALL_DEADLINE, call).await.ok()?;
-        if is_first && !answer.as_ref().is_err_and(RpcError::maybe_executed) {
+        let result = tokio::time::timeout(CALL_DEADLINE, call).await.ok()?;
+        if is_first && !result.as_ref().is_err_and(RpcError::maybe_executed) {
             self.unanswered.lock().remove(&node);
         }
-        answer.ok()
+        result.ok()
     }
 
     /// Waits until the block is durable on a write quorum.

@@ -73,7 +73,7 @@ struct State {
     /// When each dot was assigned, oldest first. It includes dots that are no longer their item's latest.
     assigned: VecDeque<(Duration, Key, u64)>,
     /// Bytes of all values kept.
-    kept: usize,
+    retained_bytes: usize,
 }
 
 impl Dots {
@@ -94,14 +94,14 @@ impl Dots {
         if let Some(recent) = state.recent.get_mut(key) {
             let bytes = recent.bytes();
             recent.values = None;
-            state.kept -= bytes;
+            state.retained_bytes -= bytes;
         }
     }
 }
 
 impl State {
     fn new(writer: WriterId) -> Self {
-        Self { writer, last: 0, recent: BTreeMap::new(), assigned: VecDeque::new(), kept: 0 }
+        Self { writer, last: 0, recent: BTreeMap::new(), assigned: VecDeque::new(), retained_bytes: 0 }
     }
 
     fn write(
@@ -144,12 +144,12 @@ impl State {
         let values = item.writers().get(&self.writer).map(|state| &state.values[..]).unwrap_or_default();
         let bytes = size(values);
         let before = self.recent.get(&key).map_or(0, Recent::bytes);
-        let keeps = bytes <= MAX_KEPT_PER_ITEM && self.kept - before + bytes <= MAX_KEPT_BYTES;
+        let fits = bytes <= MAX_KEPT_PER_ITEM && self.retained_bytes - before + bytes <= MAX_KEPT_BYTES;
         // Copied, because a small value could otherwise keep a large request buffer alive.
         let copy =
             |(time, value): &(u64, Option<Bytes>)| (*time, value.as_deref().map(Bytes::copy_from_slice));
-        let recent = Recent { latest, values: keeps.then(|| values.iter().map(copy).collect()) };
-        self.kept = self.kept - before + recent.bytes();
+        let recent = Recent { latest, values: fits.then(|| values.iter().map(copy).collect()) };
+        self.retained_bytes = self.retained_bytes - before + recent.bytes();
         self.recent.insert(key, recent);
         self.assigned.push_back((now, key, latest));
     }
@@ -160,9 +160,9 @@ impl State {
             self.assigned.pop_front_if(|(assigned, ..)| *assigned + RETENTION < now)
         {
             if self.recent.get(&key).is_some_and(|recent| recent.latest == latest)
-                && let Some(gone) = self.recent.remove(&key)
+                && let Some(expired) = self.recent.remove(&key)
             {
-                self.kept -= gone.bytes();
+                self.retained_bytes -= expired.bytes();
             }
         }
     }
@@ -218,10 +218,13 @@ mod tests {
         assert_ne!(large.writers().keys().next(), small.writers().keys().next());
         let again = gateway.write(&large.context(), b"3");
         assert_eq!(large.writers().keys().next(), again.writers().keys().next());
-        assert!(gateway.state.kept > 0);
+        assert!(gateway.state.retained_bytes > 0);
         gateway.now += 2 * RETENTION;
         gateway.state.expire(gateway.now);
-        assert_eq!((gateway.state.kept, gateway.state.recent.len(), gateway.state.assigned.len()), (0, 0, 0));
+        assert_eq!(
+            (gateway.state.retained_bytes, gateway.state.recent.len(), gateway.state.assigned.len()),
+            (0, 0, 0)
+        );
     }
 
     #[test]
@@ -247,13 +250,13 @@ mod tests {
             let mut alive: Vec<Vec<u8>> = Vec::new();
             for step in 0..30u8 {
                 let skipped = usize::from(draw.next().unwrap_or_default()) % 3;
-                let mut shown = Item::new();
-                replicas.iter().enumerate().filter(|(n, _)| *n != skipped).for_each(|(_, r)| shown.merge(r));
-                let mut there: Vec<Vec<u8>> = values(&shown).into_iter().map(<[u8]>::to_vec).collect();
-                there.sort();
-                assert_eq!(there, alive, "seed {seed} step {step}");
+                let mut merged = Item::new();
+                replicas.iter().enumerate().filter(|(n, _)| *n != skipped).for_each(|(_, r)| merged.merge(r));
+                let mut visible: Vec<Vec<u8>> = values(&merged).into_iter().map(<[u8]>::to_vec).collect();
+                visible.sort();
+                assert_eq!(visible, alive, "seed {seed} step {step}");
                 let sees = draw.next().unwrap_or_default().is_multiple_of(2);
-                let seen = if sees { shown.context() } else { Context::new() };
+                let seen = if sees { merged.context() } else { Context::new() };
                 // Some values are too large to be sent again with the next write.
                 let large =
                     if draw.next().unwrap_or_default().is_multiple_of(4) { MAX_KEPT_PER_ITEM } else { 0 };

@@ -82,8 +82,8 @@ pub(super) async fn index(
     let (mut page, mut range) = (IndexPage::default(), query.range.clone());
     while !range.is_empty() {
         let left = query.limit.saturating_sub(page.entries.len()).saturating_add(1).min(PAGE);
-        let ask = ReadK2vIndex { bucket, range: range.clone(), limit: left as u32 };
-        let replies = read_all_nodes(cluster, ask, |reply| &reply.refused).await?;
+        let request = ReadK2vIndex { bucket, range: range.clone(), limit: left as u32 };
+        let replies = read_all_nodes(cluster, request, |reply| &reply.refused).await?;
         let ends = replies.iter().filter_map(|reply| reply.next.as_ref().map(|next| next.to_vec()));
         let next = if range.reverse { ends.max() } else { ends.min() };
         let mut merged: BTreeMap<String, K2vCounts> = BTreeMap::new();

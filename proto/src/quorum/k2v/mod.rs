@@ -10,7 +10,7 @@
 //! k2v.poll_item(bucket, pk, sk, seen: Context, timeout, monotonic)
 //!                                                              -> Result<Option<Item>, K2vError>   // None: nothing newer in time
 //! k2v.poll_range(bucket, pk, KeyRange, Option<Marker>, timeout, monotonic)
-//!                                                              -> Result<Option<RangeNews>, K2vError>
+//!                                                              -> Result<Option<RangeChanges>, K2vError>
 //! ```
 //! An item that does not exist is `None` in `read`; one that is deleted is `Some`, with [`Item::is_tombstone`].
 //! `monotonic` is the bucket's `monotonic_reads`. Dropping a poll's future ends its watches.

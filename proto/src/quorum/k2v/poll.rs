@@ -22,7 +22,7 @@ use std::time::Duration;
 /// The limit on bytes of items in the result of one range poll.
 pub const MAX_POLL_BYTES: usize = 32 << 20;
 /// Backoff after a spurious wake-up or a failed read.
-const PAUSE: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_secs(1) };
+const BACKOFF: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_secs(1) };
 /// The jitter, in milliseconds, with which polls retry after their watch was lost.
 const JITTER_MS: u64 = 250;
 /// The limit on attempts to read a range when no single node has served all its pages.
@@ -135,7 +135,7 @@ impl K2v {
         marker.check(reader.place(), &range)?;
         let target = Target::Range { marker: Marker { range: range.clone(), ..marker }, range };
         match self.wait(timeout, reader, target).await? {
-            Some(Change::Range(news)) => Ok(Some(news)),
+            Some(Change::Range(change)) => Ok(Some(change)),
             Some(Change::Item(_)) | None => Ok(None),
         }
     }
@@ -150,18 +150,18 @@ impl K2v {
         let _admitted = self.admit()?;
         let env = self.cluster.env().clone();
         let end = env.now() + timeout;
-        let mut pauses = 0;
+        let mut backoffs = 0;
         loop {
             // A read without a quorum is retried until the timeout, because nodes may return by then.
             let outcome = target.read(&reader).await;
             let left = end.saturating_sub(env.now());
             let nodes = match outcome {
-                Ok(ReadOutcome::Change(news)) => return Ok(Some(news)),
+                Ok(ReadOutcome::Change(change)) => return Ok(Some(change)),
                 Ok(ReadOutcome::Nothing(nodes)) => nodes,
                 Err(K2vError::Unavailable(error)) if !left.is_zero() => {
                     tracing::debug!(%error, "a poll is waiting for a quorum");
-                    pauses += 1;
-                    tokio::time::sleep(PAUSE.wait(pauses).min(left)).await;
+                    backoffs += 1;
+                    tokio::time::sleep(BACKOFF.wait(backoffs).min(left)).await;
                     continue;
                 }
                 Err(error) => return Err(error),
@@ -178,14 +178,14 @@ impl K2v {
                 Err(_) => return Ok(None),
                 Ok(WakeReason::Lost) => {
                     let jitter = Duration::from_millis(env.random_u64() % JITTER_MS);
-                    pauses += 1;
-                    tokio::time::sleep(jitter + PAUSE.wait(pauses)).await;
+                    backoffs += 1;
+                    tokio::time::sleep(jitter + BACKOFF.wait(backoffs)).await;
                 }
                 Ok(WakeReason::Fired(node)) => {
                     // Back off if one node fires repeatedly, but reads do not return its change.
                     if reader.extra_node == Some(node) {
-                        pauses += 1;
-                        tokio::time::sleep(PAUSE.wait(pauses)).await;
+                        backoffs += 1;
+                        tokio::time::sleep(BACKOFF.wait(backoffs)).await;
                     }
                     reader.extra_node = Some(node);
                 }

@@ -40,7 +40,7 @@ pub(super) struct Merged {
 }
 
 /// Each replica's entry for one key.
-type Sent<'a> = Vec<Option<&'a K2vEntry>>;
+type ReplicaEntries<'a> = Vec<Option<&'a K2vEntry>>;
 
 enum Verdict {
     /// All replicas exclude it, or it has been delivered.
@@ -66,21 +66,21 @@ fn hash_of(cluster: &Cluster, entry: &K2vEntry) -> u64 {
 }
 
 /// The hash of a row that the marker lists as delivered.
-fn seen_hash(cluster: &Cluster, sent: &Sent<'_>) -> Option<u64> {
-    sent.iter().flatten().find(|entry| entry.seen).map(|entry| hash_of(cluster, entry))
+fn seen_hash(cluster: &Cluster, copies: &ReplicaEntries<'_>) -> Option<u64> {
+    copies.iter().flatten().find(|entry| entry.seen).map(|entry| hash_of(cluster, entry))
 }
 
 /// Whether all replicas have the same row, and the marker shows that one of them has delivered it.
-fn is_seen(cluster: &Cluster, sent: &Sent<'_>) -> bool {
-    let Some(seen) = seen_hash(cluster, sent) else { return false };
-    sent.iter().all(|entry| entry.is_some_and(|entry| hash_of(cluster, entry) == seen))
+fn is_seen(cluster: &Cluster, copies: &ReplicaEntries<'_>) -> bool {
+    let Some(seen) = seen_hash(cluster, copies) else { return false };
+    copies.iter().all(|entry| entry.is_some_and(|entry| hash_of(cluster, entry) == seen))
 }
 
-fn classify(cluster: &Cluster, sent: &Sent<'_>, keep_hashes: bool) -> Result<Verdict, K2vError> {
-    if is_seen(cluster, sent) {
+fn classify(cluster: &Cluster, copies: &ReplicaEntries<'_>, keep_hashes: bool) -> Result<Verdict, K2vError> {
+    if is_seen(cluster, copies) {
         return Ok(Verdict::Excluded);
     }
-    let mut hashes = sent.iter().map(|entry| match entry.map(|entry| &entry.row) {
+    let mut hashes = copies.iter().map(|entry| match entry.map(|entry| &entry.row) {
         Some(K2vEntryRow::Hash(hash)) => Some(*hash),
         _ => None,
     });
@@ -88,8 +88,8 @@ fn classify(cluster: &Cluster, sent: &Sent<'_>, keep_hashes: bool) -> Result<Ver
     if first.is_some() && hashes.all(|hash| hash == first) {
         return Ok(if keep_hashes { Verdict::NeedsRead } else { Verdict::Excluded });
     }
-    let mut rows = Vec::with_capacity(sent.len());
-    for entry in sent {
+    let mut rows = Vec::with_capacity(copies.len());
+    for entry in copies {
         match entry.map(|entry| &entry.row) {
             Some(K2vEntryRow::Row(bytes)) => rows.push(Some(&bytes[..])),
             Some(K2vEntryRow::Hash(_)) => return Ok(Verdict::NeedsRead),
@@ -118,7 +118,7 @@ impl Reader {
         want: Want,
         marker: Option<&Marker>,
     ) -> Result<Merged, K2vError> {
-        let ask = ReadK2vRange {
+        let request = ReadK2vRange {
             bucket: self.bucket,
             partition_key: self.partition_key.clone(),
             range: range.clone(),
@@ -126,27 +126,27 @@ impl Reader {
             want,
             marker: marker.cloned(),
         };
-        let replies = self.ask(ask).await?;
+        let replies = self.read_quorum(request).await?;
         let ends = replies.all.iter().filter_map(|(_, reply)| reply.next.as_ref().map(|next| next.to_vec()));
         let mut next = if range.reverse { ends.max() } else { ends.min() };
-        let mut sent: BTreeMap<&[u8], Sent<'_>> = BTreeMap::new();
+        let mut copies: BTreeMap<&[u8], ReplicaEntries<'_>> = BTreeMap::new();
         for (index, (_, reply)) in replies.all.iter().enumerate() {
             for entry in
                 reply.entries.iter().filter(|entry| is_before(range, &entry.sort_key, next.as_deref()))
             {
-                let of_key = sent.entry(&entry.sort_key).or_insert_with(|| vec![None; replies.all.len()]);
+                let of_key = copies.entry(&entry.sort_key).or_insert_with(|| vec![None; replies.all.len()]);
                 of_key[index] = Some(entry);
             }
         }
-        let (mut items, mut unclear, mut differing) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let (mut items, mut to_read, mut differing) = (BTreeMap::new(), Vec::new(), Vec::new());
         let mut delivered = Vec::new();
         // A monotonic read may report an item as absent only if every later read will too.
         let needs_write_back = self.monotonic && !replies.is_stable;
-        for (key, sent) in &sent {
+        for (key, copies) in &copies {
             let key = std::str::from_utf8(key).map_err(|e| K2vError::Damaged(e.to_string()))?.to_owned();
             // In a reply of unseen rows, a replica may have omitted an older state of the row.
-            let partial = want == Want::Unseen && sent.iter().any(Option::is_none);
-            match classify(&self.cluster, sent, needs_write_back)? {
+            let partial = want == Want::Unseen && copies.iter().any(Option::is_none);
+            match classify(&self.cluster, copies, needs_write_back)? {
                 Verdict::Excluded => {}
                 Verdict::Row(row, agree) if !partial => {
                     if !agree || needs_write_back {
@@ -155,23 +155,23 @@ impl Reader {
                     items.insert(key, (row.item, agree, false));
                 }
                 Verdict::NeedsRead | Verdict::Row(..) => {
-                    unclear.push(key);
-                    delivered.push(seen_hash(&self.cluster, sent));
+                    to_read.push(key);
+                    delivered.push(seen_hash(&self.cluster, copies));
                 }
             }
         }
         self.repair(differing, replies.began).await?;
         if range.reverse {
-            unclear.reverse();
+            to_read.reverse();
             delivered.reverse();
         }
-        let (read, _) = self.items(&unclear).await?;
-        if let Some(unread) = unclear.get(read.len()) {
+        let (read, _) = self.items(&to_read).await?;
+        if let Some(unread) = to_read.get(read.len()) {
             // Too many bytes for one page: it ends here.
             next = Some(unread.clone().into_bytes());
             items.retain(|key: &String, _| is_before(range, key.as_bytes(), next.as_deref()));
         }
-        for ((key, item), delivered) in unclear.into_iter().zip(read).zip(delivered) {
+        for ((key, item), delivered) in to_read.into_iter().zip(read).zip(delivered) {
             let Some(item) = item else { continue };
             let row = K2vItemRow {
                 bucket: self.bucket,
@@ -187,10 +187,10 @@ impl Reader {
         if range.reverse {
             items.reverse();
         }
-        let bare = |(node, reply): (NodeId, ReadK2vRangeReply)| {
+        let without_entries = |(node, reply): (NodeId, ReadK2vRangeReply)| {
             (node, ReadK2vRangeReply { entries: Vec::new(), ..reply })
         };
-        Ok(Merged { items, next, replies: replies.all.into_iter().map(bare).collect() })
+        Ok(Merged { items, next, replies: replies.all.into_iter().map(without_entries).collect() })
     }
 
     /// Reads a page of the items that match a query.

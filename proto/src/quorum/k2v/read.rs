@@ -74,7 +74,10 @@ impl Reader {
     }
 
     /// The replies of a read quorum to `message`.
-    pub(super) async fn ask<M: Message + Clone>(&self, message: M) -> Result<Replies<M::Reply>, K2vError> {
+    pub(super) async fn read_quorum<M: Message + Clone>(
+        &self,
+        message: M,
+    ) -> Result<Replies<M::Reply>, K2vError> {
         let (before, began) = (self.cluster.layout(), self.cluster.env().now());
         let extra_node = self.extra_node.map(|node| {
             let (cluster, message, epoch) = (self.cluster.clone(), message.clone(), before.epoch);
@@ -118,13 +121,13 @@ impl Reader {
             let rest = &sort_keys[items.len()..];
             let sort_keys = rest[..rest.len().min(MAX_K2V_INSERTS)].to_vec();
             let (bucket, partition_key) = (self.bucket, self.partition_key.clone());
-            let replies = self.ask(ReadK2vItems { bucket, partition_key, sort_keys }).await?;
-            let given = replies.all.iter().map(|(_, reply)| reply.rows.len()).min().unwrap_or(0);
-            if given == 0 {
+            let replies = self.read_quorum(ReadK2vItems { bucket, partition_key, sort_keys }).await?;
+            let row_count = replies.all.iter().map(|(_, reply)| reply.rows.len()).min().unwrap_or(0);
+            if row_count == 0 {
                 return Err(K2vError::Damaged("a page contains no items".into()));
             }
             let mut differing = Vec::new();
-            for index in 0..given.min(rest.len()) {
+            for index in 0..row_count.min(rest.len()) {
                 let rows: Vec<_> = replies.all.iter().map(|(_, reply)| &reply.rows[index]).collect();
                 let (merged, agree) = merge_rows(rows.iter().map(|row| row.as_ref().map(|r| &r[..])))?;
                 if let Some(row) =

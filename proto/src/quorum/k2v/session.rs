@@ -226,7 +226,7 @@ impl Session {
         self.watched.iter().chain(self.add.keys()).copied().collect()
     }
 
-    /// Runs until nothing is watched (`Ok`) or the session is over.
+    /// Runs until nothing is watched (`Ok`) or the session has failed.
     async fn serve(
         &mut self,
         sessions: &Weak<Sessions>,

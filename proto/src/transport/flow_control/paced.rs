@@ -29,7 +29,7 @@ pub(crate) struct Traffic {
     pub(crate) kind: Kind,
     pub(crate) caller: Role,
     /// The direction in which answers cross the link.
-    pub(crate) answers: Direction,
+    pub(crate) reply_direction: Direction,
 }
 
 impl Traffic {
@@ -37,7 +37,9 @@ impl Traffic {
     fn priority(self, direction: Direction) -> Priority {
         match self.kind {
             Kind::Small => Priority::Small,
-            Kind::Bulk if self.caller == Role::Storage && direction == self.answers => Priority::Repair,
+            Kind::Bulk if self.caller == Role::Storage && direction == self.reply_direction => {
+                Priority::Repair
+            }
             Kind::Bulk => Priority::Client,
         }
     }
@@ -73,7 +75,7 @@ impl Pacer {
         self.blocked_since.get_or_insert_with(Instant::now);
     }
 
-    fn moved(&mut self, flow: &Flow, hop: NodeId, bytes: usize) {
+    fn transferred(&mut self, flow: &Flow, hop: NodeId, bytes: usize) {
         let blocked_since = self.blocked_since.take();
         self.turn = None;
         if bytes > 0 && flow.is_remote(hop) {
@@ -131,10 +133,10 @@ impl AsyncRead for Paced {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         this.size_receive_buffer();
-        let (most, before) = (ready!(this.reads.poll_turn(cx)), buf.filled().len());
+        let (max_bytes, before) = (ready!(this.reads.poll_turn(cx)), buf.filled().len());
         let stream = Pin::new(&mut this.stream);
-        let result = if this.reads.turn.is_some() && most < buf.remaining() {
-            let mut part = ReadBuf::new(buf.initialize_unfilled_to(most));
+        let result = if this.reads.turn.is_some() && max_bytes < buf.remaining() {
+            let mut part = ReadBuf::new(buf.initialize_unfilled_to(max_bytes));
             let result = stream.poll_read(cx, &mut part);
             let read = part.filled().len();
             buf.advance(read);
@@ -147,7 +149,7 @@ impl AsyncRead for Paced {
             this.reads.blocked_since = None;
             return result;
         }
-        this.reads.moved(&this.flow, this.traffic.hop, buf.filled().len() - before);
+        this.reads.transferred(&this.flow, this.traffic.hop, buf.filled().len() - before);
         result
     }
 }
@@ -164,7 +166,7 @@ impl AsyncWrite for Paced {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let stream = Pin::new(&mut this.stream);
-        let Poll::Ready(most) = this.writes.poll_turn(cx) else {
+        let Poll::Ready(max_bytes) = this.writes.poll_turn(cx) else {
             // TLS may still buffer the last bytes of the previous turn.
             ready!(stream.poll_flush(cx))?;
             return Poll::Pending;
@@ -172,18 +174,18 @@ impl AsyncWrite for Paced {
         let mut total = 0;
         let fits = |buf: &&IoSlice<'_>| {
             total += buf.len();
-            total <= most
+            total <= max_bytes
         };
         let whole = bufs.iter().take_while(fits).count();
         let result = match bufs.get(whole) {
             None => stream.poll_write_vectored(cx, bufs),
             Some(next) => {
-                let part = IoSlice::new(&next[..next.len() - (total - most)]);
+                let part = IoSlice::new(&next[..next.len() - (total - max_bytes)]);
                 stream.poll_write_vectored(cx, &[&bufs[..whole], &[part]].concat())
             }
         };
         match &result {
-            Poll::Ready(Ok(written)) => this.writes.moved(&this.flow, this.traffic.hop, *written),
+            Poll::Ready(Ok(written)) => this.writes.transferred(&this.flow, this.traffic.hop, *written),
             Poll::Ready(Err(_)) => {}
             Poll::Pending => this.writes.block(),
         }
@@ -220,16 +222,16 @@ mod tests {
 
     /// The share of the limit that a connection with unlimited demand gets over 30 seconds.
     async fn share(flow: &Arc<Flow>, direction: Direction, kind: Kind, caller: Role) -> f64 {
-        let traffic = Traffic { hop: NodeId([1; 32]), kind, caller, answers: direction };
+        let traffic = Traffic { hop: NodeId([1; 32]), kind, caller, reply_direction: direction };
         let endless = tokio::io::join(tokio::io::repeat(0), tokio::io::sink());
         let mut stream = flow.pace(Box::new(endless), Socket::default(), traffic);
         let (mut buffer, mut bytes) = (vec![0; 64 << 10], 0);
         let transfer = async {
-            while let Ok(moved) = match direction {
+            while let Ok(transferred) = match direction {
                 Direction::Upload => stream.write(&buffer).await,
                 Direction::Download => stream.read(&mut buffer).await,
             } {
-                bytes += moved;
+                bytes += transferred;
             }
         };
         tokio::time::timeout(Duration::from_secs(30), transfer).await.unwrap_err();

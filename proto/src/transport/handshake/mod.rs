@@ -69,14 +69,14 @@ impl HandshakeError {
 /// A connection whose handshake is complete.
 pub(crate) struct Established {
     pub(crate) stream: BoxStream,
-    pub(crate) way: SocketKind,
+    pub(crate) socket_kind: SocketKind,
     pub(crate) peer: NodeId,
     pub(crate) negotiated: Negotiated,
 }
 
 /// Runs the handshake on an outgoing connection.
 pub(crate) async fn dialled(
-    (stream, way): (BoxStream, SocketKind),
+    (stream, socket_kind): (BoxStream, SocketKind),
     secure: &dyn Secure,
     member: &Member,
     expect: Option<NodeId>,
@@ -84,9 +84,9 @@ pub(crate) async fn dialled(
     limits: &Limits,
 ) -> Result<Established, HandshakeError> {
     let work = async {
-        let Secured { stream, peer, binding } = secure.client(stream, way, expect).await?;
+        let Secured { stream, peer, binding } = secure.client(stream, socket_kind, expect).await?;
         let session = Session { side: Side::Dialled, local: secure.local_id(), peer, binding };
-        exchange_hellos((stream, way), member, session, kind, limits, &mut || Ok(())).await
+        exchange_hellos((stream, socket_kind), member, session, kind, limits, &mut || Ok(())).await
     };
     with_timeout(work, limits.hello_timeout).await
 }
@@ -96,16 +96,16 @@ pub(crate) type Admit<'a> = &'a mut (dyn FnMut() -> Result<(), Refusal> + Send);
 
 /// Runs the handshake on an incoming connection.
 pub(crate) async fn accepted(
-    (stream, way): (BoxStream, SocketKind),
+    (stream, socket_kind): (BoxStream, SocketKind),
     secure: &dyn Secure,
     member: &Member,
     limits: &Limits,
     admit: Admit<'_>,
 ) -> Result<Established, HandshakeError> {
     let work = async {
-        let Secured { stream, peer, binding } = secure.server(stream, way).await?;
+        let Secured { stream, peer, binding } = secure.server(stream, socket_kind).await?;
         let session = Session { side: Side::Accepted, local: secure.local_id(), peer, binding };
-        exchange_hellos((stream, way), member, session, Kind::Small, limits, admit).await
+        exchange_hellos((stream, socket_kind), member, session, Kind::Small, limits, admit).await
     };
     with_timeout(work, limits.hello_timeout).await
 }
@@ -118,7 +118,7 @@ async fn with_timeout(
 }
 
 async fn exchange_hellos(
-    (mut stream, way): (BoxStream, SocketKind),
+    (mut stream, socket_kind): (BoxStream, SocketKind),
     member: &Member,
     session: Session,
     kind: Kind,
@@ -146,7 +146,7 @@ async fn exchange_hellos(
             let mut verdict = [0; VERDICT_LEN];
             stream.read_exact(&mut verdict).await.map_err(broken)?;
             match decode_verdict(verdict) {
-                Ok(Ok(())) => Ok(Established { stream, way, peer, negotiated }),
+                Ok(Ok(())) => Ok(Established { stream, socket_kind, peer, negotiated }),
                 Ok(Err(reason)) => Err(HandshakeError::PeerRefused { peer, reason }),
                 Err(reason) => Err(HandshakeError::WeRefused { peer, reason }),
             }

@@ -112,14 +112,15 @@ pub struct Multiplexer {
     settings: Settings,
     streams: HashMap<u32, Stream>,
     last_stream: u32,
+    /// The number of incoming bodies in progress, which share `Settings::budget`.
     arriving: u32,
-    small: VecDeque<Frame>,
+    small_frames: VecDeque<Frame>,
     small_bytes: usize,
     /// Streams that can send data, oldest first.
     ready: VecDeque<u32>,
     /// Whether the next data frame is the shortest body's, not the oldest one's.
     is_turn_of_shortest: bool,
-    wanted: VecDeque<u32>,
+    needs_data: VecDeque<u32>,
     pongs: usize,
     finished: Vec<u32>,
 }
@@ -137,11 +138,11 @@ impl Multiplexer {
             streams: HashMap::default(),
             last_stream: 0,
             arriving: 0,
-            small: VecDeque::new(),
+            small_frames: VecDeque::new(),
             small_bytes: 0,
             ready: VecDeque::new(),
             is_turn_of_shortest: false,
-            wanted: VecDeque::new(),
+            needs_data: VecDeque::new(),
             pongs: 0,
             finished: Vec::new(),
         }
@@ -182,7 +183,7 @@ impl Multiplexer {
         let stream = self.last_stream;
         let outgoing = request.body.map(|_| self.out_body());
         if outgoing.is_some() {
-            self.wanted.push_back(stream);
+            self.needs_data.push_back(stream);
         }
         self.streams.insert(stream, Stream { outgoing, incoming: None, answered: false });
         self.push_small(Frame::Request { stream, request });
@@ -203,7 +204,7 @@ impl Multiplexer {
         state.answered = true;
         if outgoing.is_some() {
             state.outgoing = outgoing;
-            self.wanted.push_back(stream);
+            self.needs_data.push_back(stream);
         } else {
             self.remove(stream);
         }
@@ -228,7 +229,7 @@ impl Multiplexer {
         }
         body.ended = end;
         if body.queue.is_empty() && !end {
-            self.wanted.push_back(stream);
+            self.needs_data.push_back(stream);
         } else if !body.ready && (body.queue.is_empty() || body.credit > 0) {
             body.ready = true;
             self.ready.push_back(stream);
@@ -237,7 +238,7 @@ impl Multiplexer {
 
     /// The next stream whose send queue is empty. It needs more data, or its end, from [`Multiplexer::push_data`].
     pub fn next_wanted(&mut self) -> Option<u32> {
-        while let Some(stream) = self.wanted.pop_front() {
+        while let Some(stream) = self.needs_data.pop_front() {
             if self.streams.get(&stream).is_some_and(|s| s.outgoing.is_some()) {
                 return Some(stream);
             }
@@ -394,7 +395,7 @@ impl Multiplexer {
 
     /// The next frame to write: small ones first, then data.
     pub fn pop(&mut self) -> Option<Frame> {
-        if let Some(frame) = self.small.pop_front() {
+        if let Some(frame) = self.small_frames.pop_front() {
             self.small_bytes -= small_size(&frame);
             self.pongs -= usize::from(matches!(frame, Frame::Pong(_)));
             return Some(frame);
@@ -407,8 +408,8 @@ impl Multiplexer {
             let bytes = match body.queue.front_mut() {
                 Some(_) if body.credit == 0 => continue,
                 Some(chunk) => {
-                    let most = u64::from(self.settings.data_frame.max(1)).min(body.credit);
-                    let count = chunk.len().min(usize::try_from(most).unwrap_or(usize::MAX));
+                    let limit = u64::from(self.settings.data_frame.max(1)).min(body.credit);
+                    let count = chunk.len().min(usize::try_from(limit).unwrap_or(usize::MAX));
                     let bytes = chunk.split_to(count);
                     body.credit -= count as u64;
                     if chunk.is_empty() {
@@ -423,7 +424,7 @@ impl Multiplexer {
             if end {
                 self.finish_outgoing(stream);
             } else if body.queue.is_empty() {
-                self.wanted.push_back(stream);
+                self.needs_data.push_back(stream);
             } else if body.credit > 0 {
                 body.ready = true;
                 self.ready.insert(position, stream);
@@ -488,7 +489,7 @@ impl Multiplexer {
 
     fn push_small(&mut self, frame: Frame) {
         self.small_bytes += small_size(&frame);
-        self.small.push_back(frame);
+        self.small_frames.push_back(frame);
     }
 
     fn require_end(&self, end: End, what: &'static str, stream: u32) -> Result<(), Violation> {

@@ -153,7 +153,7 @@ impl Inner {
     /// Applies the link's rate limits to a connection. `hop` is the node at the other end of its socket.
     fn pace(&self, hop: NodeId, established: Established, socket: Socket) -> Established {
         let kind = established.negotiated.kind;
-        let traffic = Traffic { hop, kind, caller: self.member.role, answers: Direction::Download };
+        let traffic = Traffic { hop, kind, caller: self.member.role, reply_direction: Direction::Download };
         Established { stream: self.flow.pace(established.stream, socket, traffic), ..established }
     }
 
@@ -267,11 +267,12 @@ impl Inner {
     async fn handshake(
         &self,
         stream: BoxStream,
-        way: SocketKind,
+        socket_kind: SocketKind,
         expect: Option<NodeId>,
         kind: Kind,
     ) -> Result<Established, HandshakeError> {
-        handshake::dialled((stream, way), &*self.secure, &self.member, expect, kind, &self.limits).await
+        handshake::dialled((stream, socket_kind), &*self.secure, &self.member, expect, kind, &self.limits)
+            .await
     }
 }
 
@@ -284,7 +285,7 @@ pub(super) async fn call<M: Message>(
     let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
     let head = message::encode_request(0, message);
     let request = Request { method: M::METHOD, deadline_ms, trace: None, body: None, head };
-    let answer = timeout(deadline, connection.call(request, Body::empty(), false)).await;
-    let (head, _) = answer.unwrap_or(Err(RpcError::Timeout))?;
+    let reply = timeout(deadline, connection.call(request, Body::empty(), false)).await;
+    let (head, _) = reply.unwrap_or(Err(RpcError::Timeout))?;
     Ok(message::decode(M::NAME, &head)?)
 }

@@ -81,12 +81,12 @@ impl Keeper {
                         back_off.longest = back_off.longest.min(LONGEST_WAIT_IF_BRIDGED);
                     }
                     let wait = back_off.spread(failures, pool.env.random_u64());
-                    let least = back_off.first.min(wait);
+                    let min_wait = back_off.first.min(wait);
                     drop(pool);
                     // The minimum interval between attempts, however many retries are requested.
-                    tokio::time::sleep(least).await;
+                    tokio::time::sleep(min_wait).await;
                     // The next attempt starts after the back-off, or earlier on request.
-                    let _ = tokio::time::timeout(wait.saturating_sub(least), retry).await;
+                    let _ = tokio::time::timeout(wait.saturating_sub(min_wait), retry).await;
                 }
             }
         }
@@ -95,7 +95,7 @@ impl Keeper {
     /// Serves calls over a connection until it ends or a shorter route is found. Calls in flight on a replaced connection finish.
     async fn use_connection(&self, (established, route): Connected) -> Next {
         let Some(pool) = self.pool.upgrade() else { return Next::Stop };
-        self.peer.meter.set_local(established.way == SocketKind::LocalSocket);
+        self.peer.meter.set_local(established.socket_kind == SocketKind::LocalSocket);
         let (connection, end) =
             client::start(&pool.env, established, pool.limits.clone(), Some(self.peer.meter.clone()));
         if self.kind == Kind::Bulk && pool.warms_up() {
@@ -124,13 +124,13 @@ impl Keeper {
             // First, because a revoked peer is also removed from the pool, which lets its calls finish.
             () = trust.revoked(self.peer.id) => {
                 connection.close();
-                self.then(State::Down(RpcError::Refused(Refusal::Removed)))
+                self.reconnect_as(State::Down(RpcError::Refused(Refusal::Removed)))
             }
             _ = removed => Next::Stop,
             // A removed bridge is not told, and would go on carrying the connection.
             () = bridge_revoked => {
                 connection.close();
-                self.then(State::Connecting)
+                self.reconnect_as(State::Connecting)
             }
             why = end => self.on_close(why),
             shorter = self.maintain(&connection, &route, polls) => Next::Switch(shorter.into()),
@@ -202,18 +202,19 @@ impl Keeper {
             // The peer stopped responding and may be down for long, so calls must fail at once instead of waiting for a reconnect.
             Ok(why @ CloseReason::Unresponsive(_)) => {
                 tracing::warn!(peer = %self.peer.id, kind = ?self.kind, reason = %why, "connection lost");
-                self.then(State::Down(RpcError::Unreachable { sent: false, reason: why.to_string() }))
+                self.reconnect_as(State::Down(RpcError::Unreachable { sent: false, reason: why.to_string() }))
             }
             Ok(why) => {
                 tracing::debug!(peer = %self.peer.id, kind = ?self.kind, reason = %why, "connection ended");
-                self.then(State::Connecting)
+                self.reconnect_as(State::Connecting)
             }
             // The connection's task was dropped: this node is being stopped.
             Err(_) => Next::Stop,
         }
     }
 
-    fn then(&self, state: State) -> Next {
+    /// Sets the state and reconnects, unless the peer was removed.
+    fn reconnect_as(&self, state: State) -> Next {
         if self.set(state) { Next::Reconnect } else { Next::Stop }
     }
 

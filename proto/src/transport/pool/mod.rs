@@ -303,11 +303,11 @@ impl Pool {
         let meter = self.meter(node);
         let queued = (bytes > 0).then(|| meter.backlog(Direction::Upload).add(bytes));
         let call = Box::pin(with_stall_timeout(deadline, || meter.progress.last(), send(Kind::Bulk, false)));
-        let answer = call.await.unwrap_or(Err(RpcError::Timeout))?;
+        let reply = call.await.unwrap_or(Err(RpcError::Timeout))?;
         if let Some(queued) = queued {
             queued.arrived(bytes);
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     async fn call_local(

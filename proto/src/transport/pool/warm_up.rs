@@ -63,12 +63,12 @@ pub(crate) async fn run(env: Env, connection: ConnectionHandle, budget: Arc<Atom
         return;
     }
     let mut bursts = Bursts::INITIAL;
-    let afford = |bytes| {
+    let try_spend = |bytes| {
         let spend = |left: usize| left.checked_sub(bytes);
         budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
     };
     while bursts.bytes <= MAX_BURST_BYTES
-        && afford(bursts.bytes)
+        && try_spend(bursts.bytes)
         && let Some(took) = timed(bursts.bytes).await
         && bursts.arrived(took)
     {}

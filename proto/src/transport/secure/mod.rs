@@ -36,11 +36,11 @@ pub trait Secure: Send + Sync + 'static {
     async fn client(
         &self,
         stream: BoxStream,
-        way: SocketKind,
+        socket_kind: SocketKind,
         expect: Option<NodeId>,
     ) -> Result<Secured, SecureError>;
     /// Secures an incoming connection.
-    async fn server(&self, stream: BoxStream, way: SocketKind) -> Result<Secured, SecureError>;
+    async fn server(&self, stream: BoxStream, socket_kind: SocketKind) -> Result<Secured, SecureError>;
     /// This node's own id.
     fn local_id(&self) -> NodeId;
 }

@@ -68,7 +68,7 @@ impl Secure for TlsSecure {
     async fn client(
         &self,
         stream: BoxStream,
-        way: SocketKind,
+        socket_kind: SocketKind,
         expect: Option<NodeId>,
     ) -> Result<Secured, SecureError> {
         // One verifier per connection, because it holds the expected key and records the presented one.
@@ -88,20 +88,20 @@ impl Secure for TlsSecure {
             return Err(SecureError::WrongPeer { expected, found });
         }
         let mut stream = connected?;
-        let (peer, binding) = finish_session(stream.get_mut().1, way)?;
-        let stream: BoxStream = match way {
+        let (peer, binding) = finish_session(stream.get_mut().1, socket_kind)?;
+        let stream: BoxStream = match socket_kind {
             SocketKind::Network => Box::new(stream),
             SocketKind::LocalSocket => {
                 check_end_of_tls(stream.read_u8().await?)?;
-                let mut bare = stream.into_inner().0;
-                bare.write_u8(END_OF_TLS).await?;
-                bare
+                let mut plaintext = stream.into_inner().0;
+                plaintext.write_u8(END_OF_TLS).await?;
+                plaintext
             }
         };
         Ok(Secured { stream, peer, binding })
     }
 
-    async fn server(&self, stream: BoxStream, way: SocketKind) -> Result<Secured, SecureError> {
+    async fn server(&self, stream: BoxStream, socket_kind: SocketKind) -> Result<Secured, SecureError> {
         let mut stream = self.acceptor.accept(stream).await.map_err(|error| {
             // The alert that a client sends when its `KeyVerifier` expected another node.
             match error.get_ref().and_then(|inner| inner.downcast_ref()) {
@@ -109,15 +109,15 @@ impl Secure for TlsSecure {
                 _ => error.into(),
             }
         })?;
-        let (peer, binding) = finish_session(stream.get_mut().1, way)?;
-        let stream: BoxStream = match way {
+        let (peer, binding) = finish_session(stream.get_mut().1, socket_kind)?;
+        let stream: BoxStream = match socket_kind {
             SocketKind::Network => Box::new(stream),
             SocketKind::LocalSocket => {
                 stream.write_u8(END_OF_TLS).await?;
                 stream.flush().await?;
-                let mut bare = stream.into_inner().0;
-                check_end_of_tls(bare.read_u8().await?)?;
-                bare
+                let mut plaintext = stream.into_inner().0;
+                check_end_of_tls(plaintext.read_u8().await?)?;
+                plaintext
             }
         };
         Ok(Secured { stream, peer, binding })
@@ -168,13 +168,13 @@ fn check_end_of_tls(byte: u8) -> std::io::Result<()> {
 /// Configures a session after its handshake. Returns the peer's ID and the channel binding.
 fn finish_session<Side>(
     session: &mut ConnectionCommon<Side>,
-    way: SocketKind,
+    socket_kind: SocketKind,
 ) -> Result<(NodeId, [u8; 32]), SecureError> {
     session.set_buffer_limit(Some(MAX_BYTES_AHEAD));
     let certificate = session.peer_certificates().and_then(<[_]>::first);
     let peer = key_of(certificate.ok_or(SecureError::NoCertificate)?)?;
     // If the two sides disagree on the kind of socket, their bindings differ and they refuse each other.
-    let context: Option<&[u8]> = match way {
+    let context: Option<&[u8]> = match socket_kind {
         SocketKind::Network => None,
         SocketKind::LocalSocket => Some(b"local socket"),
     };

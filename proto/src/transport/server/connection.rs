@@ -3,7 +3,7 @@
 
 use crate::error::{RemoteCode, RpcError};
 use crate::limits::MAX_ERROR_TEXT;
-use crate::transport::body::{Body, Command, Piece, ReadFeedback};
+use crate::transport::body::{Body, BodyEvent, Command, ReadFeedback};
 use crate::transport::flow_control::progress::{Progress, with_stall_timeout};
 use crate::transport::frame::{Frame, Request};
 use crate::transport::handler::Incoming;
@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 /// A call that is being handled, or whose reply is being sent.
 struct ActiveCall {
     task: TaskHandle,
-    arriving: Option<mpsc::UnboundedSender<Piece>>,
+    body_sender: Option<mpsc::UnboundedSender<BodyEvent>>,
     /// For a block: when its last byte arrived. The deadline counts from then.
     received: Option<Arc<Progress>>,
     _permit: CallPermit,
@@ -91,22 +91,22 @@ pub(crate) async fn run(
 struct ReplyOnDrop {
     commands: mpsc::UnboundedSender<Command>,
     stream: u32,
-    answer: Option<Result<(Bytes, Body), RpcError>>,
+    response: Option<Result<(Bytes, Body), RpcError>>,
 }
 
 impl ReplyOnDrop {
-    fn finish(mut self, answer: Result<(Bytes, Body), RpcError>) {
-        self.answer = Some(answer);
+    fn finish(mut self, response: Result<(Bytes, Body), RpcError>) {
+        self.response = Some(response);
     }
 }
 
 impl Drop for ReplyOnDrop {
     fn drop(&mut self) {
-        let answer = self.answer.take().unwrap_or_else(|| {
+        let response = self.response.take().unwrap_or_else(|| {
             Err(RpcError::internal("the request handler stopped without a response; see the peer's log"))
         });
         // The connection may have closed.
-        let _ = self.commands.send(Command::Respond { stream: self.stream, answer });
+        let _ = self.commands.send(Command::Respond { stream: self.stream, response });
     }
 }
 
@@ -164,12 +164,12 @@ impl ServerConnection<'_> {
 
     fn on_command(&mut self, command: Command) {
         match command {
-            Command::Respond { stream, answer } => self.respond(stream, answer),
+            Command::Respond { stream, response } => self.respond(stream, response),
             Command::Consumed { stream, bytes } => self.socket.mux.consumed(stream, u64::from(bytes)),
             Command::BodyDropped { stream } => {
                 // The call still gets its reply. Without window updates the peer stops sending, and data in flight is dropped.
                 if let Some(call) = self.calls.get_mut(&stream) {
-                    call.arriving = None;
+                    call.body_sender = None;
                 }
             }
             Command::Stop => {
@@ -182,9 +182,9 @@ impl ServerConnection<'_> {
         }
     }
 
-    fn respond(&mut self, stream: u32, answer: Result<(Bytes, Body), RpcError>) {
+    fn respond(&mut self, stream: u32, response: Result<(Bytes, Body), RpcError>) {
         let cap = self.negotiated.params.max_head as usize;
-        let answer = answer.and_then(|(head, body)| {
+        let response = response.and_then(|(head, body)| {
             if head.len() <= cap {
                 return Ok((head, body));
             }
@@ -192,7 +192,7 @@ impl ServerConnection<'_> {
             tracing::error!(peer = %self.peer, length, cap, "a response exceeds the peer's size limit");
             Err(RpcError::internal(format!("the response of {length} bytes exceeds the limit of {cap}")))
         });
-        match answer {
+        match response {
             Ok((head, body)) => {
                 let body_header = body_header(&body);
                 self.socket.mux.respond(stream, false, body_header, head);
@@ -212,12 +212,12 @@ impl ServerConnection<'_> {
                 if let Some(received) = call.received.as_ref().filter(|_| end) {
                     received.touch();
                 }
-                if let Some(pieces) = &call.arriving {
+                if let Some(events) = &call.body_sender {
                     // The handler may have dropped the body.
-                    let _ = pieces.send(Piece::Data(bytes));
+                    let _ = events.send(BodyEvent::Data(bytes));
                     if end {
-                        let _ = pieces.send(Piece::End);
-                        call.arriving = None;
+                        let _ = events.send(BodyEvent::End);
+                        call.body_sender = None;
                     }
                 }
             }
@@ -242,13 +242,13 @@ impl ServerConnection<'_> {
             Ok(permit) => permit,
             Err(overloaded) => return self.respond(stream, Err(overloaded)),
         };
-        let (arriving, body) = match request.body {
+        let (body_sender, body) = match request.body {
             None => (None, Body::empty()),
             Some(body_header) => {
                 let window = self.shared.limits.stream_window;
                 let feedback = ReadFeedback::new(self.commands.clone(), stream, window);
-                let (pieces, body) = Body::from_peer(body_header.0, feedback);
-                (Some(pieces), body)
+                let (events, body) = Body::from_peer(body_header.0, feedback);
+                (Some(events), body)
             }
         };
         let deadline = Duration::from_millis(u64::from(request.deadline_ms));
@@ -262,13 +262,14 @@ impl ServerConnection<'_> {
             deadline,
             trace: request.trace,
         };
-        let received = (self.socket.kind == Kind::Bulk && arriving.is_some()).then(Arc::<Progress>::default);
+        let received =
+            (self.socket.kind == Kind::Bulk && body_sender.is_some()).then(Arc::<Progress>::default);
         // Until its last byte arrives, the block may be queued behind others, so any progress of the connection counts.
         let progress = received.clone().map(|received| (received, self.socket.progress.clone()));
         let progress =
             move || progress.as_ref().and_then(|(received, socket)| received.last().or(socket.last()));
         let handler = self.shared.handler.clone();
-        let guard = ReplyOnDrop { commands: self.commands.clone(), stream, answer: None };
+        let guard = ReplyOnDrop { commands: self.commands.clone(), stream, response: None };
         let task = self.shared.env.spawn("rpc call", async move {
             let work = async {
                 match call.method {
@@ -276,9 +277,9 @@ impl ServerConnection<'_> {
                     _ => handler.handle(call).await,
                 }
             };
-            let answer = with_stall_timeout(deadline, progress, work).await;
-            guard.finish(answer.unwrap_or(Err(RpcError::Timeout)));
+            let response = with_stall_timeout(deadline, progress, work).await;
+            guard.finish(response.unwrap_or(Err(RpcError::Timeout)));
         });
-        self.calls.insert(stream, ActiveCall { task, arriving, received, _permit: permit });
+        self.calls.insert(stream, ActiveCall { task, body_sender, received, _permit: permit });
     }
 }

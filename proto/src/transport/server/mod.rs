@@ -64,16 +64,17 @@ pub fn serve(
     });
     let listeners =
         [Some((listener, SocketKind::Network)), local.map(|local| (local, SocketKind::LocalSocket))];
-    let accept = |(listener, way)| env.spawn("rpc accept", accept_loop(shared.clone(), listener, way));
+    let accept =
+        |(listener, socket_kind)| env.spawn("rpc accept", accept_loop(shared.clone(), listener, socket_kind));
     let accept = listeners.into_iter().flatten().map(accept).collect();
     Server { shared, accept, addr }
 }
 
-async fn accept_loop(shared: Arc<Shared>, listener: Box<dyn Listener>, way: SocketKind) {
+async fn accept_loop(shared: Arc<Shared>, listener: Box<dyn Listener>, socket_kind: SocketKind) {
     loop {
         match listener.accept().await {
             Ok(accepted) => {
-                let connection = connection(shared.clone(), accepted, way);
+                let connection = connection(shared.clone(), accepted, socket_kind);
                 shared.env.spawn("rpc connection", connection);
             }
             Err(error) => {
@@ -101,7 +102,7 @@ impl Drop for Registration {
     }
 }
 
-async fn connection(shared: Arc<Shared>, accepted: Accepted, way: SocketKind) {
+async fn connection(shared: Arc<Shared>, accepted: Accepted, socket_kind: SocketKind) {
     let Accepted { stream, from, socket } = accepted;
     let number = shared.accepted.fetch_add(1, Ordering::Relaxed);
     let failed = |reason: &dyn std::fmt::Display| {
@@ -116,7 +117,7 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: SocketKind) {
         Ok(Ok((Purpose::Calls, stream))) => stream,
         Ok(Ok((Purpose::Bridge(ticket), stream))) => {
             let accepted = Accepted { stream, from: from.clone(), socket };
-            if !shared.handler.bridge().is_some_and(|bridge| bridge.accept(ticket, accepted, way)) {
+            if !shared.handler.bridge().is_some_and(|bridge| bridge.accept(ticket, accepted, socket_kind)) {
                 failed(&"its bridge ticket is unknown or has expired");
             }
             return;
@@ -135,8 +136,8 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: SocketKind) {
         permit = shared.connections.try_acquire();
         permit.as_ref().map(|_| ()).ok_or(Refusal::TooManyConnections)
     };
-    let established =
-        handshake::accepted((stream, way), &*shared.secure, &shared.member, &shared.limits, &mut admit).await;
+    let Shared { secure, member, limits, .. } = &*shared;
+    let established = handshake::accepted((stream, socket_kind), &**secure, member, limits, &mut admit).await;
     drop(handshake_permit);
     let mut established = match established {
         Ok(established) => established,
@@ -150,9 +151,9 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: SocketKind) {
         socket.tune_for_bulk();
     }
     let peer = established.peer;
-    if let Some(bridge) = shared.handler.bridge().filter(|_| way == SocketKind::Network) {
+    if let Some(bridge) = shared.handler.bridge().filter(|_| socket_kind == SocketKind::Network) {
         let Negotiated { kind, role: caller, .. } = established.negotiated;
-        let traffic = Traffic { hop: peer, kind, caller, answers: Direction::Upload };
+        let traffic = Traffic { hop: peer, kind, caller, reply_direction: Direction::Upload };
         established.stream = bridge.flow().pace(established.stream, socket, traffic);
     }
     tracing::debug!(%peer, from, kind = ?established.negotiated.kind, "peer connected");

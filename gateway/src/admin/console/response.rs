@@ -5,16 +5,16 @@ use crate::http::body::ResponseBody;
 use http::{HeaderValue, Response, StatusCode, header};
 use serde_json::Value;
 
-pub(super) type Answer = Response<ResponseBody>;
+pub(super) type HttpResponse = Response<ResponseBody>;
+pub(super) type HttpResult = Result<HttpResponse, HttpError>;
 
-/// A request's error status and message.
 #[derive(Debug)]
-pub(super) struct Denied {
+pub(super) struct HttpError {
     pub(super) status: StatusCode,
     pub(super) message: String,
 }
 
-impl Denied {
+impl HttpError {
     pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self { status, message: message.into() }
     }
@@ -24,7 +24,7 @@ impl Denied {
     }
 }
 
-impl From<DomainError> for Denied {
+impl From<DomainError> for HttpError {
     fn from(error: DomainError) -> Self {
         let status = match &error {
             DomainError::AccessDenied { .. } => StatusCode::FORBIDDEN,
@@ -35,7 +35,7 @@ impl From<DomainError> for Denied {
     }
 }
 
-pub(super) fn answer(status: StatusCode, value: &Value) -> Answer {
+pub(super) fn json_response(status: StatusCode, value: &Value) -> HttpResponse {
     let mut response = Response::new(ResponseBody::from(value.to_string()));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
