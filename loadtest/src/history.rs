@@ -127,14 +127,9 @@ impl History {
     pub fn writes_under(&self, prefix: &str) -> BTreeMap<String, KeyHistory> {
         let keys = self.keys.lock();
         let under = keys.range(prefix.to_owned()..).take_while(|(name, _)| name.starts_with(prefix));
-        under
-            .map(|(name, key)| {
-                let KeyHistory { writes, absence_superseded, .. } = key;
-                let writes = writes.clone();
-                let absence_superseded = *absence_superseded;
-                (name.clone(), KeyHistory { writes, reads: Vec::new(), absence_superseded })
-            })
-            .collect()
+        let without_reads =
+            |key: &KeyHistory| KeyHistory { writes: key.writes.clone(), reads: Vec::new(), ..*key };
+        under.map(|(name, key)| (name.clone(), without_reads(key))).collect()
     }
 
     /// Bytes of the objects under `prefix`, going by the last acknowledged write of each.

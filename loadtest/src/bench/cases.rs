@@ -7,7 +7,7 @@ use super::scope::Scope;
 use crate::client::{Content, Error, Payload, S3};
 use crate::report::{Case, bytes_text};
 use crate::workload::together;
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result};
 
 const SMALL: [u64; 2] = [1 << 10, 64 << 10];
 /// Bytes of a photo, as a person's folder is full of them.
@@ -96,24 +96,35 @@ impl Set {
         Ok(delivery.bytes)
     }
 
+    /// Returns the case, and how many uploads were begun.
+    async fn measure_puts(
+        &self,
+        meter: &Meter,
+        name: &str,
+        clients: usize,
+        until: Until,
+    ) -> Result<(Case, u64)> {
+        let set = self.clone();
+        let put = move |s3: S3, index| {
+            let set = set.clone();
+            async move { set.put(&s3, index).await }
+        };
+        meter.run(name, clients, until, put).await
+    }
+
     /// Makes sure that objects `from..to` are there, without measuring.
     async fn fill(&self, meter: &Meter, from: u64, to: u64) -> Result<()> {
         let lanes = (0..32u64).map(|lane| {
             let (set, s3) = (self.clone(), meter.s3.clone());
             async move {
-                let mut index = from + lane;
-                while index < to {
+                for index in (from + lane..to).step_by(32) {
                     set.put(&s3, index).await?;
-                    index += 32;
                 }
                 Ok::<_, Error>(())
             }
         });
         for done in together(&meter.env, "fill", lanes).await {
-            match done {
-                Some(result) => result?,
-                None => bail!("a client of the benchmark panicked"),
-            }
+            done.context("a client of the benchmark panicked")??;
         }
         Ok(())
     }
@@ -149,12 +160,7 @@ async fn small(
     let set = Set { prefix: format!("{base}{text}/c{clients}/"), size };
     let mut written = 0;
     if wanted("put") {
-        let each = set.clone();
-        let put = move |s3: S3, index| {
-            let set = each.clone();
-            async move { set.put(&s3, index).await }
-        };
-        let (case, begun) = meter.run(&name("put"), clients, timed(scope), put).await?;
+        let (case, begun) = set.measure_puts(meter, &name("put"), clients, timed(scope)).await?;
         cases.push(case);
         written = begun;
     }
@@ -207,13 +213,8 @@ async fn stream(
     }
     let set = Set { prefix: format!("{base}{text}/"), size };
     let until = count.map_or_else(|| timed(scope), Until::Ops);
-    let each = set.clone();
-    let put = move |s3: S3, index| {
-        let set = each.clone();
-        async move { set.put(&s3, index).await }
-    };
     // There is nothing to download without an upload.
-    let (case, written) = meter.run(&up, clients, until, put).await?;
+    let (case, written) = set.measure_puts(meter, &up, clients, until).await?;
     cases.push(case);
     if scope.wants(&down) && written > 0 {
         let (each, verify) = (set.clone(), scope.verify);
@@ -245,12 +246,7 @@ async fn photos(
         return Ok(());
     }
     let set = Set { prefix: format!("{base}photos/"), size: PHOTO };
-    let each = set.clone();
-    let put = move |s3: S3, index| {
-        let set = each.clone();
-        async move { set.put(&s3, index).await }
-    };
-    cases.push(meter.run(&name, transfers, Until::Ops(scope.photos), put).await?.0);
+    cases.push(set.measure_puts(meter, &name, transfers, Until::Ops(scope.photos)).await?.0);
     if !scope.keep {
         set.clear(meter, scope.photos).await?;
     }

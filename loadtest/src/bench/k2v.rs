@@ -5,7 +5,7 @@
 use super::args::BenchArgs;
 use super::measure::{Meter, scattered, timed};
 use super::scope::Scope;
-use crate::client::{Error, Item, K2v, S3, Settings};
+use crate::client::{Error, Item, K2v, S3, Settings, pair};
 use crate::report::Case;
 use anyhow::{Context as _, Result, bail};
 use base64::Engine as _;
@@ -24,10 +24,6 @@ const BATCH_KEYS: u64 = 10;
 const ITEMS: u64 = 1000;
 /// Sort keys for one partition key of the cases of single items.
 const PER_PARTITION: u64 = 100;
-
-fn pair(name: &str, value: &str) -> (String, String) {
-    (name.to_owned(), value.to_owned())
-}
 
 /// An item.
 struct Place {

@@ -11,7 +11,6 @@ use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -24,8 +23,8 @@ const LONGEST: u64 = 3_600_000_000;
 pub(super) enum Until {
     /// After this many operations, without a warm-up.
     Ops(u64),
-    /// After this time, following a warm-up that is not counted; or when `at_most` operations are used up.
-    Time { warm_up: Duration, measured: Duration, at_most: u64 },
+    /// After this time, following a warm-up that is not counted.
+    Time { warm_up: Duration, measured: Duration },
 }
 
 /// For the time asked for, after a warm-up.
@@ -33,7 +32,6 @@ pub(super) fn timed(scope: &Scope) -> Until {
     Until::Time {
         warm_up: Duration::from_secs_f64(scope.warm_up.max(0.0)),
         measured: Duration::from_secs_f64(scope.seconds),
-        at_most: u64::MAX,
     }
 }
 
@@ -91,10 +89,8 @@ impl Meter {
     }
 
     fn usage(&self) -> Result<BTreeMap<String, Usage>> {
-        let sum = |pids: &Vec<String>| {
-            pids.iter()
-                .try_fold(Usage::default(), |sum, pid| Ok::<_, anyhow::Error>(sum.plus(usage_of(pid)?)))
-        };
+        let add = |sum: Usage, pid: &String| usage_of(pid).map(|usage| sum.plus(usage));
+        let sum = |pids: &Vec<String>| pids.iter().try_fold(Usage::default(), add);
         self.roles.iter().map(|(role, pids)| Ok((role.clone(), sum(pids)?))).collect()
     }
 
@@ -116,9 +112,7 @@ impl Meter {
         let begun = self.env.now();
         let (measure_from, measure_until, at_most) = match until {
             Until::Ops(count) => (begun, Duration::MAX, count),
-            Until::Time { warm_up, measured, at_most } => {
-                (begun + warm_up, begun + warm_up + measured, at_most)
-            }
+            Until::Time { warm_up, measured } => (begun + warm_up, begun + warm_up + measured, u64::MAX),
         };
         let mut work = Vec::new();
         for _ in 0..concurrency {
@@ -221,7 +215,7 @@ fn line(case: &Case) -> String {
 fn progress(name: &str, until: Until) -> ProgressBar {
     let (length, template) = match until {
         Until::Ops(count) => (count, "{msg:20} {wide_bar} {pos}/{len}"),
-        Until::Time { warm_up, measured, .. } => {
+        Until::Time { warm_up, measured } => {
             ((warm_up + measured).as_millis() as u64, "{msg:20} {wide_bar} {elapsed}")
         }
     };

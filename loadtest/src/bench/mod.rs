@@ -53,15 +53,9 @@ pub async fn run(env: &Env, args: &BenchArgs) -> Result<()> {
     }
     let now = i64::try_from(env.wall_micros()).context("clock out of range")?;
     let machine = Machine::here();
-    println!(
-        "{} {}: {} cores ({}), {} MiB, {}",
-        if args.label.is_empty() { "bench" } else { &args.label },
-        settings.endpoints.join(" "),
-        machine.cores,
-        machine.cpu,
-        machine.memory_mib,
-        machine.kernel
-    );
+    let Machine { cores, cpu, memory_mib, kernel } = &machine;
+    let label = if args.label.is_empty() { "bench" } else { &args.label };
+    println!("{label} {}: {cores} cores ({cpu}), {memory_mib} MiB, {kernel}", settings.endpoints.join(" "));
     let mut report = Report {
         label: args.label.clone(),
         date: jiff::Timestamp::from_microsecond(now)?.to_string(),

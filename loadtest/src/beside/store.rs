@@ -2,7 +2,7 @@
 
 use crate::bench::k2v;
 use crate::client::Settings;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, beside};
 use crate::peer::{
     Daemon, Garage, GarageNode, Running, free_addresses, output, start_minio, start_seaweedfs, stop,
 };
@@ -93,11 +93,7 @@ impl Recipe {
     /// The program `hayloft` beside this one.
     pub(super) fn hayloft(no_encryption: bool) -> Self {
         let name = if no_encryption { "unencrypted" } else { "hayloft" };
-        Self {
-            name: name.into(),
-            kind: Kind::Hayloft { no_encryption },
-            program: crate::cluster::beside("hayloft"),
-        }
+        Self { name: name.into(), kind: Kind::Hayloft { no_encryption }, program: beside("hayloft") }
     }
 
     /// What the program says of its version.
@@ -140,14 +136,8 @@ impl Recipe {
             }
             Kind::Seaweedfs => Process::peer(start_seaweedfs(env, program, &dir, copies).await?),
         };
-        Ok(Store {
-            name: self.name.clone(),
-            version,
-            promise: self.kind.promise(copies),
-            settings,
-            pids,
-            process,
-        })
+        let promise = self.kind.promise(copies);
+        Ok(Store { name: self.name.clone(), version, promise, settings, pids, process })
     }
 }
 

@@ -80,16 +80,14 @@ pub fn causal(writes: &[CausalWrite], reads: &[CausalRead]) -> Vec<CausalFault> 
             let due = before && !write.deletes && !read.shown.contains(&write.value);
             if due && !writes.superseded(&read.key, write.value, read.end) {
                 let (key, value) = (read.key.clone(), write.value);
-                faults.push((
-                    key,
-                    format!("value {value}, acknowledged and not superseded, is lost to {read:?}"),
-                ));
+                let what = format!("value {value}, acknowledged and not superseded, is lost to {read:?}");
+                faults.push((key, what));
             }
         }
         for value in &read.shown {
             let is_it =
-                |write: &&&CausalWrite| write.value == *value && !write.deletes && write.begun <= read.end;
-            if !writes.of(&read.key).iter().any(|write| is_it(&write)) {
+                |write: &&CausalWrite| write.value == *value && !write.deletes && write.begun <= read.end;
+            if !writes.of(&read.key).iter().any(is_it) {
                 faults.push((read.key.clone(), format!("value {value} was never written, by {read:?}")));
             }
             if writes.is_gone(&read.key, *value, read.start) {

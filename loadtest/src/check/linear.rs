@@ -132,14 +132,12 @@ const NOBODY_SAW: u64 = u64::MAX;
 fn prepared(calls: &[Call]) -> Vec<Call> {
     let mut seen: HashSet<u64> = HashSet::default();
     for call in calls {
-        seen.extend(match call.when {
-            When::Is(value) => Some(value),
-            _ => None,
-        });
-        seen.extend(match call.ended {
-            Ended::Failed(Saw::Exactly(value)) => value,
-            _ => None,
-        });
+        if let When::Is(value) = call.when {
+            seen.insert(value);
+        }
+        if let Ended::Failed(Saw::Exactly(value)) = call.ended {
+            seen.extend(value);
+        }
     }
     let mut calls = calls.to_vec();
     for call in &mut calls {

@@ -49,12 +49,9 @@ pub fn listing(
 
 #[cfg(test)]
 mod tests {
+    use super::super::testing::ms;
     use super::*;
     use crate::history::{History, Outcome};
-
-    const fn ms(millis: u64) -> Duration {
-        Duration::from_millis(millis)
-    }
 
     /// `a` is there with 5 bytes, `b` was deleted, `c` is unknown with 7 bytes.
     fn keys() -> BTreeMap<String, KeyHistory> {

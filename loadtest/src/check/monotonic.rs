@@ -85,38 +85,19 @@ pub fn monotonic(name: &str, key: &KeyHistory) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::testing::{generation, ms};
     use super::*;
     use crate::history::{Read, Write};
 
-    const fn ms(millis: u64) -> Duration {
-        Duration::from_millis(millis)
-    }
-
-    const fn generation(number: u64) -> State {
-        State::Present { generation: number, len: 1 }
-    }
-
     fn judge(writes: &[(u64, u64, u64)], reads: &[(u64, u64, u64)]) -> usize {
-        let key = KeyHistory {
-            writes: writes
-                .iter()
-                .map(|(number, start, end)| Write {
-                    state: generation(*number),
-                    start: ms(*start),
-                    end: Some(ms(*end)),
-                    outcome: Outcome::Acked,
-                })
-                .collect(),
-            reads: reads
-                .iter()
-                .map(|(number, start, end)| Read {
-                    state: generation(*number),
-                    start: ms(*start),
-                    end: ms(*end),
-                })
-                .collect(),
-            absence_superseded: false,
-        };
+        let mut key = KeyHistory::default();
+        for &(number, start, end) in writes {
+            let state = generation(number);
+            key.writes.push(Write { state, start: ms(start), end: Some(ms(end)), outcome: Outcome::Acked });
+        }
+        for &(number, start, end) in reads {
+            key.reads.push(Read { state: generation(number), start: ms(start), end: ms(end) });
+        }
         monotonic("k", &key).len()
     }
 

@@ -68,16 +68,9 @@ pub fn forget(key: &KeyHistory, now: Duration) -> KeyHistory {
 
 #[cfg(test)]
 mod tests {
+    use super::super::testing::{generation, ms};
     use super::*;
     use proptest::prelude::*;
-
-    const fn ms(millis: u64) -> Duration {
-        Duration::from_millis(millis)
-    }
-
-    const fn generation(number: u64) -> State {
-        State::Present { generation: number, len: 1 }
-    }
 
     fn acked(state: State, start: u64, end: u64) -> Write {
         Write { state, start: ms(start), end: Some(ms(end)), outcome: Outcome::Acked }

@@ -1,10 +1,12 @@
-//! Small clusters for the tests of the checks.
+//! Small clusters, times and states for the tests of the checks.
 
 use super::cluster::{ClusterView, NodeView, RowState};
+use crate::history::State;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Parameters, Role, ZoneRedundancy, compute};
 use hayloft_common::schema::TableId;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// So many nodes in zones of their own, with three copies of everything and nothing stored.
 pub(super) fn cluster(nodes: u8) -> ClusterView {
@@ -23,4 +25,12 @@ pub(super) fn cluster(nodes: u8) -> ClusterView {
 pub(super) fn row(node: &mut NodeView, key: &[u8], hash: u128, live: bool) {
     let key = [&[0, 0, 0, 1][..], key].concat();
     node.rows.insert((TableId::Object, key), RowState { hash, live, stays: false });
+}
+
+pub(super) const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+pub(super) const fn generation(number: u64) -> State {
+    State::Present { generation: number, len: 1 }
 }

@@ -63,12 +63,7 @@ impl K2v {
         let shared = Shared {
             env,
             endpoints: hosts.into_iter().map(|host| (host, Mutex::default())).collect(),
-            credentials: Credentials {
-                access_key: settings.access_key.clone(),
-                secret_key: settings.secret_key.clone(),
-                region: settings.region.clone(),
-                service: "k2v",
-            },
+            credentials: settings.credentials("k2v"),
             bucket: settings.bucket.clone(),
             timeout: settings.timeout,
             next: AtomicUsize::new(0),

@@ -54,6 +54,13 @@ pub struct Settings {
     pub timeout: Duration,
 }
 
+impl Settings {
+    fn credentials(&self, service: &'static str) -> Credentials {
+        let Self { access_key, secret_key, region, .. } = self.clone();
+        Credentials { access_key, secret_key, region, service }
+    }
+}
+
 /// A client bound to one bucket; cheap to clone.
 #[derive(Clone)]
 pub struct S3 {
@@ -80,8 +87,13 @@ struct Call {
     payload: Option<Payload>,
     /// Counts the bytes of the body that were handed to the connection.
     sent: Option<Arc<AtomicU64>>,
-    /// Bytes expected in the answer, for the time limit.
-    expect: u64,
+}
+
+impl Call {
+    /// A request for the object `key`.
+    fn object(method: http::Method, key: &str) -> Self {
+        Self { method, key: Some(key.into()), ..Self::default() }
+    }
 }
 
 /// The head of an answer, its body still to be read.
@@ -105,7 +117,7 @@ impl Answer {
     }
 }
 
-fn pair(name: &str, value: impl ToString) -> (String, String) {
+pub(crate) fn pair(name: &str, value: impl ToString) -> (String, String) {
     (name.to_owned(), value.to_string())
 }
 
@@ -130,12 +142,7 @@ impl S3 {
         Ok(Self {
             env,
             endpoints: Arc::new(endpoints),
-            credentials: Arc::new(Credentials {
-                access_key: settings.access_key.clone(),
-                secret_key: settings.secret_key.clone(),
-                region: settings.region.clone(),
-                service: "s3",
-            }),
+            credentials: Arc::new(settings.credentials("s3")),
             bucket: settings.bucket.as_str().into(),
             next: Arc::new(AtomicUsize::new(0)),
             only: None,
@@ -256,7 +263,7 @@ impl S3 {
 
     /// Sends a call and reads its short answer.
     async fn run(&self, call: Call) -> Result<(Response<()>, Bytes), Error> {
-        let bytes = call.payload.as_ref().map_or(0, Payload::len).max(call.expect);
+        let bytes = call.payload.as_ref().map_or(0, Payload::len);
         self.limited(bytes, async {
             let answer = self.start(call).await?;
             let mut head = Response::new(());

@@ -119,21 +119,14 @@ impl S3 {
     /// Stores an object if there is none of this name (`If-None-Match: *`); a service refuses with 412 where there is.
     pub async fn put_new(&self, key: &str, payload: Payload) -> Result<String, Error> {
         let headers = vec![pair("if-none-match", "*")];
-        let call = Call {
-            method: Method::PUT,
-            key: Some(key.into()),
-            headers,
-            payload: Some(payload),
-            ..Call::default()
-        };
+        let call = Call { headers, payload: Some(payload), ..Call::object(Method::PUT, key) };
         etag(&self.run(call).await?.0)
     }
 
     /// Reads a whole object without comparing it. Returns how long the first byte of its content took, and the rest.
     pub async fn get_timed(&self, key: &str) -> Result<(Duration, Delivery), Error> {
         let start = self.env.now();
-        let call = Call { method: Method::GET, key: Some(key.into()), ..Call::default() };
-        let mut answer = self.limited(0, self.start(call)).await?;
+        let mut answer = self.limited(0, self.start(Call::object(Method::GET, key))).await?;
         let head = answer.head()?;
         self.limited(head.len, async {
             let (mut bytes, mut first) = (0, None);
@@ -166,14 +159,8 @@ impl S3 {
         metadata: &[(&str, &str)],
         sent: Option<Arc<AtomicU64>>,
     ) -> Result<String, Error> {
-        let call = Call {
-            method: Method::PUT,
-            key: Some(key.into()),
-            headers: metadata_headers(metadata),
-            payload: Some(payload),
-            sent,
-            ..Call::default()
-        };
+        let headers = metadata_headers(metadata);
+        let call = Call { headers, payload: Some(payload), sent, ..Call::object(Method::PUT, key) };
         etag(&self.run(call).await?.0)
     }
 
@@ -184,20 +171,14 @@ impl S3 {
             If::Absent => pair("if-none-match", "*"),
             If::Etag(etag) => pair("if-match", etag),
         };
-        let call = Call {
-            method: Method::PUT,
-            key: Some(key.into()),
-            headers: vec![header],
-            payload: Some(Payload::Bytes(bytes)),
-            ..Call::default()
-        };
+        let payload = Some(Payload::Bytes(bytes));
+        let call = Call { headers: vec![header], payload, ..Call::object(Method::PUT, key) };
         etag(&self.run(call).await?.0)
     }
 
     /// A short object's ETag and content.
     pub async fn fetch(&self, key: &str) -> Result<(String, Bytes), Error> {
-        let call = Call { method: Method::GET, key: Some(key.into()), ..Call::default() };
-        let (head, body) = self.run(call).await?;
+        let (head, body) = self.run(Call::object(Method::GET, key)).await?;
         Ok((etag(&head)?, body))
     }
 
@@ -208,7 +189,7 @@ impl S3 {
         key: &str,
         expected: impl FnOnce(&Head) -> Result<Option<Content>, Error>,
     ) -> Result<Delivery, Error> {
-        let call = Call { method: Method::GET, key: Some(key.into()), ..Call::default() };
+        let call = Call::object(Method::GET, key);
         // The size is not known before the answer's head: the time limit is set anew for the body.
         let answer = self.limited(0, self.start(call)).await?;
         let bytes = answer.head()?.len;
@@ -235,12 +216,7 @@ impl S3 {
     ) -> Result<Delivery, Error> {
         let wanted = range.end.saturating_sub(range.start);
         let header = format!("bytes={}-{}", range.start, range.end.saturating_sub(1));
-        let call = Call {
-            method: Method::GET,
-            key: Some(key.into()),
-            headers: vec![pair("range", header)],
-            ..Call::default()
-        };
+        let call = Call { headers: vec![pair("range", header)], ..Call::object(Method::GET, key) };
         let expected = |head: &Head| {
             if content.is_some() && head.len != wanted {
                 return Err(Error::WrongContent(format!("{} bytes for a range of {wanted}", head.len)));
@@ -252,7 +228,7 @@ impl S3 {
 
     /// An object's head.
     pub async fn head(&self, key: &str) -> Result<Head, Error> {
-        let call = Call { method: Method::HEAD, key: Some(key.into()), ..Call::default() };
+        let call = Call::object(Method::HEAD, key);
         self.limited(0, async {
             let answer = self.start(call).await?;
             let head = answer.head()?;
@@ -264,8 +240,7 @@ impl S3 {
 
     /// Deletes an object; one that is not there is fine, as S3 has it.
     pub async fn delete(&self, key: &str) -> Result<(), Error> {
-        let call = Call { method: Method::DELETE, key: Some(key.into()), ..Call::default() };
-        self.run(call).await.map(|_| ())
+        self.run(Call::object(Method::DELETE, key)).await.map(|_| ())
     }
 
     /// Deletes at most 1000 objects in one request; the first one refused becomes the error.
@@ -322,12 +297,7 @@ impl S3 {
     /// Copies an object of this bucket; metadata goes along.
     pub async fn copy(&self, from: &str, to: &str) -> Result<(), Error> {
         let source = super::sign::encode_path(&format!("/{}/{from}", self.bucket()));
-        let call = Call {
-            method: Method::PUT,
-            key: Some(to.into()),
-            headers: vec![pair("x-amz-copy-source", source)],
-            ..Call::default()
-        };
+        let call = Call { headers: vec![pair("x-amz-copy-source", source)], ..Call::object(Method::PUT, to) };
         self.run(call).await.map(|_| ())
     }
 
@@ -344,19 +314,14 @@ impl S3 {
         headers.push(pair("x-amz-copy-source", source));
         headers.push(pair("x-amz-copy-source-if-match", etag));
         headers.push(pair("x-amz-metadata-directive", "REPLACE"));
-        let call = Call { method: Method::PUT, key: Some(to.into()), headers, ..Call::default() };
+        let call = Call { headers, ..Call::object(Method::PUT, to) };
         self.run(call).await.map(|_| ())
     }
 
     /// Starts a multipart upload; returns its id.
     pub async fn create_upload(&self, key: &str, metadata: &[(&str, &str)]) -> Result<String, Error> {
-        let call = Call {
-            method: Method::POST,
-            key: Some(key.into()),
-            query: vec![pair("uploads", "")],
-            headers: metadata_headers(metadata),
-            ..Call::default()
-        };
+        let query = vec![pair("uploads", "")];
+        let call = Call { query, headers: metadata_headers(metadata), ..Call::object(Method::POST, key) };
         let result: InitiateResult = xml::parse(&self.run(call).await?.1)?;
         Ok(result.upload_id)
     }
@@ -369,13 +334,8 @@ impl S3 {
         number: u16,
         payload: Payload,
     ) -> Result<String, Error> {
-        let call = Call {
-            method: Method::PUT,
-            key: Some(key.into()),
-            query: vec![pair("partNumber", number), pair("uploadId", upload)],
-            payload: Some(payload),
-            ..Call::default()
-        };
+        let query = vec![pair("partNumber", number), pair("uploadId", upload)];
+        let call = Call { query, payload: Some(payload), ..Call::object(Method::PUT, key) };
         etag(&self.run(call).await?.0)
     }
 
@@ -386,20 +346,15 @@ impl S3 {
         upload: &str,
         parts: &[(u16, String)],
     ) -> Result<(), Error> {
-        let call = Call {
-            method: Method::POST,
-            key: Some(key.into()),
-            query: vec![pair("uploadId", upload)],
-            payload: Some(Payload::Bytes(xml::complete_upload(parts).into())),
-            ..Call::default()
-        };
+        let payload = Some(Payload::Bytes(xml::complete_upload(parts).into()));
+        let call = Call { query: vec![pair("uploadId", upload)], payload, ..Call::object(Method::POST, key) };
         self.run(call).await.map(|_| ())
     }
 
     /// Gives up an upload.
     pub async fn abort_upload(&self, key: &str, upload: &str) -> Result<(), Error> {
         let query = vec![pair("uploadId", upload)];
-        let call = Call { method: Method::DELETE, key: Some(key.into()), query, ..Call::default() };
+        let call = Call { query, ..Call::object(Method::DELETE, key) };
         self.run(call).await.map(|_| ())
     }
 

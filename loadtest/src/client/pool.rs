@@ -86,12 +86,7 @@ impl Endpoint {
 
     fn idle(&self) -> Option<Connection> {
         let mut idle = self.idle.lock();
-        while let Some(connection) = idle.pop() {
-            if connection.is_ready() {
-                return Some(connection);
-            }
-        }
-        None
+        std::iter::from_fn(|| idle.pop()).find(SendRequest::is_ready)
     }
 
     /// Sends a request, on an idle connection where there is one, and waits for the head of the answer.

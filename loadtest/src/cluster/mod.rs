@@ -135,7 +135,7 @@ impl Cluster {
                 Role::Gateway => &mut gateways,
                 Role::Storage => &mut storage,
             };
-            let log = dir.join("log");
+            let (log, has_clock_skew) = (dir.join("log"), false);
             list.push(Member {
                 name,
                 pid,
@@ -146,7 +146,7 @@ impl Cluster {
                 zone,
                 node_id,
                 spare,
-                has_clock_skew: false,
+                has_clock_skew,
             });
         }
         ensure!(

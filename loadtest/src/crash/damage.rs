@@ -46,19 +46,15 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     }
     let mut random = SmallRng::seed_from_u64(setup.seed);
     let mut counts = [0; 3];
-    let mut left = files.len();
-    while left > 0 && counts.iter().sum::<usize>() < MOST_FILES {
+    while !files.is_empty() && counts.iter().sum::<usize>() < MOST_FILES {
         let path = files.swap_remove(random.random_range(0..files.len()));
-        left = files.len();
         let kind = random.random_range(0..3);
         if harm(&path, kind, &mut random).with_context(|| path.display().to_string())? {
             counts[kind] += 1;
         }
     }
-    println!(
-        "  {}: {} files with a flipped bit, {} truncated, {} removed",
-        node.name, counts[0], counts[1], counts[2]
-    );
+    let [flipped, truncated, removed] = counts;
+    println!("  {}: {flipped} files with a flipped bit, {truncated} truncated, {removed} removed", node.name);
     for _ in 0..3 {
         verify(setup, &site, &keys, args.monotonic).await.context("after the damage")?;
     }
@@ -69,12 +65,9 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     no_failures(&site)?;
     verify(setup, &site, &keys, args.monotonic).await.context("with all disks again")?;
     Ok(format!(
-        "{} damaged files ({} flipped, {} truncated, {} removed), every read right; repaired: {} reads right from that \
+        "{} damaged files ({flipped} flipped, {truncated} truncated, {removed} removed), every read right; repaired: {} reads right from that \
          node alone",
         counts.iter().sum::<usize>(),
-        counts[0],
-        counts[1],
-        counts[2],
         alone.reads
     ))
 }

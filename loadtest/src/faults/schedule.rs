@@ -58,15 +58,8 @@ impl<'a> Schedule<'a> {
         let membership = Membership::initial(&bed.processes.cluster.storage)?;
         // The constant keeps faults independent of a workload with the same seed.
         let random = SmallRng::seed_from_u64(seed ^ 0xc4a0);
-        Ok(Self {
-            bed,
-            injected: Vec::new(),
-            is_degraded: false,
-            preset,
-            random,
-            membership,
-            turns: Vec::new(),
-        })
+        let (injected, turns) = (Vec::new(), Vec::new());
+        Ok(Self { bed, injected, is_degraded: false, preset, random, membership, turns })
     }
 
     /// How often each fault was injected.

@@ -5,7 +5,7 @@ use super::target::Target;
 use super::work::{Kind, Scale, Work};
 use super::{Pace, Plan, engine, series};
 use crate::client::{S3, Settings};
-use crate::report::{Operation, Run, Table};
+use crate::report::{Operation, Run, Table, ratio};
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use hayloft_common::env::Env;
@@ -121,13 +121,8 @@ pub async fn run(env: &Env, args: &SideBySide) -> Result<()> {
             let mut run = series::summary(&samples, plan.measured)?;
             (run.store, run.workload) = (subject.name.clone(), format!("mixed {}", round + 1));
             (run.pace, run.error_kinds) = (plan.pace.to_string(), errors);
-            println!(
-                "{} round {}: {:.1} requests/s, {} failed",
-                run.store,
-                round + 1,
-                run.ops_per_second,
-                run.failed
-            );
+            let Run { store, ops_per_second, failed, .. } = &run;
+            println!("{store} round {}: {ops_per_second:.1} requests/s, {failed} failed", round + 1);
             runs.push(run);
         }
     }
@@ -140,10 +135,6 @@ pub async fn run(env: &Env, args: &SideBySide) -> Result<()> {
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())
-}
-
-fn ratio(a: f64, b: f64) -> String {
-    if a > 0.0 { format!("×{:.2}", b / a) } else { "-".into() }
 }
 
 fn calls_table(operations: &[Operation]) -> Table {

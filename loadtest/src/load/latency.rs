@@ -171,7 +171,7 @@ impl Turn<'_> {
 
     /// Does one call; returns how long it took.
     pub(super) async fn call(&self, index: u64) -> Result<Duration, Error> {
-        let (s3, key) = (self.s3, self.key(index));
+        let (s3, key, (partition, sort)) = (self.s3, self.key(index), self.item(index));
         // What a call needs is made right before it and is not counted.
         let mut upload = String::new();
         let mut parts = Vec::new();
@@ -186,7 +186,6 @@ impl Turn<'_> {
             _ => {}
         }
         let start = self.env.now();
-        let took = |env: &Env| env.now().saturating_sub(start);
         match self.kind {
             Kind::ListBuckets => s3.list_buckets().await.map(|_| ())?,
             Kind::ListObjects => {
@@ -208,20 +207,11 @@ impl Turn<'_> {
             Kind::UploadPart => self.part(index, &upload).await.map(|_| ())?,
             Kind::CompleteUpload => s3.complete_upload(&key, &upload, &parts).await?,
             Kind::FirstByte(_) => return Ok(s3.get_timed(&self.key(0)).await?.0),
-            Kind::ItemPut => {
-                let (partition, sort) = self.item(index);
-                self.k2v()?.insert(&partition, &sort, None, vec![7; VALUE]).await?;
-            }
-            Kind::ItemGet => {
-                let (partition, sort) = self.item(index);
-                self.k2v()?.read(&partition, &sort).await.map(|_| ())?;
-            }
-            Kind::ItemPoll => {
-                let (partition, sort) = self.item(index);
-                return wake(self.env, self.k2v()?, &partition, &sort).await;
-            }
+            Kind::ItemPut => self.k2v()?.insert(&partition, &sort, None, vec![7; VALUE]).await?,
+            Kind::ItemGet => self.k2v()?.read(&partition, &sort).await.map(|_| ())?,
+            Kind::ItemPoll => return wake(self.env, self.k2v()?, &partition, &sort).await,
         }
-        Ok(took(self.env))
+        Ok(self.env.now().saturating_sub(start))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::lock::{Lease, beat};
 use super::target::Target;
-use crate::client::{Content, Effect, Error, K2v, Payload, S3};
+use crate::client::{Content, Effect, Error, K2v, Payload};
 use hayloft_common::env::Env;
 use std::time::Duration;
 
@@ -26,10 +26,6 @@ pub enum Op {
     Put {
         key: String,
         size: u64,
-    },
-    /// Only if there is none of this name.
-    PutNew {
-        key: String,
     },
     Get {
         key: String,
@@ -91,7 +87,6 @@ impl Op {
     pub fn name(&self) -> &'static str {
         match self {
             Self::Put { .. } => "put",
-            Self::PutNew { .. } => "put-new",
             Self::Get { .. } => "get",
             Self::GetRange { .. } => "get-range",
             Self::Head { .. } => "head",
@@ -109,6 +104,11 @@ impl Op {
 
     /// Sends it. An object that is not there is an answer as any other: others may have deleted it.
     pub async fn run(&self, target: &Target) -> Result<Done, Error> {
+        let s3 = &target.s3;
+        let absent_is_fine = |result: Result<u64, Error>| match result {
+            Err(error) if error.is_not_found() => Ok(0),
+            other => other,
+        };
         let bytes = match self {
             Self::Lock { key, lease } => {
                 let what = beat(target, key, lease).await?;
@@ -116,35 +116,18 @@ impl Op {
             }
             Self::ItemPut { partition, sort, size } => {
                 let value = sort.bytes().cycle().take(*size).collect();
-                target.k2v()?.insert(partition, sort, None, value).await.map(|()| *size as u64)?
+                target.k2v()?.insert(partition, sort, None, value).await.map(|()| *size as u64)
             }
             Self::ItemGet { partition, sort } => {
-                target.k2v()?.read(partition, sort).await.map(|item| item.body.len() as u64)?
+                target.k2v()?.read(partition, sort).await.map(|item| item.body.len() as u64)
             }
-            Self::ItemList { partition } => target.k2v()?.range(partition, PAGE).await.map(|_| 0)?,
+            Self::ItemList { partition } => target.k2v()?.range(partition, PAGE).await.map(|_| 0),
             Self::ItemPoll { partition, sort } => {
-                wake(&target.env, target.k2v()?, partition, sort).await.map(|_| 0)?
+                wake(&target.env, target.k2v()?, partition, sort).await.map(|_| 0)
             }
-            object => object.run_s3(&target.s3).await?,
-        };
-        Ok(Done { bytes, what: None })
-    }
-
-    async fn run_s3(&self, s3: &S3) -> Result<u64, Error> {
-        let absent_is_fine = |result: Result<u64, Error>| match result {
-            Err(error) if error.is_not_found() => Ok(0),
-            other => other,
-        };
-        match self {
             Self::Put { key, size } => {
                 s3.put(key, Payload::whole(Content::of(key, 1, *size)), &[]).await.map(|_| *size)
             }
-            // Refused: there is one. That is an answer. 501: this store has no conditional writes, so nothing is guarded,
-            // but the load can be measured all the same.
-            Self::PutNew { key } => match s3.put_new(key, Payload::Bytes("lock".into())).await {
-                Err(Error::Service { status: 412 | 409 | 501, .. }) => Ok(0),
-                other => other.map(|_| 0),
-            },
             Self::Get { key } => absent_is_fine(s3.get(key, |_| Ok(None)).await.map(|got| got.bytes)),
             Self::GetRange { key, from, len } => {
                 absent_is_fine(s3.get_range(key, *from..from + len, None).await.map(|got| got.bytes))
@@ -166,12 +149,8 @@ impl Op {
                 let read = s3.get(key, |_| Ok(None)).await?.bytes;
                 s3.put(key, Payload::whole(Content::of(key, 1, *size)), &[]).await.map(|_| read + size)
             }
-            Self::Lock { .. }
-            | Self::ItemPut { .. }
-            | Self::ItemGet { .. }
-            | Self::ItemList { .. }
-            | Self::ItemPoll { .. } => Err(Error::Request("no request to S3".into())),
-        }
+        };
+        Ok(Done { bytes: bytes?, what: None })
     }
 }
 

@@ -70,12 +70,8 @@ pub async fn weigh(
             tokio::time::sleep(SETTLE).await;
             let others = idle * env.now().saturating_sub(began).as_secs_f64();
             let bytes = ((sent() - before) as f64 - others).max(0.0) / calls as f64;
-            weights.push(Weight {
-                store: subject.name.clone(),
-                operation: (*name).to_owned(),
-                bytes,
-                needed: *needed,
-            });
+            let (store, operation) = (subject.name.clone(), (*name).to_owned());
+            weights.push(Weight { store, operation, bytes, needed: *needed });
         }
     }
     Ok(weights)

@@ -133,7 +133,7 @@ impl Client {
             }
             state.write = self.shared.env.random_u64();
             self.tries += 1;
-            match self.shared.note(s3.put_if(&self.key, state.bytes()?, If::Etag(&etag)).await).0 {
+            match self.shared.note(s3.put_if(&self.key, state.bytes()?, If::Etag(&etag)).await) {
                 Outcome::Written => {
                     self.resolved += u64::from(is_done);
                     return Ok(true);

@@ -80,23 +80,19 @@ impl Shared {
         self.s3.pinned((n + attempt) as usize)
     }
 
-    pub(super) fn note<T>(&self, result: Result<T, Error>) -> (Outcome, Option<T>) {
-        let (kind, outcome, value) = match result {
-            Ok(value) => ("200".to_owned(), Outcome::Written, Some(value)),
-            Err(error) => {
-                let outcome = match (error.code(), error.effect()) {
-                    (Some("PreconditionFailed" | "NoSuchKey"), _) => Outcome::Refused,
-                    (_, Effect::None) => Outcome::Again,
-                    (_, Effect::Unknown) => Outcome::Unknown,
-                };
-                if matches!(outcome, Outcome::Unknown) {
-                    self.first.lock().entry(error.kind()).or_insert_with(|| error.to_string());
-                }
-                (error.kind(), outcome, None)
-            }
-        };
+    /// Counts the response to a conditional write, and classifies it.
+    pub(super) fn note<T>(&self, result: Result<T, Error>) -> Outcome {
+        let kind = result.as_ref().map_or_else(Error::kind, |_| "200".to_owned());
         *self.answers.lock().entry(kind).or_default() += 1;
-        (outcome, value)
+        let Err(error) = result else { return Outcome::Written };
+        match (error.code(), error.effect()) {
+            (Some("PreconditionFailed" | "NoSuchKey"), _) => Outcome::Refused,
+            (_, Effect::None) => Outcome::Again,
+            (_, Effect::Unknown) => {
+                self.first.lock().entry(error.kind()).or_insert_with(|| error.to_string());
+                Outcome::Unknown
+            }
+        }
     }
 
     /// Creates an object unless it exists. Retries until the answer is definite.
@@ -105,7 +101,7 @@ impl Shared {
         let (mut attempt, mut unknown) = (0, false);
         loop {
             let put = self.client(client, attempt).put_if(&key, body.clone(), If::Absent).await;
-            match self.note(put).0 {
+            match self.note(put) {
                 Outcome::Written => return Ok(Answer { won: true, unknown }),
                 Outcome::Refused => return Ok(Answer { won: false, unknown }),
                 Outcome::Again => {}

@@ -75,13 +75,8 @@ pub fn bars(groups: &[Group], top: f64, unit: &str, guides: &[(f64, String)]) ->
             short(tick)
         );
     }
-    let _ = write!(
-        svg,
-        "<text class=tick x={:.1} y={:.1}>{}</text>",
-        left + width + 26.0,
-        height - 8.0,
-        escape(unit)
-    );
+    let (unit_x, unit_y) = (left + width + 26.0, height - 8.0);
+    let _ = write!(svg, "<text class=tick x={unit_x:.1} y={unit_y:.1}>{}</text>", escape(unit));
     for (value, name) in guides.iter().filter(|(value, _)| *value <= top) {
         let _ = write!(
             svg,
@@ -110,22 +105,12 @@ pub fn bars(groups: &[Group], top: f64, unit: &str, guides: &[(f64, String)]) ->
                 line - 2.0
             );
             for end in [bar.min, bar.p99, bar.max].into_iter().filter(|value| *value <= top) {
-                let _ = write!(
-                    svg,
-                    "<line class=whisker x1={0:.1} x2={0:.1} y1={1:.1} y2={2:.1} />",
-                    x(end),
-                    centre - 4.0,
-                    centre + 4.0
-                );
+                let (at, y1, y2) = (x(end), centre - 4.0, centre + 4.0);
+                let _ = write!(svg, "<line class=whisker x1={at:.1} x2={at:.1} y1={y1:.1} y2={y2:.1} />");
             }
             let beyond = if bar.max > top { format!(" (max {} →)", short(bar.max)) } else { String::new() };
-            let _ = write!(
-                svg,
-                "<text class=value x={:.1} y={:.1}>{}{beyond}</text>",
-                to + 6.0,
-                centre + 4.0,
-                short(bar.mean)
-            );
+            let (label_x, label_y, label) = (to + 6.0, centre + 4.0, short(bar.mean));
+            let _ = write!(svg, "<text class=value x={label_x:.1} y={label_y:.1}>{label}{beyond}</text>");
             y += line;
         }
         y += gap;
@@ -181,22 +166,12 @@ pub fn lines(frame: &Frame, lines: &[Line]) -> String {
         );
     }
     for tick in ticks(end, (frame.width / 80.0).max(2.0)) {
-        let _ = write!(
-            svg,
-            "<text class=tick x={:.1} y={:.1} text-anchor=middle>{}</text>",
-            x(tick),
-            frame.height - 14.0,
-            short(tick)
-        );
+        let (at, baseline, label) = (x(tick), frame.height - 14.0, short(tick));
+        let _ = write!(svg, "<text class=tick x={at:.1} y={baseline:.1} text-anchor=middle>{label}</text>");
     }
-    let _ = write!(
-        svg,
-        "<text class=tick x={:.1} y={:.1} text-anchor=end>{}, over {}</text>",
-        left + wide,
-        frame.height - 2.0,
-        escape(&frame.y_unit),
-        escape(&frame.x_unit)
-    );
+    let units = format!("{}, over {}", escape(&frame.y_unit), escape(&frame.x_unit));
+    let (units_x, units_y) = (left + wide, frame.height - 2.0);
+    let _ = write!(svg, "<text class=tick x={units_x:.1} y={units_y:.1} text-anchor=end>{units}</text>");
     for (number, (at, name)) in frame.marks.iter().enumerate() {
         let _ = write!(
             svg,

@@ -101,13 +101,8 @@ impl Operation {
     /// One line while the measurement goes on.
     pub fn line(&self) -> String {
         let stores = self.stores.iter().map(|(store, bars)| {
-            let mut text = format!(
-                "{store}: min {} mean {} p99 {} max {}",
-                ms(bars.min_ms),
-                ms(bars.mean_ms),
-                ms(bars.p99_ms),
-                ms(bars.max_ms)
-            );
+            let [min, mean, p99, max] = [bars.min_ms, bars.mean_ms, bars.p99_ms, bars.max_ms].map(ms);
+            let mut text = format!("{store}: min {min} mean {mean} p99 {p99} max {max}");
             if bars.errors > 0 {
                 // Writing to a string cannot fail.
                 let _ = write!(text, " ({} errors {:?})", bars.errors, bars.error_kinds);

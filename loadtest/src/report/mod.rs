@@ -8,8 +8,8 @@ mod table;
 
 pub use load::{Bars, Mark, Operation, Run, Second};
 pub use machine::Machine;
-pub(crate) use result::HEADS;
 pub use result::{Case, Latency, Report, RoleUsage, compare};
+pub(crate) use result::{HEADS, ratio};
 pub use table::{Table, bytes_text, duration_text};
 
 use anyhow::{Context as _, Result};

@@ -101,30 +101,19 @@ impl Case {
     }
 }
 
+pub(crate) fn ratio(old: f64, new: f64) -> String {
+    if old > 0.0 { format!("×{:.2}", new / old) } else { "-".into() }
+}
+
 /// A table of two reports, with ratios second to first, for the cases that both have.
 pub fn compare(first: &Report, second: &Report) -> Table {
     let name = |report: &Report, other: &str| {
         if report.label.is_empty() { other.to_owned() } else { report.label.clone() }
     };
     let (a, b) = (name(first, "A"), name(second, "B"));
-    let mut table = Table::new([
-        "case".into(),
-        format!("op/s {a}"),
-        format!("op/s {b}"),
-        "ratio".into(),
-        format!("p50 {a}"),
-        format!("p50 {b}"),
-        "ratio".into(),
-        format!("p99 {a}"),
-        format!("p99 {b}"),
-        "ratio".into(),
-        format!("server CPU µs/op {a}"),
-        format!("server CPU µs/op {b}"),
-        "ratio".into(),
-    ]);
-    let ratio = |old: f64, new: f64| {
-        if old > 0.0 { format!("×{:.2}", new / old) } else { "-".into() }
-    };
+    let heads = ["op/s", "p50", "p99", "server CPU µs/op"]
+        .map(|metric| [format!("{metric} {a}"), format!("{metric} {b}"), "ratio".to_owned()]);
+    let mut table = Table::new(std::iter::once("case".to_owned()).chain(heads.into_iter().flatten()));
     let server = |case: &Case| {
         let roles = case.usage.iter().filter(|(role, _)| *role != "client");
         roles.map(|(_, usage)| usage.cpu_us_per_op).sum::<f64>()

@@ -29,8 +29,6 @@ pub struct Shape {
     pub no_encryption: bool,
     /// Added to the configuration of storage nodes.
     pub storage_toml: String,
-    /// Added to the configuration of gateways.
-    pub gateway_toml: String,
 }
 
 impl Shape {
@@ -50,12 +48,11 @@ impl Shape {
         if self.no_encryption {
             arguments.push("--no-encryption".into());
         }
-        for (name, text) in [("storage", &self.storage_toml), ("gateway", &self.gateway_toml)] {
-            if !text.is_empty() {
-                let path = dir.join(format!("{name}.toml"));
-                std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-                arguments.extend([format!("--{name}-toml"), path.display().to_string()]);
-            }
+        if !self.storage_toml.is_empty() {
+            let path = dir.join("storage.toml");
+            std::fs::write(&path, &self.storage_toml)
+                .with_context(|| format!("cannot write {}", path.display()))?;
+            arguments.extend(["--storage-toml".to_owned(), path.display().to_string()]);
         }
         Ok(arguments)
     }

@@ -53,16 +53,8 @@ impl Testbed {
         let processes = Processes::new(file, programs.gateway_bin.clone(), programs.storage_bin.clone())?;
         let s3 = S3::new(env.clone(), &processes.cluster.settings(Duration::from_mins(1)))?;
         let operator = Operator::new(env, &programs.hayloft(), file, &processes.cluster);
-        Ok(Self {
-            env: env.clone(),
-            processes,
-            s3,
-            seed,
-            operator,
-            recovery_limit: limit,
-            dev: None,
-            small_disk: None,
-        })
+        let env = env.clone();
+        Ok(Self { env, processes, s3, seed, operator, recovery_limit: limit, dev: None, small_disk: None })
     }
 
     /// Starts a cluster of our own, in `dir` or in a temporary directory, and waits until it serves.

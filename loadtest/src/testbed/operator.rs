@@ -68,9 +68,7 @@ impl Operator {
 
     /// The JSON that a command prints, also if it ends with a failure.
     pub async fn printed_json(&self, arguments: &[&str], limit: Duration) -> Result<Value> {
-        let mut all = arguments.to_vec();
-        all.push("--json");
-        let output = self.output(&all, limit).await?;
+        let output = self.output(&[arguments, &["--json"]].concat(), limit).await?;
         serde_json::from_slice(&output.stdout).with_context(|| {
             let error = String::from_utf8_lossy(&output.stderr);
             format!("`hayloft {}` did not print JSON: {}", arguments.join(" "), error.trim())
@@ -89,9 +87,7 @@ impl Operator {
 
     /// As [`Operator::json`], bounded by `limit`.
     pub async fn json_within(&self, arguments: &[&str], limit: Duration) -> Result<Value> {
-        let mut all = arguments.to_vec();
-        all.push("--json");
-        let text = self.run_within(&all, limit).await?;
+        let text = self.run_within(&[arguments, &["--json"]].concat(), limit).await?;
         serde_json::from_str(&text)
             .with_context(|| format!("`hayloft {}` did not print JSON", arguments.join(" ")))
     }

@@ -8,7 +8,7 @@ use crate::report::Table;
 use anyhow::{Context as _, Result, ensure};
 use hayloft_common::env::Env;
 use serde::{Deserialize, Serialize};
-use std::process::{Child, Command};
+use std::process::Child;
 use std::time::Duration;
 
 /// The port on which sinks listen.
@@ -78,11 +78,6 @@ impl Drop for Guarded {
     }
 }
 
-/// A command that will run on `host`.
-pub(super) fn command_on(emulator: &Emulator, host: usize, program: &std::path::Path) -> Command {
-    command(&emulator.enter(host), program)
-}
-
 /// Measures throughput from the client to `host` over `streams` connections; bytes a second.
 pub async fn throughput(
     env: &Env,
@@ -93,7 +88,7 @@ pub async fn throughput(
 ) -> Result<f64> {
     let target = format!("{}:{SINK_PORT}", Topology::address(host));
     let program = std::env::current_exe().context("cannot find this program")?;
-    let child = command_on(emulator, host, &program).args(["wan-sink", &target]).spawn();
+    let child = command(&emulator.enter(host), &program).args(["wan-sink", &target]).spawn();
     let _sink = Guarded(child.context("cannot start the sink")?);
     let mut waited = Duration::ZERO;
     while env.net.dial(&target).await.is_err() {
@@ -110,10 +105,7 @@ pub(super) async fn run(env: &Env, emulator: &Emulator, seconds: f64) -> Result<
     let paths = paths(env, topology, 100).await?;
     println!("{}", table(&paths));
     println!("delivered late: {:?}", emulator.lateness());
-    for host in 0..topology.hosts.len() {
-        if host == topology.client() {
-            continue;
-        }
+    for host in (0..topology.hosts.len()).filter(|host| *host != topology.client()) {
         for streams in [1, 4] {
             let rate = throughput(env, emulator, host, streams, Duration::from_secs_f64(seconds)).await?;
             println!(
@@ -131,12 +123,8 @@ pub(super) async fn run(env: &Env, emulator: &Emulator, seconds: f64) -> Result<
     for path in &paths {
         // The middle of a hundred draws lies within a fifth of the jitter.
         let allowed = TOLERANCE_MS + jitter(path) / 5.0 * 2.0;
-        ensure!(
-            path.error_ms() <= allowed,
-            "the round trip to {} is off by {:.2} ms",
-            path.to,
-            path.error_ms()
-        );
+        let error_ms = path.error_ms();
+        ensure!(error_ms <= allowed, "the round trip to {} is off by {error_ms:.2} ms", path.to);
     }
     Ok(paths)
 }

@@ -1,20 +1,13 @@
 //! The command `wan`: builds a network, starts what is asked for in it, and takes it down again.
 
-use super::accuracy;
 use super::args::{WanArgs, Workload, write};
 use super::emulator::Emulator;
-use super::loads;
-use super::netns;
 use super::page::page;
-use super::precedence;
-use super::probe;
-use super::proxy;
 use super::result::WanReport;
-use super::script;
 use super::session::Session;
 use super::store::Store;
 use super::topology::Topology;
-use super::transfers;
+use super::{accuracy, loads, netns, precedence, probe, proxy, script, transfers};
 use crate::faults;
 use crate::load::{Kind, Subject, measure, weigh};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -149,7 +142,7 @@ async fn execute(
     let host = topology.hosts.iter().position(|each| each.name == host);
     let host = host.with_context(|| format!("--exec: there is no such host in {}", topology.name))?;
     let [program, arguments @ ..] = command else { bail!("give the command after `--`") };
-    let command = accuracy::command_on(emulator, host, std::path::Path::new(program));
+    let command = crate::peer::command(&emulator.enter(host), std::path::Path::new(program));
     let mut command = tokio::process::Command::from(command);
     command.args(arguments).stdin(std::process::Stdio::inherit()).kill_on_drop(true);
     let mut child = command.spawn().with_context(|| format!("cannot start {program}"))?;

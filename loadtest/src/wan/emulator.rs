@@ -123,10 +123,15 @@ impl Emulator {
 
     /// Bytes that passed from one zone to another so far.
     pub fn between_zones(&self) -> u64 {
-        let hosts = &self.topology.hosts;
-        let crosses = |pair: usize| hosts[pair / hosts.len()].zone != hosts[pair % hosts.len()].zone;
+        self.sent_to_other_zones(|_| true)
+    }
+
+    /// The part of those bytes that the selected hosts sent.
+    pub(super) fn sent_to_other_zones(&self, is_sender: impl Fn(usize) -> bool) -> u64 {
+        let (hosts, count) = (&self.topology.hosts, self.topology.hosts.len());
+        let counts = |from: usize, to: usize| is_sender(from) && hosts[from].zone != hosts[to].zone;
         let counters = self.counters().into_iter().enumerate();
-        counters.filter(|(pair, _)| crosses(*pair)).map(|(_, counter)| counter.bytes).sum()
+        counters.filter(|(pair, _)| counts(pair / count, pair % count)).map(|(_, link)| link.bytes).sum()
     }
 
     /// How late packets were since the last call.

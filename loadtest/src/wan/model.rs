@@ -180,16 +180,6 @@ impl<P> Network<P> {
         self.nodes.len()
     }
 
-    /// The zone of a host.
-    pub fn zone(&self, host: usize) -> usize {
-        self.nodes[host].zone
-    }
-
-    /// How packets travel from one host to another now.
-    pub fn way(&self, from: usize, to: usize) -> Way {
-        self.ways[self.pair(from, to)]
-    }
-
     /// Packets handed in from now on travel like this.
     pub fn set_way(&mut self, from: usize, to: usize, way: Way) {
         let pair = self.pair(from, to);
@@ -205,11 +195,6 @@ impl<P> Network<P> {
     /// What passed from one host to another so far.
     pub fn counter(&self, from: usize, to: usize) -> Counter {
         self.counters[self.pair(from, to)]
-    }
-
-    /// Packets under way.
-    pub fn under_way(&self) -> usize {
-        self.events.len()
     }
 
     /// A packet is sent at `now`. Hosts that do not exist must not be named.

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::{Pid, Signal};
 use std::fs::{File, OpenOptions};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 use tun_rs::{DeviceBuilder, SyncDevice};
 
 const LOCK: &str = "/run/hayloft-wan.lock";
@@ -30,18 +30,10 @@ pub fn missing() -> Option<String> {
     }
 }
 
-fn run(arguments: &[&str]) -> Result<Output> {
-    Command::new("ip").args(arguments).output().context("cannot start `ip`")
-}
-
 fn ip(arguments: &[&str]) -> Result<String> {
-    let output = run(arguments)?;
-    ensure!(
-        output.status.success(),
-        "`ip {}` failed: {}",
-        arguments.join(" "),
-        String::from_utf8_lossy(&output.stderr).trim()
-    );
+    let output = Command::new("ip").args(arguments).output().context("cannot start `ip`")?;
+    let error = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "`ip {}` failed: {}", arguments.join(" "), error.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 

@@ -3,6 +3,7 @@
 use super::result::{Link, Transfer, WanReport};
 use crate::report::chart::{Bar, COLOURS, Frame, Group, Line, bars, escape, lines, short};
 use crate::report::{Operation, Run};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 const STYLE: &str = "
@@ -265,13 +266,8 @@ fn links(html: &mut String, links: &[Link]) {
     if links.is_empty() {
         return;
     }
-    let mut hosts: Vec<&str> = Vec::new();
-    for name in links.iter().flat_map(|link| [link.from.as_str(), link.to.as_str()]) {
-        if !hosts.contains(&name) {
-            hosts.push(name);
-        }
-    }
-    hosts.sort_unstable();
+    let hosts: BTreeSet<&str> =
+        links.iter().flat_map(|link| [link.from.as_str(), link.to.as_str()]).collect();
     let most = links.iter().map(|link| link.counter.bytes).max().unwrap_or(0).max(1);
     *html += "<h2>Bytes on each link</h2><p class=dim>MB on the wire, from the host on the left to the one above, heads \
               included; packets that were dropped in brackets. All stores together.</p><table><tr><th>";

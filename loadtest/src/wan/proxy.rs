@@ -20,11 +20,6 @@ const LABEL: &str = "TCP proxy between processes, no packets";
 /// Longest wait for the cluster to serve.
 const RECOVERY: Duration = Duration::from_mins(2);
 
-/// The zone of the daemon with this number (from 0), as `hayloft dev` spreads them: in turns.
-fn zone_of(number: usize, zones: usize) -> usize {
-    number % zones
-}
-
 /// Runs the latency chart of Hayloft in this mode.
 pub(super) async fn chart(env: &Env, args: &WanArgs, topology: &Topology) -> Result<()> {
     ensure!(args.peers.is_empty(), "--peer needs the packet-level network (root, /dev/net/tun, ip)");
@@ -46,7 +41,8 @@ pub(super) async fn chart(env: &Env, args: &WanArgs, topology: &Topology) -> Res
     let links = bed.links()?;
     // A host of each zone stands for all of them.
     let host_in = |zone: usize| topology.hosts.iter().position(|host| host.zone == zones[zone]).unwrap_or(0);
-    let names = (0..storage).map(|number| (format!("storage{}", number + 1), zone_of(number, zones.len())));
+    // `hayloft dev` assigns zones round-robin.
+    let names = (0..storage).map(|number| (format!("storage{}", number + 1), number % zones.len()));
     let gateways = (0..zones.len()).map(|number| (format!("gateway{}", number + 1), number));
     let daemons: Vec<_> = names.chain(gateways).collect();
     for (from, from_zone) in &daemons {

@@ -118,14 +118,10 @@ impl WanReport {
         let mut names: Vec<String> = Vec::new();
         let all = self.operations.iter().flat_map(|one| one.stores.keys());
         let all = all.chain(self.transfers.iter().map(|transfer| &transfer.store));
-        for name in all.chain(self.runs.iter().map(|run| &run.store)) {
+        let all = all.chain(self.runs.iter().map(|run| &run.store));
+        for name in all.chain(self.weights.iter().map(|weight| &weight.store)) {
             if !names.contains(name) {
                 names.push(name.clone());
-            }
-        }
-        for weight in &self.weights {
-            if !names.contains(&weight.store) {
-                names.push(weight.store.clone());
             }
         }
         names.sort_by_key(|name| name != "hayloft");
@@ -168,14 +164,8 @@ impl WanReport {
         let mut table = Table::new(heads.map(str::to_owned));
         for weight in &self.weights {
             let ratio = weight.ratio().map_or_else(|| "-".into(), |ratio| format!("{ratio:.2}"));
-            let Weight { store, operation, bytes, needed } = weight;
-            table.row(vec![
-                store.clone(),
-                operation.clone(),
-                format!("{bytes:.0}"),
-                needed.to_string(),
-                ratio,
-            ]);
+            let Weight { store, operation, bytes, needed } = weight.clone();
+            table.row(vec![store, operation, format!("{bytes:.0}"), needed.to_string(), ratio]);
         }
         table
     }
@@ -191,22 +181,9 @@ impl WanReport {
 
     /// Loads, for the terminal.
     pub fn runs_table(&self) -> Table {
-        let heads = [
-            "store",
-            "workload",
-            "pace",
-            "op/s",
-            "MB/s",
-            "operation",
-            "calls",
-            "p50",
-            "p90",
-            "p99",
-            "max",
-            "retried",
-            "failed",
-        ];
-        let mut table = Table::new(heads.map(str::to_owned));
+        let of_run = ["store", "workload", "pace", "op/s", "MB/s"];
+        let of_operation = ["operation", "calls", "p50", "p90", "p99", "max", "retried", "failed"];
+        let mut table = Table::new(of_run.into_iter().chain(of_operation).map(str::to_owned));
         for run in &self.runs {
             let mut first = vec![
                 run.store.clone(),

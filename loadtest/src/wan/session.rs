@@ -11,7 +11,7 @@ use super::{garage, hayloft};
 use crate::cluster::Usage;
 use crate::peer::stop;
 use crate::report::Machine;
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use hayloft_common::env::Env;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -79,22 +79,15 @@ impl Session {
         let home = &topology.hosts[topology.client()].zone;
         let away = paths.iter().filter(|path| path.zone != *home).map(|path| path.measured.mean_ms);
         let nearest = away.fold(f64::INFINITY, f64::min);
-        let mut report = WanReport {
+        let report = WanReport {
             network: "packets".into(),
             tcp: settings(topology),
             round_trip_ms: if nearest.is_finite() { nearest } else { 0.0 },
+            paths,
             ..header
         };
-        report.paths = paths;
-        let mut session = Self {
-            emulator,
-            stores: Vec::new(),
-            report,
-            dir,
-            temporary,
-            counted: Vec::new(),
-            used: BTreeMap::new(),
-        };
+        let (stores, counted, used) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut session = Self { emulator, stores, report, dir, temporary, counted, used };
         println!("starting the stores; logs are in {}", session.dir.display());
         let (dir, emulator) = (&session.dir, &session.emulator);
         if !args.without_hayloft {
@@ -108,13 +101,9 @@ impl Session {
             session.stores.push(store);
         }
         for (name, program) in &args.peers {
-            match name.as_str() {
-                "garage" => {
-                    let store = garage::start(env, emulator, &dir.join("garage"), program).await?;
-                    session.stores.push(store);
-                }
-                other => bail!("--peer {other}: the only peer that can be started is garage"),
-            }
+            ensure!(name == "garage", "--peer {name}: the only peer that can be started is garage");
+            let store = garage::start(env, emulator, &dir.join("garage"), program).await?;
+            session.stores.push(store);
         }
         session.begin();
         Ok(session)

@@ -56,14 +56,7 @@ impl Senders {
 
     /// The bytes that they have sent to other zones so far.
     fn sent(&self, emulator: &Emulator) -> u64 {
-        let hosts = &emulator.topology().hosts;
-        let counts =
-            |from: usize, to: usize| self.hosts.contains(&from) && hosts[from].zone != hosts[to].zone;
-        let counters = emulator.counters().into_iter().enumerate();
-        counters
-            .filter(|(pair, _)| counts(pair / hosts.len(), pair % hosts.len()))
-            .map(|(_, link)| link.bytes)
-            .sum()
+        emulator.sent_to_other_zones(|host| self.hosts.contains(&host))
     }
 }
 

@@ -117,10 +117,7 @@ async fn abandon(site: &Site, key: &str, size: u64, abort: bool) {
         site.s3.upload_part(key, &upload, 1, Payload::whole(content)).await?;
         if abort { site.s3.abort_upload(key, &upload).await } else { Ok(()) }
     };
-    match result.await {
-        Ok(()) => site.succeeded(),
-        Err(error) => site.failed("abandoned upload", &error),
-    }
+    site.count("abandoned upload", &result.await);
 }
 
 async fn list(site: &Site, keys: &Keys) {
@@ -132,10 +129,7 @@ async fn list(site: &Site, keys: &Keys) {
             break result;
         }
     };
-    match result {
-        Ok(_) => site.succeeded(),
-        Err(error) => site.failed("list", &error),
-    }
+    site.count("list", &result);
 }
 
 /// Lists all keys and judges the listing against what was written before and meanwhile.

@@ -156,10 +156,7 @@ impl Site {
         };
         let outcome = outcome(&result);
         self.history.end(pending, outcome, self.env.now());
-        match result {
-            Ok(()) => self.succeeded(),
-            Err(error) => self.failed(if part_size.is_some() { "multipart" } else { "put" }, &error),
-        }
+        self.count(if part_size.is_some() { "multipart" } else { "put" }, &result);
         (state, outcome)
     }
 
@@ -197,10 +194,7 @@ impl Site {
         let result = self.s3.delete(key).await;
         let outcome = outcome(&result);
         self.history.end(pending, outcome, self.env.now());
-        match result {
-            Ok(()) => self.succeeded(),
-            Err(error) => self.failed("delete", &error),
-        }
+        self.count("delete", &result);
         outcome
     }
 }

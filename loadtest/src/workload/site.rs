@@ -81,6 +81,14 @@ impl Site {
         failure.count += 1;
     }
 
+    /// Counts a request as successful or failed.
+    pub(super) fn count<T>(&self, operation: &str, result: &Result<T, crate::client::Error>) {
+        match result {
+            Ok(_) => self.succeeded(),
+            Err(error) => self.failed(operation, error),
+        }
+    }
+
     /// Notes wrong content.
     pub fn wrong_content(&self, key: &str, what: String) {
         self.violations.lock().push(Violation { key: key.to_owned(), what: Fault::Content(what) });
