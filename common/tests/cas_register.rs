@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 /// A small generator of numbers: the same seed, the same walk.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn roll(&mut self, below: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -35,17 +35,17 @@ fn layouts() -> [Layout; 5] {
     ]
 }
 
-fn any_plan(dice: &mut Dice, i: usize) -> Plan {
+fn any_plan(rng: &mut Rng, i: usize) -> Plan {
     let new = Some(10 + i as u8);
-    let (when, new) = match dice.roll(10) {
+    let (when, new) = match rng.roll(10) {
         0 | 1 => (If::Always, new),
         2 => (If::Always, None),
         3 | 4 => (If::Absent, new),
         5 => (If::Never, None),
-        6 => (If::Is(10 + dice.roll(5) as u8), None),
-        _ => (If::Is(10 + dice.roll(5) as u8), new),
+        6 => (If::Is(10 + rng.roll(5) as u8), None),
+        _ => (If::Is(10 + rng.roll(5) as u8), new),
     };
-    Plan { when, new, clock: dice.roll(12) as u64 }
+    Plan { when, new, clock: rng.roll(12) as u64 }
 }
 
 /// The kind of a mishap.
@@ -64,20 +64,20 @@ fn kind(action: Action) -> usize {
 
 /// One random walk of these operations, or of any. The world at its end.
 fn walk(broken: Broken, seed: u64, layout: Layout, plans: Option<&[Plan]>) -> World {
-    let mut dice = Dice(seed.wrapping_mul(0x2545_F491_4F6C_DD1D) | 1);
-    let any: Vec<Plan> = (0..3 + dice.roll(4)).map(|i| any_plan(&mut dice, i)).collect();
+    let mut rng = Rng(seed.wrapping_mul(0x2545_F491_4F6C_DD1D) | 1);
+    let any: Vec<Plan> = (0..3 + rng.roll(4)).map(|i| any_plan(&mut rng, i)).collect();
     let plans = plans.unwrap_or(&any);
     let mut world = World::new(broken, layout, plans, false, 5);
-    let (rough, moving, patience) = (2 + dice.roll(12), 2 + dice.roll(20), 1 + dice.roll(12));
+    let (fault_odds, moving, start_odds) = (2 + rng.roll(12), 2 + rng.roll(20), 1 + rng.roll(12));
     // Not every walk has every kind of mishap: some need many of one kind and none of another.
-    let kinds = dice.roll(1 << 8) | dice.roll(1 << 8);
-    for _ in 0..60 + dice.roll(300) {
+    let kinds = rng.roll(1 << 8) | rng.roll(1 << 8);
+    for _ in 0..60 + rng.roll(300) {
         let mut choice = Vec::new();
-        if dice.roll(rough) == 0 {
+        if rng.roll(fault_odds) == 0 {
             choice = world.mishaps();
             choice.retain(|action| kinds & 1 << kind(*action) != 0);
         }
-        if choice.is_empty() && dice.roll(moving) == 0 {
+        if choice.is_empty() && rng.roll(moving) == 0 {
             choice = world.moves();
         }
         if choice.is_empty() {
@@ -86,9 +86,9 @@ fn walk(broken: Broken, seed: u64, layout: Layout, plans: Option<&[Plan]>) -> Wo
         if choice.is_empty() {
             continue;
         }
-        let action = dice.pick(&choice);
+        let action = rng.pick(&choice);
         // An operation that is not begun yet waits for its turn most of the time.
-        if matches!(action, Action::Start(_)) && dice.roll(patience) > 0 {
+        if matches!(action, Action::Start(_)) && rng.roll(start_odds) > 0 {
             continue;
         }
         world.apply(action);

@@ -80,30 +80,30 @@ fn candidates(roles: &Roles, parameters: &Parameters) -> Vec<u32> {
 }
 
 /// The fewest new copies over all assignments of partitions of `size`; none if there is no assignment.
-fn brute_force(room: &mut [u64], held: &[u32], candidates: &[u32]) -> Option<u32> {
+fn brute_force(free_slots: &mut [u64], held: &[u32], candidates: &[u32]) -> Option<u32> {
     let Some((&first, rest)) = held.split_first() else { return Some(0) };
     let mut best: Option<u32> = None;
     for &set in candidates {
-        if (0..room.len()).any(|i| set >> i & 1 == 1 && room[i] == 0) {
+        if (0..free_slots.len()).any(|i| set >> i & 1 == 1 && free_slots[i] == 0) {
             continue;
         }
-        (0..room.len()).for_each(|i| room[i] -= u64::from(set >> i & 1));
-        if let Some(cost) = brute_force(room, rest, candidates) {
+        (0..free_slots.len()).for_each(|i| free_slots[i] -= u64::from(set >> i & 1));
+        if let Some(cost) = brute_force(free_slots, rest, candidates) {
             let cost = cost + (set & !first).count_ones();
             best = Some(best.map_or(cost, |best| best.min(cost)));
         }
-        (0..room.len()).for_each(|i| room[i] += u64::from(set >> i & 1));
+        (0..free_slots.len()).for_each(|i| free_slots[i] += u64::from(set >> i & 1));
     }
     best
 }
 
-fn rooms(roles: &Roles, size: u64) -> Vec<u64> {
+fn slots_of(roles: &Roles, size: u64) -> Vec<u64> {
     roles.values().map(|r| r.capacity / size).collect()
 }
 
 fn best_size(roles: &Roles, candidates: &[u32], partitions: usize) -> Option<u64> {
     let held = vec![0; partitions];
-    (1..=20).rev().find(|&size| brute_force(&mut rooms(roles, size), &held, candidates).is_some())
+    (1..=20).rev().find(|&size| brute_force(&mut slots_of(roles, size), &held, candidates).is_some())
 }
 
 fn tiny_roles(ids: Range<usize>, sizes: Range<usize>) -> impl Strategy<Value = Roles> {
@@ -145,7 +145,7 @@ fn check_against_brute_force(before: &Roles, after: &Roles, parameters: Paramete
             second.nodes.iter().enumerate().filter(|(_, n)| set.contains(n)).map(|(i, _)| 1u32 << i).sum()
         })
         .collect();
-    let fewest = brute_force(&mut rooms(after, second.partition_size), &held, &choices);
+    let fewest = brute_force(&mut slots_of(after, second.partition_size), &held, &choices);
     assert_eq!(Some(moved(&first, &second) as u32), fewest);
     assert_eq!(explained.statistics.total_moved_partitions, Some(moved(&first, &second)));
     true
@@ -210,10 +210,10 @@ fn assert_statistics(layout: &Layout, explained: &Explanation) {
     let numbers = &explained.statistics;
     let nodes: Vec<_> = numbers.zones.iter().flat_map(|zone| &zone.nodes).collect();
     assert_eq!(nodes.len(), layout.nodes.len());
-    for shown in nodes {
-        assert_eq!(shown.stored_partitions, layout.partitions_of(shown.id).len());
-        assert_eq!(shown.usable_capacity, shown.stored_partitions as u64 * layout.partition_size);
-        assert!(shown.usable_capacity <= shown.total_capacity);
+    for reported in nodes {
+        assert_eq!(reported.stored_partitions, layout.partitions_of(reported.id).len());
+        assert_eq!(reported.usable_capacity, reported.stored_partitions as u64 * layout.partition_size);
+        assert!(reported.usable_capacity <= reported.total_capacity);
     }
     let copies = layout.partitions() * layout.parameters.replication_factor;
     assert_eq!(numbers.zones.iter().map(|zone| zone.total_replicated_partitions).sum::<usize>(), copies);

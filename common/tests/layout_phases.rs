@@ -214,8 +214,8 @@ impl World {
         let w = self.draw.below(self.writes.len());
         let Write { at, partition, row, .. } = self.writes[w];
         let sets = self.epochs[at].write_sets(partition).unwrap();
-        let asked: Vec<usize> = sets.iter().flatten().map(index).collect();
-        for i in asked {
+        let targets: Vec<usize> = sets.iter().flatten().map(index).collect();
+        for i in targets {
             if self.takes(i, at, partition) && !self.draw.one_in(3) {
                 self.nodes[i].rows.entry(partition).or_default().insert(row);
                 self.writes[w].acks.insert(i);
@@ -355,14 +355,14 @@ impl World {
 
     fn hear(&mut self, i: usize) {
         self.seq += 1;
-        let said = Progress {
+        let progress = Progress {
             incarnation: self.nodes[i].incarnation,
             seq: self.seq,
             epoch: self.epochs[self.nodes[i].at].epoch,
             synced: self.nodes[i].holdings.synced(),
             ..Progress::default()
         };
-        self.acks.insert(node(i), said);
+        self.acks.insert(node(i), progress);
     }
 
     fn drive(&mut self) {

@@ -148,9 +148,9 @@ async fn a_condition_that_fails_is_answered_without_the_body() {
     let (_, gateways) = gateways(4);
     let (gateway, bucket) = (&gateways[0], bucket(1));
     put(gateway, &bucket, "k", b"there").await.unwrap();
-    let refused = |judge_first, body| {
+    let refused = |evaluate_first, body| {
         let request = put_of(&bucket, "k", Some(1 << 30));
-        gateway.objects.put_if(request, Some(Precondition::Absent), judge_first, body)
+        gateway.objects.put_if(request, Some(Precondition::Absent), evaluate_first, body)
     };
     let unread = futures::stream::poll_fn(|_| panic!("the body was asked for")).boxed();
     assert!(is_412(&refused(true, unread).await));
@@ -162,10 +162,10 @@ async fn a_condition_that_fails_is_answered_without_the_body() {
 #[tokio::test]
 async fn conditional_writes_take_the_round_trips_they_promise() {
     let (store, gateway, bucket) = setup(5, 1);
-    let made = put_if(&gateway, &bucket, "k", b"small", Precondition::Absent).await.unwrap();
+    let created = put_if(&gateway, &bucket, "k", b"small", Precondition::Absent).await.unwrap();
     let calls = || ["prepare", "accept", "write_rows", "put_block"].map(|call| store.count(call));
     assert_eq!(calls(), [1, 1, 0, 0]);
-    put_if(&gateway, &bucket, "k", &noise(900, 1), etag(&made.etag)).await.unwrap();
+    put_if(&gateway, &bucket, "k", &noise(900, 1), etag(&created.etag)).await.unwrap();
     assert_eq!(calls(), [2, 2, 0, 1]);
     put(&gateway, &bucket, "k", b"small").await.unwrap();
     assert_eq!(calls(), [2, 2, 1, 1]);
@@ -184,10 +184,10 @@ async fn copies_depend_on_what_is_in_their_place() {
         let source = gateway.objects.head(&bucket, "from", None).await.unwrap();
         let copy_if = |condition| gateway.objects.copy_if(&source, copy_of(&bucket, &key), Some(condition));
         assert!(is_404(&copy_if(etag("x")).await));
-        let made = copy_if(Precondition::Absent).await.unwrap();
+        let created = copy_if(Precondition::Absent).await.unwrap();
         assert!(is_412(&copy_if(Precondition::Absent).await));
         assert!(is_412(&copy_if(etag("x")).await));
-        copy_if(etag(&made.etag)).await.unwrap();
+        copy_if(etag(&created.etag)).await.unwrap();
         assert_eq!(get(&gateways[1], &bucket, &key).await.unwrap(), data);
     }
 }
@@ -212,14 +212,14 @@ async fn a_complete_depends_on_what_is_there_and_may_be_repeated() {
         async move { gateway.objects.complete_upload_if(which, Some(condition)).await }
     };
     assert!(is_404(&complete(&one, etag("x")).await));
-    let made = complete(&one, Precondition::Absent).await.unwrap();
+    let created = complete(&one, Precondition::Absent).await.unwrap();
     // The answer may have been lost: what it made is not in its way.
-    assert_eq!(complete(&one, Precondition::Absent).await.unwrap(), made);
+    assert_eq!(complete(&one, Precondition::Absent).await.unwrap(), created);
     assert!(is_412(&complete(&two, Precondition::Absent).await));
     assert!(is_412(&complete(&two, etag("x")).await));
     assert_eq!(get(gateway, &bucket, "k").await.unwrap(), first);
     // It is open still.
-    complete(&two, etag(&made.etag)).await.unwrap();
+    complete(&two, etag(&created.etag)).await.unwrap();
     assert_eq!(get(gateway, &bucket, "k").await.unwrap(), second);
     store.collect();
     assert_eq!(get(gateway, &bucket, "k").await.unwrap(), second);
@@ -326,8 +326,8 @@ async fn of_many_who_want_a_bucket_name_one_gets_it() {
             }
         }
         assert_eq!(by_owner, 3);
-        let made = results[winner].as_ref().unwrap().id();
-        assert_eq!(gateways[0].control.resolve(&name).await.unwrap().id(), made);
+        let created = results[winner].as_ref().unwrap().id();
+        assert_eq!(gateways[0].control.resolve(&name).await.unwrap().id(), created);
         // The others' buckets are gone, and so are the rights on them.
         assert_eq!(gateways[0].control.list_buckets().await.unwrap().len(), round + 1);
     }

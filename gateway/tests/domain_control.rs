@@ -12,19 +12,19 @@ async fn a_bucket_is_made_once_used_and_deleted_when_empty() {
     store.set_stale(2, 128);
     let gateway = gateway(&store);
     let (mine, other) = (create_key(&gateway, true).await, create_key(&gateway, true).await);
-    let made = gateway.control.create_bucket_as(&mine, "photos").await.unwrap();
+    let created = gateway.control.create_bucket_as(&mine, "photos").await.unwrap();
     let again = gateway.control.create_bucket_as(&mine, "photos").await;
     assert!(matches!(again, Err(DomainError::BucketAlreadyOwnedByYou { .. })));
     let taken = gateway.control.create_bucket_as(&other, "photos").await;
     assert!(matches!(taken, Err(DomainError::BucketAlreadyExists { .. })));
     let bad = gateway.control.create_bucket_as(&mine, "Photos").await;
     assert!(matches!(bad, Err(DomainError::InvalidBucketName { .. })));
-    let poor = create_key(&gateway, false).await;
-    let refused = gateway.control.create_bucket_as(&poor, "poor").await;
+    let unprivileged = create_key(&gateway, false).await;
+    let refused = gateway.control.create_bucket_as(&unprivileged, "poor").await;
     assert!(matches!(refused, Err(DomainError::MayNotCreateBucket)));
 
     let bucket = authorize(&gateway, &mine, "photos", Right::Write).await.unwrap();
-    assert_eq!(bucket.id(), made.id());
+    assert_eq!(bucket.id(), created.id());
     put(&gateway, &bucket, "a", b"x").await.unwrap();
     assert!(matches!(gateway.objects.delete_bucket(&bucket).await, Err(DomainError::BucketNotEmpty { .. })));
     gateway.objects.delete(&bucket, "a").await.unwrap();
@@ -33,7 +33,7 @@ async fn a_bucket_is_made_once_used_and_deleted_when_empty() {
     let gone = authorize(&gateway, &mine, "photos", Right::Read).await;
     assert!(matches!(gone, Err(DomainError::NoSuchBucket { .. })));
     let new = gateway.control.create_bucket_as(&other, "photos").await.unwrap();
-    assert_ne!(new.id(), made.id());
+    assert_ne!(new.id(), created.id());
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// Where the plain version is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum Position {
     Unversioned,
     /// The `null` version, which the next put moves to a row of its own.
     CurrentNull,
@@ -25,8 +25,13 @@ enum Place {
     Noncurrent,
 }
 
-const PLACES: [Place; 5] =
-    [Place::Unversioned, Place::CurrentNull, Place::NoncurrentNull, Place::Current, Place::Noncurrent];
+const POSITIONS: [Position; 5] = [
+    Position::Unversioned,
+    Position::CurrentNull,
+    Position::NoncurrentNull,
+    Position::Current,
+    Position::Noncurrent,
+];
 
 /// A cluster that was encrypted after `data` was put.
 struct Converting {
@@ -39,17 +44,17 @@ struct Converting {
 }
 
 impl Converting {
-    async fn new(place: Place, len: usize, seed: u64) -> Self {
+    async fn new(position: Position, len: usize, seed: u64) -> Self {
         let (store, client, bucket) = setup(seed, 1);
         let (converter, data) = (gateway(&store), noise(len, seed));
-        if matches!(place, Place::Current | Place::Noncurrent) {
+        if matches!(position, Position::Current | Position::Noncurrent) {
             keep(&client, &bucket, VersioningStatus::Enabled).await;
         }
         let name = put(&client, &bucket, "k", &data).await.unwrap().version;
-        if matches!(place, Place::CurrentNull | Place::NoncurrentNull) {
+        if matches!(position, Position::CurrentNull | Position::NoncurrentNull) {
             keep(&client, &bucket, VersioningStatus::Enabled).await;
         }
-        if matches!(place, Place::NoncurrentNull | Place::Noncurrent) {
+        if matches!(position, Position::NoncurrentNull | Position::Noncurrent) {
             put(&client, &bucket, "k", b"newer").await.unwrap();
         }
         store.set_encrypted(true);
@@ -119,41 +124,43 @@ async fn after_yields<T>(times: u64, work: impl Future<Output = T>) -> T {
 #[tokio::test]
 async fn a_locked_version_keeps_everything_but_its_blocks() {
     // The longer one needs manifest rows.
-    for (place, len) in PLACES.into_iter().flat_map(|place| [(place, 3000), (place, 70_000)]) {
-        let case = Converting::new(place, len, 1).await;
+    for (position, len) in POSITIONS.into_iter().flat_map(|position| [(position, 3000), (position, 70_000)]) {
+        let case = Converting::new(position, len, 1).await;
         case.change(|metadata| metadata.set_lock(Lock { legal_hold: Some(true), retention: None }))
             .await
             .unwrap();
         let before = case.version().await;
         assert!(case.holds_plaintext());
-        assert_eq!((case.convert().await.unwrap(), case.convert().await.unwrap()), (1, 0), "{place:?}");
+        assert_eq!((case.convert().await.unwrap(), case.convert().await.unwrap()), (1, 0), "{position:?}");
         case.store.collect();
-        assert!(!case.holds_plaintext(), "{place:?}");
+        assert!(!case.holds_plaintext(), "{position:?}");
         case.store.collect_all();
-        assert_eq!(case.read().await.unwrap(), case.data, "{place:?}");
+        assert_eq!(case.read().await.unwrap(), case.data, "{position:?}");
         let mut after = case.version().await;
         assert_ne!(after.extension.blocks_id.take(), None);
         after.detail.as_mut().unwrap().data = before.detail.as_ref().unwrap().data.clone();
-        assert_eq!(after, before, "{place:?}");
+        assert_eq!(after, before, "{position:?}");
     }
 }
 
 #[tokio::test]
 async fn deleting_a_converted_version_releases_its_blocks() {
-    for place in PLACES {
-        let case = Converting::new(place, 70_000, 2).await;
+    for position in POSITIONS {
+        let case = Converting::new(position, 70_000, 2).await;
         case.convert().await.unwrap();
         case.delete().await.unwrap();
         case.store.collect();
-        assert_eq!(case.store.blocks(), 0, "{place:?}");
+        assert_eq!(case.store.blocks(), 0, "{position:?}");
     }
 }
 
 #[tokio::test]
 async fn concurrent_puts_deletes_and_tag_changes_are_not_lost() {
     let mut checked = 0;
-    for (place, seed) in PLACES.into_iter().flat_map(|place| (0..120).map(move |seed| (place, seed))) {
-        let case = Converting::new(place, 3000, seed).await;
+    for (position, seed) in
+        POSITIONS.into_iter().flat_map(|position| (0..120).map(move |seed| (position, seed)))
+    {
+        let case = Converting::new(position, 3000, seed).await;
         let (action, delay, is_late) = (seed % 3, seed / 3 % 10, seed >= 30);
         (0..3).for_each(|node| case.store.set_stale(node, if is_late { 130 } else { 0 }));
         let newer = noise(2500, seed + 1000);
@@ -167,10 +174,10 @@ async fn concurrent_puts_deletes_and_tag_changes_are_not_lost() {
         checked += 1;
         case.convert().await.unwrap();
         case.store.collect_all();
-        let what = format!("{place:?}, seed {seed}");
+        let what = format!("{position:?}, seed {seed}");
         assert!(is_late || !case.holds_plaintext(), "{what}");
         match action {
-            0 if place == Place::Unversioned => assert_eq!(case.read().await.unwrap(), newer, "{what}"),
+            0 if position == Position::Unversioned => assert_eq!(case.read().await.unwrap(), newer, "{what}"),
             1 => assert!(matches!(case.read().await, Err(DomainError::NoSuchVersion { .. })), "{what}"),
             _ => {
                 assert_eq!(case.read().await.unwrap(), case.data, "{what}");
@@ -185,25 +192,25 @@ async fn concurrent_puts_deletes_and_tag_changes_are_not_lost() {
 
 #[tokio::test]
 async fn a_conversion_that_reached_one_replica_loses_nothing() {
-    for (place, seed) in [Place::Unversioned, Place::Noncurrent]
+    for (position, seed) in [Position::Unversioned, Position::Noncurrent]
         .into_iter()
-        .flat_map(|place| (0..20).map(move |seed| (place, seed)))
+        .flat_map(|position| (0..20).map(move |seed| (position, seed)))
     {
-        let case = Converting::new(place, 3000, seed).await;
+        let case = Converting::new(position, 3000, seed).await;
         case.store.set_torn(255);
         let _ = case.convert().await;
         case.store.set_torn(0);
         case.change(|metadata| metadata.set_tags(&tags())).await.unwrap();
         case.convert().await.unwrap();
         case.store.collect_all();
-        assert_eq!(case.read().await.unwrap(), case.data, "{place:?}, seed {seed}");
-        assert_eq!(case.store.referring_versions(), 1, "{place:?}, seed {seed}");
+        assert_eq!(case.read().await.unwrap(), case.data, "{position:?}, seed {seed}");
+        assert_eq!(case.store.referring_versions(), 1, "{position:?}, seed {seed}");
     }
 }
 
 #[tokio::test]
 async fn a_version_with_a_lost_block_is_left_as_it_is() {
-    let case = Converting::new(Place::Unversioned, 3000, 3).await;
+    let case = Converting::new(Position::Unversioned, 3000, 3).await;
     let before = case.version().await;
     (0..3).for_each(|node| case.store.spoil_blocks(node, true));
     assert!(matches!(case.convert().await, Err(DomainError::Damaged { .. })));
@@ -212,8 +219,8 @@ async fn a_version_with_a_lost_block_is_left_as_it_is() {
 
 #[tokio::test]
 async fn purging_a_plain_block_spares_the_converted_version() {
-    for place in [Place::Unversioned, Place::Noncurrent] {
-        let case = Converting::new(place, 3000, 4).await;
+    for position in [Position::Unversioned, Position::Noncurrent] {
+        let case = Converting::new(position, 3000, 4).await;
         case.convert().await.unwrap();
         let (version, bucket, objects) = (case.version().await, case.bucket.id(), &case.client.objects);
         // A purge looks the bucket up.
@@ -223,7 +230,7 @@ async fn purging_a_plain_block_spares_the_converted_version() {
         assert_eq!(objects.purge_version(version.id, &plain).await.unwrap(), PurgedVersion::Gone);
         let owner = BlockOwner::Converted { bucket, shard: 0, key: "k".into(), version: version.id };
         assert_eq!(objects.purge_version(version.blocks_id(), &owner).await.unwrap(), PurgedVersion::Object);
-        assert!(matches!(case.read().await, Err(DomainError::NoSuchVersion { .. })), "{place:?}");
+        assert!(matches!(case.read().await, Err(DomainError::NoSuchVersion { .. })), "{position:?}");
     }
 }
 
@@ -245,26 +252,28 @@ impl Converting {
 
 #[tokio::test]
 async fn a_transition_changes_only_the_class_of_a_locked_version() {
-    for (place, len) in PLACES.into_iter().flat_map(|place| [(place, 3000), (place, 70_000)]) {
-        let case = Converting::new(place, len, 1).await;
+    for (position, len) in POSITIONS.into_iter().flat_map(|position| [(position, 3000), (position, 70_000)]) {
+        let case = Converting::new(position, len, 1).await;
         let lock = Lock { legal_hold: Some(true), retention: None };
         case.change(|metadata| metadata.set_lock(lock)).await.unwrap();
         let (mut expected, before) = (case.version().await, case.store.calls());
-        assert_eq!(case.transition().await.unwrap(), Transition::Coded, "{place:?}");
-        assert_eq!(case.transition().await.unwrap(), Transition::AlreadyCoded, "{place:?}");
+        assert_eq!(case.transition().await.unwrap(), Transition::Coded, "{position:?}");
+        assert_eq!(case.transition().await.unwrap(), Transition::AlreadyCoded, "{position:?}");
         for call in ["get_block", "put_block"] {
-            assert_eq!(case.store.calls().get(call), before.get(call), "{place:?}");
+            assert_eq!(case.store.calls().get(call), before.get(call), "{position:?}");
         }
         expected.extension.class = StorageClass::Coded;
-        assert_eq!(case.version().await, expected, "{place:?}");
-        case.assert_coded(&format!("{place:?}")).await;
+        assert_eq!(case.version().await, expected, "{position:?}");
+        case.assert_coded(&format!("{position:?}")).await;
     }
 }
 
 #[tokio::test]
 async fn a_transition_and_a_conversion_both_take_effect_in_any_order() {
-    for (place, delay) in PLACES.into_iter().flat_map(|place| (0..40).map(move |delay| (place, delay))) {
-        let case = Converting::new(place, 3000, delay).await;
+    for (position, delay) in
+        POSITIONS.into_iter().flat_map(|position| (0..40).map(move |delay| (position, delay)))
+    {
+        let case = Converting::new(position, 3000, delay).await;
         let transition = after_yields(delay.saturating_sub(10), case.transition());
         let conversion = after_yields(10_u64.saturating_sub(delay), case.convert());
         let (transitioned, _) = tokio::join!(transition, conversion);
@@ -272,22 +281,24 @@ async fn a_transition_and_a_conversion_both_take_effect_in_any_order() {
         if transitioned.is_err() {
             case.transition().await.unwrap();
         }
-        case.assert_coded(&format!("{place:?}, delay {delay}")).await;
-        assert!(!case.holds_plaintext(), "{place:?}, delay {delay}");
+        case.assert_coded(&format!("{position:?}, delay {delay}")).await;
+        assert!(!case.holds_plaintext(), "{position:?}, delay {delay}");
     }
 }
 
 #[tokio::test]
 async fn a_transition_loses_no_concurrent_write() {
-    for (place, seed) in PLACES.into_iter().flat_map(|place| (0..30).map(move |seed| (place, seed))) {
-        let case = Converting::new(place, 3000, seed).await;
+    for (position, seed) in
+        POSITIONS.into_iter().flat_map(|position| (0..30).map(move |seed| (position, seed)))
+    {
+        let case = Converting::new(position, 3000, seed).await;
         case.store.set_encrypted(false);
         case.store.set_coding(true);
         let (action, id, newer) = (seed % 3, case.version().await.id, noise(2500, seed + 1000));
         let client = after_yields(seed / 3, case.write(action, &newer));
         let transition = after_yields(3, case.converter.objects.transition(&case.bucket, "k", id));
         let (acted, transitioned) = tokio::join!(client, transition);
-        let what = format!("{place:?}, seed {seed}: {acted:?}, {transitioned:?}");
+        let what = format!("{position:?}, seed {seed}: {acted:?}, {transitioned:?}");
         assert!(acted.is_ok() && transitioned.is_ok(), "{what}");
         match action {
             0 => {

@@ -16,13 +16,13 @@ use std::sync::Arc;
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 
-struct Yard {
+struct World {
     store: Arc<Replicas>,
     gateway: Arc<Gateway>,
     bucket: Arc<Bucket>,
 }
 
-impl Yard {
+impl World {
     async fn new(rules: &str) -> Self {
         let store = Arc::new(Replicas::new(3, 5));
         let gateway = gateway(&store);
@@ -87,33 +87,33 @@ async fn what_is_written_meanwhile_stays() {
 #[tokio::test]
 async fn objects_go_when_their_time_has_come() {
     let rule = r#"{"Filter": {"Prefix": "log/"}, "Status": "Enabled", "Expiration": {"Days": 2}}"#;
-    let yard = Yard::new(rule).await;
+    let world = World::new(rule).await;
     for key in ["log/a", "log/b", "other"] {
-        yard.put(key).await;
+        world.put(key).await;
     }
-    yard.after(1).await;
-    assert!(yard.has("log/a").await);
-    yard.after(3).await;
-    assert!(!yard.has("log/a").await && !yard.has("log/b").await && yard.has("other").await);
+    world.after(1).await;
+    assert!(world.has("log/a").await);
+    world.after(3).await;
+    assert!(!world.has("log/a").await && !world.has("log/b").await && world.has("other").await);
 
     // Once a day, unless the rules change.
-    yard.put("log/c").await;
-    yard.after(3).await;
+    world.put("log/c").await;
+    world.after(3).await;
     let rule = |key: &str| {
         let date = write_iso(1_700_006_400_000);
         format!(
             r#"{{"Filter": {{"Prefix": "{key}"}}, "Status": "Enabled", "Expiration": {{"Date": "{date}"}}}}"#
         )
     };
-    assert!(yard.has("log/c").await);
-    yard.set(&rule("oth")).await;
-    yard.after(3).await;
-    assert!(!yard.has("other").await);
+    assert!(world.has("log/c").await);
+    world.set(&rule("oth")).await;
+    world.after(3).await;
+    assert!(!world.has("other").await);
 }
 
 #[tokio::test]
 async fn tags_and_uploads() {
-    let yard = Yard::new(
+    let world = World::new(
         r#"{"Filter": {"Tag": [{"Key": "keep", "Value": "no"}]}, "Status": "Enabled", "Expiration": {"Days": 1}},
            {"Filter": {}, "Status": "Enabled", "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}}"#,
     )
@@ -121,65 +121,66 @@ async fn tags_and_uploads() {
     for (key, tags) in [("a", "keep=no"), ("b", "keep=yes")] {
         let mut metadata = ObjectMetadata::default();
         metadata.set_tags(&TagSet::from_header(tags).unwrap());
-        let put = PutObject { metadata, ..put_of(&yard.bucket, key, None) };
-        yard.gateway.objects.put(put, body_of(b"x", 1)).await.unwrap();
+        let put = PutObject { metadata, ..put_of(&world.bucket, key, None) };
+        world.gateway.objects.put(put, body_of(b"x", 1)).await.unwrap();
     }
-    begin_upload(&yard.gateway, upload_of(&yard.bucket, "u")).await;
-    yard.after(3).await;
-    assert!(!yard.has("a").await && yard.has("b").await);
+    begin_upload(&world.gateway, upload_of(&world.bucket, "u")).await;
+    world.after(3).await;
+    assert!(!world.has("a").await && world.has("b").await);
     let list = ListUploads { max: 10, ..ListUploads::default() };
-    assert!(yard.gateway.objects.list_uploads(&yard.bucket, list).await.unwrap().entries.is_empty());
+    assert!(world.gateway.objects.list_uploads(&world.bucket, list).await.unwrap().entries.is_empty());
 }
 
 #[tokio::test]
 async fn old_versions_go_and_locked_ones_stay() {
-    let yard = Yard::new(
+    let world = World::new(
         r#"{"Filter": {}, "Status": "Enabled", "Expiration": {"ExpiredObjectDeleteMarker": true},
             "NoncurrentVersionExpiration": {"NoncurrentDays": 1, "NewerNoncurrentVersions": 1}}"#,
     )
     .await;
-    keep(&yard.gateway, &yard.bucket, VersioningStatus::Enabled).await;
+    keep(&world.gateway, &world.bucket, VersioningStatus::Enabled).await;
     for _ in 0..4 {
-        yard.put("k").await;
+        world.put("k").await;
     }
-    yard.put("gone").await;
+    world.put("gone").await;
     let mut metadata = ObjectMetadata::default();
     let retention = Some(Retention { mode: RetentionMode::Compliance, until_ms: YEARS_10_MS as u64 * 10 });
     metadata.set_lock(Lock { retention, legal_hold: None });
-    let locked = PutObject { metadata, ..put_of(&yard.bucket, "locked", None) };
-    yard.gateway.objects.put(locked, body_of(b"x", 1)).await.unwrap();
-    yard.put("locked").await;
-    yard.put("locked").await;
+    let locked = PutObject { metadata, ..put_of(&world.bucket, "locked", None) };
+    world.gateway.objects.put(locked, body_of(b"x", 1)).await.unwrap();
+    world.put("locked").await;
+    world.put("locked").await;
     for key in ["gone", "k"] {
-        yard.gateway.objects.remove(&yard.bucket, deletion(key, None)).await.unwrap();
+        world.gateway.objects.remove(&world.bucket, deletion(key, None)).await.unwrap();
     }
-    assert_eq!(yard.versions().await.len(), 2 + 5 + 3);
-    yard.after(3).await;
-    assert_eq!(yard.versions().await, ["gone gone", "gone", "k gone", "k", "locked", "locked", "locked"]);
-    yard.set(r#"{"Filter": {}, "Status": "Enabled", "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}"#)
+    assert_eq!(world.versions().await.len(), 2 + 5 + 3);
+    world.after(3).await;
+    assert_eq!(world.versions().await, ["gone gone", "gone", "k gone", "k", "locked", "locked", "locked"]);
+    world
+        .set(r#"{"Filter": {}, "Status": "Enabled", "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}"#)
         .await;
-    yard.after(3).await;
-    assert_eq!(yard.versions().await, ["gone gone", "k gone", "locked", "locked"]);
-    yard.set(r#"{"Filter": {}, "Status": "Enabled", "Expiration": {"Days": 1}}"#).await;
-    yard.after(5).await;
-    assert_eq!(yard.versions().await, ["locked gone", "locked", "locked"]);
+    world.after(3).await;
+    assert_eq!(world.versions().await, ["gone gone", "k gone", "locked", "locked"]);
+    world.set(r#"{"Filter": {}, "Status": "Enabled", "Expiration": {"Days": 1}}"#).await;
+    world.after(5).await;
+    assert_eq!(world.versions().await, ["locked gone", "locked", "locked"]);
 }
 
 #[tokio::test]
 async fn failing_buckets_are_reported_and_stop_no_other() {
-    let yard =
-        Yard::new(r#"{"Prefix": "", "Status": "Enabled", "Expiration": {"Date": "2000-01-01T00:00:00Z"}}"#)
+    let world =
+        World::new(r#"{"Prefix": "", "Status": "Enabled", "Expiration": {"Date": "2000-01-01T00:00:00Z"}}"#)
             .await;
-    yard.put("old").await;
-    let control = &yard.gateway.control;
+    world.put("old").await;
+    let control = &world.gateway.control;
     for n in 0..8 {
-        let id = create_bucket(&yard.gateway, &format!("damaged{n}"), None).await.id();
+        let id = create_bucket(&world.gateway, &format!("damaged{n}"), None).await.id();
         control.set_setting(id, Lifecycle::NUMBER, Some(b"{".to_vec())).await.unwrap();
     }
     let report = Report::default();
-    let error = LifecycleRules(Arc::new(|| 0)).step(&yard.gateway, &report).await.unwrap_err();
+    let error = LifecycleRules(Arc::new(|| 0)).step(&world.gateway, &report).await.unwrap_err();
     assert!(error.to_string().starts_with("bucket damaged"), "{error}");
     // The runner counts the eighth.
     assert_eq!((report.status().errors, report.status().items), (7, 1));
-    assert!(!yard.has("old").await);
+    assert!(!world.has("old").await);
 }

@@ -10,15 +10,15 @@ use std::sync::Arc;
 fn model(keys: &BTreeSet<String>, prefix: &str, delimiter: Option<&str>, after: &str) -> Vec<String> {
     let mut out: Vec<String> = Vec::new();
     for key in keys.iter().filter(|k| k.starts_with(prefix)) {
-        let shown = match delimiter.and_then(|d| key[prefix.len()..].find(d).map(|i| i + d.len())) {
+        let listed = match delimiter.and_then(|d| key[prefix.len()..].find(d).map(|i| i + d.len())) {
             Some(end) => &key[..prefix.len() + end],
             None => key.as_str(),
         };
         // A rolled-up prefix that contains the start is behind it already.
-        if (after.is_empty() || (shown > after && !(delimiter.is_some() && after.starts_with(shown))))
-            && out.last().is_none_or(|last| last != shown)
+        if (after.is_empty() || (listed > after && !(delimiter.is_some() && after.starts_with(listed))))
+            && out.last().is_none_or(|last| last != listed)
         {
-            out.push(shown.to_owned());
+            out.push(listed.to_owned());
         }
     }
     out

@@ -57,16 +57,16 @@ struct Model {
 }
 
 impl Model {
-    async fn step(&mut self, dice: &mut u64) {
+    async fn step(&mut self, rng: &mut u64) {
         let mut roll = |below: usize| {
-            *dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (*dice >> 33) as usize % below
+            *rng = rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (*rng >> 33) as usize % below
         };
         let key = ["a", "a/b", "c"][roll(3)].to_owned();
         let kept = self.keys.entry(key.clone()).or_default();
         match roll(12) {
             0..=4 => {
-                let data = noise([50, 90, 2500, 5000][roll(4)], *dice);
+                let data = noise([50, 90, 2500, 5000][roll(4)], *rng);
                 let done = put(&self.gateway, &self.bucket, &key, &data).await.unwrap();
                 if done.version == VersionName::Null {
                     kept.retain(|(name, _)| *name != VersionName::Null);
@@ -119,11 +119,11 @@ impl Model {
                         None => break,
                     }
                 }
-                let shown = |key: &String| match (&delimiter, key.split_once('/')) {
+                let rolled_up = |key: &String| match (&delimiter, key.split_once('/')) {
                     (Some(_), Some((folder, _))) => format!("{folder}/"),
                     _ => key.clone(),
                 };
-                let mut wanted: Vec<String> = objects.keys().map(shown).collect();
+                let mut wanted: Vec<String> = objects.keys().map(rolled_up).collect();
                 wanted.dedup();
                 assert_eq!(found, wanted, "at {at_ms}");
             }
@@ -171,9 +171,9 @@ async fn what_is_kept_is_what_was_written() {
         store.set_stale(seed as usize % 3, 120);
         let status = None;
         let mut model = Model { gateway, bucket, keys: BTreeMap::new(), status, snapshots: Vec::new() };
-        let mut dice = seed;
+        let mut rng = seed;
         for step in 0..60 {
-            model.step(&mut dice).await;
+            model.step(&mut rng).await;
             if step % 10 == 9 {
                 store.collect_all();
             }
@@ -256,20 +256,20 @@ async fn what_many_do_at_once_fits_together() {
                 }
             }
         };
-        let told = join_all((0..5).map(act)).await;
+        let results = join_all((0..5).map(act)).await;
         let listed = list(&gateways[0], &bucket, 1000).await;
         let left: BTreeSet<String> = listed.iter().map(|entry| entry.name.to_string()).collect();
         let mut there: BTreeSet<String> = names.iter().map(ToString::to_string).collect();
-        let (made, gone): (Vec<_>, Vec<_>) = told.iter().flatten().copied().unzip();
+        let (created, gone): (Vec<_>, Vec<_>) = results.iter().flatten().copied().unzip();
         for name in gone.into_iter().flatten().map(|name| name.to_string()) {
             assert!(!left.contains(&name), "seed {seed}: {name} is back");
             there.remove(&name);
         }
-        for name in made.into_iter().flatten().map(|name| name.to_string()) {
+        for name in created.into_iter().flatten().map(|name| name.to_string()) {
             assert!(left.contains(&name), "seed {seed}: {name} is lost");
             there.insert(name);
         }
-        if told.iter().all(Result::is_ok) {
+        if results.iter().all(Result::is_ok) {
             whole += 1;
             assert_eq!(left, there, "seed {seed}");
             let object = listed.first().filter(|entry| !entry.version.is_marker());
@@ -385,7 +385,7 @@ async fn a_snapshot_stays_what_it_was() {
         store.set_stale(seed as usize % 3, 120);
         let status = Some(VersioningStatus::Enabled);
         let mut model = Model { gateway, bucket, keys: BTreeMap::new(), status, snapshots: Vec::new() };
-        let mut dice = seed;
+        let mut rng = seed;
         if seed % 3 == 0 {
             // Written while no versions were kept.
             for key in ["a", "c"] {
@@ -397,7 +397,7 @@ async fn a_snapshot_stays_what_it_was() {
         keep(&model.gateway, &model.bucket, VersioningStatus::Enabled).await;
         model.snapshot().await;
         for step in 0..45 {
-            model.step(&mut dice).await;
+            model.step(&mut rng).await;
             if step % 15 == 14 {
                 println!("seed {seed}, step {step}");
                 model.snapshot().await;

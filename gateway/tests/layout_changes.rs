@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 const RF2: fn() -> Value = || json!({"replicationFactor": 2});
 
-fn lines(answer: &Value) -> String {
-    serde_json::from_value::<Vec<String>>(answer["message"].clone()).unwrap().join("\n")
+fn lines(response: &Value) -> String {
+    serde_json::from_value::<Vec<String>>(response["message"].clone()).unwrap().join("\n")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -21,21 +21,21 @@ async fn the_first_layout_is_in_force_at_once_later_ones_move_and_queue() {
     let nodes = nodes(4).await;
     let admin = admin(&gateway(&nodes).await);
     stage(&admin, &[&nodes[0], &nodes[1]], &[], RF2()).await;
-    let (status, answer) = apply(&admin, 1).await;
-    assert_eq!((status, &answer["state"]), (StatusCode::OK, &json!("inForce")), "{answer}");
-    let (status, answer) = apply(&admin, 2).await;
+    let (status, response) = apply(&admin, 1).await;
+    assert_eq!((status, &response["state"]), (StatusCode::OK, &json!("inForce")), "{response}");
+    let (status, response) = apply(&admin, 2).await;
     assert_eq!(
-        (status, &answer["code"]),
+        (status, &response["code"]),
         (StatusCode::BAD_REQUEST, &json!("InvalidLayout")),
         "nothing staged"
     );
 
     stage(&admin, &[&nodes[2]], &[&nodes[0]], json!({})).await;
-    let (status, answer) = apply(&admin, 1).await;
-    assert_eq!((status, &answer["code"]), (StatusCode::CONFLICT, &json!("LayoutConflict")));
-    let (_, answer) = apply(&admin, 2).await;
-    assert_eq!(answer["state"], "moving", "{answer}");
-    assert_eq!(answer["layout"]["stagedRoleChanges"], json!([]), "what is applied is no longer staged");
+    let (status, response) = apply(&admin, 1).await;
+    assert_eq!((status, &response["code"]), (StatusCode::CONFLICT, &json!("LayoutConflict")));
+    let (_, response) = apply(&admin, 2).await;
+    assert_eq!(response["state"], "moving", "{response}");
+    assert_eq!(response["layout"]["stagedRoleChanges"], json!([]), "what is applied is no longer staged");
 
     stage(&admin, &[&nodes[3]], &[], json!({"replicationFactor": 3})).await;
     let preview = ok(&admin, PreviewClusterLayoutChanges, json!({})).await;
@@ -43,12 +43,16 @@ async fn the_first_layout_is_in_force_at_once_later_ones_move_and_queue() {
     assert!(
         lines(&preview).contains("Copies of each partition: 2 before, 3 after; 256 are made and 0 dropped")
     );
-    let (_, answer) = apply(&admin, 3).await;
-    assert_eq!(answer["state"], "queued", "{answer}");
+    let (_, response) = apply(&admin, 3).await;
+    assert_eq!(response["state"], "queued", "{response}");
     let (status, _) = apply(&admin, 3).await;
     assert_eq!(status, StatusCode::CONFLICT);
-    let shown = ok(&admin, GetClusterLayout, json!({})).await;
-    assert_eq!((&shown["version"], shown["roles"].as_array().unwrap().len()), (&json!(3), 3), "the newest");
+    let current = ok(&admin, GetClusterLayout, json!({})).await;
+    assert_eq!(
+        (&current["version"], current["roles"].as_array().unwrap().len()),
+        (&json!(3), 3),
+        "the newest"
+    );
 
     let history = ok(&admin, GetClusterLayoutHistory, json!({})).await;
     assert_eq!((&history["currentVersion"], &history["phase"]), (&json!(2), &json!("introduced")));
@@ -75,8 +79,12 @@ async fn of_two_who_apply_at_once_one_wins_and_the_other_gets_a_conflict() {
     let check = |first: (StatusCode, Value), second: (StatusCode, Value)| {
         let won = [&first, &second].iter().filter(|(status, _)| *status == StatusCode::OK).count();
         assert_eq!(won, 1, "{first:?} {second:?}");
-        let (status, answer) = if first.0 == StatusCode::OK { second } else { first };
-        assert_eq!((status, &answer["code"]), (StatusCode::CONFLICT, &json!("LayoutConflict")), "{answer}");
+        let (status, response) = if first.0 == StatusCode::OK { second } else { first };
+        assert_eq!(
+            (status, &response["code"]),
+            (StatusCode::CONFLICT, &json!("LayoutConflict")),
+            "{response}"
+        );
     };
     // The same changes are staged everywhere: both compute the same layout, and yet only one applies it.
     let (first, second) = tokio::join!(apply(&admins[0], 1), apply(&admins[1], 1));
@@ -87,8 +95,8 @@ async fn of_two_who_apply_at_once_one_wins_and_the_other_gets_a_conflict() {
         stage(&admins[0], &[&nodes[adding]], &removing, json!({})).await;
         let (first, second) = tokio::join!(apply(&admins[0], version), apply(&admins[1], version));
         check(first, second);
-        let shown = ok(&admins[1], GetClusterLayout, json!({})).await;
-        assert_eq!((&shown["version"], &shown["stagedRoleChanges"]), (&json!(version), &json!([])));
+        let current = ok(&admins[1], GetClusterLayout, json!({})).await;
+        assert_eq!((&current["version"], &current["stagedRoleChanges"]), (&json!(version), &json!([])));
     }
 }
 
@@ -106,8 +114,8 @@ async fn a_phase_that_ends_meanwhile_is_no_conflict() {
                 nodes[0].advance().await;
             }
         };
-        let ((status, answer), ()) = tokio::join!(apply(&admin, version), advance);
-        assert_eq!(status, StatusCode::OK, "{answer}");
+        let ((status, response), ()) = tokio::join!(apply(&admin, version), advance);
+        assert_eq!(status, StatusCode::OK, "{response}");
     }
 }
 
@@ -116,8 +124,8 @@ async fn dead_nodes_are_skipped_if_enough_copies_are_left() {
     let nodes = nodes(5).await;
     let core = gateway(&nodes).await;
     let admin = admin(&core);
-    let (status, answer) = call(&admin, ClusterLayoutSkipDeadNodes, json!({"version": 1})).await;
-    assert_eq!((status, &answer["code"]), (StatusCode::BAD_REQUEST, &json!("NothingToSkip")), "{answer}");
+    let (status, response) = call(&admin, ClusterLayoutSkipDeadNodes, json!({"version": 1})).await;
+    assert_eq!((status, &response["code"]), (StatusCode::BAD_REQUEST, &json!("NothingToSkip")), "{response}");
     stage(&admin, &[&nodes[0], &nodes[1], &nodes[2]], &[], json!({"replicationFactor": 3})).await;
     assert_eq!(apply(&admin, 1).await.0, StatusCode::OK);
     for node in &nodes[..3] {
@@ -128,15 +136,15 @@ async fn dead_nodes_are_skipped_if_enough_copies_are_left() {
     until("three copies are complete", async || nodes.iter().filter(has_synced).count() == 3).await;
     stage(&admin, &[&nodes[3]], &[&nodes[0]], json!({})).await;
     assert_eq!(apply(&admin, 2).await.0, StatusCode::OK);
-    let (_, answer) = call(&admin, ClusterLayoutSkipDeadNodes, json!({"version": 2})).await;
-    assert!(answer["message"].as_str().unwrap().contains("none can be skipped"), "{answer}");
+    let (_, response) = call(&admin, ClusterLayoutSkipDeadNodes, json!({"version": 2})).await;
+    assert!(response["message"].as_str().unwrap().contains("none can be skipped"), "{response}");
 
     nodes[0].kill().await;
     let (status, _) = call(&admin, ClusterLayoutSkipDeadNodes, json!({"version": 1})).await;
     assert_eq!(status, StatusCode::CONFLICT, "another change is under way");
-    let answer = ok(&admin, ClusterLayoutSkipDeadNodes, json!({"version": 2})).await;
-    assert_eq!(answer["partitionsAtRisk"], 0, "{answer}");
-    assert_eq!(answer["syncUpdated"], json!([nodes[0].id]));
+    let response = ok(&admin, ClusterLayoutSkipDeadNodes, json!({"version": 2})).await;
+    assert_eq!(response["partitionsAtRisk"], 0, "{response}");
+    assert_eq!(response["syncUpdated"], json!([nodes[0].id]));
     let history = ok(&admin, GetClusterLayoutHistory, json!({})).await;
     let rows = history["nodes"].as_array().unwrap();
     let row = rows.iter().find(|row| row["id"] == json!(nodes[0].id)).unwrap();
@@ -152,16 +160,16 @@ async fn skipping_that_risks_data_is_refused_unless_it_is_accepted() {
     stage(&admin, &[&nodes[3]], &[&nodes[0]], json!({})).await;
     assert_eq!(apply(&admin, 2).await.0, StatusCode::OK);
     nodes[0].kill().await;
-    let (status, answer) = call(&admin, ClusterLayoutSkipDeadNodes, json!({"version": 2})).await;
-    assert_eq!((status, &answer["code"]), (StatusCode::BAD_REQUEST, &json!("DataAtRisk")), "{answer}");
-    assert!(answer["message"].as_str().unwrap().contains(&nodes[0].id.short()), "{answer}");
+    let (status, response) = call(&admin, ClusterLayoutSkipDeadNodes, json!({"version": 2})).await;
+    assert_eq!((status, &response["code"]), (StatusCode::BAD_REQUEST, &json!("DataAtRisk")), "{response}");
+    assert!(response["message"].as_str().unwrap().contains(&nodes[0].id.short()), "{response}");
     let history = ok(&admin, GetClusterLayoutHistory, json!({})).await;
     assert!(history["nodes"].as_array().unwrap().iter().all(|row| row["skipped"] == false));
 
     let accepted = json!({"version": 2, "allowMissingData": true});
-    let answer = ok(&admin, ClusterLayoutSkipDeadNodes, accepted).await;
-    assert!(answer["partitionsAtRisk"].as_u64().unwrap() > 0);
-    assert!(lines(&answer).contains("At risk:"), "{answer}");
+    let response = ok(&admin, ClusterLayoutSkipDeadNodes, accepted).await;
+    assert!(response["partitionsAtRisk"].as_u64().unwrap() > 0);
+    assert!(lines(&response).contains("At risk:"), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -178,8 +186,8 @@ async fn reverting_drops_what_is_staged_and_nothing_that_was_applied() {
     assert_eq!(layout["stagedParameters"], Value::Null);
     // Undone by applying the former roles: it queues behind.
     stage(&admin, &[&nodes[1]], &[&nodes[2]], json!({})).await;
-    let (_, answer) = apply(&admin, 3).await;
-    assert_eq!(answer["state"], "queued");
+    let (_, response) = apply(&admin, 3).await;
+    assert_eq!(response["state"], "queued");
     let unknown = json!({"roles": [{"id": "ab".repeat(32), "remove": true}]});
     let (status, _) = call(&admin, UpdateClusterLayout, unknown).await;
     assert_eq!(status, StatusCode::BAD_REQUEST, "a node without a role cannot lose it");
@@ -196,9 +204,9 @@ async fn coding_waits_until_every_node_has_said_that_it_is_new_enough() {
         stage(&admin, &[], &[], json!({"coding": false})).await;
         assert_eq!(apply(&admin, 1).await.0, StatusCode::OK);
         let later = call(&admin, UpdateClusterLayout, json!({"parameters": coding})).await;
-        for (status, answer) in [first, later] {
-            assert_eq!(status, StatusCode::NOT_IMPLEMENTED, "{answer}");
-            assert!(answer["message"].as_str().unwrap().contains(reason), "{answer}");
+        for (status, response) in [first, later] {
+            assert_eq!(status, StatusCode::NOT_IMPLEMENTED, "{response}");
+            assert!(response["message"].as_str().unwrap().contains(reason), "{response}");
         }
     }
 }
@@ -209,13 +217,17 @@ async fn a_lost_node_of_a_coded_layout_is_replaced_but_not_by_an_old_one() {
     let admin = admin(&gateway(&nodes).await);
     let coding = json!({"replicationFactor": 3, "coding": true});
     stage(&admin, &[&nodes[0], &nodes[1], &nodes[2]], &[], coding).await;
-    let (_, answer) = apply(&admin, 1).await;
-    let usable = (&answer["layout"]["usableBytes"], &answer["layout"]["codedUsableBytes"]);
-    assert_eq!(usable, (&json!(1_u64 << 40), &json!(2_u64 << 40)), "{answer}");
+    let (_, response) = apply(&admin, 1).await;
+    let usable = (&response["layout"]["usableBytes"], &response["layout"]["codedUsableBytes"]);
+    assert_eq!(usable, (&json!(1_u64 << 40), &json!(2_u64 << 40)), "{response}");
     nodes[2].kill().await;
     stage(&admin, &[&nodes[3]], &[&nodes[2]], json!({})).await;
     assert_eq!(apply(&admin, 2).await.0, StatusCode::NOT_IMPLEMENTED);
     stage(&admin, &[&nodes[4]], &[&nodes[3]], json!({})).await;
-    let (status, answer) = apply(&admin, 2).await;
-    assert_eq!((status, &answer["statistics"]["changedShares"]), (StatusCode::OK, &json!(256)), "{answer}");
+    let (status, response) = apply(&admin, 2).await;
+    assert_eq!(
+        (status, &response["statistics"]["changedShares"]),
+        (StatusCode::OK, &json!(256)),
+        "{response}"
+    );
 }

@@ -22,13 +22,13 @@ impl Session {
 }
 
 async fn session(world: &World, form: &str) -> Session {
-    let made = sts(world, form).await.expect(200);
+    let issued = sts(world, form).await.expect(200);
     let client = Client {
-        key: made.element("AccessKeyId"),
-        secret: made.element("SecretAccessKey"),
+        key: issued.element("AccessKeyId"),
+        secret: issued.element("SecretAccessKey"),
         ..world.client.clone()
     };
-    Session { client, token: made.element("SessionToken") }
+    Session { client, token: issued.element("SessionToken") }
 }
 
 #[tokio::test]

@@ -10,10 +10,10 @@ use hayloft_gateway::data::Right;
 fn plain(operation: &Operation) -> Ask {
     let query = operation.selected_by.first().map(|selector| format!("?{selector}")).unwrap_or_default();
     let object = if operation.level == Level::Object { "/k" } else { "" };
-    let asked = ask(operation.method, &format!("/bucket{object}{query}"));
-    operation.with.iter().fold(asked, |asked, header| {
+    let request = ask(operation.method, &format!("/bucket{object}{query}"));
+    operation.with.iter().fold(request, |request, header| {
         let (name, value) = header.split_once('=').unwrap_or((header, "bucket/k"));
-        asked.header(name, value)
+        request.header(name, value)
     })
 }
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-/// Waits until `is_so` says yes; fails the test after half a minute.
-pub(crate) async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+/// Waits until `condition` says yes; fails the test after half a minute.
+pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let wait = async {
-        while !is_so().await {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

@@ -51,12 +51,12 @@ impl Handler for Node {
         let reply = match call.method {
             Exchange::METHOD => encode(&self.membership.answer(&message_of::<Exchange>(&call)?)),
             PrepareLayout::METHOD => {
-                let ask = message_of::<PrepareLayout>(&call)?;
-                encode(&self.register.0.lock().unwrap().prepare(ask.epoch, ask.ballot))
+                let request = message_of::<PrepareLayout>(&call)?;
+                encode(&self.register.0.lock().unwrap().prepare(request.epoch, request.ballot))
             }
             AcceptLayout::METHOD => {
-                let ask = message_of::<AcceptLayout>(&call)?;
-                encode(&self.register.0.lock().unwrap().accept(ask.ballot, &ask.layout))
+                let request = message_of::<AcceptLayout>(&call)?;
+                encode(&self.register.0.lock().unwrap().accept(request.ballot, &request.layout))
             }
             _ => {
                 let learn = message_of::<LearnLayout>(&call)?;
@@ -164,9 +164,10 @@ async fn a_change_is_built_anew_on_what_came_first() {
 async fn progress_reaches_all_and_epochs_are_told_by_themselves() {
     let (_env, nodes, first) = with_first_layout().await;
     nodes[2].membership.set_progress(1, 0, 0);
-    let said = |at: usize, of: usize| nodes[at].membership.progress().get(&nodes[of].id).copied();
-    until(|| (0..3).all(|at| said(at, 2).is_some_and(|p| p.synced == 1 && p.epoch == first.epoch))).await;
-    until(|| (0..3).all(|at| (0..3).all(|of| said(at, of).is_some_and(|p| p.epoch == 1)))).await;
+    let progress_of = |at: usize, of: usize| nodes[at].membership.progress().get(&nodes[of].id).copied();
+    until(|| (0..3).all(|at| progress_of(at, 2).is_some_and(|p| p.synced == 1 && p.epoch == first.epoch)))
+        .await;
+    until(|| (0..3).all(|at| (0..3).all(|of| progress_of(at, of).is_some_and(|p| p.epoch == 1)))).await;
     assert!(nodes[0].membership.down(Duration::from_secs(30)).is_empty());
     assert!(nodes.iter().all(|node| node.membership.newer_incarnation().is_none()));
 }
@@ -183,13 +184,13 @@ async fn a_node_with_a_role_stays_known_though_it_was_forgotten() {
 #[tokio::test(start_paused = true)]
 async fn what_both_know_does_not_travel() {
     let (_env, nodes, first) = with_first_layout().await;
-    let ask = |known| Exchange { known, ..exchange_at(first.epoch) };
-    let told = nodes[0].membership.answer(&ask(Vec::new()));
-    assert_eq!((told.peers.len(), told.progress.len()), (3, 3));
-    let again = nodes[0].membership.answer(&ask(told.known.clone()));
-    assert!(again.peers.is_empty() && again.progress.is_empty() && again.known == told.known);
+    let request = |known| Exchange { known, ..exchange_at(first.epoch) };
+    let response = nodes[0].membership.answer(&request(Vec::new()));
+    assert_eq!((response.peers.len(), response.progress.len()), (3, 3));
+    let again = nodes[0].membership.answer(&request(response.known.clone()));
+    assert!(again.peers.is_empty() && again.progress.is_empty() && again.known == response.known);
     nodes[0].membership.set_progress(1, 0, 0);
-    assert_eq!(nodes[0].membership.answer(&ask(told.known)).progress.len(), 3, "there is news");
+    assert_eq!(nodes[0].membership.answer(&request(response.known)).progress.len(), 3, "there is news");
 }
 
 #[tokio::test(start_paused = true)]
@@ -205,9 +206,9 @@ async fn a_node_that_went_back_in_time_hears_of_it_and_is_heard_again_above() {
     assert_eq!(again.membership.newer_incarnation(), Some(1));
     again.membership.renew(2);
     assert_eq!(again.membership.newer_incarnation(), None);
-    let told = again.membership.answer(&exchange);
+    let response = again.membership.answer(&exchange);
     assert_eq!(again.membership.newer_incarnation(), None, "what is below is no news");
-    let back = Exchange { peers: told.peers, progress: told.progress, ..exchange };
+    let back = Exchange { peers: response.peers, progress: response.progress, ..exchange };
     nodes[1].membership.answer(&back);
     let now = nodes[1].membership.progress()[&again.id];
     assert_eq!((now.incarnation, now.synced), (2, 0));

@@ -49,9 +49,9 @@ impl State {
         (self.row, self.direct) = (Some(row), true);
     }
 
-    fn prepare(&mut self, ask: &PrepareRow) -> PrepareRowReply {
-        let fails = !ask.wanted.is_met(self.row.as_ref());
-        let reply = self.acceptor.prepare(ask.ballot, self.row_stamp(), self.direct, fails);
+    fn prepare(&mut self, request: &PrepareRow) -> PrepareRowReply {
+        let fails = !request.wanted.is_met(self.row.as_ref());
+        let reply = self.acceptor.prepare(request.ballot, self.row_stamp(), self.direct, fails);
         let row = self.row.as_ref().filter(|_| !matches!(reply, Prepared::Refused { .. }));
         PrepareRowReply {
             reply,
@@ -174,14 +174,14 @@ fn bytes(row: &CasRow) -> RowBytes {
     RowBytes { table: TableId::Alias, bytes: row.encode() }
 }
 
-fn ask(name: &str) -> ReadRow {
+fn request(name: &str) -> ReadRow {
     let (partition_key, sort_key) = alias(name, Stamp::ZERO, 0).keys();
     ReadRow { table: TableId::Alias, partition_key, sort_key }
 }
 
 impl World {
     fn operation(&self, wanted: Wanted) -> Operation {
-        Operation::new(&self.cluster, &self.clock, ask("name"), wanted, None)
+        Operation::new(&self.cluster, &self.clock, request("name"), wanted, None)
     }
 
     async fn create(&self, n: u8) -> cas::Outcome {
@@ -213,7 +213,7 @@ async fn a_write_takes_a_prepare_and_an_accept_and_a_failure_on_what_stands_a_pr
     assert_eq!((failed.end, failed.row), (End::Failed, Some(row.clone())));
     assert!(world.nodes[..3].iter().all(|node| node.calls(AcceptRow::METHOD) == 1));
     assert_eq!(
-        cas::read_linearizable(&world.cluster, &world.clock, ask("name")).await.unwrap(),
+        cas::read_linearizable(&world.cluster, &world.clock, request("name")).await.unwrap(),
         Some(row.clone())
     );
     assert!(world.nodes[..3].iter().all(|node| node.calls(AcceptRow::METHOD) == 1));
@@ -281,17 +281,21 @@ async fn a_plain_write_is_outdated_below_a_promise_and_goes_on_as_what_it_was_if
     let mut operation = world.operation(Wanted::Nothing);
     operation.prepare().await.unwrap();
     until(|| world.nodes[..3].iter().all(|n| n.calls(PrepareRow::METHOD) == 1)).await;
-    let place = Hash::of(&ask("name").partition_key);
+    let place = Hash::of(&request("name").partition_key);
     let low = Stamp { micros: 5, writer: 2 };
     let put =
         |stamp| cas::put(&world.cluster, place, stamp, vec![bytes(&alias("name", stamp, 7))], Vec::new());
-    let told = put(low).await.unwrap();
-    assert!(matches!(told, Put::Outdated { newest, tried: None } if newest == operation.stamp()), "{told:?}");
+    let result = put(low).await.unwrap();
+    assert!(
+        matches!(result, Put::Outdated { newest, tried: None } if newest == operation.stamp()),
+        "{result:?}"
+    );
     // One node forgot: it takes the row, and may have shown it.
     world.nodes[2].with(|state| state.acceptor = Acceptor::default());
     let Put::Outdated { newest, tried: Some(tried) } = put(low).await.unwrap() else { panic!() };
     drop(operation);
-    let mut again = Operation::new(&world.cluster, &world.clock, ask("name"), Wanted::Anything, Some(tried));
+    let mut again =
+        Operation::new(&world.cluster, &world.clock, request("name"), Wanted::Anything, Some(tried));
     again.above(newest);
     let make = |stamp| vec![bytes(&alias("name", stamp, 7))];
     let done = cas::compare_and_set(again, |_| Condition::Holds, make).await.unwrap();
@@ -306,13 +310,19 @@ async fn rows_written_together_are_accounted_for_one_by_one() {
     for node in &world.nodes {
         node.with(|state| state.outdated = Some("old"));
     }
-    let place = Hash::of(&ask("new").partition_key);
-    let told = cas::put(&world.cluster, place, stamp, rows(), Vec::new()).await.unwrap();
-    let Put::Outdated { tried: Some(tried), .. } = told else { panic!("{told:?}") };
+    let place = Hash::of(&request("new").partition_key);
+    let result = cas::put(&world.cluster, place, stamp, rows(), Vec::new()).await.unwrap();
+    let Put::Outdated { tried: Some(tried), .. } = result else { panic!("{result:?}") };
     // These nodes hold one row only: it is the first that was taken.
     assert_eq!(world.holders(&alias("new", stamp, 1)), [1, 2, 3]);
     let carry_on = |n| {
-        Operation::new(&world.cluster, &world.clock, ask("new"), Wanted::Anything, Some(tried.of_one_row(n)))
+        Operation::new(
+            &world.cluster,
+            &world.clock,
+            request("new"),
+            Wanted::Anything,
+            Some(tried.of_one_row(n)),
+        )
     };
     assert!(carry_on(0).was_tried() && !carry_on(1).was_tried());
     let mut first = carry_on(0);
@@ -320,6 +330,6 @@ async fn rows_written_together_are_accounted_for_one_by_one() {
     for node in &world.nodes {
         node.with(|state| state.outdated = Some(""));
     }
-    let told = cas::put(&world.cluster, place, stamp, rows(), Vec::new()).await.unwrap();
-    assert!(matches!(told, Put::Outdated { tried: None, .. }), "{told:?}");
+    let result = cas::put(&world.cluster, place, stamp, rows(), Vec::new()).await.unwrap();
+    assert!(matches!(result, Put::Outdated { tried: None, .. }), "{result:?}");
 }

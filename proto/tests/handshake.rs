@@ -88,8 +88,8 @@ async fn a_silent_peer_costs_the_time_limit_on_either_side() {
     for bytes in [&b""[..], &b"\x16\x03\x01"[..]] {
         let mut stream = tokio::net::TcpStream::connect(a.server.local_addr()).await.unwrap();
         stream.write_all(bytes).await.unwrap();
-        let mut said = Vec::new();
-        let closed = stream.read_to_end(&mut said);
+        let mut received = Vec::new();
+        let closed = stream.read_to_end(&mut received);
         tokio::time::timeout(Duration::from_secs(20), closed).await.expect("hung up on").unwrap();
     }
 }
@@ -101,10 +101,10 @@ async fn garbage_after_tls_is_refused_and_told_so() {
     let mut stream = env.net.dial("a").await.unwrap();
     stream.write_all(&[2; 32]).await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-    let mut said = Vec::new();
+    let mut received = Vec::new();
     // The node waits a moment for us to hang up too, so that the reason is not lost.
-    stream.read_to_end(&mut said).await.unwrap();
-    assert_eq!(said[said.len() - 4..], [b'H', b'V', Refusal::WrongMagic.number(), 0]);
+    stream.read_to_end(&mut received).await.unwrap();
+    assert_eq!(received[received.len() - 4..], [b'H', b'V', Refusal::WrongMagic.number(), 0]);
 }
 
 #[tokio::test]
@@ -113,7 +113,7 @@ async fn an_unfinished_handshake_times_out() {
     let node = Node::in_memory(&env, 1, "a", quick_limits()).await;
     let mut stream = env.net.dial("a").await.unwrap();
     stream.write_all(&[2; 32]).await.unwrap();
-    let mut said = Vec::new();
+    let mut received = Vec::new();
     let dribble = async {
         for byte in b"HAYLOFT\n\0\x46".iter().chain(std::iter::repeat_n(&0, 1000)) {
             if stream.write_all(&[*byte]).await.is_err() {
@@ -121,7 +121,7 @@ async fn an_unfinished_handshake_times_out() {
             }
             tokio::time::sleep(Duration::from_millis(30)).await;
         }
-        let _ = stream.read_to_end(&mut said).await;
+        let _ = stream.read_to_end(&mut received).await;
     };
     tokio::time::timeout(Duration::from_secs(20), dribble).await.expect("cut off");
     assert_eq!(node.server.connections(), 0);

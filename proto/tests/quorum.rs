@@ -33,9 +33,9 @@ const REFUSAL_DELAY: Duration = Duration::from_secs(8);
 
 /// How a node answers.
 #[derive(Clone, Default)]
-enum Manner {
+enum Behavior {
     #[default]
-    Well,
+    Healthy,
     Outdated,
     Silent,
     Conflict,
@@ -46,9 +46,9 @@ enum Manner {
     /// Says that it is not ready, after [`REFUSAL_DELAY`].
     SlowToRefuse,
     /// Behind a thin line: blocks take long, nothing else does.
-    Thin,
+    SlowLink,
     /// Knows no relaying of blocks yet.
-    Earlier,
+    OldRelease,
     /// Has no room to pass blocks on.
     Full,
     /// Lets the caller's cluster adopt a layout, then is not ready, once.
@@ -57,7 +57,7 @@ enum Manner {
 
 #[derive(Default)]
 struct Node {
-    manner: Mutex<Manner>,
+    behavior: Mutex<Behavior>,
     /// Epochs of the calls that came.
     epochs: Mutex<Vec<u64>>,
     /// Blocks that came, and whether they were to be passed on.
@@ -71,24 +71,24 @@ struct Node {
 }
 
 impl Node {
-    fn set(&self, manner: Manner) {
-        *self.manner.lock().unwrap() = manner;
+    fn set(&self, behavior: Behavior) {
+        *self.behavior.lock().unwrap() = behavior;
     }
 
     async fn block(&self, pass: bool) -> Result<(Bytes, Body), RpcError> {
-        let manner = self.manner.lock().unwrap().clone();
-        if matches!(manner, Manner::Earlier) && pass {
+        let behavior = self.behavior.lock().unwrap().clone();
+        if matches!(behavior, Behavior::OldRelease) && pass {
             return Err(RpcError::remote(RemoteCode::Unsupported, "what?"));
         }
         self.blocks.lock().unwrap().push(pass);
-        if matches!(manner, Manner::Thin) {
+        if matches!(behavior, Behavior::SlowLink) {
             tokio::time::sleep(Duration::from_secs(8)).await;
         }
-        match manner {
-            Manner::Silent => std::future::pending().await,
-            Manner::Conflict => Err(RpcError::remote(RemoteCode::Conflict, "no")),
+        match behavior {
+            Behavior::Silent => std::future::pending().await,
+            Behavior::Conflict => Err(RpcError::remote(RemoteCode::Conflict, "no")),
             _ if pass => {
-                Ok((encode(&PassBlockReply { passes: !matches!(manner, Manner::Full) }), Body::empty()))
+                Ok((encode(&PassBlockReply { passes: !matches!(behavior, Behavior::Full) }), Body::empty()))
             }
             _ => Ok((encode(&()), Body::empty())),
         }
@@ -122,32 +122,32 @@ impl Handler for Node {
             _ => (false, decode_request::<ReadRow>(&call.head).unwrap().epoch),
         };
         self.epochs.lock().unwrap().push(epoch);
-        let manner = self.manner.lock().unwrap().clone();
+        let behavior = self.behavior.lock().unwrap().clone();
         let mut outcome = RowOutcome::Written;
-        match manner {
-            Manner::Outdated => outcome = RowOutcome::Outdated(Stamp { micros: 9, writer: 9 }),
-            Manner::Silent => std::future::pending().await,
-            Manner::Conflict => return Err(RpcError::remote(RemoteCode::Conflict, "no")),
-            Manner::SlowToRefuse => {
+        match behavior {
+            Behavior::Outdated => outcome = RowOutcome::Outdated(Stamp { micros: 9, writer: 9 }),
+            Behavior::Silent => std::future::pending().await,
+            Behavior::Conflict => return Err(RpcError::remote(RemoteCode::Conflict, "no")),
+            Behavior::SlowToRefuse => {
                 tokio::time::sleep(REFUSAL_DELAY).await;
                 return Err(not_ready());
             }
-            Manner::At(layout) if epoch < layout.epoch => {
+            Behavior::At(layout) if epoch < layout.epoch => {
                 return Err(RpcError::StaleEpoch { layout: codec::encode(&*layout).into() });
             }
-            Manner::Well
-            | Manner::At(_)
-            | Manner::Behind(0)
-            | Manner::Earlier
-            | Manner::Full
-            | Manner::Thin => {}
-            Manner::Behind(left) => {
-                self.set(Manner::Behind(left - 1));
+            Behavior::Healthy
+            | Behavior::At(_)
+            | Behavior::Behind(0)
+            | Behavior::OldRelease
+            | Behavior::Full
+            | Behavior::SlowLink => {}
+            Behavior::Behind(left) => {
+                self.set(Behavior::Behind(left - 1));
                 return Err(not_ready());
             }
-            Manner::Overtaken(caller, layout) => {
+            Behavior::Overtaken(caller, layout) => {
                 assert!(caller.learn(*layout).await);
-                self.set(Manner::Well);
+                self.set(Behavior::Healthy);
                 return Err(not_ready());
             }
         }
@@ -208,8 +208,8 @@ async fn soon<T>(work: impl Future<Output = T>) -> T {
 #[tokio::test(start_paused = true)]
 async fn a_refused_write_does_not_wait_for_a_silent_node() {
     let (cluster, nodes) = cluster().await;
-    nodes[0].set(Manner::Outdated);
-    nodes[1].set(Manner::Silent);
+    nodes[0].set(Behavior::Outdated);
+    nodes[1].set(Behavior::Silent);
     assert!(matches!(soon(write(&cluster)).await, Err(QuorumError::Rejected { .. })));
 }
 
@@ -228,16 +228,16 @@ async fn a_node_that_is_back_counts_at_once() {
 #[tokio::test(start_paused = true)]
 async fn one_refusal_does_not_stop_a_write_that_the_others_take() {
     let (cluster, nodes) = cluster().await;
-    nodes[2].set(Manner::Outdated);
+    nodes[2].set(Behavior::Outdated);
     assert_eq!(soon(write(&cluster)).await.unwrap(), 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_conflict_of_one_node_is_one_of_all() {
     let (cluster, nodes) = cluster().await;
-    nodes[0].set(Manner::Conflict);
+    nodes[0].set(Behavior::Conflict);
     // The others would do for a quorum, were they heard first.
-    nodes[1].set(Manner::Silent);
+    nodes[1].set(Behavior::Silent);
     let Err(QuorumError::NoQuorum { errors, .. }) = soon(write(&cluster)).await else {
         panic!("no conflict")
     };
@@ -247,7 +247,7 @@ async fn a_conflict_of_one_node_is_one_of_all() {
 #[tokio::test(start_paused = true)]
 async fn only_so_much_is_on_its_way_to_a_slow_node_and_of_the_rest_it_is_told() {
     let (cluster, nodes) = cluster().await;
-    nodes[2].set(Manner::Silent);
+    nodes[2].set(Behavior::Silent);
     let late = Arc::new(Stragglers::new(2500));
     let reference = RowBytes { table: TableId::BlockRef, bytes: vec![1] };
     for n in 1..=5 {
@@ -268,7 +268,7 @@ async fn a_newer_layout_starts_an_operation_over_though_a_node_is_silent() {
         let (cluster, nodes) = cluster().await;
         let second = layouts().1;
         for (i, node) in nodes.iter().enumerate() {
-            node.set(if i == silent { Manner::Silent } else { Manner::At(Box::new(second.clone())) });
+            node.set(if i == silent { Behavior::Silent } else { Behavior::At(Box::new(second.clone())) });
         }
         assert_eq!(soon(read(&cluster)).await.unwrap(), 2);
         assert_eq!(cluster.layout().epoch, 2);
@@ -279,17 +279,17 @@ async fn a_newer_layout_starts_an_operation_over_though_a_node_is_silent() {
 #[tokio::test(start_paused = true)]
 async fn nodes_that_are_behind_are_given_a_moment() {
     let (cluster, nodes) = cluster().await;
-    let all = |manner: &Manner| nodes.iter().for_each(|node| node.set(manner.clone()));
-    all(&Manner::Behind(3));
+    let all = |behavior: &Behavior| nodes.iter().for_each(|node| node.set(behavior.clone()));
+    all(&Behavior::Behind(3));
     assert!(soon(write(&cluster)).await.is_ok());
     tokio::time::sleep(Duration::from_millis(100)).await;
     for node in &nodes {
         // In three tries within 70 ms, once.
         assert_eq!(*node.taught.lock().unwrap(), [1]);
     }
-    all(&Manner::Behind(3));
+    all(&Behavior::Behind(3));
     assert_eq!(soon(read(&cluster)).await.unwrap(), 2);
-    all(&Manner::Behind(usize::MAX));
+    all(&Behavior::Behind(usize::MAX));
     assert!(matches!(soon(write(&cluster)).await, Err(QuorumError::NoQuorum { .. })));
     assert!(matches!(soon(read(&cluster)).await, Err(QuorumError::NoQuorum { .. })));
 }
@@ -299,11 +299,11 @@ async fn nodes_that_are_behind_are_given_a_moment() {
 async fn a_write_waits_seconds_for_a_node_that_is_not_ready_while_another_is_down() {
     const NOT_READY: Duration = Duration::from_secs(4);
     let (cluster, nodes) = cluster_with(memory_env(), Some("down")).await;
-    nodes[0].set(Manner::Behind(usize::MAX));
+    nodes[0].set(Behavior::Behind(usize::MAX));
     let mut write = std::pin::pin!(write(&cluster));
     assert!(tokio::time::timeout(NOT_READY, &mut write).await.is_err(), "the write is still waiting");
     assert!(nodes[0].epochs.lock().unwrap().len() > 1, "the node has refused it");
-    nodes[0].set(Manner::Well);
+    nodes[0].set(Behavior::Healthy);
     assert_eq!(write.await.unwrap(), 2);
     assert!(nodes[2].epochs.lock().unwrap().is_empty());
 }
@@ -328,7 +328,7 @@ async fn no_write_of_rows_begins_an_attempt_after_the_call_deadline() {
         let clock = Arc::new(PausedClock(tokio::time::Instant::now()));
         let (cluster, nodes) = cluster_with(Env { clock, ..memory_env() }, None).await;
         for node in &nodes {
-            node.set(Manner::SlowToRefuse);
+            node.set(Behavior::SlowToRefuse);
         }
         let began = tokio::time::Instant::now();
         let has_failed = if is_plain_put {
@@ -345,7 +345,7 @@ async fn no_write_of_rows_begins_an_attempt_after_the_call_deadline() {
 async fn every_call_of_a_try_carries_the_epoch_of_the_sets_it_counts_by() {
     let (cluster, nodes) = cluster().await;
     // The first to be asked: because of its error a third node is asked, after the change.
-    nodes[0].set(Manner::Overtaken(cluster.clone(), Box::new(layouts().1)));
+    nodes[0].set(Behavior::Overtaken(cluster.clone(), Box::new(layouts().1)));
     assert_eq!(soon(read(&cluster)).await.unwrap(), 2);
     let first: Vec<u64> = nodes.iter().filter_map(|n| n.epochs.lock().unwrap().first().copied()).collect();
     assert_eq!(first, [1, 1, 1], "a call after the change went out under the new epoch, by the old sets");
@@ -359,7 +359,7 @@ async fn a_node_that_answers_pings_but_no_calls_is_passed_over() {
     read(&cluster).await.unwrap();
     let asked = |node: usize| nodes[node].epochs.lock().unwrap().len();
     let hung = (0..3).find(|node| asked(*node) > 0).unwrap();
-    nodes[hung].set(Manner::Silent);
+    nodes[hung].set(Behavior::Silent);
     // Costs a hedge delay.
     read(&cluster).await.unwrap();
     // After such a pause a call comes with a ping.
@@ -386,7 +386,7 @@ async fn a_thin_line_is_waited_for_once() {
         write(&cluster).await.unwrap();
         let relay = Relay::new(cluster.clone(), BlockRelay::Always, Arc::new(Stragglers::new(1 << 20)));
         put_block(&relay, &nodes).await;
-        nodes[thin].set(Manner::Thin);
+        nodes[thin].set(Behavior::SlowLink);
         let began = tokio::time::Instant::now();
         for _ in 0..20 {
             put_block(&relay, &nodes).await;
@@ -404,24 +404,24 @@ async fn a_block_leaves_as_often_as_a_quorum_needs() {
     write(&cluster).await.unwrap();
     let relay = |when| Relay::new(cluster.clone(), when, Arc::new(Stragglers::new(1 << 20)));
     let always = relay(BlockRelay::Always);
-    let mut got = put_block(&always, &nodes).await;
-    let passer = got.iter().position(|blocks| blocks == &[true]).expect("a node passes it on");
-    got.sort();
-    assert_eq!(got, [vec![], vec![false], vec![true]]);
+    let mut received = put_block(&always, &nodes).await;
+    let passer = received.iter().position(|blocks| blocks == &[true]).expect("a node passes it on");
+    received.sort();
+    assert_eq!(received, [vec![], vec![false], vec![true]]);
     let mut small = put_block(&relay(BlockRelay::Auto), &nodes).await;
     small.dedup();
     assert_eq!(small, [[false]], "one small block does not fill a line");
     // Whatever is wrong with the one that should pass it on, all get the block.
-    let all = |manner: &Manner| nodes.iter().for_each(|node| node.set(manner.clone()));
-    for manner in [Manner::Full, Manner::Earlier, Manner::Silent] {
-        if matches!(manner, Manner::Silent) {
-            all(&Manner::Well);
-            nodes[passer].set(manner);
+    let all = |behavior: &Behavior| nodes.iter().for_each(|node| node.set(behavior.clone()));
+    for behavior in [Behavior::Full, Behavior::OldRelease, Behavior::Silent] {
+        if matches!(behavior, Behavior::Silent) {
+            all(&Behavior::Healthy);
+            nodes[passer].set(behavior);
         } else {
-            all(&manner);
+            all(&behavior);
         }
-        let got = put_block(&always, &nodes).await;
-        assert!(got.iter().all(|blocks| !blocks.is_empty()), "{got:?}");
+        let received = put_block(&always, &nodes).await;
+        assert!(received.iter().all(|blocks| !blocks.is_empty()), "{received:?}");
     }
 }
 

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// Tries after which others are too many.
-const MAX_TRIES: u32 = 300;
+const MAX_ATTEMPTS: u32 = 300;
 
 pub(super) struct Operation {
     state: Arc<Mutex<State>>,
@@ -25,9 +25,9 @@ pub(super) struct Operation {
     read: ReadRow,
     wanted: Wanted,
     proposer: Proposer<CasRow>,
-    along: CompanionRows,
+    companion_writes: CompanionRows,
     mark: Option<IdempotencyToken>,
-    tries: u32,
+    attempts: u32,
     receipt: Option<Receipt>,
 }
 
@@ -39,10 +39,21 @@ impl Operation {
         floor: Stamp,
         tried: Option<RefusedWrite>,
     ) -> Self {
-        let along = CompanionRows::new(tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone())));
+        let companion_writes =
+            CompanionRows::new(tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone())));
         let mut proposer = Proposer::new(tried.and_then(|tried| tried.what.into_iter().next()));
         proposer.raise(floor);
-        Self { state, clock, read, wanted, proposer, along, mark: None, tries: 0, receipt: None }
+        Self {
+            state,
+            clock,
+            read,
+            wanted,
+            proposer,
+            companion_writes,
+            mark: None,
+            attempts: 0,
+            receipt: None,
+        }
     }
 
     fn failed(&self, error: StoreError) -> ConditionalError {
@@ -58,14 +69,15 @@ impl Operation {
                     self.release(end);
                     return Ok(StepOutcome::Finished(end));
                 }
-                Next::Again => self.ask()?,
+                Next::Again => self.send_prepare()?,
                 Next::Restart => {
                     self.pause().await?;
                     Next::Again
                 }
                 Next::Accept(what) => {
                     let (row, ballot) = (self.proposer.row().unwrap(), self.proposer.ballot());
-                    let rows = self.along.for_rewrite(row, what, ballot, self.proposer.was_tried());
+                    let rows =
+                        self.companion_writes.for_rewrite(row, what, ballot, self.proposer.was_tried());
                     self.accept(rows, Vec::new())?
                 }
                 Next::Wait | Next::NoQuorum => {
@@ -77,11 +89,11 @@ impl Operation {
 
     /// Lets others go first, more of them with each try.
     async fn pause(&mut self) -> Result<(), ConditionalError> {
-        self.tries += 1;
-        if self.tries > MAX_TRIES {
+        self.attempts += 1;
+        if self.attempts > MAX_ATTEMPTS {
             return Err(self.failed(StoreError::Contended));
         }
-        let turns = self.state.lock().random() % (1 << self.tries.min(7));
+        let turns = self.state.lock().random() % (1 << self.attempts.min(7));
         for _ in 0..turns {
             tokio::task::yield_now().await;
         }
@@ -89,7 +101,7 @@ impl Operation {
     }
 
     /// First phase of a new try.
-    fn ask(&mut self) -> Result<Next, ConditionalError> {
+    fn send_prepare(&mut self) -> Result<Next, ConditionalError> {
         let state = self.state.clone();
         let mut state = state.lock();
         let ballot = cas::ballot(self.clock.above(self.proposer.above()));
@@ -99,33 +111,33 @@ impl Operation {
         let wanted = if self.proposer.may_decline() { self.wanted.clone() } else { Wanted::Anything };
         let message = PrepareRow { row: self.read.clone(), ballot, wanted };
         let sent = state.send("prepare", move |replica| replica.prepare(&message));
-        let (mut next, mut along) = (Next::Wait, Vec::new());
+        let (mut next, mut companion_writes) = (Next::Wait, Vec::new());
         for (node, reply) in sent.map_err(|e| self.failed(e))? {
             let row = reply.row.and_then(|row| CasRow::decode(self.read.table, &row).unwrap());
-            along.extend(row.as_ref().map(|row| (row.stamp(), reply.companion_rows)));
+            companion_writes.extend(row.as_ref().map(|row| (row.stamp(), reply.companion_rows)));
             let answer = Answer { reply: reply.reply, row, floor: reply.floor, lineage: reply.lineage };
             next = self.proposer.on_prepare(State::id(node), ballot, answer);
             if next != Next::Wait {
-                self.build_on(&mut state, along, next == Next::Evaluate)?;
+                self.build_on(&mut state, companion_writes, next == Next::Evaluate)?;
                 return Ok(next);
             }
         }
-        Ok(self.silent(&state, next))
+        Ok(self.fail_silent_nodes(&state, next))
     }
 
     /// What was written along with a row that may stand on few replicas goes to a quorum.
     fn build_on(
         &mut self,
         state: &mut State,
-        told: Vec<(Stamp, Vec<RowBytes>)>,
-        is_judged: bool,
+        reported: Vec<(Stamp, Vec<RowBytes>)>,
+        will_evaluate: bool,
     ) -> Result<(), ConditionalError> {
         let Some(row) = self.proposer.row().filter(|_| !self.proposer.is_settled()) else {
-            self.along.build_on_settled();
+            self.companion_writes.build_on_settled();
             return Ok(());
         };
-        let rows = self.along.build_on(row, told, self.proposer.ballot());
-        if !rows.is_empty() && is_judged {
+        let rows = self.companion_writes.build_on(row, reported, self.proposer.ballot());
+        if !rows.is_empty() && will_evaluate {
             self.proposer.use_ballot();
             state.write(WriteMode::Merge, rows).map_err(|e| self.failed(e))?;
         }
@@ -152,11 +164,11 @@ impl Operation {
                 return Ok(next);
             }
         }
-        Ok(self.silent(&state, next))
+        Ok(self.fail_silent_nodes(&state, next))
     }
 
     /// Those that did not answer will not.
-    fn silent(&mut self, state: &State, mut next: Next) -> Next {
+    fn fail_silent_nodes(&mut self, state: &State, mut next: Next) -> Next {
         for node in state.nodes() {
             if next == Next::Wait {
                 next = self.proposer.fail(node);
@@ -194,7 +206,7 @@ impl Conditional for Operation {
     }
 
     fn withdraw(&mut self, rows: Vec<ObjectRow>) {
-        self.along.withdraw(rows);
+        self.companion_writes.withdraw(rows);
     }
 
     fn allow_reapply(&mut self) {
@@ -223,7 +235,7 @@ impl Conditional for Operation {
         assert_eq!(CasRow::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap().stamp(), self.stamp());
         let next = match self.proposer.on_condition(Condition::Holds) {
             Next::Accept(_) => {
-                let rows = self.along.write(self.stamp(), rows);
+                let rows = self.companion_writes.write(self.stamp(), rows);
                 self.accept(rows, events)?
             }
             next => next,

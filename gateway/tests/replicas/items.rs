@@ -70,16 +70,16 @@ impl Items {
     }
 
     /// Items of a range until there are `limit` and one more, or many bytes; and the marker up to which they were read.
-    fn scan(&self, ask: ReadK2vRange, limit: usize) -> Result<(RangePage, Marker), K2vError> {
-        let place = Hash::of(&K2vItemRow::partition_key_of(&ask.bucket, &ask.partition_key));
-        if let Some(marker) = &ask.marker {
-            marker.check(place, &ask.range)?;
+    fn scan(&self, request: ReadK2vRange, limit: usize) -> Result<(RangePage, Marker), K2vError> {
+        let place = Hash::of(&K2vItemRow::partition_key_of(&request.bucket, &request.partition_key));
+        if let Some(marker) = &request.marker {
+            marker.check(place, &request.range)?;
         }
-        let mut marker = Marker::new(place, ask.range.clone());
-        let (mut page, mut bytes, mut range) = (RangePage::default(), 0, ask.range.clone());
+        let mut marker = Marker::new(place, request.range.clone());
+        let (mut page, mut bytes, mut range) = (RangePage::default(), 0, request.range.clone());
         while !range.is_empty() {
             let at = self.commit.k2v().at(&*self.engine).unwrap();
-            let remaining = ReadK2vRange { range: range.clone(), ..ask.clone() };
+            let remaining = ReadK2vRange { range: range.clone(), ..request.clone() };
             let reply = self.tables.read_k2v_range(&*self.engine, &remaining, at).unwrap();
             if reply.expired {
                 return Err(MarkerError::Expired.into());
@@ -120,8 +120,8 @@ impl Items {
 
     fn items(&self, bucket: BucketId, partition_key: &str, sort_keys: &[String]) -> Vec<Option<Item>> {
         let (partition_key, sort_keys) = (partition_key.to_owned(), sort_keys.to_vec());
-        let ask = ReadK2vItems { bucket, partition_key, sort_keys };
-        let rows = self.tables.read_k2v_items(&*self.engine, &ask).unwrap().rows;
+        let request = ReadK2vItems { bucket, partition_key, sort_keys };
+        let rows = self.tables.read_k2v_items(&*self.engine, &request).unwrap().rows;
         rows.into_iter().map(|row| row.map(|row| item_of(&row))).collect()
     }
 }
@@ -161,14 +161,14 @@ impl K2vStore for Items {
             (false, false) => Want::Live,
         };
         let (partition_key, range) = (query.partition_key.clone(), query.range.clone());
-        let ask = ReadK2vRange { bucket, partition_key, range, limit: 1000, want, marker: None };
-        Ok(self.scan(ask, query.limit.unwrap_or(usize::MAX))?.0)
+        let request = ReadK2vRange { bucket, partition_key, range, limit: 1000, want, marker: None };
+        Ok(self.scan(request, query.limit.unwrap_or(usize::MAX))?.0)
     }
 
     async fn index(&self, bucket: BucketId, query: &IndexQuery) -> Result<IndexPage, K2vError> {
         self.called("index")?;
-        let ask = ReadK2vIndex { bucket, range: query.range.clone(), limit: query.limit as u32 + 1 };
-        let (mut entries, _) = self.tables.read_k2v_index(&*self.engine, &ask, &|_| true).unwrap();
+        let request = ReadK2vIndex { bucket, range: query.range.clone(), limit: query.limit as u32 + 1 };
+        let (mut entries, _) = self.tables.read_k2v_index(&*self.engine, &request, &|_| true).unwrap();
         let next = entries.get(query.limit).map(|(key, _)| key.clone());
         entries.truncate(query.limit);
         Ok(IndexPage { entries, next })
@@ -214,10 +214,10 @@ impl K2vStore for Items {
     ) -> Result<Option<RangeChanges>, K2vError> {
         let (partition_key, is_first) = (partition_key.to_owned(), marker.is_none());
         let want = if is_first { Want::All } else { Want::Unseen };
-        let ask = ReadK2vRange { bucket, partition_key, range, limit: 1000, want, marker };
+        let request = ReadK2vRange { bucket, partition_key, range, limit: 1000, want, marker };
         let look = || {
             self.called("poll_range")?;
-            let (RangePage { items, .. }, marker) = self.scan(ask.clone(), usize::MAX)?;
+            let (RangePage { items, .. }, marker) = self.scan(request.clone(), usize::MAX)?;
             Ok((is_first || !items.is_empty()).then_some(RangeChanges { marker, items }))
         };
         self.wait(timeout, look).await

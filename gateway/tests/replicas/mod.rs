@@ -443,21 +443,21 @@ impl Store for Replicas {
         Box::new(conditional::Operation::new(state, clock, (read, wanted), floor, tried))
     }
 
-    async fn read_row(&self, ask: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
-        self.state.lock().read("read_row", |replica, _| replica.read_row(&ask))
+    async fn read_row(&self, request: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
+        self.state.lock().read("read_row", |replica, _| replica.read_row(&request))
     }
 
-    fn read_row_early(&self, ask: ReadRow) -> Box<dyn EarlyRow> {
-        Box::new(Known(self.state.lock().read("read_row", |replica, _| replica.read_row(&ask))))
+    fn read_row_early(&self, request: ReadRow) -> Box<dyn EarlyRow> {
+        Box::new(Known(self.state.lock().read("read_row", |replica, _| replica.read_row(&request))))
     }
 
-    async fn read_range(&self, ask: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {
-        self.state.lock().read("read_range", |replica, page| replica.read_range(&ask, page))
+    async fn read_range(&self, request: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {
+        self.state.lock().read("read_range", |replica, page| replica.read_range(&request, page))
     }
 
-    async fn list_keys(&self, ask: ListKeys) -> Result<Replies<ListKeysReply>, StoreError> {
+    async fn list_keys(&self, request: ListKeys) -> Result<Replies<ListKeysReply>, StoreError> {
         let mut state = self.state.lock();
-        let replies = state.read("list_keys", |replica, page| replica.list_keys(&ask, page))?;
+        let replies = state.read("list_keys", |replica, page| replica.list_keys(&request, page))?;
         for entry in replies.all.iter().flat_map(|reply| &reply.entries) {
             state.listed_bytes += match entry {
                 ListEntry::Row(bytes) => bytes.len(),
@@ -468,8 +468,8 @@ impl Store for Replicas {
     }
 
     async fn read_counters(&self, partition_key: Vec<u8>) -> Result<Vec<IndexCounters>, StoreError> {
-        let ask = ReadCounters { partition_key };
-        Ok(self.state.lock().read("read_counters", |replica, _| replica.read_counters(&ask))?.all)
+        let request = ReadCounters { partition_key };
+        Ok(self.state.lock().read("read_counters", |replica, _| replica.read_counters(&request))?.all)
     }
 
     async fn put_block(&self, block: Hash, reference: RowBytes, envelope: Bytes) -> Result<(), StoreError> {

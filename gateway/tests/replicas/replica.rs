@@ -86,8 +86,8 @@ impl Replica {
         }
     }
 
-    pub(super) fn prepare(&self, ask: &PrepareRow) -> PrepareRowReply {
-        self.commit(|overlay| self.tables.prepare(overlay, ask)).unwrap()
+    pub(super) fn prepare(&self, request: &PrepareRow) -> PrepareRowReply {
+        self.commit(|overlay| self.tables.prepare(overlay, request)).unwrap()
     }
 
     pub(super) fn accept(&self, accept: &AcceptRow) -> AcceptReply {
@@ -100,8 +100,8 @@ impl Replica {
         })
     }
 
-    pub(super) fn release(&self, ask: &ReleasePromises) {
-        self.commit(|overlay| self.tables.release(overlay, ask)).unwrap();
+    pub(super) fn release(&self, request: &ReleasePromises) {
+        self.commit(|overlay| self.tables.release(overlay, request)).unwrap();
     }
 
     pub(super) fn store_events(&self, events: &[RowBytes]) {
@@ -124,8 +124,8 @@ impl Replica {
         self.tables.watched_value(&self.engine, shard, watched).unwrap()
     }
 
-    pub(super) fn read_row(&self, ask: &ReadRow) -> Option<Vec<u8>> {
-        self.tables.read_row(&self.engine, ask).unwrap()
+    pub(super) fn read_row(&self, request: &ReadRow) -> Option<Vec<u8>> {
+        self.tables.read_row(&self.engine, request).unwrap()
     }
 
     /// How many of the tombstones that a request allows are omitted. Small pages also end within runs of them.
@@ -137,18 +137,18 @@ impl Replica {
         }
     }
 
-    pub(super) fn read_range(&self, ask: &ReadRange, page: usize) -> ReadRangeReply {
-        let (limit, omit) = (ask.limit.min(page as u32), self.omits(ask.omit, page));
-        self.tables.read_range(&self.engine, &ReadRange { limit, omit, ..ask.clone() }).unwrap()
+    pub(super) fn read_range(&self, request: &ReadRange, page: usize) -> ReadRangeReply {
+        let (limit, omit) = (request.limit.min(page as u32), self.omits(request.omit, page));
+        self.tables.read_range(&self.engine, &ReadRange { limit, omit, ..request.clone() }).unwrap()
     }
 
-    pub(super) fn list_keys(&self, ask: &ListKeys, page: usize) -> ListKeysReply {
-        let (limit, omit) = (ask.limit.min(page as u32), self.omits(ask.omit, page));
-        self.tables.list_keys(&self.engine, &ListKeys { limit, omit, ..ask.clone() }).unwrap()
+    pub(super) fn list_keys(&self, request: &ListKeys, page: usize) -> ListKeysReply {
+        let (limit, omit) = (request.limit.min(page as u32), self.omits(request.omit, page));
+        self.tables.list_keys(&self.engine, &ListKeys { limit, omit, ..request.clone() }).unwrap()
     }
 
-    pub(super) fn read_counters(&self, ask: &ReadCounters) -> IndexCounters {
-        self.tables.read_counters(&self.engine, ask).unwrap()
+    pub(super) fn read_counters(&self, request: &ReadCounters) -> IndexCounters {
+        self.tables.read_counters(&self.engine, request).unwrap()
     }
 
     pub(super) fn row<R: Row>(&self, partition_key: &[u8], sort_key: &[u8]) -> Option<R> {

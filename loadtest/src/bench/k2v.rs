@@ -26,13 +26,13 @@ const ITEMS: u64 = 1000;
 const PER_PARTITION: u64 = 100;
 
 /// An item.
-struct Place {
+struct ItemKey {
     key: String,
     sort_key: String,
     index: u64,
 }
 
-impl Place {
+impl ItemKey {
     fn new(prefix: &str, index: u64) -> Self {
         let key = format!("{prefix}-{:06}", index / PER_PARTITION);
         Self { key, sort_key: format!("{index:08}"), index }
@@ -122,16 +122,16 @@ impl Cases<'_> {
         let mut partitions = 0;
         if wanted("insert") {
             let insert = |k2v: K2v, prefix: String, index| async move {
-                Place::new(&prefix, index).insert(&k2v, None).await
+                ItemKey::new(&prefix, index).insert(&k2v, None).await
             };
             partitions = self.measure(cases, "insert", insert).await?.div_ceil(PER_PARTITION);
         }
         if wanted("read") {
             for index in 0..ITEMS {
-                Place::new(&format!("{}-r", self.prefix), index).insert(&self.k2v, None).await?;
+                ItemKey::new(&format!("{}-r", self.prefix), index).insert(&self.k2v, None).await?;
             }
             let read = |k2v: K2v, prefix: String, index: u64| async move {
-                let at = Place::new(&format!("{prefix}-r"), scattered(index, ITEMS));
+                let at = ItemKey::new(&format!("{prefix}-r"), scattered(index, ITEMS));
                 at.read(&k2v).await.map(|_| VALUE as u64)
             };
             self.measure(cases, "read", read).await?;
@@ -141,7 +141,7 @@ impl Cases<'_> {
             polled = self.clients as u64;
             let items = Polled::default();
             for index in 0..polled {
-                let at = Place::new(&format!("{}-p", self.prefix), index);
+                let at = ItemKey::new(&format!("{}-p", self.prefix), index);
                 at.insert(&self.k2v, None).await?;
                 let token = at.read(&self.k2v).await?.token.context("an item without a causality token")?;
                 items.lock().push((at, token));
@@ -186,7 +186,7 @@ impl Cases<'_> {
 }
 
 /// Items that are polled, with the tokens of their latest values; one for each client.
-type Polled = Arc<Mutex<Vec<(Place, String)>>>;
+type Polled = Arc<Mutex<Vec<(ItemKey, String)>>>;
 
 /// A poll and the write that wakes it up, sent together: until the poller has the value.
 async fn woken(k2v: K2v, items: Polled) -> Result<u64, Error> {

@@ -50,15 +50,15 @@ pub struct Rule {
 }
 
 /// A direction: from, to.
-type Way = (String, String);
+type Direction = (String, String);
 
 struct Shared {
     env: Env,
     /// Where the daemons' directories are.
     dir: PathBuf,
     owners: Owners,
-    rules: watch::Sender<BTreeMap<Way, Rule>>,
-    traffic: Mutex<BTreeMap<Way, Traffic>>,
+    rules: watch::Sender<BTreeMap<Direction, Rule>>,
+    traffic: Mutex<BTreeMap<Direction, Traffic>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -187,12 +187,12 @@ impl Shared {
         futures::future::join(forth, return_way).await;
     }
 
-    fn rule(&self, way: &Way) -> Rule {
+    fn rule(&self, way: &Direction) -> Rule {
         self.rules.borrow().get(way).copied().unwrap_or_default()
     }
 
     /// Waits while `way` is cut.
-    async fn clear(&self, way: &Way) {
+    async fn clear(&self, way: &Direction) {
         let mut rules = self.rules.subscribe();
         // The sender is ours: it is never gone.
         let _ = rules.wait_for(|rules| !rules.get(way).is_some_and(|rule| rule.cut)).await;
@@ -201,7 +201,7 @@ impl Shared {
     /// Carries bytes one way until they end.
     async fn pump(
         self: Arc<Self>,
-        way: Way,
+        way: Direction,
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
     ) {
@@ -242,7 +242,7 @@ impl Shared {
     }
 
     /// When a piece of `size` bytes that is sent now arrives.
-    fn due(&self, way: &Way, size: u64) -> Duration {
+    fn due(&self, way: &Direction, size: u64) -> Duration {
         let (rule, now) = (self.rule(way), self.env.now());
         let Some(rate) = rule.bytes_per_second else { return now + rule.delay };
         let mut traffic = self.traffic.lock();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Longest wait for an answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The series of a daemon: `name{labels}` as it is written, and its value.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -36,9 +36,9 @@ impl Series {
 
 /// The metrics of the daemon whose admin port is `addr`.
 pub async fn scrape(env: &Env, addr: &str) -> Result<Series> {
-    let text = tokio::time::timeout(PATIENCE, fetch(env, addr, "/metrics"))
+    let text = tokio::time::timeout(TIMEOUT, fetch(env, addr, "/metrics"))
         .await
-        .with_context(|| format!("no metrics from {addr} within {PATIENCE:?}"))??;
+        .with_context(|| format!("no metrics from {addr} within {TIMEOUT:?}"))??;
     Ok(Series::parse(&text))
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Most resident memory of a process that does nothing, in MiB.
 const IDLE_LIMITS_MIB: [(Role, u64); 2] = [(Role::Gateway, 32), (Role::Storage, 64)];
 /// Rest before memory at rest is read.
-const REST: Duration = Duration::from_secs(20);
+const IDLE_WAIT: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String> {
     let size = args.transfer_mib << 20;
@@ -29,7 +29,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     let (site, prefix) = setup.site("memory");
     let site = site.through(setup.s3.pinned(0));
     let keys = Keys::new(&prefix, args.transfers as u32);
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(IDLE_WAIT).await;
     let idle = figures(setup, |usage| usage.rss_kib)?;
     println!("  idle: {}", text(&idle));
     for (_, pid) in setup.processes.cluster.pids() {
@@ -61,9 +61,9 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     for key in keys.all() {
         site.delete(&key).await;
     }
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(IDLE_WAIT).await;
     let after = figures(setup, |usage| usage.rss_kib)?;
-    println!("  {} s after it: {}", REST.as_secs(), text(&after));
+    println!("  {} s after it: {}", IDLE_WAIT.as_secs(), text(&after));
     for (role, limit) in IDLE_LIMITS_MIB {
         let used = idle.get(role.name()).copied().unwrap_or(0);
         if used > limit << 10 {

@@ -9,15 +9,15 @@ use std::time::Duration;
 /// How long the lines are listened to while nobody asks for anything.
 const IDLE: Duration = Duration::from_secs(4);
 /// Copies in other sites than the gateway's, of three.
-const ELSEWHERE: u64 = 2;
+const REMOTE_COPIES: u64 = 2;
 
 /// What is weighed: name, kind, bytes of its payload that have to travel.
 const WEIGHED: [(&str, Kind, u64); 11] = [
-    ("PutObject 1 KiB", Kind::Put(1 << 10), ELSEWHERE << 10),
-    ("PutObject 16 KiB", Kind::Put(16 << 10), ELSEWHERE * (16 << 10)),
-    ("PutObject 64 KiB", Kind::Put(64 << 10), ELSEWHERE * (64 << 10)),
-    ("PutObject 1 MiB", Kind::Put(1 << 20), ELSEWHERE << 20),
-    ("PutObject 16 MiB", Kind::Put(16 << 20), ELSEWHERE * (16 << 20)),
+    ("PutObject 1 KiB", Kind::Put(1 << 10), REMOTE_COPIES << 10),
+    ("PutObject 16 KiB", Kind::Put(16 << 10), REMOTE_COPIES * (16 << 10)),
+    ("PutObject 64 KiB", Kind::Put(64 << 10), REMOTE_COPIES * (64 << 10)),
+    ("PutObject 1 MiB", Kind::Put(1 << 20), REMOTE_COPIES << 20),
+    ("PutObject 16 MiB", Kind::Put(16 << 20), REMOTE_COPIES * (16 << 20)),
     ("GetObject 1 KiB", Kind::Get(1 << 10), 0),
     ("GetObject 1 MiB", Kind::Get(1 << 20), 0),
     ("HeadObject", Kind::Head, 0),

@@ -10,8 +10,7 @@ use std::time::Duration;
 
 /// How long a store may take to come up.
 pub(crate) const START_LIMIT: Duration = Duration::from_mins(3);
-/// Between two looks at something that is coming up.
-pub(crate) const LOOK: Duration = Duration::from_millis(200);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A daemon: how to start it, and its process.
 pub(crate) struct Daemon {
@@ -89,7 +88,7 @@ impl Daemon {
         terminate(child.id())?;
         let ended = async {
             while child.try_wait()?.is_none() {
-                tokio::time::sleep(LOOK / 10).await;
+                tokio::time::sleep(POLL_INTERVAL / 10).await;
             }
             Ok::<_, std::io::Error>(())
         };
@@ -128,8 +127,8 @@ pub(crate) async fn stop(mut daemons: Vec<Daemon>) -> Result<()> {
     let mut waited = Duration::ZERO;
     let running = |daemon: &mut Daemon| matches!(daemon.child.as_mut().map(Child::try_wait), Some(Ok(None)));
     while daemons.iter_mut().any(running) && waited < Duration::from_secs(10) {
-        tokio::time::sleep(LOOK).await;
-        waited += LOOK;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        waited += POLL_INTERVAL;
     }
     Ok(())
 }
@@ -148,7 +147,7 @@ pub(crate) async fn wait(
                 Ok(()) => return Ok(()),
                 Err(error) => last = Some(error),
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     if let Ok(result) = tokio::time::timeout(START_LIMIT, attempts).await {

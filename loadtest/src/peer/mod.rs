@@ -5,7 +5,9 @@ mod garage;
 mod minio;
 mod seaweedfs;
 
-pub(crate) use daemon::{Daemon, LOOK, START_LIMIT, command, output, stop, usable, wait, write_private};
+pub(crate) use daemon::{
+    Daemon, POLL_INTERVAL, START_LIMIT, command, output, stop, usable, wait, write_private,
+};
 pub(crate) use garage::{Garage, Node as GarageNode};
 pub(crate) use minio::start as start_minio;
 pub(crate) use seaweedfs::start as start_seaweedfs;

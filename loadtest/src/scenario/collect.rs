@@ -8,8 +8,7 @@ use crate::workload::Keys;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::time::Duration;
 
-/// Between two looks at the disks.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// What may stay, in percent of the empty cluster's.
 const TOLERANCE: u64 = 5;
 
@@ -76,7 +75,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
                 empty.1 >> 10
             );
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let listed = site.s3.list_all(&prefix).await?;
     ensure!(listed.is_empty(), "{} deleted objects are listed", listed.len());

@@ -11,8 +11,7 @@ use std::time::Duration;
 
 /// The node whose disk goes.
 const VICTIM: Daemon = Daemon::storage(0);
-/// Between two looks at a disk.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Bytes written to see what the disk can do.
 const PROBE: u64 = 256 << 20;
 
@@ -47,7 +46,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed, taken_out: bool
         take_out(&bed.processes.member(VICTIM)?.config.clone(), &dirs[0])?;
         heal(bed).await?;
     }
-    let refilled = retry(cx.env, cx.args.limit(), LOOK, async |_| {
+    let refilled = retry(cx.env, cx.args.limit(), POLL_INTERVAL, async |_| {
         let (now, waited) = (usage(&dirs), cx.env.now().saturating_sub(start));
         // Space is allocated in larger units than blocks.
         let is_full = now as f64 >= before as f64 * 0.99;

@@ -13,10 +13,9 @@ use std::time::Duration;
 const AWAY: Daemon = Daemon::storage(2);
 /// Bytes of each object: they travel inside the metadata row.
 const SIZE: u64 = 1 << 10;
-/// Between two looks at the traffic.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Looks in a row with next to no traffic: the exchange is over.
-const QUIET_LOOKS: u32 = 10;
+const QUIET_POLLS: u32 = 10;
 /// Bytes in one look that are next to none: gossip and pings.
 const QUIET_BYTES: u64 = 32 << 10;
 
@@ -59,8 +58,8 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
 async fn until_quiet(bed: &Testbed, links: &Links, name: &str, limit: Duration) -> Result<Duration> {
     let start = bed.env.now();
     let (mut last, mut quiet, mut busy_until) = (links.bytes_of_node(name), 0, start);
-    while quiet < QUIET_LOOKS && bed.env.now().saturating_sub(start) < limit {
-        tokio::time::sleep(LOOK).await;
+    while quiet < QUIET_POLLS && bed.env.now().saturating_sub(start) < limit {
+        tokio::time::sleep(POLL_INTERVAL).await;
         let now = links.bytes_of_node(name);
         if now - last < QUIET_BYTES {
             quiet += 1;

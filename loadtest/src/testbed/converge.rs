@@ -102,7 +102,7 @@ impl Testbed {
     pub async fn converged(&self, wholly: bool, limit: Duration) -> Result<Duration> {
         let start = self.env.now();
         self.operator.layout_settled(0, limit).await?;
-        let (mut shown, mut samples) = (String::new(), Vec::new());
+        let (mut printed, mut samples) = (String::new(), Vec::new());
         loop {
             let last = match findings(&self.operator).await {
                 Ok(found) if found.is_clean() || (!wholly && found.wrong.is_empty()) => {
@@ -118,9 +118,9 @@ impl Testbed {
             if waited > limit {
                 bail!("not whole after {limit:?}: {last}; such as {samples:?}");
             }
-            if shown != last {
+            if printed != last {
                 println!("  not whole yet ({:.0} s): {last}", waited.as_secs_f64());
-                shown = last;
+                printed = last;
             }
             tokio::time::sleep(PAUSE).await;
         }

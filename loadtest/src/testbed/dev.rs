@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// How long to wait between two looks at something that is coming up.
-pub(super) const LOOK: Duration = Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a cluster may take to come up.
 const START_LIMIT: Duration = Duration::from_mins(3);
 /// Storage nodes that come up within that time; more take proportionally longer.
@@ -133,8 +132,8 @@ impl Dev {
             if waited > limit {
                 bail!("waited {limit:?} until `hayloft dev` {what}; see {}", log.display());
             }
-            tokio::time::sleep(LOOK).await;
-            waited += LOOK;
+            tokio::time::sleep(POLL_INTERVAL).await;
+            waited += POLL_INTERVAL;
         }
         Ok(())
     }
@@ -144,8 +143,8 @@ impl Dev {
         terminate(self.child.id())?;
         let mut waited = Duration::ZERO;
         while is_running(self.child.id()) && waited < Duration::from_mins(1) {
-            tokio::time::sleep(LOOK).await;
-            waited += LOOK;
+            tokio::time::sleep(POLL_INTERVAL).await;
+            waited += POLL_INTERVAL;
         }
         self.child.kill().context("cannot stop `hayloft dev`")?;
         self.child.wait()?;

@@ -27,7 +27,7 @@ use crate::client::{Payload, S3, Settings};
 use crate::cluster::{Daemon, Links, Processes};
 use crate::workload::Site;
 use anyhow::{Context as _, Result, bail};
-use dev::LOOK;
+use dev::POLL_INTERVAL;
 use hayloft_common::env::Env;
 use small_disk::SmallDisk;
 use std::path::Path;
@@ -135,7 +135,7 @@ impl Testbed {
             if self.env.now().saturating_sub(start) > self.recovery_limit {
                 bail!("not healthy after {:?}: {error}", self.recovery_limit);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -150,7 +150,7 @@ impl Testbed {
             if self.env.now().saturating_sub(start) > self.recovery_limit {
                 bail!("nothing listens on {} after {:?}", member.addr, self.recovery_limit);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Time that one attempt may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for the network to settle between two stores.
 const SETTLE: Duration = Duration::from_secs(5);
 
@@ -37,7 +37,7 @@ pub(super) async fn run(
     let mut passed = true;
     for number in 0..session.stores.len() {
         let store = &session.stores[number];
-        let (name, target) = (store.name.clone(), store.target(env, usize::MAX, PATIENCE)?);
+        let (name, target) = (store.name.clone(), store.target(env, usize::MAX, TIMEOUT)?);
         if matches!(kind, Kind::K2v | Kind::Mail) && target.k2v.is_none() {
             println!("{name}: left out, it has no K2V endpoint");
             continue;
@@ -69,7 +69,7 @@ pub(super) async fn run(
 }
 
 /// What takes longer, in seconds, is marked again when it is over.
-const LASTING: f64 = 1.0;
+const LONG_EVENT_SECS: f64 = 1.0;
 
 /// What a load gave: requests, failures by kind, events.
 type Outcome = (Vec<Sample>, BTreeMap<String, u64>, Vec<Mark>);
@@ -96,7 +96,7 @@ async fn play(
         let from = at();
         mark(from, event.text.clone());
         act(env, session, store, &event.action, upgrade_to).await?;
-        if at() - from > LASTING {
+        if at() - from > LONG_EVENT_SECS {
             mark(at(), format!("{}: done", event.text));
         }
         Ok(())

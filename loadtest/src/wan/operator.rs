@@ -1,6 +1,6 @@
 //! What an operator does to a Hayloft cluster: through `hayloft`, as a person would.
 
-use crate::peer::{LOOK, START_LIMIT, output};
+use crate::peer::{POLL_INTERVAL, START_LIMIT, output};
 use crate::testbed::delete_dir;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -49,7 +49,7 @@ impl Operator {
     pub(super) async fn until_all_up(&self) -> Result<()> {
         let up = async {
             while self.all_up().await.is_err() {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::time::timeout(START_LIMIT, up).await.context("a storage node does not come back")

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Longest wait for an echo.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes written at a time.
 const PIECE: usize = 256 << 10;
 
@@ -63,7 +63,7 @@ pub async fn round_trips(env: &Env, target: Ipv4Addr, count: usize, pause: Durat
     env.run_blocking(move || {
         let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4))
             .context("no raw socket: echo requests need root")?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         let to = SocketAddr::from((target, 0)).into();
         let id = clock.random_u64() as u16;
         let (mut times, mut lost, mut buffer) = (Vec::new(), 0, [0; 2048]);
@@ -77,7 +77,7 @@ pub async fn round_trips(env: &Env, target: Ipv4Addr, count: usize, pause: Durat
                     times.push(took);
                     break;
                 }
-                if took >= PATIENCE {
+                if took >= TIMEOUT {
                     lost += 1;
                     break;
                 }

@@ -167,7 +167,7 @@ impl RoundTrip {
     }
 }
 
-fn set_name(name: &str, value: &str) -> Result<()> {
+fn check_sysctl(name: &str, value: &str) -> Result<()> {
     let plain = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "._- ".contains(c));
     ensure!(
         name.starts_with("net.") && plain(name) && plain(value),
@@ -212,7 +212,7 @@ impl Topology {
             |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         ensure!(word(&self.congestion), "congestion is the name of a TCP congestion control, such as cubic");
         for (name, value) in &self.sysctl {
-            set_name(name, value)?;
+            check_sysctl(name, value)?;
         }
         ensure!((576..=65_000).contains(&self.mtu), "mtu must be 576 to 65000");
         for (index, host) in self.hosts.iter().enumerate() {
@@ -255,7 +255,7 @@ impl Topology {
     pub fn set(&mut self, setting: &str) -> Result<()> {
         let (name, value) =
             setting.split_once('=').context("write NAME=VALUE, such as net.ipv4.tcp_ecn=1")?;
-        set_name(name, value)?;
+        check_sysctl(name, value)?;
         if name == "net.ipv4.tcp_congestion_control" {
             value.clone_into(&mut self.congestion);
             return Ok(());
