@@ -142,18 +142,14 @@ pub async fn start_wrapped(
     let (env, engine) = (parts.env.clone(), parts.engine.clone());
     let (secure, trust) = (parts.secure.clone(), parts.trust.clone());
     let id = secure.local_id();
-    let cluster_id = trust.cluster();
+    let identity = meta::Identity { cluster: trust.cluster(), node: id };
     trust.plant_bugs(parts.planted);
-    meta::format::claim(&*engine, &meta::Identity { cluster: cluster_id, node: id })?;
+    meta::format::claim(&*engine, &identity)?;
     plant_amnesia(&*engine, parts.planted)?;
 
-    let identity = blocks::Identity { cluster: cluster_id, node: id };
     let blocks = data_disks::open(&engine, parts.disks, identity, parts.blocks, &env).await?;
 
-    let parameters =
-        Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
-    let empty = ActiveLayout::empty(parameters, DEFAULT_PARTITION_BITS);
-    let layout_store = Arc::new(LayoutStore::open(env.clone(), engine.clone(), id, empty)?);
+    let layout_store = Arc::new(LayoutStore::open(env.clone(), engine.clone(), id, empty_layout(3))?);
     let (layout, staged) = layout_store.kept().await;
 
     let mut recovery = write_ahead::recover(&*engine, &blocks, &layout)?;
@@ -184,11 +180,9 @@ pub async fn start_wrapped(
     let mode = ConsistencyMode::Consistent;
     let cluster = Cluster::new(env.clone(), pool.clone(), None, mode, layout, layout_store.clone());
 
-    let listener = env
-        .net
-        .listen(&parts.rpc_bind_addr)
-        .await
-        .with_context(|| format!("cannot listen on {} (rpc_bind_addr)", parts.rpc_bind_addr))?;
+    let addr = &parts.rpc_bind_addr;
+    let listener = env.net.listen(addr).await;
+    let listener = listener.with_context(|| format!("cannot listen on {addr} (rpc_bind_addr)"))?;
     let local = if parts.rpc_local_socket { env.net.listen_local(&local_socket_name(id)) } else { Ok(None) };
     let local = local.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot open the local socket (rpc_local_socket); processes on this machine will connect over the network");
@@ -215,13 +209,12 @@ pub async fn start_wrapped(
     let (space, count_usage) = (MetadataSpace::new(parts.metadata_disk), usage_counter(blocks.clone()));
     let rows = Arc::new(Rows::new(env.clone(), control.clone(), engine, space, parts.commit, count_usage));
     let blocks = Arc::new(Blocks::new(rows.clone(), blocks));
-    let (started, asked, last_client_use) = (env.now(), LastUse::default(), LastUse::default());
     let node = Arc::new(Node {
         env: env.clone(),
         id,
-        started,
-        asked,
-        last_client_use,
+        started: env.now(),
+        asked: LastUse::default(),
+        last_client_use: LastUse::default(),
         forbidden: 0.into(),
         control,
         rows,
@@ -245,6 +238,12 @@ pub async fn start_wrapped(
     membership.start();
     start_workers(&background);
     Ok(Running { node, background, server })
+}
+
+fn empty_layout(replication_factor: usize) -> ActiveLayout {
+    let zone_redundancy = ZoneRedundancy::Maximum;
+    let parameters = Parameters { replication_factor, zone_redundancy, coding: false };
+    ActiveLayout::empty(parameters, DEFAULT_PARTITION_BITS)
 }
 
 /// Keeps the disks' live usage equal to the block index (invariant B9).
@@ -406,8 +405,7 @@ pub async fn rebuild_index(
     env: &Env,
     progress: &mut dyn FnMut(&data_disks::Rebuilt),
 ) -> anyhow::Result<data_disks::Rebuilt> {
-    let (engine, claim) = open_stopped(config)?;
-    let identity = blocks::Identity { cluster: claim.cluster, node: claim.node };
+    let (engine, identity) = open_stopped(config)?;
     data_disks::rebuild_stopped(&engine, disk_configs(config), identity, block_config(config), env, progress)
         .await
         .map_err(Into::into)
@@ -431,8 +429,8 @@ pub fn accept_disk(config: &StorageConfig, path: &std::path::Path) -> anyhow::Re
     let path = &dir
         .with_context(|| format!("{} is not listed in `data_dir` of the configuration", path.display()))?
         .path;
-    let (engine, meta::Identity { cluster, node }) = open_stopped(config)?;
-    if let Some(was) = blocks::adopt(&RealDisk::new(path), &blocks::Identity { cluster, node })? {
+    let (engine, identity) = open_stopped(config)?;
+    if let Some(was) = blocks::adopt(&RealDisk::new(path), &identity)? {
         return Ok(Accepted::Adopted(was));
     }
     let was = data_disks::accept(&*engine, path)?;
@@ -449,10 +447,7 @@ pub async fn force_new_cluster(
     is_confirmed: bool,
 ) -> anyhow::Result<(ForcedLoss, Option<u64>)> {
     let (engine, claim) = open_stopped(config)?;
-    let parameters =
-        Parameters { replication_factor: 1, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
-    let empty = ActiveLayout::empty(parameters, DEFAULT_PARTITION_BITS);
-    let store = LayoutStore::open(env.clone(), engine, claim.node, empty)?;
+    let store = LayoutStore::open(env.clone(), engine, claim.node, empty_layout(1))?;
     let loss = store.forced_loss().await;
     if !is_confirmed {
         return Ok((loss, None));
@@ -495,11 +490,7 @@ pub async fn run(
     let is_new = meta::format::is_unused(&engine)?;
     preflight::at_start(config).into_iter().try_for_each(|problem| refuse_if_new(problem, is_new))?;
     let disks = disk_configs(config);
-    data_disks::follow_secret(
-        &engine,
-        &disks,
-        &blocks::Identity { cluster: claim.cluster, node: claim.node },
-    )?;
+    data_disks::follow_secret(&engine, &disks, &claim)?;
     let parts = Parts {
         secure: Arc::new(TlsSecure::new(&key)?),
         trust,

@@ -93,7 +93,7 @@ pub async fn open(
         }
     }
     keep(&**engine, &store.stats().await?)?;
-    mark(&**engine, RUNNING_KEY)?;
+    engine.commit(Batch::of_put(Space::Node, RUNNING_KEY, "1"), true)?;
     if !store.is_counted() {
         // Count in the background: with millions of blocks, it would delay startup too long.
         let (counting, index) = (store.clone(), EngineIndex(engine.snapshot()));
@@ -112,19 +112,12 @@ fn index_unknown_disks(engine: &dyn Engine, store: &BlockStore, env: &Env) -> Re
         ScanItem::Damaged { .. } => true,
     };
     let mut added = Rebuilt::default();
-    index_all(
-        engine,
-        store.scan_disks(&unknown, ScanDepth::Headers).filter(is_new),
-        &mut added,
-        &mut log_progress,
-    )?;
+    let items = store.scan_disks(&unknown, ScanDepth::Headers).filter(is_new);
+    index_all(engine, items, &mut added, &mut log_progress)?;
     if added != Rebuilt::default() {
         tracing::warn!(blocks = added.blocks, "indexed a data disk that the metadata did not know");
-        rounds::request_at_start(
-            engine,
-            BLOCK_SCAN,
-            env.wall_millis() + UNREFERENCED_GRACE.as_millis() as u64,
-        )?;
+        let not_before_ms = env.wall_millis() + UNREFERENCED_GRACE.as_millis() as u64;
+        rounds::request_at_start(engine, BLOCK_SCAN, not_before_ms)?;
     }
     Ok(())
 }
@@ -150,12 +143,8 @@ fn decode_ids(bytes: &[u8]) -> impl Iterator<Item = DiskId> {
 /// Records that the index covers the readable disks, and no others.
 fn mark_indexed(engine: &dyn Engine, store: &BlockStore) -> Result<(), MetaError> {
     let missed = &(&known_disks(engine)? | &unindexed(engine)?) - &store.readable_disks();
-    let mut batch = Batch::new();
-    batch.put(
-        Space::Node,
-        UNINDEXED_KEY,
-        missed.iter().flat_map(|disk| disk.0.to_le_bytes()).collect::<Vec<_>>(),
-    );
+    let ids: Vec<u8> = missed.iter().flat_map(|disk| disk.0.to_le_bytes()).collect();
+    let mut batch = Batch::of_put(Space::Node, UNINDEXED_KEY, ids);
     batch.put(Space::Node, INDEX_KEY, Vec::from(*b"1"));
     engine.commit(batch, true)
 }
@@ -185,10 +174,6 @@ pub fn follow_secret(
 /// Records a clean shutdown, so that the next start skips the checks that follow a crash.
 pub fn close(engine: &dyn Engine) -> Result<(), MetaError> {
     engine.commit(Batch::of_delete(Space::Node, RUNNING_KEY), true)
-}
-
-fn mark(engine: &dyn Engine, key: &'static [u8]) -> Result<(), MetaError> {
-    engine.commit(Batch::of_put(Space::Node, key, Vec::from(*b"1")), true)
 }
 
 fn disk_key(name: &str) -> Vec<u8> {
@@ -235,11 +220,7 @@ pub(crate) fn keep(engine: &dyn Engine, disks: &[DiskStats]) -> Result<(), MetaE
 pub fn accept(engine: &dyn Engine, path: &Path) -> Result<Option<DiskId>, MetaError> {
     let known = known_at(engine, path)?;
     let Some(&(_, id)) = known.first() else { return Ok(None) };
-    let mut batch = Batch::new();
-    for (key, _) in known {
-        batch.delete(Space::Node, key);
-    }
-    engine.commit(batch, true)?;
+    engine.commit(Batch::of_deletes(Space::Node, known.into_iter().map(|(key, _)| key)), true)?;
     Ok(Some(id))
 }
 

@@ -148,8 +148,7 @@ impl LayoutStore {
 
     /// Records that a leftover partition's rows are durably deleted. If it was reassigned to this node meanwhile, the node becomes a member.
     pub async fn dropped(&self, partition: Partition) -> Result<(), MetaError> {
-        let me = self.me;
-        self.update_holdings(|holdings, active| holdings.dropped(me, active, partition)).await
+        self.update_holdings(|holdings, active| holdings.dropped(self.me, active, partition)).await
     }
 
     /// A lost partition has been dropped and pulled again, durably: this node is a member of it again.
@@ -159,8 +158,7 @@ impl LayoutStore {
 
     /// Records that this node is fully synced for `version`. Fails while any partition is incomplete.
     pub async fn set_synced(&self, version: u64) -> Result<(), SyncedError> {
-        let me = self.me;
-        Ok(self.update_holdings(|holdings, active| holdings.set_synced(me, active, version)).await??)
+        Ok(self.update_holdings(|holdings, active| holdings.set_synced(self.me, active, version)).await??)
     }
 
     /// Handles a rollback, in which peers know a later state of this node than its own. Atomically marks all its partitions as untrusted and sets its
@@ -376,10 +374,8 @@ pub fn next_incarnation(engine: &dyn Engine, nonce: u16) -> Result<u64, MetaErro
         .get(Space::Node, INCARNATION_KEY)?
         .and_then(|bytes| bytes[..].try_into().ok())
         .map_or(0, u64::from_le_bytes);
-    let mut batch = Batch::new();
     let next = (last | u64::from(u16::MAX)).saturating_add(1 + u64::from(nonce));
-    batch.put(Space::Node, INCARNATION_KEY, next.to_le_bytes().to_vec());
-    engine.commit(batch, true)?;
+    engine.commit(Batch::of_put(Space::Node, INCARNATION_KEY, next.to_le_bytes().to_vec()), true)?;
     Ok(next)
 }
 

@@ -78,14 +78,13 @@ impl Snapshots {
             }
             taken
         });
-        let taken = taken.await;
-        taken.map_err(|_| SnapshotError::Stopping)?
+        taken.await.map_err(|_| SnapshotError::Stopping)?
     }
 
     fn write(&self, engine: &dyn Engine, name: &str) -> Result<SnapshotTaken, SnapshotError> {
         let unfinished = self.dir.join(format!("{name}{UNFINISHED}"));
         self.remove_unfinished()?;
-        make_dir(&unfinished)?;
+        std::fs::create_dir_all(&unfinished).map_err(io("cannot create", &unfinished))?;
         self.check_free_space(engine)?;
         let view = engine.snapshot();
         let copy = FjallEngine::open_unclaimed(&fjall::Config::new(unfinished.join("db")))?;
@@ -104,9 +103,7 @@ impl Snapshots {
                     .map_err(io("cannot write", &copy))?;
             }
         }
-        if let Err(error) = sync(&unfinished) {
-            return Err(io("cannot sync", &unfinished)(error));
-        }
+        sync(&unfinished).map_err(io("cannot sync", &unfinished))?;
         let path = self.dir.join(name);
         std::fs::rename(&unfinished, &path).map_err(io("cannot rename the snapshot to", &path))?;
         sync(&self.dir).map_err(io("cannot sync", &self.dir))?;
@@ -174,10 +171,7 @@ pub fn restored(engine: &dyn Engine) -> Result<Option<String>, MetaError> {
 
 /// Clears the untrusted flag and the K2V log record. Call this once the restore has been durably handled.
 pub fn clear_restored(engine: &dyn Engine) -> Result<(), MetaError> {
-    let mut batch = Batch::new();
-    batch.delete(Space::Node, UNTRUSTED_KEY);
-    batch.delete(Space::Node, crate::k2v::LOG_KEY);
-    engine.commit(batch, true)
+    engine.commit(Batch::of_deletes(Space::Node, [UNTRUSTED_KEY, crate::k2v::LOG_KEY]), true)
 }
 
 fn io(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> SnapshotError {
@@ -191,10 +185,6 @@ fn io(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Snapsho
 )]
 fn sync(path: &Path) -> std::io::Result<()> {
     std::fs::File::open(path)?.sync_all()
-}
-
-fn make_dir(path: &Path) -> Result<(), SnapshotError> {
-    std::fs::create_dir_all(path).map_err(io("cannot create", path))
 }
 
 /// Copies every keyspace. Returns the number of entries.

@@ -196,9 +196,7 @@ impl RedoGuard<'_> {
         }
         disks.insert(location.disk, CheckpointState::Opening);
         self.opening = Some(location.disk);
-        let mut checkpoint = Batch::new();
-        put_checkpoint(&mut checkpoint, location);
-        job.with_entries(checkpoint)
+        job.with_entries(checkpoint_entry(location))
     }
 
     /// Reports that the job has committed. If it created a checkpoint, later puts may rely on that.
@@ -221,8 +219,8 @@ pub(crate) fn checkpoint_key(disk: DiskId) -> Vec<u8> {
     [CHECKPOINT_PREFIX, &disk.0.to_be_bytes()].concat()
 }
 
-pub(crate) fn put_checkpoint(batch: &mut Batch, at: &Location) {
-    batch.put(Space::Node, checkpoint_key(at.disk), at.encode());
+pub(crate) fn checkpoint_entry(at: &Location) -> Batch {
+    Batch::of_put(Space::Node, checkpoint_key(at.disk), at.encode())
 }
 
 /// The records found after the checkpoints at startup.
@@ -255,12 +253,10 @@ pub fn recover(
             .map_err(|error| error.to_string())
             .and_then(|records| records.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string()));
         let read = read.and_then(|records| {
-            let outdated = was_late && has_peers && are_outdated(&records, layout.epoch);
-            if outdated {
-                Err("the layout has changed since they were written".to_owned())
-            } else {
-                Ok(records)
+            if was_late && has_peers && are_outdated(&records, layout.epoch) {
+                return Err("the layout has changed since they were written".to_owned());
             }
+            Ok(records)
         });
         match read {
             Ok(records) => {

@@ -158,19 +158,12 @@ impl Monitor {
             Event::Gone(_) => self.gone |= !matches!(self.health, Health::Failed { .. }),
             _ => {}
         }
-        let Some(next) = self.next(event) else {
-            return (before != self.health().word()).then(|| self.health());
-        };
-        let worse_than_full = |h: &Health| matches!(h, Health::ReadOnly { .. } | Health::Failed { .. });
-        let keeps = match (&self.health, &next) {
-            (Health::Failed { .. }, _) => true,
-            (Health::ReadOnly { .. }, Health::Failed { .. }) => false,
-            (current, _) => worse_than_full(current),
-        };
-        if keeps {
-            return None;
+        match (self.next(event), &self.health) {
+            // `Failed` is final, and `ReadOnly` can only become `Failed`.
+            (Some(next @ Health::Failed { .. }), Health::ReadOnly { .. })
+            | (Some(next), Health::Healthy | Health::Full | Health::Hanging) => self.health = next,
+            _ => {}
         }
-        self.health = next;
         (before != self.health().word()).then(|| self.health())
     }
 

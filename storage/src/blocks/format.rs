@@ -164,15 +164,8 @@ impl RecordHeader {
     /// The header for `payload` at `place`.
     pub fn new(hash: Hash, disk: DiskId, place: DiskAddress, payload: &[u8]) -> Self {
         let (len, payload_crc) = (payload.len() as u32, crc32c(payload));
-        Self {
-            kind: RecordKind::Block,
-            hash,
-            disk,
-            place,
-            len,
-            payload_crc,
-            fragment: fragment::index_of(payload),
-        }
+        let fragment = fragment::index_of(payload);
+        Self { kind: RecordKind::Block, hash, disk, place, len, payload_crc, fragment }
     }
 
     /// The header of the redo record for the block `hash`.

@@ -68,6 +68,11 @@ const PLAIN: u8 = 2;
 const FRAGMENT: u8 = 3;
 
 impl Location {
+    /// The location of a block in a file of its own.
+    pub(super) fn of_file(disk: DiskId, len: u32) -> Self {
+        Self { disk, place: DiskAddress::Plain, len, fragment: None }
+    }
+
     /// How much of the block is stored here.
     pub fn share(&self) -> Share {
         self.fragment.map_or(Share::Whole, Share::Fragment)
@@ -108,19 +113,15 @@ impl Location {
         let (words, rest) = body.as_chunks::<4>();
         let words: Vec<u32> = words.iter().map(|word| u32::from_le_bytes(*word)).collect();
         match (form, words.as_slice(), rest) {
-            (PACKED, &[disk, segment, offset, len], []) => Ok(Self {
-                disk: DiskId(disk),
-                place: DiskAddress::Packed { segment, offset },
-                len,
-                fragment: None,
-            }),
+            (PACKED, &[disk, segment, offset, len], []) => {
+                let place = DiskAddress::Packed { segment, offset };
+                Ok(Self { disk: DiskId(disk), place, len, fragment: None })
+            }
             (FRAGMENT, &[disk, segment, offset, len, index], []) if index < u32::from(FRAGMENTS) => {
                 let place = DiskAddress::Packed { segment, offset };
                 Ok(Self { disk: DiskId(disk), place, len, fragment: Some(index as u8) })
             }
-            (PLAIN, &[disk, len], []) => {
-                Ok(Self { disk: DiskId(disk), place: DiskAddress::Plain, len, fragment: None })
-            }
+            (PLAIN, &[disk, len], []) => Ok(Self::of_file(DiskId(disk), len)),
             (PACKED | PLAIN | FRAGMENT, ..) => Err(LocationError::Length(bytes.len())),
             (form, ..) => Err(LocationError::UnknownEncoding(form)),
         }

@@ -8,6 +8,7 @@ use super::error::OpenError;
 use super::format::{BLOCKS, FORMAT, HEADER, SEGMENTS, TMP, crc32c};
 use super::index::DiskId;
 use crate::disk::{Access, Disk};
+use crate::meta::Identity;
 use hayloft_common::id::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -18,13 +19,6 @@ const MARKER_TMP: &str = "hayloft-disk.tmp";
 const WHAT: &str = "Hayloft data directory; do not edit or remove";
 /// The maximum size of a marker, in bytes.
 const MAX_MARKER: usize = 4096;
-
-/// The cluster and node that own the data directories.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Identity {
-    pub cluster: ClusterId,
-    pub node: NodeId,
-}
 
 /// The marker's content, as JSON so that people can read it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -44,20 +38,17 @@ struct MarkerFormat {
 }
 
 /// Why a data directory cannot be used.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum MarkerFault {
     /// A configuration error that the operator must fix. The daemon does not start.
-    Refused(OpenError),
+    #[error(transparent)]
+    Refused(#[from] OpenError),
     /// The disk fails, or is not there: the daemon starts without it.
+    #[error("{0}")]
     Failed(String),
     /// The marker exists but is corrupt.
+    #[error("{0}")]
     Damaged(String),
-}
-
-impl From<OpenError> for MarkerFault {
-    fn from(error: OpenError) -> Self {
-        Self::Refused(error)
-    }
 }
 
 impl From<io::Error> for MarkerFault {
@@ -68,14 +59,8 @@ impl From<io::Error> for MarkerFault {
 
 impl Marker {
     fn new(identity: &Identity, disk: DiskId) -> Self {
-        let mut marker = Self {
-            what: WHAT.into(),
-            format: u16::from(FORMAT),
-            cluster: identity.cluster,
-            node: identity.node,
-            disk: disk.to_string(),
-            crc: 0,
-        };
+        let (Identity { cluster, node }, disk) = (*identity, disk.to_string());
+        let mut marker = Self { what: WHAT.into(), format: u16::from(FORMAT), cluster, node, disk, crc: 0 };
         marker.crc = marker.checksum();
         marker
     }

@@ -34,11 +34,12 @@ mod usage;
 mod volume;
 mod watch;
 
+pub use crate::meta::Identity;
 pub use config::{BlockConfig, DiskConfig, Purpose};
 pub use disk_health::Health;
 pub use error::{BlockError, OpenError};
 pub use index::{BlockIndex, DiskAddress, DiskId, Location, LocationError, MemoryIndex};
-pub use marker::{Identity, MARKER, adopt, inspect, move_to_cluster};
+pub use marker::{MARKER, adopt, inspect, move_to_cluster};
 pub use scan::{RedoRecords, Scan, ScanDepth, ScanItem, StoredRedo};
 pub use stats::DiskStats;
 pub use upkeep::DiskUse;
@@ -60,7 +61,7 @@ use place::Candidate;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use volume::{DiskProbe, Ticket, Volume, identify};
 
 /// A configured disk that is not in use.
@@ -184,20 +185,10 @@ impl BlockStore {
 
     /// Writes a block and returns its location once it is durable. If a disk fails or is full, the next one is tried.
     pub async fn put(&self, hash: Hash, envelope: Bytes) -> Result<Location, BlockError> {
-        self.put_for(Purpose::Keep, hash, envelope).await
+        self.put_with_redo(Purpose::Keep, hash, envelope, Bytes::new()).await
     }
 
-    /// As [`BlockStore::put`], with a purpose.
-    pub async fn put_for(
-        &self,
-        purpose: Purpose,
-        hash: Hash,
-        envelope: Bytes,
-    ) -> Result<Location, BlockError> {
-        self.put_with_redo(purpose, hash, envelope, Bytes::new()).await
-    }
-
-    /// As [`BlockStore::put_for`]. A block with a non-empty redo record is packed, whatever its size, and followed by the record. Both are durable
+    /// As [`BlockStore::put`]. A block with a non-empty redo record is packed, whatever its size, and followed by the record. Both are durable
     /// when this returns, and [`BlockStore::redo_records_from`] finds the record again.
     pub async fn put_with_redo(
         &self,
@@ -257,14 +248,8 @@ impl BlockStore {
         {
             return read;
         }
-        let permit = volume.reads.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
-        let (on, block, location) = (volume.clone(), *hash, *location);
-        let read = self
-            .blocking(move || {
-                let _permit = permit;
-                on.read(&block, &location)
-            })
-            .await;
+        let (reads, block, location) = (volume.reads.clone(), *hash, *location);
+        let read = self.blocking_with_permit(reads, move || volume.read(&block, &location)).await;
         if matches!(read, Err(BlockError::Io { .. })) {
             let mut unreadable = self.0.unreadable.lock();
             if unreadable.len() < MAX_UNREADABLE {
@@ -284,10 +269,8 @@ impl BlockStore {
         if !volume.health().accepts_reads() {
             return Ok(None);
         }
-        let permit = volume.reads.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
         let (hash, location) = (*hash, *location);
-        self.blocking(move || {
-            let _permit = permit;
+        self.blocking_with_permit(volume.reads.clone(), move || {
             let found = volume.find(&hash, &location)?;
             Ok(found.map(|(file, at, header)| (file, at, header.len, header.payload_crc)))
         })
@@ -320,9 +303,7 @@ impl BlockStore {
         if (location.len as usize) < self.0.config.punch_from {
             return Ok(());
         }
-        let permit = volume.writes.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
-        self.blocking(move || {
-            let _permit = permit;
+        self.blocking_with_permit(volume.writes.clone(), move || {
             if let Err(error) = pack::punch(&*volume.disk, &hash, &location) {
                 tracing::debug!(block = %hash, %error, "cannot free a block's space now; compaction will reclaim it");
             }
@@ -352,7 +333,7 @@ impl BlockStore {
     }
 
     pub fn scan_disks(&self, disks: &BTreeSet<DiskId>, depth: ScanDepth) -> Scan {
-        Scan::new(disks.iter().filter_map(|disk| self.volume_of(*disk).ok()), depth, self.0.config.max_stored)
+        Scan::new(disks.iter().filter_map(|disk| self.volume_of(*disk).ok()), depth)
     }
 
     fn volume(&self, location: &Location) -> Result<Arc<Volume>, BlockError> {
@@ -368,6 +349,20 @@ impl BlockStore {
         work: impl FnOnce() -> Result<T, BlockError> + Send + 'static,
     ) -> Result<T, BlockError> {
         self.0.env.run_blocking(work).await.map_err(|_| BlockError::Stopping)?
+    }
+
+    /// The blocking task holds the permit, so a cancelled caller does not release it early.
+    async fn blocking_with_permit<T: Send + 'static>(
+        &self,
+        limit: Arc<Semaphore>,
+        work: impl FnOnce() -> Result<T, BlockError> + Send + 'static,
+    ) -> Result<T, BlockError> {
+        let permit = limit.acquire_owned().await.map_err(|_| BlockError::Stopping)?;
+        self.blocking(move || {
+            let _permit = permit;
+            work()
+        })
+        .await
     }
 
     /// Rejects data that does not match the hash, so that a node never stores it under that hash.
@@ -452,13 +447,8 @@ impl BlockStore {
     ) -> Result<Location, BlockError> {
         let (reply, answer) = oneshot::channel();
         let ticket = Ticket { reply, queue_space, purpose };
-        let lead = volume.queue.lock().push(Pending {
-            hash,
-            payload,
-            redo,
-            cached: purpose == Purpose::Read,
-            ticket,
-        });
+        let pending = Pending { hash, payload, redo, cached: purpose == Purpose::Read, ticket };
+        let lead = volume.queue.lock().push(pending);
         if lead {
             let leader = Leader { volume: volume.clone(), finished: false };
             self.0.env.tasks.run_blocking(Box::new(move || leader.run()));
@@ -498,11 +488,10 @@ async fn reserve_queue_space(volume: &Arc<Volume>, len: usize) -> Result<OwnedSe
             self.0.fetch_sub(1, Ordering::Relaxed);
         }
     }
+    let _waiting = Waiting(&volume.waiting);
     if volume.waiting.fetch_add(1, Ordering::Relaxed) >= limits::MAX_WAITING_PUTS {
-        drop(Waiting(&volume.waiting));
         return Err(BlockError::Busy { disk: volume.name.clone() });
     }
-    let _waiting = Waiting(&volume.waiting);
     volume.queue_space.clone().acquire_many_owned(len as u32).await.map_err(|_| BlockError::Stopping)
 }
 

@@ -180,10 +180,7 @@ impl PackWriter {
 
     /// Preallocates one step towards `max_bytes` bytes after the tail. Returns whether more may remain to do. Blocks the calling thread.
     pub(super) fn preallocate(&mut self, disk: &dyn Disk, max_bytes: u64) -> Result<bool, WriteError> {
-        let mut current = match self.current.take().filter(|current| current.tail < self.segment_size) {
-            Some(current) => current,
-            None => self.roll(disk).map_err(WriteError::Write)?,
-        };
+        let mut current = self.take_or_roll(disk).map_err(WriteError::Write)?;
         let end = current.tail + max_bytes.min(self.segment_size);
         let len = end.min(self.segment_size).saturating_sub(current.filled).min(PREALLOCATION_STEP);
         let made = if len > 0 {
@@ -243,10 +240,7 @@ impl PackWriter {
         batch: &[Pending<T>],
         fsync: bool,
     ) -> Result<Packed, WriteError> {
-        let mut current = match self.current.take().filter(|current| current.tail < self.segment_size) {
-            Some(current) => current,
-            None => self.roll(disk).map_err(WriteError::Write)?,
-        };
+        let mut current = self.take_or_roll(disk).map_err(WriteError::Write)?;
         let size: usize = batch.iter().map(Pending::size).sum();
         let end = current.tail + size as u64;
         self.small = if size <= SMALL_BATCH { self.small.saturating_add(1) } else { 0 };
@@ -274,7 +268,11 @@ impl PackWriter {
         written.map(|locations| Packed { locations, segment, file_bytes })
     }
 
-    fn roll(&mut self, disk: &dyn Disk) -> io::Result<Current> {
+    /// Takes the open segment, or creates the next one if there is none or it is full. The caller puts it back.
+    fn take_or_roll(&mut self, disk: &dyn Disk) -> io::Result<Current> {
+        if let Some(current) = self.current.take().filter(|current| current.tail < self.segment_size) {
+            return Ok(current);
+        }
         let segment = self.next;
         self.next = segment.checked_add(1).ok_or_else(|| io::Error::other("no segment numbers are left"))?;
         let path = segment_path(segment);
@@ -391,12 +389,8 @@ fn read_header(file: &dyn DiskFile, node: NodeId, disk: DiskId, segment: u32) ->
 
 /// The numbers of the segments on a disk, ascending.
 pub(super) fn list_segments(disk: &dyn Disk) -> io::Result<Vec<u32>> {
-    let mut numbers: Vec<u32> = disk
-        .list(SEGMENTS)?
-        .iter()
-        .filter(|entry| !entry.is_dir)
-        .filter_map(|entry| segment_number(&entry.name))
-        .collect();
+    let files = disk.list(SEGMENTS)?.into_iter().filter(|entry| !entry.is_dir);
+    let mut numbers: Vec<u32> = files.filter_map(|entry| segment_number(&entry.name)).collect();
     numbers.sort_unstable();
     Ok(numbers)
 }

@@ -48,7 +48,11 @@ impl PlainWriter {
     ) -> Result<Location, WriteError> {
         let tmp = format!("{TMP}/{}", self.next_tmp.fetch_add(1, Ordering::Relaxed));
         let (dir, path) = plain_path(&hash);
-        let written = Self::write_tmp(disk, id, hash, payload, how, &tmp)
+        let header = RecordHeader::new(hash, id, DiskAddress::Plain, payload).encode();
+        let written = disk
+            .create_filled(&tmp, &[&header, payload], how.cached)
+            .map_err(WriteError::Write)
+            .and_then(|file| if how.fsync { file.sync().map_err(WriteError::Sync) } else { Ok(()) })
             .and_then(|()| disk.rename(&tmp, &path).map_err(WriteError::Write));
         if let Err(error) = written {
             // A leftover temporary file is removed the next time the disk is opened.
@@ -58,20 +62,7 @@ impl PlainWriter {
         if how.fsync {
             self.dirs.sync(disk, &dir).map_err(WriteError::Sync)?;
         }
-        Ok(Location { disk: id, place: DiskAddress::Plain, len: payload.len() as u32, fragment: None })
-    }
-
-    fn write_tmp(
-        disk: &dyn Disk,
-        id: DiskId,
-        hash: Hash,
-        payload: &[u8],
-        how: WriteOptions,
-        tmp: &str,
-    ) -> Result<(), WriteError> {
-        let header = RecordHeader::new(hash, id, DiskAddress::Plain, payload).encode();
-        let file = disk.create_filled(tmp, &[&header, payload], how.cached).map_err(WriteError::Write)?;
-        if how.fsync { file.sync().map_err(WriteError::Sync) } else { Ok(()) }
+        Ok(Location::of_file(id, payload.len() as u32))
     }
 }
 

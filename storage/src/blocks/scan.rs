@@ -59,7 +59,6 @@ pub struct RedoRecords(Scan);
 
 impl RedoRecords {
     pub(super) fn new(volume: &Arc<Volume>, from: DiskAddress) -> io::Result<Self> {
-        let max_stored = volume.config.max_stored;
         let DiskAddress::Packed { segment: first, offset } = from else {
             return Err(io::Error::other("the checkpoint does not point into a segment"));
         };
@@ -68,11 +67,7 @@ impl RedoRecords {
             let from = if segment == first { u64::from(offset) } else { 0 };
             work.push_back(Work::Range(volume.clone(), segment, from.max(HEADER as u64)..u64::MAX));
         }
-        Ok(Self(Scan {
-            work,
-            redo_records: Some(VecDeque::new()),
-            ..Scan::new([], ScanDepth::Full, max_stored)
-        }))
+        Ok(Self(Scan { work, redo_records: Some(VecDeque::new()), ..Scan::new([], ScanDepth::Full) }))
     }
 }
 
@@ -105,7 +100,6 @@ pub struct Scan {
     work: VecDeque<Work>,
     ready: VecDeque<ScanItem>,
     depth: ScanDepth,
-    max_stored: usize,
     /// Files up to this path are skipped.
     after: Option<String>,
     /// The redo records found so far, if the caller wants them.
@@ -145,43 +139,21 @@ struct ValidRecord {
 }
 
 impl Scan {
-    pub(super) fn new(
-        volumes: impl IntoIterator<Item = Arc<Volume>>,
-        depth: ScanDepth,
-        max_stored: usize,
-    ) -> Self {
+    pub(super) fn new(volumes: impl IntoIterator<Item = Arc<Volume>>, depth: ScanDepth) -> Self {
         let work = volumes.into_iter().map(Work::Volume).collect();
-        Self {
-            work,
-            ready: VecDeque::new(),
-            depth,
-            max_stored,
-            after: None,
-            redo_records: None,
-            failed: None,
-        }
+        Self { work, ready: VecDeque::new(), depth, after: None, redo_records: None, failed: None }
     }
 
     /// The records in a range of one segment.
-    pub(super) fn segment_of(
-        volume: Arc<Volume>,
-        segment: u32,
-        range: Range<u64>,
-        max_stored: usize,
-    ) -> Self {
+    pub(super) fn segment_of(volume: Arc<Volume>, segment: u32, range: Range<u64>) -> Self {
         let work = VecDeque::from([Work::Range(volume, segment, range)]);
-        Self { work, ..Self::new([], ScanDepth::Full, max_stored) }
+        Self { work, ..Self::new([], ScanDepth::Full) }
     }
 
     /// The files of one directory.
-    pub(super) fn directory_of(
-        volume: Arc<Volume>,
-        dir: String,
-        depth: ScanDepth,
-        max_stored: usize,
-    ) -> Self {
+    pub(super) fn directory_of(volume: Arc<Volume>, dir: String, depth: ScanDepth) -> Self {
         let work = VecDeque::from([Work::Directory(volume, dir)]);
-        Self { work, ..Self::new([], depth, max_stored) }
+        Self { work, ..Self::new([], depth) }
     }
 
     /// Skips the files up to this path.
@@ -241,12 +213,9 @@ impl Scan {
     fn segment(&mut self, volume: Arc<Volume>, mut scan: SegmentScan) -> io::Result<()> {
         let disk = volume.id;
         while scan.offset + (HEADER as u64) <= scan.window.len {
-            match scan.record(disk, self.max_stored)? {
-                Ok(ValidRecord {
-                    header: RecordHeader { kind, hash, place, len, fragment, .. },
-                    redo,
-                    next,
-                }) => {
+            match scan.record(disk, volume.config.max_stored)? {
+                Ok(ValidRecord { header, redo, next }) => {
+                    let RecordHeader { kind, hash, place, len, fragment, .. } = header;
                     self.ready.extend(scan.end_damage(disk));
                     scan.offset = next;
                     let before = scan.before.take();
@@ -301,20 +270,14 @@ impl Scan {
     fn plain(&mut self, volume: &Arc<Volume>, dir: &str, name: &str) -> io::Result<()> {
         let disk = volume.id;
         let path = format!("{dir}/{name}");
-        let damaged = |reason: String, bytes: u64| ScanItem::Damaged {
-            disk,
-            path: path.clone(),
-            offset: 0,
-            bytes,
-            reason,
-        };
+        let damaged =
+            |reason, bytes| ScanItem::Damaged { disk, path: path.clone(), offset: 0, bytes, reason };
         let Some(hash) = plain_hash(name) else {
             self.ready.push_back(damaged("not a valid block file name".into(), 0));
             return Ok(());
         };
         if self.depth == ScanDepth::Names {
-            let location = Location { disk, place: DiskAddress::Plain, len: 0, fragment: None };
-            self.ready.push_back(ScanItem::Block { hash, location });
+            self.ready.push_back(ScanItem::Block { hash, location: Location::of_file(disk, 0) });
             return Ok(());
         }
         let file = match volume.disk.open(&path, Access::Read) {
@@ -323,11 +286,8 @@ impl Scan {
             other => other?,
         };
         let len = file.len()?;
-        match check_plain(&*file, len, &hash, disk, self.depth, self.max_stored)? {
-            Ok(len) => {
-                let location = Location { disk, place: DiskAddress::Plain, len, fragment: None };
-                self.ready.push_back(ScanItem::Block { hash, location });
-            }
+        match check_plain(&*file, len, &hash, disk, self.depth, volume.config.max_stored)? {
+            Ok(len) => self.ready.push_back(ScanItem::Block { hash, location: Location::of_file(disk, len) }),
             Err(reason) => self.ready.push_back(damaged(reason.to_string(), len)),
         }
         Ok(())

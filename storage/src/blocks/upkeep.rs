@@ -15,6 +15,7 @@ use bytes::Bytes;
 use hayloft_common::fragment;
 use hayloft_common::hash::Hash;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// A disk as placement sees it.
@@ -33,24 +34,14 @@ pub struct DiskUse {
 impl BlockStore {
     /// The disks in use, in order of id.
     pub fn disks(&self) -> Vec<DiskUse> {
-        let disks = self.0.disks.read();
-        disks
-            .volumes
-            .values()
-            .map(|volume| {
-                let health = volume.health();
-                let writable = health.accepts_deletions();
-                let is_nearly_used = |capacity| volume.usage.lock().file_bytes() >= capacity / 10 * 9;
-                let is_low_on_space = health == Health::Full || volume.capacity.is_some_and(is_nearly_used);
-                DiskUse {
-                    disk: volume.id,
-                    weight: volume.weight,
-                    writable,
-                    readable: health.accepts_reads(),
-                    is_low_on_space,
-                }
-            })
-            .collect()
+        let describe = |volume: &Arc<Volume>| {
+            let health = volume.health();
+            let (writable, readable) = (health.accepts_deletions(), health.accepts_reads());
+            let is_nearly_used = |capacity| volume.usage.lock().file_bytes() >= capacity / 10 * 9;
+            let is_low_on_space = health == Health::Full || volume.capacity.is_some_and(is_nearly_used);
+            DiskUse { disk: volume.id, weight: volume.weight, writable, readable, is_low_on_space }
+        };
+        self.0.disks.read().volumes.values().map(describe).collect()
     }
 
     /// The preferred disk for a block: the first writable one in placement order.
@@ -58,7 +49,7 @@ impl BlockStore {
         self.order(hash).first().map(|volume| volume.id)
     }
 
-    /// As [`BlockStore::put_for`], on one disk and no other.
+    /// As [`BlockStore::put`], on one disk and no other.
     pub async fn put_to(
         &self,
         disk: DiskId,
@@ -74,7 +65,7 @@ impl BlockStore {
         self.put_on(&volume, purpose, hash, envelope, Bytes::new()).await
     }
 
-    /// As [`BlockStore::put_for`], for bytes that the caller has checked against the hash.
+    /// As [`BlockStore::put`], for bytes that the caller has checked against the hash.
     pub async fn put_verified(
         &self,
         purpose: Purpose,
@@ -204,21 +195,18 @@ impl BlockStore {
     pub fn scan_segment(&self, disk: DiskId, segment: u32, offset: u64) -> Result<Scan, BlockError> {
         let volume = self.volume_of(disk)?;
         let end = volume.usage.lock().file_bytes_of(segment).unwrap_or_default();
-        Ok(Scan::segment_of(volume, segment, offset.max(HEADER as u64)..end, self.0.config.max_stored))
+        Ok(Scan::segment_of(volume, segment, offset.max(HEADER as u64)..end))
     }
 
     /// The large blocks of a disk whose hashes begin with the byte `first`.
     pub fn scan_files(&self, disk: DiskId, first: u8, depth: ScanDepth) -> Result<Scan, BlockError> {
         let volume = self.volume_of(disk)?;
-        Ok(Scan::directory_of(volume, format!("{BLOCKS}/{first:02x}"), depth, self.0.config.max_stored))
+        Ok(Scan::directory_of(volume, format!("{BLOCKS}/{first:02x}"), depth))
     }
 
     /// As [`BlockStore::scan_files`], but reads the blocks in full and starts with the one that follows `after`.
     pub fn scan_files_after(&self, disk: DiskId, first: u8, after: Option<Hash>) -> Result<Scan, BlockError> {
-        let volume = self.volume_of(disk)?;
-        let dir = format!("{BLOCKS}/{first:02x}");
-        let scan = Scan::directory_of(volume, dir, ScanDepth::Full, self.0.config.max_stored);
-        Ok(scan.after(after.map(|hash| plain_path(&hash).1)))
+        Ok(self.scan_files(disk, first, ScanDepth::Full)?.after(after.map(|hash| plain_path(&hash).1)))
     }
 
     /// Whether any disk holds anything that looks like blocks. Blocks its thread.

@@ -4,17 +4,16 @@
 
 use super::disk_health::{Event, Health, Monitor};
 use super::error::BlockError;
-use super::format::{
-    BLOCKS, FormatError, HEADER, RecordHeader, SEGMENTS, TMP, check_record, plain_path, segment_path,
-};
+use super::format::{BLOCKS, HEADER, RecordHeader, SEGMENTS, TMP, check_record, plain_path, segment_path};
 use super::index::{DiskAddress, DiskId, Location};
-use super::marker::{self, Identity, MARKER, MarkerFault};
+use super::marker::{self, MARKER, MarkerFault};
 use super::pack::{PackQueue, PackWriter, Pending, list_segments};
 use super::plain::{PlainWriter, WriteError, WriteOptions, clear_tmp};
 use super::usage::Usage;
 use super::{BlockConfig, Purpose};
 use crate::disk::{Access, Disk, DiskFile, Space};
 use crate::limits::OPEN_SEGMENTS_PER_DISK;
+use crate::meta::Identity;
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use lru::LruCache;
@@ -35,6 +34,13 @@ pub(super) struct Ticket {
     pub(super) reply: oneshot::Sender<Result<Location, BlockError>>,
     pub(super) queue_space: OwnedSemaphorePermit,
     pub(super) purpose: Purpose,
+}
+
+impl Ticket {
+    fn complete(self, result: Result<Location, BlockError>) {
+        drop(self.queue_space);
+        let _ = self.reply.send(result);
+    }
 }
 
 pub(super) struct Volume {
@@ -149,11 +155,8 @@ impl Volume {
             Err(error) => {
                 let reason = format!("its directories cannot be listed: {error}");
                 let missing = error.kind() == io::ErrorKind::NotFound;
-                record_event(
-                    name,
-                    monitor,
-                    if missing { Event::Gone(reason) } else { Event::Unusable(reason) },
-                );
+                let event = if missing { Event::Gone(reason) } else { Event::Unusable(reason) };
+                record_event(name, monitor, event);
                 Vec::new()
             }
         }
@@ -192,11 +195,7 @@ impl Volume {
                 return Ok(Some(text.into()));
             }
             Err(MarkerFault::Damaged(reason)) => {
-                tracing::error!(
-                    disk = self.name,
-                    reason,
-                    "the marker file of a data disk is corrupt; rewriting it"
-                );
+                log_corrupt_marker(&self.name, &reason);
                 if !self.read_only && marker::write(&*self.disk, &self.identity, self.id).is_err() {
                     return Err(io::Error::other("its marker file is corrupt and cannot be rewritten"));
                 }
@@ -276,10 +275,8 @@ impl Volume {
         self.refresh();
         self.ensure_writable(purpose)?;
         let how = WriteOptions { fsync: self.config.data_fsync, cached: purpose == Purpose::Read };
-        let location = self
-            .plain
-            .write(&*self.disk, self.id, hash, payload, how)
-            .map_err(|error| self.write_failed(&error))?;
+        let written = self.plain.write(&*self.disk, self.id, hash, payload, how);
+        let location = written.map_err(|error| self.write_failed(&error))?;
         self.event(Event::WriteSucceeded);
         // If another writer's sync failed meanwhile, this write may not be durable either.
         self.ensure_write_valid()?;
@@ -304,10 +301,7 @@ impl Volume {
         for pending in batch {
             match self.ensure_writable(pending.ticket.purpose) {
                 Ok(()) => allowed.push(pending),
-                Err(error) => {
-                    drop(pending.ticket.queue_space);
-                    let _ = pending.ticket.reply.send(Err(error));
-                }
+                Err(error) => pending.ticket.complete(Err(error)),
             }
         }
         if !allowed.is_empty() {
@@ -327,14 +321,12 @@ impl Volume {
                 self.event(Event::WriteSucceeded);
                 self.usage.lock().set_file_bytes(packed.segment, packed.file_bytes);
                 for (Pending { ticket, .. }, location) in batch.into_iter().zip(packed.locations) {
-                    drop(ticket.queue_space);
-                    let _ = ticket.reply.send(Ok(location));
+                    ticket.complete(Ok(location));
                 }
             }
             Err(error) => {
                 for Pending { ticket, .. } in batch {
-                    drop(ticket.queue_space);
-                    let _ = ticket.reply.send(Err(error.clone()));
+                    ticket.complete(Err(error.clone()));
                 }
             }
         }
@@ -342,10 +334,7 @@ impl Volume {
 
     /// Fails if the disk was taken offline during a write. A disk that merely became full does not invalidate the write.
     fn ensure_write_valid(&self) -> Result<(), BlockError> {
-        match self.health() {
-            Health::Healthy | Health::Full => Ok(()),
-            other => Err(BlockError::DiskFailed { disk: self.name.clone(), reason: other.to_string() }),
-        }
+        self.ensure_writable(Purpose::Upkeep)
     }
 
     /// The block's envelope, checked.
@@ -406,13 +395,11 @@ impl Volume {
     fn check(&self, hash: &Hash, place: DiskAddress, bytes: Vec<u8>) -> Result<Bytes, BlockError> {
         match check_record(&bytes, hash, self.id, place) {
             Ok(end) => Ok(Bytes::from(bytes).slice(HEADER..end)),
-            Err(reason) => Err(self.corrupt(hash, reason)),
+            Err(reason) => {
+                self.corrupt.fetch_add(1, Ordering::Relaxed);
+                Err(BlockError::Corrupt { hash: *hash, disk: self.name.clone(), reason })
+            }
         }
-    }
-
-    fn corrupt(&self, hash: &Hash, reason: FormatError) -> BlockError {
-        self.corrupt.fetch_add(1, Ordering::Relaxed);
-        BlockError::Corrupt { hash: *hash, disk: self.name.clone(), reason }
     }
 
     fn read_plain(&self, hash: &Hash) -> io::Result<Vec<u8>> {
@@ -568,24 +555,21 @@ pub(super) fn identify(
     });
     match marked {
         Ok(id) => Ok(DiskProbe::Marked(id)),
-        Err(MarkerFault::Damaged(reason)) => match known_as {
+        Err(MarkerFault::Damaged(reason)) => {
             // Assume that it is the disk last seen at this path. On any other disk, no record would pass verification.
-            Some(id) => {
-                tracing::error!(
-                    disk = disk.name(),
-                    reason,
-                    "the marker file of a data disk is corrupt; rewriting it"
-                );
-                Ok(match marker::write(disk, identity, id) {
-                    Ok(()) => DiskProbe::Marked(id),
-                    Err(_) => {
-                        DiskProbe::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it"))
-                    }
-                })
+            if let Some(id) = known_as {
+                log_corrupt_marker(&disk.name(), &reason);
+                if marker::write(disk, identity, id).is_ok() {
+                    return Ok(DiskProbe::Marked(id));
+                }
             }
-            None => Ok(DiskProbe::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it"))),
-        },
+            Ok(DiskProbe::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it")))
+        }
         Err(MarkerFault::Failed(reason)) => Ok(DiskProbe::Failed(reason)),
         Err(MarkerFault::Refused(error)) => Err(error),
     }
+}
+
+fn log_corrupt_marker(disk: &str, reason: &str) {
+    tracing::error!(disk, reason, "the marker file of a data disk is corrupt; rewriting it");
 }

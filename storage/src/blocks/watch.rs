@@ -7,7 +7,7 @@
 use super::disk_health::{Event, Health};
 use super::error::BlockError;
 use super::index::{BlockIndex, DiskId, Location};
-use super::marker::{self, MarkerFault};
+use super::marker;
 use super::upkeep::has_blocks;
 use super::volume::Volume;
 use super::{Absent, BlockStore, Inner, RedoRecords, StoredRedo, new_disk_id};
@@ -174,10 +174,7 @@ impl Inner {
             Ok(None) if !old.read_only && same_file_system(old) => {
                 let id = new_disk_id(&self.env, &self.disks.read().volumes);
                 if let Err(error) = marker::create(disk, &self.identity, id) {
-                    let reason = match error {
-                        MarkerFault::Refused(error) => error.to_string(),
-                        MarkerFault::Failed(reason) | MarkerFault::Damaged(reason) => reason,
-                    };
+                    let reason = error.to_string();
                     tracing::debug!(disk = old.name, reason, "cannot recreate a deleted data directory yet");
                     return None;
                 }

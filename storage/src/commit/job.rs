@@ -28,7 +28,7 @@ pub struct Job {
     pub(super) refuse_deleted: bool,
     pub(super) epoch: Option<u64>,
     /// The job's writes are already durable in a redo record.
-    pub(super) has_redo: bool,
+    pub(crate) has_redo: bool,
     /// The cluster time of the client's request, against which object locks are checked.
     pub(super) request_ms: Option<u64>,
 }
@@ -160,10 +160,6 @@ impl Job {
     #[must_use]
     pub fn without_sync(self) -> Self {
         Self { has_redo: true, ..self }
-    }
-
-    pub(crate) fn skips_sync(&self) -> bool {
-        self.has_redo
     }
 
     /// Entries of the node's own keyspaces: layout, block index, finished queue entries.

@@ -1,7 +1,7 @@
 //! The commit queue, and the writer task that groups waiting jobs into batches.
 
 use super::job::{CommitError, Job, Outcome};
-use super::stats::{Stats, StatsSnapshot};
+use super::stats::StatsSnapshot;
 use super::watchers::Watchers;
 use super::writer::{EpochSource, IndexObserver, Waiting, Writer};
 use crate::k2v::K2v;
@@ -9,6 +9,7 @@ use crate::limits::DEFAULT_LEAF_INDEX_ROWS;
 use crate::meta::{Batch, Engine};
 use crate::tables::Tables;
 use hayloft_common::env::Env;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -48,7 +49,7 @@ pub struct CommitQueue {
     jobs: mpsc::Sender<Waiting>,
     bytes: Arc<Semaphore>,
     max_bytes: usize,
-    stats: Arc<Stats>,
+    stats: Arc<Mutex<StatsSnapshot>>,
     k2v: Arc<K2v>,
     watchers: Arc<Watchers>,
 }
@@ -76,21 +77,21 @@ impl CommitQueue {
     ) -> Self {
         let (jobs, waiting) = mpsc::channel(config.queue.max(1));
         let max_bytes = config.queue_bytes.clamp(1, u32::MAX as usize >> 4);
-        let stats = Arc::new(Stats::default());
+        let stats = Arc::new(Mutex::new(StatsSnapshot::default()));
         let k2v = Arc::new(K2v::new(env.clone()));
         let watchers = Arc::new(Watchers::default());
-        let owner = Owner {
-            env: env.clone(),
+        let writer = Writer {
             engine,
             tables: tables.with_leaf_index_rows(config.leaf_index_rows),
-            config,
+            fsync: false,
+            now_ms: 0,
             epoch,
             stats: stats.clone(),
             k2v: k2v.clone(),
             watchers: watchers.clone(),
             index_observer,
         };
-        env.spawn("commit", owner.run(waiting));
+        env.spawn("commit", write_batches(env.clone(), writer, config, waiting));
         Self { jobs, bytes: Arc::new(Semaphore::new(max_bytes)), max_bytes, stats, k2v, watchers }
     }
 
@@ -120,57 +121,33 @@ impl CommitQueue {
         self.submit(Job::entries(Batch::new())).await.map(drop)
     }
 
-    /// The current statistics.
     pub fn stats(&self) -> StatsSnapshot {
-        self.stats.now()
+        *self.stats.lock()
     }
 }
 
-struct Owner {
-    env: Env,
-    engine: Arc<dyn Engine>,
-    tables: Tables,
-    config: Config,
-    epoch: EpochSource,
-    stats: Arc<Stats>,
-    k2v: Arc<K2v>,
-    watchers: Arc<Watchers>,
-    index_observer: IndexObserver,
-}
-
-impl Owner {
-    async fn run(self, mut waiting: mpsc::Receiver<Waiting>) {
-        while let Some(first) = waiting.recv().await {
-            let mut bytes = first.job.bytes();
-            let mut group = vec![first];
-            while group.len() < self.config.batch_jobs && bytes < self.config.batch_bytes {
-                let Ok(next) = waiting.try_recv() else { break };
-                bytes += next.job.bytes();
-                group.push(next);
-            }
-            let writer = Writer {
-                engine: self.engine.clone(),
-                tables: self.tables,
-                fsync: false,
-                now_ms: self.env.wall_millis(),
-                epoch: self.epoch.clone(),
-                stats: self.stats.clone(),
-                k2v: self.k2v.clone(),
-                watchers: self.watchers.clone(),
-                index_observer: self.index_observer.clone(),
-            };
-            // `work` is dropped unfinished only when the node stops. That closes the reply channels, so callers get `Stopped`.
-            let fsync = self.config.fsync;
-            let work = move || {
-                // Jobs that need no sync go first, so that they do not wait for one.
-                let (has_redo, others): (Vec<_>, Vec<_>) =
-                    group.into_iter().partition(|waiting| waiting.job.has_redo);
-                writer.write(has_redo);
-                Writer { fsync, ..writer }.write(others);
-            };
-            if self.env.run_blocking(work).await.is_err() {
-                return;
-            }
+/// The writer task. Each batch is written by a copy of `template` with its own `now_ms` and `fsync`.
+async fn write_batches(env: Env, template: Writer, config: Config, mut waiting: mpsc::Receiver<Waiting>) {
+    while let Some(first) = waiting.recv().await {
+        let mut bytes = first.job.bytes();
+        let mut group = vec![first];
+        while group.len() < config.batch_jobs && bytes < config.batch_bytes {
+            let Ok(next) = waiting.try_recv() else { break };
+            bytes += next.job.bytes();
+            group.push(next);
+        }
+        let writer = Writer { now_ms: env.wall_millis(), ..template.clone() };
+        // `work` is dropped unfinished only when the node stops. That closes the reply channels, so callers get `Stopped`.
+        let fsync = config.fsync;
+        let work = move || {
+            // Jobs that need no sync go first, so that they do not wait for one.
+            let (has_redo, others): (Vec<_>, Vec<_>) =
+                group.into_iter().partition(|waiting| waiting.job.has_redo);
+            writer.write(has_redo);
+            Writer { fsync, ..writer }.write(others);
+        };
+        if env.run_blocking(work).await.is_err() {
+            return;
         }
     }
 }

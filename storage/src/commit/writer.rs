@@ -1,7 +1,7 @@
 //! Applies a group of jobs in order, writes them as one batch, and answers all.
 
 use super::job::{CommitError, Job, Outcome, Step};
-use super::stats::Stats;
+use super::stats::StatsSnapshot;
 use super::watchers::Watchers;
 use crate::blocks::Location;
 use crate::k2v::K2v;
@@ -14,8 +14,8 @@ use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::k2v::WriterId;
 use hayloft_common::schema::feed::Marks;
+use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 /// A queued job and the channel for its result.
@@ -36,13 +36,14 @@ pub type IndexObserver = Arc<dyn Fn(Option<Location>, Option<Location>) + Send +
 type IndexChange = (Option<Location>, Option<Location>);
 
 /// Writes a group of jobs. Runs on a blocking thread.
+#[derive(Clone)]
 pub(super) struct Writer {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) tables: Tables,
     pub(super) fsync: bool,
     pub(super) now_ms: u64,
     pub(super) epoch: EpochSource,
-    pub(super) stats: Arc<Stats>,
+    pub(super) stats: Arc<Mutex<StatsSnapshot>>,
     pub(super) k2v: Arc<K2v>,
     pub(super) watchers: Arc<Watchers>,
     pub(super) index_observer: IndexObserver,
@@ -75,8 +76,10 @@ impl Writer {
             self.k2v.committed(&numbered);
             Ok(())
         });
-        self.stats.jobs.fetch_add(callers.len() as u64, Ordering::Relaxed);
-        self.stats.largest.fetch_max(callers.len() as u64, Ordering::Relaxed);
+        let mut stats = self.stats.lock();
+        stats.jobs += callers.len() as u64;
+        stats.largest = stats.largest.max(callers.len() as u64);
+        drop(stats);
         for (result, (answer, permit)) in results.into_iter().zip(callers) {
             // A job that failed on its own wrote nothing, so it keeps its error even if the batch failed too.
             let result = match (result, &written) {
@@ -84,7 +87,7 @@ impl Writer {
                 (result, _) => result,
             };
             if result.is_err() {
-                self.stats.failed.fetch_add(1, Ordering::Relaxed);
+                self.stats.lock().failed += 1;
             }
             // The write stands even if the caller is no longer waiting.
             let _ = answer.send(result);
@@ -117,13 +120,8 @@ impl Writer {
             self.tables.store_events(overlay, &job.events, self.now_ms)?;
             job.step.map_or(Ok(()), |step| self.step(overlay, step, &mut outcome))
         });
-        match done {
-            Ok(()) => overlay.keep(),
-            Err(error) => {
-                overlay.discard();
-                return Err(error.into());
-            }
-        }
+        done.inspect_err(|_| overlay.discard())?;
+        overlay.keep();
         Ok(outcome)
     }
 
@@ -233,8 +231,9 @@ impl Writer {
         }
         let span = tracing::debug_span!("fsync", keys = batch.len(), bytes = batch.bytes());
         span.in_scope(|| self.engine.commit(batch, self.fsync))?;
-        self.stats.batches.fetch_add(1, Ordering::Relaxed);
-        self.stats.syncs.fetch_add(u64::from(self.fsync), Ordering::Relaxed);
+        let mut stats = self.stats.lock();
+        stats.batches += 1;
+        stats.syncs += u64::from(self.fsync);
         Ok(())
     }
 }

@@ -103,11 +103,6 @@ impl MemoryDisk {
         self.state.lock().faults.failing_reads = fail;
     }
 
-    /// Sets whether all modifications fail with an I/O error.
-    pub fn fail_writes(&self, fail: bool) {
-        self.state.lock().faults.failing_writes = fail;
-    }
-
     /// Sets whether the file system is read-only.
     pub fn set_read_only(&self, read_only: bool) {
         self.state.lock().faults.read_only = read_only;

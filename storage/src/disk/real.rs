@@ -94,12 +94,8 @@ impl RealDisk {
     }
 
     fn file(&self, file: File) -> Arc<dyn DiskFile> {
-        Arc::new(RealFile {
-            file,
-            unsynced: AtomicUsize::new(0),
-            failed: Mutex::default(),
-            syncs: self.syncs.clone(),
-        })
+        let syncs = self.syncs.clone();
+        Arc::new(RealFile { file, unsynced: AtomicUsize::new(0), failed: Mutex::default(), syncs })
     }
 
     /// Writes a whole file with `O_DIRECT`. Returns `None` if the file system does not support it.
@@ -209,15 +205,12 @@ impl Disk for RealDisk {
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<Entry>> {
-        let mut entries = fs::read_dir(self.at(dir))?
-            .map(|entry| {
-                let entry = entry?;
-                Ok(Entry {
-                    name: entry.file_name().to_string_lossy().into_owned(),
-                    is_dir: entry.file_type()?.is_dir(),
-                })
-            })
-            .collect::<io::Result<Vec<_>>>()?;
+        let mut entries = Vec::new();
+        for entry in fs::read_dir(self.at(dir))? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            entries.push(Entry { name, is_dir: entry.file_type()?.is_dir() });
+        }
         entries.sort();
         Ok(entries)
     }

@@ -45,6 +45,7 @@ struct Watch {
     bytes: usize,
 }
 
+#[derive(Default)]
 struct Session {
     /// The layout epoch at which it began.
     epoch: u64,
@@ -100,6 +101,13 @@ impl State {
         }
     }
 
+    fn end_where(&mut self, should_end: impl Fn(&Session) -> bool) {
+        let ids: Vec<u64> = self.sessions.iter().filter(|(_, s)| should_end(s)).map(|(id, _)| *id).collect();
+        for id in ids {
+            self.end(id);
+        }
+    }
+
     fn fire(&mut self, session: u64, id: u64) {
         self.remove(session, id);
         if let Some(session) = self.sessions.get_mut(&session) {
@@ -121,24 +129,12 @@ impl Hub {
     /// Starts a session at a layout epoch, and expires idle sessions.
     pub(crate) fn begin(&self, session: u64, epoch: u64, now: Duration) -> Result<(), HubError> {
         let mut state = self.0.lock();
-        let idle = |s: &Session| s.polls == 0 && now.saturating_sub(s.last_poll) > IDLE_TIMEOUT;
-        let over: Vec<u64> = state.sessions.iter().filter(|(_, s)| idle(s)).map(|(id, _)| *id).collect();
-        for id in over {
-            state.end(id);
-        }
+        state.end_where(|s| s.polls == 0 && now.saturating_sub(s.last_poll) > IDLE_TIMEOUT);
         if state.sessions.len() >= MAX_SESSIONS {
             return Err(HubError::Full);
         }
-        let new = Session {
-            epoch,
-            watches: BTreeMap::new(),
-            fired: Vec::new(),
-            wake: Arc::default(),
-            polls: 0,
-            last_poll: now,
-        };
         state.end(session);
-        state.sessions.insert(session, new);
+        state.sessions.insert(session, Session { epoch, last_poll: now, ..Session::default() });
         Ok(())
     }
 
@@ -197,12 +193,10 @@ impl Hub {
     pub(crate) fn take(&self, session: u64, epoch: u64) -> Result<PollOutcome, HubError> {
         let mut state = self.0.lock();
         let session = state.session(session, epoch)?;
-        let fired = std::mem::take(&mut session.fired);
-        Ok(if fired.is_empty() {
-            PollOutcome::Nothing(session.wake.clone())
-        } else {
-            PollOutcome::Fired(fired)
-        })
+        if session.fired.is_empty() {
+            return Ok(PollOutcome::Nothing(session.wake.clone()));
+        }
+        Ok(PollOutcome::Fired(std::mem::take(&mut session.fired)))
     }
 
     /// Registers an active poll until the returned guard is dropped.
@@ -241,21 +235,12 @@ impl Hub {
 
     /// Ends all sessions of epochs before this one.
     pub(crate) fn end_before(&self, epoch: u64) {
-        let mut state = self.0.lock();
-        let old: Vec<u64> =
-            state.sessions.iter().filter(|(_, s)| s.epoch < epoch).map(|(id, _)| *id).collect();
-        for session in old {
-            state.end(session);
-        }
+        self.0.lock().end_where(|session| session.epoch < epoch);
     }
 
     /// Ends all sessions, because the state that they watched is no longer valid.
     pub(crate) fn clear(&self) {
-        let mut state = self.0.lock();
-        let all: Vec<u64> = state.sessions.keys().copied().collect();
-        for session in all {
-            state.end(session);
-        }
+        self.0.lock().end_where(|_| true);
     }
 
     /// The number of sessions, the number of watches, and the watches' size in bytes.

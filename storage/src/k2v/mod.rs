@@ -59,14 +59,8 @@ pub struct K2v {
 
 impl K2v {
     pub fn new(env: Env) -> Self {
-        let dots = Dots { writer: WriterId(env.random_u64()), last: 0 };
-        Self {
-            env,
-            dots: Mutex::new(dots),
-            log: Mutex::default(),
-            committed: AtomicU64::new(0),
-            hub: Hub::default(),
-        }
+        let dots = Mutex::new(Dots { writer: WriterId(env.random_u64()), last: 0 });
+        Self { env, dots, log: Mutex::default(), committed: AtomicU64::new(0), hub: Hub::default() }
     }
 
     /// Issues a dot whose time exceeds both `above(writer)` and that of every earlier dot.

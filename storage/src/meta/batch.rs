@@ -29,8 +29,14 @@ impl Batch {
 
     /// A batch that removes one key.
     pub fn of_delete(space: Space, key: impl Into<Bytes>) -> Self {
+        Self::of_deletes(space, [key])
+    }
+
+    pub fn of_deletes(space: Space, keys: impl IntoIterator<Item = impl Into<Bytes>>) -> Self {
         let mut batch = Self::new();
-        batch.delete(space, key);
+        for key in keys {
+            batch.delete(space, key);
+        }
         batch
     }
 

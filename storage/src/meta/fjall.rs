@@ -185,24 +185,20 @@ impl FjallEngine {
             };
             spaces.push(db.keyspace(space.name(), options).map_err(failed)?);
         }
-        let (poisoned, unsynced) = (AtomicBool::new(false), AtomicBool::new(false));
-        let (writing, before) = (Mutex::default(), RwLock::default());
-        let (spaces, failure_flag) = (Arc::new(spaces), config.path.with_extension("failed"));
-        let journal_bytes = config.journal_bytes.max(MIN_JOURNAL);
         let examined = spaces.iter().map(|space| Mutex::new(Blobs { dead: 0, ..Blobs::of(space) })).collect();
         Ok(Self {
             db,
-            spaces,
+            spaces: Arc::new(spaces),
             files: HeldFiles::default(),
             examined,
             made,
             damage,
-            journal_bytes,
-            failure_flag,
-            poisoned,
-            unsynced,
-            writing,
-            before,
+            journal_bytes: config.journal_bytes.max(MIN_JOURNAL),
+            failure_flag: config.path.with_extension("failed"),
+            poisoned: AtomicBool::new(false),
+            unsynced: AtomicBool::new(false),
+            writing: Mutex::default(),
+            before: RwLock::default(),
             _held: held,
         })
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub const FORMAT: u16 = 1;
 const RECORD_KEY: &[u8] = b"format";
 
-/// The cluster and node that own the metadata.
+/// The cluster and node that own a metadata or data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: ClusterId,
@@ -68,8 +68,7 @@ pub fn claim(engine: &dyn Engine, identity: &Identity) -> Result<(), MetaError> 
 
 fn write_record(engine: &dyn Engine, identity: &Identity) -> Result<(), MetaError> {
     let record = Record { format: FORMAT, cluster: identity.cluster, node: identity.node };
-    let mut batch = Batch::new();
-    batch.put(Space::Node, RECORD_KEY, codec::encode(&record));
+    let mut batch = Batch::of_put(Space::Node, RECORD_KEY, codec::encode(&record));
     // Changes that were staged in one cluster mean nothing in another.
     if engine.get(Space::Node, STAGED_KEY)?.is_some() {
         batch.delete(Space::Node, STAGED_KEY);

@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-type Maps = Vec<Arc<Map>>;
+type Maps = [Arc<Map>; Space::COUNT];
 
 /// A fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,9 +39,10 @@ pub enum Fault {
 }
 
 /// The disk below the engine: what outlives a process.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct MemoryDisk(Arc<Mutex<State>>);
 
+#[derive(Default)]
 struct State {
     /// What readers see.
     live: Maps,
@@ -63,40 +64,17 @@ struct State {
     syncs: u64,
 }
 
-impl Default for MemoryDisk {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl MemoryDisk {
     /// An empty disk.
     pub fn new() -> Self {
-        let empty: Maps = (0..Space::COUNT).map(|_| Arc::default()).collect();
-        Self(Arc::new(Mutex::new(State {
-            live: empty.clone(),
-            stable: empty,
-            unsynced: Vec::new(),
-            generation: 0,
-            open: false,
-            poisoned: false,
-            full: false,
-            fault: None,
-            torn: false,
-            snapshots: 0,
-            details_before: BTreeMap::new(),
-            commits: 0,
-            syncs: 0,
-        })))
+        Self::default()
     }
 
     /// Another disk with what is durable on this one, like the snapshot of a stopped VM.
     #[must_use]
     pub fn copy(&self) -> Self {
-        let (copy, stable) = (Self::new(), self.0.lock().stable.clone());
-        copy.0.lock().live.clone_from(&stable);
-        copy.0.lock().stable = stable;
-        copy
+        let stable = self.0.lock().stable.clone();
+        Self(Arc::new(Mutex::new(State { live: stable.clone(), stable, ..State::default() })))
     }
 
     /// Opens the engine; one at a time.
@@ -148,8 +126,7 @@ impl MemoryDisk {
     /// Loses everything, as a metadata directory that was removed while its node was down. Handles are dead.
     pub fn wipe(&self) {
         let mut state = self.0.lock();
-        let empty: Maps = (0..Space::COUNT).map(|_| Arc::default()).collect();
-        (state.live, state.stable) = (empty.clone(), empty);
+        (state.live, state.stable) = (Maps::default(), Maps::default());
         state.unsynced.clear();
         state.generation += 1;
         (state.open, state.poisoned, state.full, state.fault) = (false, false, false, None);
@@ -305,22 +282,13 @@ impl Engine for MemoryEngine {
 
     fn stats(&self) -> Stats {
         let state = self.disk.0.lock();
-        let spaces = Space::ALL
-            .into_iter()
-            .map(|space| {
-                let map = &state.live[space.index()];
-                let bytes = map.iter().map(|(k, v)| (k.len() + v.len()) as u64).sum();
-                SpaceStats {
-                    space,
-                    entries: map.len() as u64,
-                    bytes,
-                    removals: 0,
-                    dead_bytes: 0,
-                    unexamined_bytes: 0,
-                }
-            })
-            .collect();
-        Stats { spaces, ..Stats::default() }
+        let spaces = Space::ALL.map(|space| {
+            let map = &state.live[space.index()];
+            let entries = map.len() as u64;
+            let bytes = map.iter().map(|(k, v)| (k.len() + v.len()) as u64).sum();
+            SpaceStats { space, entries, bytes, removals: 0, dead_bytes: 0, unexamined_bytes: 0 }
+        });
+        Stats { spaces: spaces.to_vec(), ..Stats::default() }
     }
 
     fn is_poisoned(&self) -> bool {
@@ -369,11 +337,7 @@ fn scan_map(map: &Map, range: &KeyRange, direction: Direction, visit: &mut Visit
                 Step::Seek(target) => {
                     // A target that the scan has already passed is ignored, and the scan continues after the current key.
                     break match direction {
-                        Direction::Forward if *target <= **key => {
-                            let mut next = key.to_vec();
-                            next.push(0);
-                            next
-                        }
+                        Direction::Forward if *target <= **key => [&key[..], &[0]].concat(),
                         Direction::Reverse if *target > **key => key.to_vec(),
                         _ => target,
                     };

@@ -3,10 +3,10 @@
 use super::control::Control;
 use super::inline_reads::InlineReads;
 use crate::commit::{self, CommitError, CommitQueue, Job, Outcome};
-use crate::meta::{Engine, Space};
+use crate::meta::{Engine, Space, View};
 use crate::space::MetadataSpace;
-use crate::tables::Tables;
 use crate::tables::leaf_index::LeafIndex;
+use crate::tables::{Tables, TablesError};
 use hayloft_common::codec;
 use hayloft_common::env::Env;
 use hayloft_common::planted::PlantedBug;
@@ -76,7 +76,7 @@ impl Rows {
     pub(crate) async fn submit_at(&self, epoch: u64, job: Job) -> Result<Outcome, RpcError> {
         let job =
             if self.control.planted.has(PlantedBug::SkipEpochCheck) { job } else { job.at_epoch(epoch) };
-        let skips_sync = job.skips_sync();
+        let skips_sync = job.has_redo;
         match self.plane()?.commit.submit(job).await {
             Err(CommitError::StaleEpoch) => {
                 Err(RpcError::StaleEpoch { layout: codec::encode(&*self.control.cluster.layout()).into() })
@@ -99,6 +99,15 @@ impl Rows {
         let this = self.clone();
         let done = self.env.run_blocking(move || work(&this)).await;
         done.map_err(|_| RpcError::remote(RemoteCode::ShuttingDown, "the node is stopping"))?
+    }
+
+    /// Reads the tables from a snapshot, on a blocking thread.
+    pub(crate) async fn read_tables<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl FnOnce(Tables, &dyn View) -> Result<T, TablesError> + Send + 'static,
+    ) -> Result<T, RpcError> {
+        let tables = self.plane()?.tables;
+        self.blocking(move |rows| Ok(read(tables, &*rows.engine.snapshot())?)).await
     }
 
     /// Reads a row or two from the engine, inline if that is likely to be fast.

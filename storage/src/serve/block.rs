@@ -6,12 +6,12 @@
 //! answered only after bytes, index entry and reference are durable. What a crash leaves in between is at worst
 //! bytes without an entry, which a scan of the disks finds.
 
-use super::{Answer, Request, Service, reply};
+use super::{Answer, Request, Service, check_at_most, reply};
 use crate::arrivals::{Arrival, Record};
 use crate::blocks::{BlockError, Location, Purpose};
 use crate::commit::{FeedOfWrite, Job};
-use crate::meta::{Batch, Space};
-use crate::node::index_entry;
+use crate::meta::Batch;
+use crate::node::{index_entry, indexed_location};
 use crate::tables::queue::{self, Work};
 use crate::workers::repair::{backlog, read_ahead};
 use crate::workers::support::block_copies;
@@ -229,9 +229,7 @@ impl Service {
 
     pub(super) async fn refer_blocks(&self, request: Request<ReferBlocks>) -> Answer {
         let Request { epoch, message: request, .. } = request;
-        if request.references.len() > MAX_REFERENCES {
-            return Err(RpcError::bad_request(format!("more than {MAX_REFERENCES} references")));
-        }
+        check_at_most(request.references.len(), MAX_REFERENCES, "references")?;
         self.node.rows.metadata_space.check()?;
         let mut references = Vec::with_capacity(request.references.len());
         for reference in &request.references {
@@ -251,11 +249,8 @@ impl Service {
                 Share::Fragment(index) => answer.fragments.push((block, index)),
                 Share::Whole => {}
             }
-            if !held.covers(layout.target_share(
-                self.node.id,
-                layout.partition_of(&place_of_block(&block)),
-                class,
-            )) {
+            let partition = layout.partition_of(&place_of_block(&block));
+            if !held.covers(layout.target_share(self.node.id, partition, class)) {
                 wanted.push(block);
             }
         }
@@ -264,12 +259,12 @@ impl Service {
         reply(&answer)
     }
 
-    pub(super) async fn get_block(&self, Request { message: request, .. }: Request<GetBlock>) -> Answer {
-        Ok((message::encode(&()), Body::from(self.stored(request.block).await?)))
+    pub(super) async fn get_block(&self, Request { message, .. }: Request<GetBlock>) -> Answer {
+        Ok((message::encode(&()), Body::from(self.stored(message.block).await?)))
     }
 
-    pub(super) async fn get_slice(&self, Request { message: request, .. }: Request<GetSlice>) -> Answer {
-        let GetSlice { block, from, to } = request;
+    pub(super) async fn get_slice(&self, Request { message, .. }: Request<GetSlice>) -> Answer {
+        let GetSlice { block, from, to } = message;
         let envelope = self.stored(block).await?;
         let slice = self.node.rows.blocking(move |_| {
             let range = from as usize..to as usize;
@@ -288,10 +283,8 @@ impl Service {
 
     pub(super) async fn find_block(&self, request: Request<FindBlock>) -> Answer {
         let block = request.message.block;
-        let none =
-            || RpcError::remote(RemoteCode::NotFound, format!("block {block} is not stored on this node"));
-        let location =
-            self.node.blocks.locate(block).await?.filter(|at| at.fragment.is_none()).ok_or_else(none)?;
+        let location = self.node.blocks.locate(block).await?.filter(|at| at.fragment.is_none());
+        let location = location.ok_or_else(|| not_stored(block))?;
         let found = self.node.blocks.store.find(&block, &location).await?;
         let Some((file, at, len, crc)) = found else {
             return Err(RpcError::remote(
@@ -304,42 +297,32 @@ impl Service {
 
     /// Reads a block's envelope or fragment. If the copy is lost, queues the block to be fetched from another node.
     pub(super) async fn stored(&self, block: Hash) -> Result<Bytes, RpcError> {
-        let none =
-            || RpcError::remote(RemoteCode::NotFound, format!("block {block} is not stored on this node"));
-        let mut location = self.node.blocks.locate(block).await?.ok_or_else(none)?;
+        let mut location = self.node.blocks.locate(block).await?.ok_or_else(|| not_stored(block))?;
         let mut read = self.node.blocks.store.get(&block, &location).await;
         if read.as_ref().is_err_and(BlockError::is_lost_copy) {
             // The block may have been moved between the index lookup and the read.
-            let now = self.node.blocks.locate(block).await?.ok_or_else(none)?;
+            let now = self.node.blocks.locate(block).await?.ok_or_else(|| not_stored(block))?;
             if now != location {
                 location = now;
                 read = self.node.blocks.store.get(&block, &location).await;
             }
         }
-        match read {
-            Ok(envelope) => Ok(envelope),
-            Err(error) => {
-                if error.is_lost_copy() || !self.node.blocks.store.is_readable(&location) {
-                    tracing::warn!(%block, %error, "this node's copy of a block is lost; fetching it from another node");
-                    self.background.check_blocks(&[block]).await?;
-                }
-                Err(error.into())
-            }
+        if let Err(error) = &read
+            && (error.is_lost_copy() || !self.node.blocks.store.is_readable(&location))
+        {
+            tracing::warn!(%block, %error, "this node's copy of a block is lost; fetching it from another node");
+            self.background.check_blocks(&[block]).await?;
         }
+        Ok(read?)
     }
 
     /// What this node has of some blocks on a disk that can be read.
-    pub(super) async fn have_blocks(&self, Request { message: request, .. }: Request<HaveBlocks>) -> Answer {
-        if request.blocks.len() > MAX_QUERY_BLOCKS {
-            return Err(RpcError::bad_request(format!("more than {MAX_QUERY_BLOCKS} blocks")));
-        }
+    pub(super) async fn have_blocks(&self, Request { message, .. }: Request<HaveBlocks>) -> Answer {
+        check_at_most(message.blocks.len(), MAX_QUERY_BLOCKS, "blocks")?;
         let shares = self.node.blocking(move |node| {
             let view = node.rows.engine.snapshot();
-            let held = |block: &Hash| {
-                let entry = view.get(Space::BlockIndex, block.as_bytes())?;
-                Ok(node.blocks.held(entry.and_then(|entry| Location::decode(&entry).ok())))
-            };
-            request.blocks.iter().map(held).collect::<Result<Vec<Share>, RpcError>>()
+            let held = |block: &Hash| Ok(node.blocks.held(indexed_location(&*view, block)?));
+            message.blocks.iter().map(held).collect::<Result<Vec<Share>, RpcError>>()
         });
         reply(&HaveBlocksReply::of(&shares.await?))
     }
@@ -362,12 +345,9 @@ impl Service {
     }
 
     /// Queues a check of a block whose copy a gateway found missing or corrupt.
-    pub(super) async fn report_block(
-        &self,
-        Request { message: request, .. }: Request<ReportBlock>,
-    ) -> Answer {
-        self.node.control.check_placement(&place_of_block(&request.block))?;
-        self.background.check_blocks(&[request.block]).await?;
+    pub(super) async fn report_block(&self, Request { message, .. }: Request<ReportBlock>) -> Answer {
+        self.node.control.check_placement(&place_of_block(&message.block))?;
+        self.background.check_blocks(&[message.block]).await?;
         reply(&())
     }
 }
@@ -394,17 +374,16 @@ async fn relay_to(
     }
 }
 
+fn not_stored(block: Hash) -> RpcError {
+    RpcError::remote(RemoteCode::NotFound, format!("block {block} is not stored on this node"))
+}
+
 /// Fails if a reference has been deleted. Its version was garbage collected as abandoned and can never be written again.
 fn refuse_deleted(refused: &[Hash]) -> Result<(), RpcError> {
-    match refused.first() {
-        None => Ok(()),
-        Some(block) => Err(RpcError::remote(
-            RemoteCode::Conflict,
-            format!(
-                "the reference to block {block} was deleted: its version was garbage collected as abandoned"
-            ),
-        )),
-    }
+    let Some(block) = refused.first() else { return Ok(()) };
+    let text =
+        format!("the reference to block {block} was deleted: its version was garbage collected as abandoned");
+    Err(RpcError::remote(RemoteCode::Conflict, text))
 }
 
 /// Decodes a reference row. Its block must be `expected`, if given.

@@ -1,9 +1,8 @@
 //! Handlers for conditional writes. Prepare and accept go through the commit queue, at the epoch at which they were admitted. Nodes that
 //! are copying a partition also read its promises here.
 
-use super::{Answer, Request, Service, reply};
+use super::{Answer, Request, Service, check_at_most, reply};
 use crate::commit::Job;
-use crate::node::Rows;
 use crate::tables::promise;
 use hayloft_common::planted::PlantedBug;
 use hayloft_proto::error::{RemoteCode, RpcError};
@@ -47,32 +46,22 @@ impl Service {
         reply(&AcceptRowReply::new(accepted, done.feed))
     }
 
-    pub(super) async fn release_promises(
-        &self,
-        Request { message: request, .. }: Request<ReleasePromises>,
-    ) -> Answer {
-        if request.ballots.len() > MAX_BALLOTS {
-            return Err(RpcError::bad_request(format!("more than {MAX_BALLOTS} ballots")));
-        }
-        let job = Job::release_promises(request);
+    pub(super) async fn release_promises(&self, Request { message, .. }: Request<ReleasePromises>) -> Answer {
+        check_at_most(message.ballots.len(), MAX_BALLOTS, "ballots")?;
+        let job = Job::release_promises(message);
         self.node.rows.plane()?.commit.submit(job).await?;
         reply(&())
     }
 
     /// Returns a page of promises. The commit barrier ensures that it reflects all promises made under earlier epochs, as `serve::sync`
     /// does for rows.
-    pub(super) async fn read_promises(
-        &self,
-        Request { message: request, .. }: Request<ReadPromises>,
-    ) -> Answer {
-        if !self.node.control.is_member(request.partition) {
-            let text = format!("this node has no copy of partition {}", request.partition.0);
+    pub(super) async fn read_promises(&self, Request { message, .. }: Request<ReadPromises>) -> Answer {
+        if !self.node.control.is_member(message.partition) {
+            let text = format!("this node has no copy of partition {}", message.partition.0);
             return Err(RpcError::remote(RemoteCode::NotReady, text));
         }
         self.node.rows.plane()?.commit.barrier().await?;
-        let read = move |rows: &Rows| {
-            Ok(promise::page(&*rows.engine.snapshot(), request.partition.0, &request.from)?)
-        };
-        reply(&self.node.rows.blocking(read).await?)
+        let ReadPromises { partition, from } = message;
+        reply(&self.node.rows.read_tables(move |_, view| promise::page(view, partition.0, &from)).await?)
     }
 }

@@ -5,7 +5,7 @@ use super::{Answer, Request, Service, reply, undecided};
 use crate::commit::Job;
 use crate::meta::Space;
 use crate::tables::queue::{Entry, Kind, Work};
-use crate::tables::{Overlay, with_row};
+use crate::tables::{Overlay, TablesError, with_row};
 use crate::workers::gc::rollback;
 use crate::workers::gc::tombstones::is_permanent;
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode, WriteRows};
 use serde_bytes::ByteBuf;
 use std::time::Duration;
 
-fn check_count(count: usize, most: usize, what: &str) -> Result<(), RpcError> {
+pub(super) fn check_count(count: usize, most: usize, what: &str) -> Result<(), RpcError> {
     if count <= most {
         return Ok(());
     }
@@ -62,15 +62,12 @@ impl Service {
             rows.into_iter().map(|bytes| RowBytes { table, bytes: bytes.into_vec() }).collect();
         let sent = rows.clone();
         self.node.rows.submit_at(epoch, Job::rows(WriteRows::new(WriteMode::Merge, rows))).await?;
-        let tables = self.node.rows.plane()?.tables;
-        let held = self.node.rows.blocking(move |rows| {
-            let view = rows.engine.snapshot();
-            let overlay = Overlay::new(&*view);
+        let held = self.node.rows.read_tables(move |tables, view| {
+            let overlay = Overlay::new(view);
             let holds = |row: &RowBytes| tables.holds_exactly(&overlay, table, &row.bytes);
-            sent.iter().map(|row| Ok(holds(row)?.is_some())).collect::<Result<Vec<_>, RpcError>>()
+            sent.iter().map(|row| Ok(holds(row)?.is_some())).collect::<Result<Vec<_>, TablesError>>()
         });
-        let held = held.await?;
-        reply(&HoldTombstonesReply { held })
+        reply(&HoldTombstonesReply { held: held.await? })
     }
 
     /// Removes tombstones, if they are unchanged.
@@ -101,17 +98,15 @@ impl Service {
     }
 
     /// Removes work that another replica has done from the queue, unless it was queued again recently.
-    pub(super) async fn work_done(&self, Request { message: request, .. }: Request<WorkDone>) -> Answer {
-        check_count(request.keys.len(), MAX_WORK_DONE, "keys")?;
+    pub(super) async fn work_done(&self, Request { message, .. }: Request<WorkDone>) -> Answer {
+        check_count(message.keys.len(), MAX_WORK_DONE, "keys")?;
         let (now_ms, uncommitted_age) =
             (self.node.env.wall_millis(), self.background.settings.uncommitted_age);
         let finished = self.node.rows.blocking(move |rows| {
             let view = rows.engine.snapshot();
             let mut finished = Vec::new();
-            for key in request.keys {
-                let Some(value) = view.get(Space::Queue, &key)? else {
-                    continue;
-                };
+            for key in message.keys {
+                let Some(value) = view.get(Space::Queue, &key)? else { continue };
                 let Ok(entry) = codec::decode::<Entry>(&value) else { continue };
                 let least = match entry.work.kind() {
                     // A deleted version never returns.
@@ -136,40 +131,32 @@ impl Service {
         reply(&())
     }
 
-    pub(super) async fn read_heads(&self, Request { message: request, .. }: Request<ReadHeads>) -> Answer {
-        check_count(request.sort_keys.len(), MAX_READ_HEADS, "rows")?;
-        let wanted = |row: &ObjectRow| request.sort_keys.contains(&ByteBuf::from(row.sort_key()));
-        self.undecided(request.table, &request.partition_key, wanted).await?.check()?;
-        let tables = self.node.rows.plane()?.tables;
-        let rows = self.node.rows.blocking(move |rows| {
-            let view = rows.engine.snapshot();
-            let ReadHeads { table, partition_key, sort_keys } = request;
+    pub(super) async fn read_heads(&self, Request { message, .. }: Request<ReadHeads>) -> Answer {
+        check_count(message.sort_keys.len(), MAX_READ_HEADS, "rows")?;
+        let wanted = |row: &ObjectRow| message.sort_keys.contains(&ByteBuf::from(row.sort_key()));
+        self.undecided(message.table, &message.partition_key, wanted).await?.check()?;
+        let rows = self.node.rows.read_tables(move |tables, view| {
+            let ReadHeads { table, partition_key, sort_keys } = message;
             let mut ask = ReadRow { table, partition_key, sort_key: Vec::new() };
             let mut rows = Vec::with_capacity(sort_keys.len());
             for sort_key in sort_keys {
                 ask.sort_key = sort_key.into_vec();
-                let row = tables.read_short(&*view, &ask)?;
+                let row = tables.read_short(view, &ask)?;
                 rows.push(row.map(ByteBuf::from));
             }
             Ok(rows)
         });
-        let rows = rows.await?;
-        reply(&ReadHeadsReply { rows })
+        reply(&ReadHeadsReply { rows: rows.await? })
     }
 
-    pub(super) async fn read_renewals(
-        &self,
-        Request { message: request, .. }: Request<ReadRenewals>,
-    ) -> Answer {
-        check_count(request.references.len(), MAX_REFERENCES, "references")?;
-        for (block, _) in &request.references {
+    pub(super) async fn read_renewals(&self, Request { message, .. }: Request<ReadRenewals>) -> Answer {
+        check_count(message.references.len(), MAX_REFERENCES, "references")?;
+        for (block, _) in &message.references {
             self.node.control.check_placement(&place_of_block(block))?;
         }
-        let tables = self.node.rows.plane()?.tables;
-        let dates = self.node.rows.blocking(move |rows| {
-            let view = rows.engine.snapshot();
-            let mut dates = Vec::with_capacity(request.references.len());
-            for (block, version) in request.references {
+        let dates = self.node.rows.read_tables(move |tables, view| {
+            let mut dates = Vec::with_capacity(message.references.len());
+            for (block, version) in message.references {
                 let key = Work::CheckRef { block, version }.key(tables.partition(block.as_bytes()));
                 let value = view.get(Space::Queue, &key)?;
                 let entry = value.and_then(|value| codec::decode::<Entry>(&value).ok());
@@ -182,8 +169,8 @@ impl Service {
         reply(&ReadRenewalsReply { ages_ms: dates.into_iter().map(|date| date.map(age)).collect() })
     }
 
-    pub(super) async fn are_queued(&self, Request { message: request, .. }: Request<AreQueued>) -> Answer {
-        check_count(request.keys.len(), MAX_ARE_QUEUED, "keys")?;
-        reply(&AreQueuedReply { queued: self.node.rows.are_queued(request.keys).await? })
+    pub(super) async fn are_queued(&self, Request { message, .. }: Request<AreQueued>) -> Answer {
+        check_count(message.keys.len(), MAX_ARE_QUEUED, "keys")?;
+        reply(&AreQueuedReply { queued: self.node.rows.are_queued(message.keys).await? })
     }
 }

@@ -1,11 +1,12 @@
 //! Handlers for K2V: reads, watches for polling, and inserts from older gateways. Newer gateways write rows directly
 //! (`hayloft_proto::quorum::k2v`).
 
-use super::{Answer, Request, Service, reply};
+use super::collect::check_count;
+use super::{Answer, Request, Service, check_at_most, reply};
 use crate::commit::Job;
 use crate::k2v::hub::{HubError, PollOutcome};
-use crate::meta::View;
 use crate::node::Rows;
+use crate::tables::TablesError;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::layout::Partition;
@@ -14,7 +15,7 @@ use hayloft_common::schema::{K2vItemRow, TableId, place_of};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::k2v::{
-    InsertK2v, InsertK2vReply, K2vCounts, K2vWatch, MAX_K2V_INSERTS, MAX_K2V_WATCHES, PollK2v, PollK2vReply,
+    InsertK2v, InsertK2vReply, K2vCounts, MAX_K2V_INSERTS, MAX_K2V_WATCHES, PollK2v, PollK2vReply,
     ReadK2vIndex, ReadK2vIndexReply, ReadK2vItems, ReadK2vRange, ReadK2vTotals, ReadK2vTotalsReply, WatchK2v,
     WatchK2vReply,
 };
@@ -56,12 +57,7 @@ impl Service {
 
     async fn insert_and_replicate(&self, request: Request<InsertK2v>) -> Answer {
         let Request { epoch, message: InsertK2v { bucket, items }, .. } = request;
-        if items.len() > MAX_K2V_INSERTS {
-            return Err(RpcError::bad_request(format!(
-                "{} items exceed the limit of {MAX_K2V_INSERTS}",
-                items.len()
-            )));
-        }
+        check_count(items.len(), MAX_K2V_INSERTS, "items")?;
         let mut places = Vec::with_capacity(items.len());
         for item in &items {
             check_key(&item.partition_key)?;
@@ -96,70 +92,45 @@ impl Service {
         reply(&InsertK2vReply { refused })
     }
 
-    pub(super) async fn read_k2v_items(
-        &self,
-        Request { message: request, .. }: Request<ReadK2vItems>,
-    ) -> Answer {
-        if request.sort_keys.len() > MAX_K2V_INSERTS {
-            return Err(RpcError::bad_request(format!("more than {MAX_K2V_INSERTS} items")));
-        }
-        self.node.control.check_placement(&place(&request.bucket, &request.partition_key))?;
+    pub(super) async fn read_k2v_items(&self, Request { message, .. }: Request<ReadK2vItems>) -> Answer {
+        check_at_most(message.sort_keys.len(), MAX_K2V_INSERTS, "items")?;
+        self.node.control.check_placement(&place(&message.bucket, &message.partition_key))?;
         let tables = self.node.rows.plane()?.tables;
-        let is_brief = request.sort_keys.len() <= MAX_INLINE_ITEMS;
-        let read = move |rows: &Rows| {
-            tables.read_k2v_items(&*rows.engine.snapshot(), &request).map_err(RpcError::from)
-        };
-        reply(&if is_brief {
-            self.node.rows.read_inline(read).await?
-        } else {
-            self.node.rows.blocking(read).await?
-        })
+        let is_brief = message.sort_keys.len() <= MAX_INLINE_ITEMS;
+        let read = move |rows: &Rows| Ok(tables.read_k2v_items(&*rows.engine.snapshot(), &message)?);
+        let rows = &self.node.rows;
+        reply(&if is_brief { rows.read_inline(read).await? } else { rows.blocking(read).await? })
     }
 
-    pub(super) async fn read_k2v_range(
-        &self,
-        Request { message: request, .. }: Request<ReadK2vRange>,
-    ) -> Answer {
-        self.node.control.check_placement(&place(&request.bucket, &request.partition_key))?;
+    pub(super) async fn read_k2v_range(&self, Request { message, .. }: Request<ReadK2vRange>) -> Answer {
+        self.node.control.check_placement(&place(&message.bucket, &message.partition_key))?;
         let plane = self.node.rows.plane()?;
         let (tables, k2v) = (plane.tables, plane.commit.k2v().clone());
         let read = move |rows: &Rows| {
             // Read the log position before taking the snapshot, so that the snapshot contains everything up to that position.
             let at = k2v.at(&*rows.engine)?;
-            tables.read_k2v_range(&*rows.engine.snapshot(), &request, at).map_err(RpcError::from)
+            tables.read_k2v_range(&*rows.engine.snapshot(), &message, at).map_err(RpcError::from)
         };
         reply(&self.node.rows.blocking(read).await?)
     }
 
-    pub(super) async fn read_k2v_index(
-        &self,
-        Request { message: request, .. }: Request<ReadK2vIndex>,
-    ) -> Answer {
-        let tables = self.node.rows.plane()?.tables;
+    pub(super) async fn read_k2v_index(&self, Request { message, .. }: Request<ReadK2vIndex>) -> Answer {
         let (held, refused) = self.my_partitions();
-        let read = move |rows: &Rows| {
-            let holds = |partition| held.contains(&partition);
-            tables.read_k2v_index(&*rows.engine.snapshot(), &request, &holds).map_err(RpcError::from)
-        };
-        let (entries, next) = self.node.rows.blocking(read).await?;
+        let holds = move |partition: Partition| held.contains(&partition);
+        let page =
+            self.node.rows.read_tables(move |tables, view| tables.read_k2v_index(view, &message, &holds));
+        let (entries, next) = page.await?;
         reply(&ReadK2vIndexReply { entries, next, refused })
     }
 
-    pub(super) async fn read_k2v_totals(
-        &self,
-        Request { message: request, .. }: Request<ReadK2vTotals>,
-    ) -> Answer {
-        let tables = self.node.rows.plane()?.tables;
+    pub(super) async fn read_k2v_totals(&self, Request { message, .. }: Request<ReadK2vTotals>) -> Answer {
         let (held, refused) = self.my_partitions();
-        let read = move |rows: &Rows| {
-            let view = rows.engine.snapshot();
-            let of = |partition| {
-                let counts = tables.read_k2v_totals(&*view, &request.bucket, partition);
-                counts.map(|counts| (partition, counts)).map_err(RpcError::from)
-            };
-            held.into_iter().map(of).collect::<Result<Vec<_>, _>>()
-        };
-        let mut totals = self.node.rows.blocking(read).await?;
+        let read = self.node.rows.read_tables(move |tables, view| {
+            let total =
+                |partition| Ok((partition, tables.read_k2v_totals(view, &message.bucket, partition)?));
+            held.into_iter().map(total).collect::<Result<Vec<_>, TablesError>>()
+        });
+        let mut totals = read.await?;
         totals.retain(|(_, counts)| *counts != K2vCounts::default());
         reply(&ReadK2vTotalsReply { totals, refused })
     }
@@ -176,9 +147,7 @@ impl Service {
     /// Adds and removes watches, and fires the new ones whose items have already changed.
     pub(super) async fn watch_k2v(&self, request: Request<WatchK2v>) -> Answer {
         let Request { epoch, message: WatchK2v { session, begins, add, remove }, .. } = request;
-        if add.len() > MAX_K2V_WATCHES || remove.len() > MAX_K2V_WATCHES {
-            return Err(RpcError::bad_request(format!("more than {MAX_K2V_WATCHES} watches")));
-        }
+        check_at_most(add.len().max(remove.len()), MAX_K2V_WATCHES, "watches")?;
         let plane = self.node.rows.plane()?;
         let (tables, k2v) = (plane.tables, plane.commit.k2v().clone());
         if begins {
@@ -200,12 +169,9 @@ impl Service {
         let look = move |rows: &Rows| {
             let at = k2v.at(&*rows.engine)?;
             let view = rows.engine.snapshot();
-            let view: &dyn View = &*view;
-            let has_news =
-                |watch: &K2vWatch| tables.has_unseen_change(view, watch, at.log).map_err(RpcError::from);
             let mut news = Vec::new();
             for watch in watches {
-                if has_news(&watch)? {
+                if tables.has_unseen_change(&*view, &watch, at.log)? {
                     news.push(watch.id);
                 }
             }

@@ -18,43 +18,29 @@ use hayloft_proto::message::membership::{
 use std::collections::BTreeSet;
 
 impl Service {
-    pub(super) async fn exchange(&self, Request { message: request, peer, .. }: Request<Exchange>) -> Answer {
+    pub(super) async fn exchange(&self, Request { message, peer, .. }: Request<Exchange>) -> Answer {
         let membership = &self.node.control.membership;
-        let answer = membership.answer(&request);
+        let answer = membership.answer(&message);
         membership.record_inbound(peer);
-        membership.check_for_clone(peer, &request);
+        membership.check_for_clone(peer, &message);
         reply(&answer)
     }
 
-    pub(super) async fn stage_changes(
-        &self,
-        Request { message: request, .. }: Request<StageChanges>,
-    ) -> Answer {
-        let staged = self.node.control.layout_store.stage(&request.staged).await?;
+    pub(super) async fn stage_changes(&self, Request { message, .. }: Request<StageChanges>) -> Answer {
+        let staged = self.node.control.layout_store.stage(&message.staged).await?;
         reply(&self.node.control.membership.merge_staged(&staged))
     }
 
-    pub(super) async fn prepare_layout(
-        &self,
-        Request { message: request, .. }: Request<PrepareLayout>,
-    ) -> Answer {
-        let answer = self.node.control.layout_store.prepare(request.epoch, request.ballot).await;
-        reply(&answer?)
+    pub(super) async fn prepare_layout(&self, Request { message, .. }: Request<PrepareLayout>) -> Answer {
+        reply(&self.node.control.layout_store.prepare(message.epoch, message.ballot).await?)
     }
 
-    pub(super) async fn accept_layout(
-        &self,
-        Request { message: request, .. }: Request<AcceptLayout>,
-    ) -> Answer {
-        let answer = self.node.control.layout_store.accept(request.ballot, &request.layout).await;
-        reply(&answer?)
+    pub(super) async fn accept_layout(&self, Request { message, .. }: Request<AcceptLayout>) -> Answer {
+        reply(&self.node.control.layout_store.accept(message.ballot, &message.layout).await?)
     }
 
-    pub(super) async fn learn_layout(
-        &self,
-        Request { message: request, .. }: Request<LearnLayout>,
-    ) -> Answer {
-        if self.node.control.cluster.learn(request.layout).await {
+    pub(super) async fn learn_layout(&self, Request { message, .. }: Request<LearnLayout>) -> Answer {
+        if self.node.control.cluster.learn(message.layout).await {
             return reply(&());
         }
         Err(RpcError::remote(RemoteCode::Conflict, "cannot adopt the layout; see this node's log"))
@@ -79,8 +65,7 @@ impl Service {
             }
             Ok(partitions.into_iter().collect())
         });
-        let found = found.await?;
-        reply(&Inventory { partitions: found })
+        reply(&Inventory { partitions: found.await? })
     }
 
     pub(super) async fn status(&self, _: Request<ReadStatus>) -> Answer {

@@ -239,6 +239,11 @@ impl Service {
     }
 }
 
+/// Refuses a request with more than `max` of `what`.
+fn check_at_most(count: usize, max: usize, what: &str) -> Result<(), RpcError> {
+    if count <= max { Ok(()) } else { Err(RpcError::bad_request(format!("more than {max} {what}"))) }
+}
+
 /// Answers with an encoded reply and no body.
 #[expect(clippy::unnecessary_wraps, reason = "the last expression of every function that answers")]
 fn reply<T: serde::Serialize>(value: &T) -> Answer {

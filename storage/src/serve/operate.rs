@@ -1,8 +1,8 @@
 //! Handlers for operator requests: workers and their variables, repairs, block errors, metadata snapshots and verification findings.
 
-use super::{Answer, Request, Service, reply};
+use super::{Answer, Request, Service, check_at_most, reply};
 use crate::blocks::Location;
-use crate::meta::Space;
+use crate::node::indexed_location;
 use crate::workers::WorkerError;
 use crate::workers::on_demand;
 use crate::workers::repair::{resync, scrub};
@@ -31,18 +31,13 @@ impl Service {
         reply(&self.all_variables().await?)
     }
 
-    pub(super) async fn set_variable(
-        &self,
-        Request { message: request, .. }: Request<SetVariable>,
-    ) -> Answer {
-        let SetVariable { name, value } = request;
+    pub(super) async fn set_variable(&self, Request { message, .. }: Request<SetVariable>) -> Answer {
+        let SetVariable { name, value } = message;
         let number = value.trim().parse::<u32>().map_err(|_| {
             RpcError::bad_request(format!("{value:?} is not a number: {name} must be a non-negative integer"))
         });
-        if let Some(slot) = name
-            .strip_suffix(TRANQUILITY)
-            .and_then(|name| self.background.workers.get(&name.replace('-', " ")))
-        {
+        let worker = name.strip_suffix(TRANQUILITY).map(|name| name.replace('-', " "));
+        if let Some(slot) = worker.and_then(|name| self.background.workers.get(&name)) {
             slot.set_tranquility(number?);
         } else {
             let known = self.all_variables().await?.values;
@@ -61,33 +56,25 @@ impl Service {
             let name = format!("{}{TRANQUILITY}", slot.name.replace(' ', "-"));
             values.insert(name, slot.tranquility().to_string());
         }
-        values.extend(scrub::variables(&self.background).await.map_err(|e| worker_error(&e))?);
+        values.extend(scrub::variables(&self.background).await.map_err(worker_error)?);
         Ok(Variables { values })
     }
 
-    pub(super) async fn launch_repair(
-        &self,
-        Request { message: request, .. }: Request<LaunchRepair>,
-    ) -> Answer {
-        on_demand::start(&self.background, request.repair).await.map_err(|e| worker_error(&e))?;
+    pub(super) async fn launch_repair(&self, Request { message, .. }: Request<LaunchRepair>) -> Answer {
+        on_demand::start(&self.background, message.repair).await.map_err(worker_error)?;
         reply(&())
     }
 
     pub(super) async fn list_block_errors(&self, _: Request<ListBlockErrors>) -> Answer {
-        let mut errors = resync::errors(&self.background).await.map_err(|e| worker_error(&e))?;
+        let mut errors = resync::errors(&self.background).await.map_err(worker_error)?;
         errors.truncate(MAX_BLOCKS);
         reply(&BlockErrors { errors })
     }
 
-    pub(super) async fn block_info(
-        &self,
-        Request { message: request, .. }: Request<ReadBlockInfo>,
-    ) -> Answer {
-        let block = request.block;
-        let tables = self.node.rows.plane()?.tables;
-        let read = self.node.rows.blocking(move |rows| {
-            let view = rows.engine.snapshot();
-            let entry = view.get(Space::BlockIndex, block.as_bytes())?;
+    pub(super) async fn block_info(&self, Request { message, .. }: Request<ReadBlockInfo>) -> Answer {
+        let block = message.block;
+        let read = self.node.rows.read_tables(move |tables, view| {
+            let location = indexed_location(view, &block)?;
             let ask = ReadRange {
                 table: TableId::BlockRef,
                 partition_key: block.0.to_vec(),
@@ -96,8 +83,7 @@ impl Service {
                 limit: MAX_REFERENCES,
                 omit: 0,
             };
-            let page = tables.read_range(&*view, &ask)?;
-            Ok((entry.and_then(|entry| Location::decode(&entry).ok()), page.rows))
+            Ok((location, tables.read_range(view, &ask)?.rows))
         });
         let (location, references) = read.await?;
         let disks = self.node.blocks.store.stats().await.map_err(|e| RpcError::internal(e.to_string()))?;
@@ -120,20 +106,15 @@ impl Service {
         })
     }
 
-    pub(super) async fn retry_blocks(
-        &self,
-        Request { message: request, .. }: Request<RetryBlocks>,
-    ) -> Answer {
-        if request.blocks.len() > MAX_BLOCKS {
-            return Err(RpcError::bad_request(format!("more than {MAX_BLOCKS} blocks")));
-        }
-        let blocks = if request.all {
-            let errors = resync::errors(&self.background).await.map_err(|e| worker_error(&e))?;
+    pub(super) async fn retry_blocks(&self, Request { message, .. }: Request<RetryBlocks>) -> Answer {
+        check_at_most(message.blocks.len(), MAX_BLOCKS, "blocks")?;
+        let blocks = if message.all {
+            let errors = resync::errors(&self.background).await.map_err(worker_error)?;
             errors.into_iter().map(|error| error.block).collect()
         } else {
-            request.blocks
+            message.blocks
         };
-        resync::retry(&self.background, &blocks).await.map_err(|e| worker_error(&e))?;
+        resync::retry(&self.background, &blocks).await.map_err(worker_error)?;
         reply(&(blocks.len() as u64))
     }
 
@@ -150,6 +131,6 @@ impl Service {
     }
 }
 
-fn worker_error(error: &WorkerError) -> RpcError {
+fn worker_error(error: WorkerError) -> RpcError {
     RpcError::remote(RemoteCode::Internal, error.to_string())
 }

@@ -6,28 +6,26 @@
 use super::{Answer, Request, Service, reply, undecided};
 use crate::commit::Job;
 use crate::meta::{Batch, Space};
-use crate::node::Rows;
 use crate::tables::{scan, staged};
 use hayloft_common::layout::Partition;
-use hayloft_proto::error::RpcError;
 use hayloft_proto::message::reseal::{ScanRows, ScanRowsReply};
 use std::collections::BTreeSet;
 
 impl Service {
-    pub(super) async fn scan_rows(&self, Request { message: request, .. }: Request<ScanRows>) -> Answer {
+    pub(super) async fn scan_rows(&self, Request { message, .. }: Request<ScanRows>) -> Answer {
         let control = &self.node.control;
-        self.check_generation(request.generation)?;
+        self.check_generation(message.generation)?;
         // An undecided row may need the keys that the caller wants to retire.
         if !control.staged.is_empty() {
             return Err(undecided::refusal());
         }
         // After this sync, a crash cannot bring back a staged row of an older generation that the reply leaves out.
         let mut scanned = Batch::new();
-        scanned.put(Space::Node, staged::SCANNED_GENERATION, request.generation.to_be_bytes().to_vec());
+        scanned.put(Space::Node, staged::SCANNED_GENERATION, message.generation.to_be_bytes().to_vec());
         let known =
             self.node.rows.blocking(|rows| Ok(rows.engine.get(Space::Node, staged::SCANNED_GENERATION)?));
         let commit = &self.node.rows.plane()?.commit;
-        if known.await?.is_none_or(|known| known[..] != request.generation.to_be_bytes()) {
+        if known.await?.is_none_or(|known| known[..] != message.generation.to_be_bytes()) {
             commit.submit(Job::entries(scanned)).await?;
         }
         commit.barrier().await?;
@@ -36,10 +34,7 @@ impl Service {
         let complete: BTreeSet<u16> =
             assigned.iter().filter(is_complete).map(|partition| partition.0).collect();
         let incomplete = (assigned.len() - complete.len()) as u32;
-        let read = move |rows: &Rows| {
-            scan::page(&*rows.engine.snapshot(), &request, &complete).map_err(RpcError::from)
-        };
-        let page = self.node.rows.blocking(read).await?;
+        let page = self.node.rows.read_tables(move |_, view| scan::page(view, &message, &complete)).await?;
         if let Some(row) = page.corrupt {
             self.repair_row(row);
         }

@@ -65,11 +65,8 @@ impl Registrar for Service {
         }
         let stamp = HybridClock::new(self.node.env.clone()).above(control.membership.staged().floor());
         let mut change = StagedChanges::default();
-        change.stage_role(
-            node,
-            Some(Role { zone: grant.zone.clone(), capacity, tags: Vec::new(), witness: grant.witness }),
-            stamp,
-        );
+        let role = Role { zone: grant.zone.clone(), capacity, tags: Vec::new(), witness: grant.witness };
+        change.stage_role(node, Some(role), stamp);
         let staged = control.layout_store.stage(&change).await.map_err(|error| error.to_string())?;
         control.membership.merge_staged(&staged);
         Ok(())

@@ -1,6 +1,6 @@
 //! The handler by which a node confirms its share of blocks to another that wants to trim (`common/docs/shares.md`).
 
-use super::{Answer, Request, Service, reply};
+use super::{Answer, Request, Service, check_at_most, reply};
 use crate::tables::Overlay;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;
@@ -18,9 +18,7 @@ const PARALLEL: usize = 2;
 impl Service {
     /// References are read before bytes: a block that is seen under a live reference cannot be released in between.
     pub(super) async fn show_shares(&self, Request { message, .. }: Request<ShowShares>) -> Answer {
-        if message.blocks.len() > MAX_SHOW_SHARES {
-            return Err(RpcError::bad_request(format!("more than {MAX_SHOW_SHARES} blocks")));
-        }
+        check_at_most(message.blocks.len(), MAX_SHOW_SHARES, "blocks")?;
         let plane = self.node.rows.plane()?;
         let tables = plane.tables;
         let compared = self.node.blocking(move |node| {

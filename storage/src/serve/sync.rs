@@ -7,7 +7,7 @@
 //! A node of an earlier release cannot decode a reply that names a table it does not know. Such a table is therefore not compared until all
 //! nodes know it.
 
-use super::{Answer, Request, Service, reply, undecided};
+use super::{Answer, Request, Service, check_at_most, reply, undecided};
 use crate::node::Rows;
 use crate::tables::compare;
 use hayloft_common::layout::Partition;
@@ -17,16 +17,14 @@ use hayloft_proto::message::sync::{
 };
 
 impl Service {
-    pub(super) async fn read_totals(&self, Request { message: request, .. }: Request<ReadTotals>) -> Answer {
-        if request.partitions.len() > MAX_TOTALS {
-            return Err(RpcError::bad_request(format!("more than {MAX_TOTALS} partitions")));
-        }
+    pub(super) async fn read_totals(&self, Request { message, .. }: Request<ReadTotals>) -> Answer {
+        check_at_most(message.partitions.len(), MAX_TOTALS, "partitions")?;
         if self.node.is_in_recovery_grace() {
             return Err(undecided::refusal());
         }
         self.barrier().await?;
         let (given, refused): (Vec<Partition>, _) =
-            request.partitions.into_iter().partition(|partition| self.node.control.is_member(*partition));
+            message.partitions.into_iter().partition(|partition| self.node.control.is_member(*partition));
         let cluster = self.node.control.cluster.clone();
         let totals = self.node.rows.blocking(move |rows| {
             let view = rows.engine.snapshot();
@@ -38,29 +36,25 @@ impl Service {
             }
             Ok(sums)
         });
-        let totals = totals.await?;
-        reply(&Totals { totals, refused })
+        reply(&Totals { totals: totals.await?, refused })
     }
 
-    pub(super) async fn read_leaves(&self, Request { message: request, .. }: Request<ReadLeaves>) -> Answer {
-        self.check_copy_of(request.partition)?;
+    pub(super) async fn read_leaves(&self, Request { message, .. }: Request<ReadLeaves>) -> Answer {
+        self.check_copy_of(message.partition)?;
         self.barrier().await?;
-        let read = move |rows: &Rows| {
-            Ok(compare::leaves(&*rows.engine.snapshot(), request.table, request.partition)?)
-        };
-        let leaves = self.node.rows.blocking(read).await?;
+        let ReadLeaves { table, partition } = message;
+        let leaves =
+            self.node.rows.read_tables(move |_, view| compare::leaves(view, table, partition)).await?;
         reply(&LeavesReply { leaves })
     }
 
-    pub(super) async fn sync_rows(&self, Request { message: request, .. }: Request<SyncRows>) -> Answer {
-        if request.have.len() > MAX_HAVE {
-            return Err(RpcError::bad_request(format!("more than {MAX_HAVE} hashes")));
-        }
-        self.check_copy_of(request.partition)?;
+    pub(super) async fn sync_rows(&self, Request { message, .. }: Request<SyncRows>) -> Answer {
+        check_at_most(message.have.len(), MAX_HAVE, "hashes")?;
+        self.check_copy_of(message.partition)?;
         self.barrier().await?;
-        let (table, partition) = (request.table, request.partition);
+        let (table, partition) = (message.table, message.partition);
         let read =
-            move |rows: &Rows| Ok(compare::answer(rows.leaf_index(), &*rows.engine.snapshot(), &request)?);
+            move |rows: &Rows| Ok(compare::answer(rows.leaf_index(), &*rows.engine.snapshot(), &message)?);
         let answered = self.node.rows.blocking(read).await?;
         if answered.is_index_stale {
             self.background.rebuild_leaf_index(partition, table);

@@ -89,9 +89,9 @@ impl Service {
         Err(RpcError::StaleKeys { reason })
     }
 
-    pub(super) async fn read_row(&self, Request { message: request, .. }: Request<ReadRow>) -> Answer {
-        self.check_decided(&request).await?;
-        reply(&self.stored_row(request).await?)
+    pub(super) async fn read_row(&self, Request { message, .. }: Request<ReadRow>) -> Answer {
+        self.check_decided(&message).await?;
+        reply(&self.stored_row(message).await?)
     }
 
     pub(super) async fn stored_row(&self, request: ReadRow) -> Result<ReadRowReply, RpcError> {
@@ -102,53 +102,41 @@ impl Service {
         } else {
             Tables::read_row
         };
-        let row = self
-            .node
-            .rows
-            .read_inline(move |rows| read(&tables, &*rows.engine.snapshot(), &asked).map_err(RpcError::from));
-        let row = row.await;
+        let read_row = move |rows: &Rows| Ok(read(&tables, &*rows.engine.snapshot(), &asked)?);
+        let row = self.node.rows.read_inline(read_row).await;
         if is_damaged(&row) {
             self.repair_row(request);
         }
         Ok(ReadRowReply { row: row?.map(ByteBuf::from) })
     }
 
-    pub(super) async fn read_range(&self, Request { message: request, .. }: Request<ReadRange>) -> Answer {
-        let wanted = |row: &ObjectRow| row.sort_key() >= request.from;
-        let undecided = self.undecided(request.table, &request.partition_key, wanted).await?;
-        let to = request.to.clone();
-        let page = self.stored_range(request).await?;
+    pub(super) async fn read_range(&self, Request { message, .. }: Request<ReadRange>) -> Answer {
+        let wanted = |row: &ObjectRow| row.sort_key() >= message.from;
+        let undecided = self.undecided(message.table, &message.partition_key, wanted).await?;
+        let to = message.to.clone();
+        let page = self.stored_range(message).await?;
         undecided.check_range(page.next.as_ref().or(to.as_ref()))?;
         reply(&page)
     }
 
     pub(super) async fn stored_range(&self, request: ReadRange) -> Result<ReadRangeReply, RpcError> {
-        let tables = self.node.rows.plane()?.tables;
-        let read = move |rows: &Rows| Ok(tables.read_range(&*rows.engine.snapshot(), &request)?);
-        self.node.rows.blocking(read).await
+        self.node.rows.read_tables(move |tables, view| tables.read_range(view, &request)).await
     }
 
-    pub(super) async fn list_keys(&self, Request { message: request, .. }: Request<ListKeys>) -> Answer {
-        let wanted = |row: &ObjectRow| row.key.starts_with(&request.prefix) && row.sort_key() >= request.from;
-        let undecided = self.undecided(request.table, &request.partition_key, wanted).await?;
-        let page = self.stored_keys(request).await?;
+    pub(super) async fn list_keys(&self, Request { message, .. }: Request<ListKeys>) -> Answer {
+        let wanted = |row: &ObjectRow| row.key.starts_with(&message.prefix) && row.sort_key() >= message.from;
+        let undecided = self.undecided(message.table, &message.partition_key, wanted).await?;
+        let page = self.stored_keys(message).await?;
         undecided.check_list(&page)?;
         reply(&page)
     }
 
     pub(super) async fn stored_keys(&self, request: ListKeys) -> Result<ListKeysReply, RpcError> {
-        let tables = self.node.rows.plane()?.tables;
-        let list = move |rows: &Rows| Ok(tables.list_keys(&*rows.engine.snapshot(), &request)?);
-        self.node.rows.blocking(list).await
+        self.node.rows.read_tables(move |tables, view| tables.list_keys(view, &request)).await
     }
 
-    pub(super) async fn read_counters(
-        &self,
-        Request { message: request, .. }: Request<ReadCounters>,
-    ) -> Answer {
-        self.node.control.check_placement(&Hash::of(&request.partition_key))?;
-        let tables = self.node.rows.plane()?.tables;
-        let read = move |rows: &Rows| Ok(tables.read_counters(&*rows.engine.snapshot(), &request)?);
-        reply(&self.node.rows.blocking(read).await?)
+    pub(super) async fn read_counters(&self, Request { message, .. }: Request<ReadCounters>) -> Answer {
+        self.node.control.check_placement(&Hash::of(&message.partition_key))?;
+        reply(&self.node.rows.read_tables(move |tables, view| tables.read_counters(view, &message)).await?)
     }
 }

@@ -3,7 +3,7 @@
 //! Every check precedes the request's snapshot or commit, so a row that it finds decided is visible there.
 
 use super::Service;
-use crate::node::{Rows, StagedRow};
+use crate::node::StagedRow;
 use crate::tables::reaction::React as _;
 use hayloft_common::codec;
 use hayloft_common::schema::{ObjectRow, Row as _, TableId, place_of};
@@ -67,13 +67,11 @@ impl Service {
         if found.is_empty() {
             return Ok(Undecided(found));
         }
-        let tables = self.node.rows.plane()?.tables;
-        let filter = move |rows: &Rows| {
-            let view = rows.engine.snapshot();
-            found.retain(|staged| !tables.supersedes(&*view, &staged.row));
+        let filtered = self.node.rows.read_tables(move |tables, view| {
+            found.retain(|staged| !tables.supersedes(view, &staged.row));
             Ok(Undecided(found))
-        };
-        self.node.rows.blocking(filter).await
+        });
+        filtered.await
     }
 
     /// Checks that this node serves a row, and knows its state.

@@ -50,6 +50,7 @@ pub(super) struct RowResult {
     pub(super) outcome: RowOutcome,
     /// For an incoming live row, whether it is still live after the merge.
     live: Option<bool>,
+    partition_key: Vec<u8>,
 }
 
 impl Tables {
@@ -74,19 +75,12 @@ impl Tables {
         for row in rows {
             let done =
                 with_row!(row.table, R => self.apply_row::<R>(overlay, mode.into(), &row.bytes, now_ms));
-            match done {
-                Ok((RowResult { outcome, live }, partition_key)) => {
-                    outcomes.push(outcome);
-                    if row.table == TableId::BlockRef
-                        && let (Some(live), Ok(block)) = (live, <[u8; 32]>::try_from(partition_key))
-                    {
-                        if live { &mut referred } else { &mut refused }.push(Hash(block));
-                    }
-                }
-                Err(e) => {
-                    overlay.discard();
-                    return Err(e);
-                }
+            let RowResult { outcome, live, partition_key } = done.inspect_err(|_| overlay.discard())?;
+            outcomes.push(outcome);
+            if row.table == TableId::BlockRef
+                && let (Some(live), Ok(block)) = (live, <[u8; 32]>::try_from(partition_key))
+            {
+                if live { &mut referred } else { &mut refused }.push(Hash(block));
             }
         }
         let kept = outcomes.iter().all(|o| *o == RowOutcome::Written);
@@ -102,7 +96,7 @@ impl Tables {
         how: WriteKind,
         bytes: &[u8],
         now_ms: u64,
-    ) -> Result<(RowResult, Vec<u8>), TablesError> {
+    ) -> Result<RowResult, TablesError> {
         if bytes.len() > R::MAX_SIZE {
             return Err(TablesError::TooLarge { table: R::TABLE, len: bytes.len(), max: R::MAX_SIZE });
         }
@@ -115,12 +109,12 @@ impl Tables {
         how: WriteKind,
         new: R,
         now_ms: u64,
-    ) -> Result<(RowResult, Vec<u8>), TablesError> {
+    ) -> Result<RowResult, TablesError> {
         new.validate()?;
         let partition_key = new.partition_key();
         let sort_key = new.sort_key();
         if R::TABLE == TableId::Feed && self.is_dropped(overlay, &partition_key, &sort_key)? {
-            return Ok((RowResult { outcome: RowOutcome::Written, live: None }, partition_key));
+            return Ok(RowResult { outcome: RowOutcome::Written, live: None, partition_key });
         }
         let key = self.key(&partition_key, &sort_key);
         let old = stored::load_old::<R>(overlay, key.as_bytes())?;
@@ -129,7 +123,7 @@ impl Tables {
         if let (WriteKind::Put, Some(stamp)) = (how, new.stamp())
             && let Err(above) = promise::admits(overlay, R::TABLE, key.as_bytes(), stamp)?
         {
-            return Ok((RowResult { outcome: RowOutcome::Outdated(above), live: None }, partition_key));
+            return Ok(RowResult { outcome: RowOutcome::Outdated(above), live: None, partition_key });
         }
         let merged = match &old {
             None => {
@@ -137,10 +131,7 @@ impl Tables {
                     && let Some(floor) =
                         self.floor(overlay, R::TABLE, &partition_key)?.filter(|f| *f >= stamp)
                 {
-                    return Ok((
-                        RowResult { outcome: RowOutcome::Outdated(floor), live: None },
-                        partition_key,
-                    ));
+                    return Ok(RowResult { outcome: RowOutcome::Outdated(floor), live: None, partition_key });
                 }
                 new
             }
@@ -148,10 +139,7 @@ impl Tables {
                 if let (WriteKind::Put, Some(ours), Some(theirs)) = (how, old.stamp(), new.stamp())
                     && (ours > theirs || old.companion_source().is_none() && new.displaces(old))
                 {
-                    return Ok((
-                        RowResult { outcome: RowOutcome::Outdated(ours), live: None },
-                        partition_key,
-                    ));
+                    return Ok(RowResult { outcome: RowOutcome::Outdated(ours), live: None, partition_key });
                 }
                 let mut merged = old.clone();
                 if *is_damaged && new.stamp() >= old.stamp() {
@@ -169,10 +157,10 @@ impl Tables {
                         queue::add(overlay, key.partition(), work, now_ms);
                     }
                     let live = came_live.then(|| old.is_live());
-                    return Ok((RowResult { outcome, live }, partition_key));
+                    return Ok(RowResult { outcome, live, partition_key });
                 }
                 if how == WriteKind::Put && merged.is_full() {
-                    return Ok((RowResult { outcome: RowOutcome::TooLarge, live: None }, partition_key));
+                    return Ok(RowResult { outcome: RowOutcome::TooLarge, live: None, partition_key });
                 }
                 merged
             }
@@ -200,7 +188,7 @@ impl Tables {
             let how = if how == WriteKind::Merge { WriteKind::Merge } else { WriteKind::Accept };
             self.apply_decoded(overlay, how, companion, now_ms)?;
         }
-        Ok((RowResult { outcome: RowOutcome::Written, live }, partition_key))
+        Ok(RowResult { outcome: RowOutcome::Written, live, partition_key })
     }
 
     /// The highest stamp of a tombstone that was removed under `partition_key` (see [`FloorRow`]).
@@ -253,17 +241,18 @@ pub(super) fn store<R: React>(
     now_ms: u64,
 ) -> Result<(), TablesError> {
     let (old_row, old_stored) = old.unzip();
-    let effects = R::react(old_row.as_ref(), &new);
+    let counts = new.counts() - old_row.as_ref().map(R::counts).unwrap_or_default();
+    let follow_up = R::work(old_row.as_ref(), &new);
     let is_live = new.is_live();
     let Parts { value, hash, detail } = stored::split_row(new, key, direct);
-    counters::change(overlay, key.base(), effects.counts)?;
+    counters::change(overlay, key.base(), counts)?;
     if R::TABLE == TableId::K2vItem {
-        k2v::counted(overlay, key.base(), effects.counts)?;
+        k2v::counted(overlay, key.base(), counts)?;
         overlay.record_item(key);
     }
     let old_hash = old_stored.as_ref().map(|s| s.hash);
     index.row_stored(overlay, R::TABLE, key.partition(), key.as_bytes(), old_hash, hash)?;
-    for work in effects.queue {
+    for work in follow_up {
         queue::add(overlay, key.partition(), work, now_ms);
     }
     if !is_live {

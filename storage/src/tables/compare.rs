@@ -163,16 +163,8 @@ pub struct Walk {
 impl Walk {
     /// A walk over the given leaves that scans the partition.
     pub fn new(table: TableId, partition: Partition, leaves: Vec<u16>) -> Self {
-        Self {
-            table,
-            partition,
-            leaves,
-            from: None,
-            to: None,
-            later: Vec::new(),
-            index: None,
-            is_index_stale: false,
-        }
+        let later = Vec::new();
+        Self { table, partition, leaves, from: None, to: None, later, index: None, is_index_stale: false }
     }
 
     /// A walk over the leaves in which `theirs` may hold rows that `ours` lacks, using the index if they are large enough to be in it. `None` if

@@ -112,12 +112,7 @@ impl Tables {
         }
         acceptor.record_companions(*ballot, companion_rows);
         if held.row_stamp != RowStamp::Row(*ballot) {
-            match first.table {
-                TableId::Object => {
-                    self.apply_row::<ObjectRow>(overlay, WriteKind::Accept, &first.bytes, now_ms)?
-                }
-                _ => self.apply_row::<AliasRow>(overlay, WriteKind::Accept, &first.bytes, now_ms)?,
-            };
+            with_row!(first.table, R => self.apply_row::<R>(overlay, WriteKind::Accept, &first.bytes, now_ms))?;
         }
         save(overlay, key, &acceptor);
         self.store_events(overlay, events, now_ms)?;

@@ -12,41 +12,14 @@ use bytes::Bytes;
 use hayloft_common::codec::{self, Format};
 use hayloft_proto::message::k2v::K2vCounts;
 use hayloft_proto::message::table::IndexCounters;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-#[derive(Default, PartialEq, Serialize, Deserialize)]
-struct Record {
-    objects: i64,
-    bytes: i64,
-    uploads: i64,
-    parts: i64,
-    part_bytes: i64,
-    // Added later: 0 in older records.
-    #[serde(default)]
-    items: i64,
-    #[serde(default)]
-    conflicts: i64,
-    #[serde(default)]
-    values: i64,
-    #[serde(default)]
-    value_bytes: i64,
-}
-
-impl From<Record> for Counts {
-    fn from(record: Record) -> Self {
-        let Record { objects, bytes, uploads, parts, part_bytes, items, conflicts, values, value_bytes } =
-            record;
-        Self { objects, bytes, uploads, parts, part_bytes, items, conflicts, values, value_bytes }
-    }
-}
-
-impl Format for Record {
+impl Format for Counts {
     const NAME: &'static str = "index counters";
 }
 
-fn decode(value: Option<Bytes>) -> Result<Record, TablesError> {
-    let Some(value) = value else { return Ok(Record::default()) };
+fn decode(value: Option<Bytes>) -> Result<Counts, TablesError> {
+    let Some(value) = value else { return Ok(Counts::default()) };
     codec::decode(&value)
         .map_err(|e| TablesError::DamagedEntry { what: "index counters", reason: e.to_string() })
 }
@@ -58,19 +31,9 @@ pub(crate) fn change(overlay: &mut Overlay<'_>, base: &[u8], by: Counts) -> Resu
     }
     let old = decode(overlay.get(Space::Counters, base)?)?;
     // Sizes are checked when rows come in (at most 5 TiB each): a sum that wraps would take 1.8 million such rows.
-    let new = Record {
-        objects: old.objects.wrapping_add(by.objects),
-        bytes: old.bytes.wrapping_add(by.bytes),
-        uploads: old.uploads.wrapping_add(by.uploads),
-        parts: old.parts.wrapping_add(by.parts),
-        part_bytes: old.part_bytes.wrapping_add(by.part_bytes),
-        items: old.items.wrapping_add(by.items),
-        conflicts: old.conflicts.wrapping_add(by.conflicts),
-        values: old.values.wrapping_add(by.values),
-        value_bytes: old.value_bytes.wrapping_add(by.value_bytes),
-    };
+    let new = old + by;
     // All-zero counters are stored as no entry, so that the stored state does not depend on the order in which rows arrived.
-    if new == Record::default() {
+    if new == Counts::default() {
         overlay.delete(Space::Counters, base.to_vec());
     } else {
         overlay.put(Space::Counters, base.to_vec(), codec::encode(&new));
@@ -97,7 +60,7 @@ pub(crate) fn corrections(
     let mut stored: BTreeMap<Vec<u8>, Option<Counts>> = BTreeMap::new();
     let range = KeyRange::prefix(&partition.to_be_bytes());
     view.for_each(Space::Counters, &range, &mut |key, value| {
-        stored.insert(key.to_vec(), decode(Some(value.clone())).ok().map(Counts::from));
+        stored.insert(key.to_vec(), decode(Some(value.clone())).ok());
     })?;
     for base in stored.keys() {
         counted.entry(base.clone()).or_default();
@@ -157,6 +120,6 @@ pub(crate) fn read(view: &dyn View, base: &[u8]) -> Result<IndexCounters, Tables
 mod tests {
     #[test]
     fn counters_keep_their_form() {
-        crate::forms::check::<super::Record>();
+        crate::forms::check::<super::Counts>();
     }
 }

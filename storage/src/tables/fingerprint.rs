@@ -59,17 +59,7 @@ pub fn leaf_of(key: &[u8]) -> u16 {
 }
 
 fn leaf_key(table: TableId, partition: u16, leaf: u16) -> Vec<u8> {
-    let mut key = partition_prefix(table, partition);
-    key.extend_from_slice(&leaf.to_be_bytes());
-    key
-}
-
-fn partition_prefix(table: TableId, partition: u16) -> Vec<u8> {
-    // The capacity includes the leaf number.
-    let mut key = Vec::with_capacity(5);
-    key.push(u8::from(table));
-    key.extend_from_slice(&partition.to_be_bytes());
-    key
+    [&[u8::from(table)][..], &partition.to_be_bytes(), &leaf.to_be_bytes()].concat()
 }
 
 /// The fingerprint of one leaf.
@@ -82,6 +72,14 @@ pub(super) fn read_leaf(
     match source.value(Space::Fingerprint, &leaf_key(table, partition, leaf))? {
         Some(value) => Fingerprint::decode(&value),
         None => Ok(Fingerprint::default()),
+    }
+}
+
+fn write_leaf(overlay: &mut Overlay<'_>, key: Vec<u8>, leaf: Fingerprint) {
+    if leaf == Fingerprint::default() {
+        overlay.delete(Space::Fingerprint, key);
+    } else {
+        overlay.put(Space::Fingerprint, key, leaf.encode());
     }
 }
 
@@ -119,11 +117,7 @@ pub(crate) fn remove(
     let Some(value) = overlay.get(Space::Fingerprint, &leaf_key)? else { return Ok(0) };
     let before = Fingerprint::decode(&value)?;
     let leaf = Fingerprint { sum: before.sum.wrapping_sub(hash), rows: before.rows.saturating_sub(1) };
-    if leaf == Fingerprint::default() {
-        overlay.delete(Space::Fingerprint, leaf_key);
-    } else {
-        overlay.put(Space::Fingerprint, leaf_key, leaf.encode());
-    }
+    write_leaf(overlay, leaf_key, leaf);
     Ok(before.rows)
 }
 
@@ -180,17 +174,14 @@ pub(crate) fn correct(
         Some(Ok(stored)) => stored.add(correction.by),
         Some(Err(_)) => correction.counted,
     };
-    if right == Fingerprint::default() {
-        overlay.delete(Space::Fingerprint, key);
-    } else {
-        overlay.put(Space::Fingerprint, key, right.encode());
-    }
+    write_leaf(overlay, key, right);
     Ok(())
 }
 
 /// The keys of a partition's leaves in [`Space::Fingerprint`], for one table.
 pub(crate) fn leaves_of(table: TableId, partition: u16) -> KeyRange {
-    KeyRange::prefix(&partition_prefix(table, partition))
+    let [high, low] = partition.to_be_bytes();
+    KeyRange::prefix(&[u8::from(table), high, low])
 }
 
 /// The leaves of a table's partition that hold rows.
@@ -201,7 +192,7 @@ impl Leaves {
     /// Reads them; at most [`LEAVES`] short entries.
     pub fn read(view: &dyn View, table: TableId, partition: u16) -> Result<Self, TablesError> {
         let mut leaves = BTreeMap::new();
-        let range = KeyRange::prefix(&partition_prefix(table, partition));
+        let range = leaves_of(table, partition);
         try_scan(view, Space::Fingerprint, &range, Direction::Forward, |key, value| {
             let leaf = key.last_chunk::<2>().map_or(0, |b| u16::from_be_bytes(*b));
             leaves.insert(leaf, Fingerprint::decode(value)?);

@@ -62,10 +62,7 @@ pub(crate) fn referenced_block(key: &[u8]) -> Option<Hash> {
 
 /// The key of the detail of the row at `row_key`.
 pub(crate) fn detail_key(table: TableId, row_key: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(1 + row_key.len());
-    out.push(u8::from(table));
-    out.extend_from_slice(row_key);
-    out
+    [&[u8::from(table)], row_key].concat()
 }
 
 /// Splits a stored key into partition key and sort key. `None` if it was not made by [`RowKey`].

@@ -26,15 +26,6 @@ pub const MAX_VISITED: usize = 10_000;
 impl Tables {
     /// The page that `request` describes, for tables whose sort keys begin with an escaped object key.
     pub fn list_keys(&self, view: &dyn View, request: &ListKeys) -> Result<ListKeysReply, TablesError> {
-        self.list_bounded(view, request, MAX_VISITED)
-    }
-
-    fn list_bounded(
-        self,
-        view: &dyn View,
-        request: &ListKeys,
-        max_visited: usize,
-    ) -> Result<ListKeysReply, TablesError> {
         let base = self.key(&request.partition_key, &[]).base().to_vec();
         let within = [&base[..], &sort_key::prefix(request.prefix.as_bytes())].concat();
         let range = KeyRange {
@@ -48,7 +39,7 @@ impl Tables {
             base: &base,
             tombstones: request.tombstones,
             limit: request.limit.max(1) as usize,
-            visits_left: max_visited.max(1),
+            visits_left: MAX_VISITED,
             omitter: Omitter::new(request.omit),
             bytes: 0,
             entries: Vec::new(),

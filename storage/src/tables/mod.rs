@@ -49,64 +49,20 @@ use hayloft_common::schema::{RowError, TableId};
 
 /// Calls a generic function with the row type of a table: `with_row!(table, R => f::<R>(…))`.
 macro_rules! with_row {
-    ($table:expr, $row:ident => $call:expr) => {{
-        use hayloft_common::schema as rows;
-        use hayloft_common::schema::TableId as Id;
+    ($table:expr, $row:ident => $call:expr) => {
+        $crate::tables::with_row!(@match $table, $row, $call,
+            Key KeyRow, Bucket BucketRow, Alias AliasRow, AdminToken AdminTokenRow, Object ObjectRow,
+            Upload UploadRow, Part PartRow, Manifest ManifestRow, BlockRef BlockRefRow, Floor FloorRow,
+            K2vItem K2vItemRow, Settings SettingsRow, Feed FeedRow)
+    };
+    (@match $table:expr, $row:ident, $call:expr, $($id:ident $type:ident),*) => {
         match $table {
-            Id::Key => {
-                type $row = rows::KeyRow;
+            $(hayloft_common::schema::TableId::$id => {
+                type $row = hayloft_common::schema::$type;
                 $call
-            }
-            Id::Bucket => {
-                type $row = rows::BucketRow;
-                $call
-            }
-            Id::Alias => {
-                type $row = rows::AliasRow;
-                $call
-            }
-            Id::AdminToken => {
-                type $row = rows::AdminTokenRow;
-                $call
-            }
-            Id::Object => {
-                type $row = rows::ObjectRow;
-                $call
-            }
-            Id::Upload => {
-                type $row = rows::UploadRow;
-                $call
-            }
-            Id::Part => {
-                type $row = rows::PartRow;
-                $call
-            }
-            Id::Manifest => {
-                type $row = rows::ManifestRow;
-                $call
-            }
-            Id::BlockRef => {
-                type $row = rows::BlockRefRow;
-                $call
-            }
-            Id::Floor => {
-                type $row = rows::FloorRow;
-                $call
-            }
-            Id::K2vItem => {
-                type $row = rows::K2vItemRow;
-                $call
-            }
-            Id::Settings => {
-                type $row = rows::SettingsRow;
-                $call
-            }
-            Id::Feed => {
-                type $row = rows::FeedRow;
-                $call
-            }
+            })*
         }
-    }};
+    };
 }
 pub(crate) use with_row;
 

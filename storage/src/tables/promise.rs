@@ -4,7 +4,7 @@
 //! anti-entropy does not compare them. An entry is written in the same batch as the row change that it belongs to.
 
 use super::{Overlay, TablesError};
-use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Step, View};
+use crate::meta::{Batch, Engine, KeyRange, MetaError, Space, View};
 use bytes::Bytes;
 use hayloft_common::cas::{Acceptor, supports_cas};
 use hayloft_common::codec;
@@ -17,11 +17,7 @@ use serde_bytes::ByteBuf;
 /// The key of the promises of the row of `table` stored at `row_key`: the partition, the table, the rest of the row's key.
 pub fn promise_key(table: TableId, row_key: &[u8]) -> Vec<u8> {
     let (partition, rest) = row_key.split_at(row_key.len().min(2));
-    let mut out = Vec::with_capacity(row_key.len() + 1);
-    out.extend_from_slice(partition);
-    out.push(table.into());
-    out.extend_from_slice(rest);
-    out
+    [partition, &[u8::from(table)], rest].concat()
 }
 
 /// Decodes a promise key into the key of its row.
@@ -72,16 +68,11 @@ pub fn entries(
     range: &KeyRange,
     limit: usize,
 ) -> Result<(Vec<Entry>, Option<Bytes>), TablesError> {
-    let (mut found, mut next) = (Vec::new(), None);
-    view.scan(Space::Promise, range, Direction::Forward, &mut |key, value| {
-        if found.len() >= limit {
-            next = Some(key.clone());
-            return Step::Stop;
-        }
+    let mut found = Vec::new();
+    let next = view.scan_page(Space::Promise, range, limit, &mut |key, value| {
         found.push((key.clone(), value.clone()));
-        Step::Next
     })?;
-    Ok((found, next))
+    Ok((found, next.map(Bytes::from)))
 }
 
 /// Deletes all promises. A planted bug uses this to simulate promises that are not durable.

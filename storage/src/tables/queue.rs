@@ -105,20 +105,13 @@ impl Work {
             Self::CheckBlock { block } | Self::TrimBlock { block } => block.as_bytes().to_vec(),
             Self::CheckRef { block, version } => [&block.0[..], version.as_bytes()].concat(),
             Self::DropEvents { partition_key, .. } => partition_key.clone(),
-            Self::Collect { table, key } => {
-                let mut id = vec![u8::from(*table)];
-                id.extend_from_slice(&Hash::of(key).0[..16]);
-                id
-            }
+            Self::Collect { table, key } => [&[u8::from(*table)], &Hash::of(key).0[..16]].concat(),
         }
     }
 
     /// The key under which the work is queued, when it arose in `partition`.
     pub fn key(&self, partition: u16) -> Vec<u8> {
-        let mut key = vec![self.kind() as u8];
-        key.extend_from_slice(&partition.to_be_bytes());
-        key.extend_from_slice(&self.id());
-        key
+        [&[self.kind() as u8][..], &partition.to_be_bytes(), &self.id()].concat()
     }
 }
 
@@ -171,11 +164,7 @@ pub fn read(view: &dyn View, range: &KeyRange, limit: usize) -> Result<Vec<(Byte
 /// The entries of a batch that takes the work at these keys off the queue; for `commit::Job::entries`. Work that was
 /// queued again since it was read is taken off too: use `commit::Job::done` where that matters.
 pub fn done(keys: impl IntoIterator<Item = Bytes>) -> Batch {
-    let mut batch = Batch::new();
-    for key in keys {
-        batch.delete(Space::Queue, key);
-    }
-    batch
+    Batch::of_deletes(Space::Queue, keys)
 }
 
 #[cfg(test)]

@@ -11,20 +11,41 @@ use hayloft_common::schema::{
     AdminTokenRow, AliasRow, BlockOwner, BlockRefRow, BucketRow, FeedRow, FloorRow, K2vItemRow, KeyRow,
     ManifestRow, ObjectData, ObjectRow, PartRow, Row, SettingsRow, TableId, UploadRow,
 };
+use serde::{Deserialize, Serialize};
 
-/// A delta to the counters of an index shard.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The counters of an index shard, or a delta to them. They are stored in this field order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
     pub objects: i64,
     pub bytes: i64,
     pub uploads: i64,
     pub parts: i64,
     pub part_bytes: i64,
-    /// K2V items with a value, those in conflict, their distinct values, and the bytes of those.
+    /// K2V items with a value, those in conflict, their distinct values, and the bytes of those. Older records lack these four.
+    #[serde(default)]
     pub items: i64,
+    #[serde(default)]
     pub conflicts: i64,
+    #[serde(default)]
     pub values: i64,
+    #[serde(default)]
     pub value_bytes: i64,
+}
+
+impl Counts {
+    fn zip_with(self, other: Self, op: fn(i64, i64) -> i64) -> Self {
+        Self {
+            objects: op(self.objects, other.objects),
+            bytes: op(self.bytes, other.bytes),
+            uploads: op(self.uploads, other.uploads),
+            parts: op(self.parts, other.parts),
+            part_bytes: op(self.part_bytes, other.part_bytes),
+            items: op(self.items, other.items),
+            conflicts: op(self.conflicts, other.conflicts),
+            values: op(self.values, other.values),
+            value_bytes: op(self.value_bytes, other.value_bytes),
+        }
+    }
 }
 
 impl std::ops::Add for Counts {
@@ -32,17 +53,7 @@ impl std::ops::Add for Counts {
 
     /// Wraps: sizes are checked row by row, see `counters`.
     fn add(self, other: Self) -> Self {
-        Self {
-            objects: self.objects.wrapping_add(other.objects),
-            bytes: self.bytes.wrapping_add(other.bytes),
-            uploads: self.uploads.wrapping_add(other.uploads),
-            parts: self.parts.wrapping_add(other.parts),
-            part_bytes: self.part_bytes.wrapping_add(other.part_bytes),
-            items: self.items.wrapping_add(other.items),
-            conflicts: self.conflicts.wrapping_add(other.conflicts),
-            values: self.values.wrapping_add(other.values),
-            value_bytes: self.value_bytes.wrapping_add(other.value_bytes),
-        }
+        self.zip_with(other, i64::wrapping_add)
     }
 }
 
@@ -51,26 +62,8 @@ impl std::ops::Sub for Counts {
 
     /// Wraps, as the sum does.
     fn sub(self, other: Self) -> Self {
-        Self {
-            objects: self.objects.wrapping_sub(other.objects),
-            bytes: self.bytes.wrapping_sub(other.bytes),
-            uploads: self.uploads.wrapping_sub(other.uploads),
-            parts: self.parts.wrapping_sub(other.parts),
-            part_bytes: self.part_bytes.wrapping_sub(other.part_bytes),
-            items: self.items.wrapping_sub(other.items),
-            conflicts: self.conflicts.wrapping_sub(other.conflicts),
-            values: self.values.wrapping_sub(other.values),
-            value_bytes: self.value_bytes.wrapping_sub(other.value_bytes),
-        }
+        self.zip_with(other, i64::wrapping_sub)
     }
-}
-
-/// The side effects of a row change.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Effects {
-    /// Added to the counters of the row's partition key.
-    pub counts: Counts,
-    pub queue: Vec<Work>,
 }
 
 /// A row that a node reacts to.
@@ -120,25 +113,14 @@ pub trait React: Row {
     ) -> Result<(), TablesError> {
         Ok(())
     }
-
-    /// All effects of the change.
-    fn react(old: Option<&Self>, new: &Self) -> Effects {
-        Effects {
-            counts: new.counts() - old.map(Self::counts).unwrap_or_default(),
-            queue: Self::work(old, new),
-        }
-    }
 }
 
 impl React for ObjectRow {
     /// A retained version is counted only in its own row.
     fn counts(&self) -> Counts {
         let counted = self.live().filter(|version| !version.is_marker() && !self.has_version_row());
-        counted.map_or_else(Counts::default, |v| Counts {
-            objects: 1,
-            bytes: v.size as i64,
-            ..Counts::default()
-        })
+        let Some(version) = counted else { return Counts::default() };
+        Counts { objects: 1, bytes: version.size as i64, ..Counts::default() }
     }
 
     fn companion(&self) -> Option<Self> {
@@ -177,11 +159,8 @@ impl React for ObjectRow {
 
 impl React for PartRow {
     fn counts(&self) -> Counts {
-        self.live().map_or_else(Counts::default, |v| Counts {
-            parts: 1,
-            part_bytes: v.size as i64,
-            ..Counts::default()
-        })
+        let Some(version) = self.live() else { return Counts::default() };
+        Counts { parts: 1, part_bytes: version.size as i64, ..Counts::default() }
     }
 
     fn work(old: Option<&Self>, new: &Self) -> Vec<Work> {
@@ -190,18 +169,10 @@ impl React for PartRow {
         if gone.blocks.is_empty() && gone.manifest_chunks == 0 {
             return Vec::new();
         }
-        vec![Work::DropVersion {
-            version: gone.id,
-            owner: BlockOwner::Part {
-                bucket: new.bucket,
-                shard: new.shard,
-                key: new.key.clone(),
-                upload: new.upload,
-                number: new.number,
-            },
-            blocks: distinct(gone.blocks.iter().map(|b| b.hash)),
-            manifest_chunks: gone.manifest_chunks,
-        }]
+        let Self { bucket, shard, upload, number, .. } = *new;
+        let owner = BlockOwner::Part { bucket, shard, key: new.key.clone(), upload, number };
+        let blocks = distinct(gone.blocks.iter().map(|b| b.hash));
+        vec![Work::DropVersion { version: gone.id, owner, blocks, manifest_chunks: gone.manifest_chunks }]
     }
 
     /// A part that comes after its upload was closed (or before this node hears of the upload).

@@ -2,7 +2,7 @@
 
 use super::omit::Omitter;
 use super::stored::{self, Stored};
-use super::{Tables, TablesError, counters, with_row};
+use super::{Tables, TablesError, counters, try_scan, with_row};
 use crate::meta::{Direction, KeyRange, Space, Step, View, range};
 use bytes::Bytes;
 use hayloft_common::codec;
@@ -69,13 +69,10 @@ impl Tables {
     ) -> Result<ReadRangeReply, TablesError> {
         let base = self.key(&ask.partition_key, &[]).base().to_vec();
         let range = self.rows_between(&ask.partition_key, &ask.from, ask.to.as_deref().map(Vec::as_slice));
-        let mut page = Page::new(
-            ask.table,
-            ask.limit,
-            Omitter::new(ask.omit).filter(|_| direction == Direction::Forward),
-        );
+        let omitter = Omitter::new(ask.omit).filter(|_| direction == Direction::Forward);
+        let mut page = Page::new(ask.table, ask.limit, omitter);
         let mut last = None;
-        view.scan(Space::Table(ask.table), &range, direction, &mut |key, value| {
+        try_scan(view, Space::Table(ask.table), &range, direction, |key, value| {
             let sort_key = &key[base.len()..];
             if page.is_full() {
                 // A reverse scan continues with the last returned row as its exclusive end.
@@ -83,14 +80,16 @@ impl Tables {
                     Direction::Forward => Some(sort_key.to_vec()),
                     Direction::Reverse => last.take(),
                 };
-                return Step::Stop;
+                return Ok(Step::Stop);
             }
             if direction == Direction::Reverse {
                 last = Some(sort_key.to_vec());
             }
-            page.take(key, base.len(), value)
+            page.take(key, base.len(), Stored::parse(ask.table, key, value)?);
+            Ok(Step::Next)
         })?;
-        page.finish()
+        let omitted = page.omitter.map(Omitter::finish).unwrap_or_default();
+        Ok(ReadRangeReply { rows: page.rows, next: page.next.map(ByteBuf::from), omitted })
     }
 
     /// The counters of an index shard.
@@ -116,7 +115,6 @@ struct Page {
     bytes: usize,
     rows: Vec<ByteBuf>,
     next: Option<Vec<u8>>,
-    failed: Option<TablesError>,
     omitter: Option<Omitter>,
     /// The last object whose tombstone was omitted: what the sort keys of its versions begin with, and the tombstone.
     deleted: Option<(Bytes, Bytes)>,
@@ -125,7 +123,7 @@ struct Page {
 impl Page {
     fn new(table: TableId, limit: u32, omitter: Option<Omitter>) -> Self {
         let limit = limit.max(1) as usize;
-        Self { table, limit, bytes: 0, rows: Vec::new(), next: None, failed: None, omitter, deleted: None }
+        Self { table, limit, bytes: 0, rows: Vec::new(), next: None, omitter, deleted: None }
     }
 
     fn is_full(&self) -> bool {
@@ -135,14 +133,7 @@ impl Page {
     }
 
     /// The sort key is what follows the first `base_len` bytes of `key`.
-    fn take(&mut self, key: &Bytes, base_len: usize, value: &Bytes) -> Step {
-        let stored = match Stored::parse(self.table, key, value) {
-            Ok(stored) => stored,
-            Err(e) => {
-                self.failed = Some(e);
-                return Step::Stop;
-            }
-        };
+    fn take(&mut self, key: &Bytes, base_len: usize, stored: Stored) {
         // The first row may be the tombstone of an object whose live versions come on a later page.
         if let Some(omitter) = self.omitter.as_mut().filter(|_| !stored.live && !self.rows.is_empty()) {
             let at = key.slice(base_len..);
@@ -150,7 +141,7 @@ impl Page {
                 self.deleted = Some((at.slice(..at.len() - OBJECT.len()), stored.short));
             }
             omitter.omit(at, stored.hash);
-            return Step::Next;
+            return;
         }
         // Its stamp decides which of the object's versions have taken effect.
         if let Some((_, tombstone)) =
@@ -159,19 +150,10 @@ impl Page {
             self.push(&tombstone);
         }
         self.push(&stored.short);
-        Step::Next
     }
 
     fn push(&mut self, row: &[u8]) {
         self.bytes += row.len();
         self.rows.push(ByteBuf::from(row.to_vec()));
-    }
-
-    fn finish(self) -> Result<ReadRangeReply, TablesError> {
-        let omitted = self.omitter.map(Omitter::finish).unwrap_or_default();
-        match self.failed {
-            Some(e) => Err(e),
-            None => Ok(ReadRangeReply { rows: self.rows, next: self.next.map(ByteBuf::from), omitted }),
-        }
     }
 }

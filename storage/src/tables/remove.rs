@@ -5,7 +5,7 @@ use super::queue::{self, Kind, Work};
 use super::reaction::React;
 use super::stored::Stored;
 use super::{Overlay, Tables, TablesError, fingerprint, k2v, key, leaf_index, staged, with_row};
-use crate::meta::{Direction, KeyRange, Space, Step};
+use crate::meta::{KeyRange, Space};
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{FloorRow, Row, TableId};
@@ -98,13 +98,10 @@ impl Tables {
         }
         let mut doomed: Vec<(Space, Bytes)> = Vec::new();
         for (space, range) in ranges {
-            overlay.view().scan(space, &range, Direction::Forward, &mut |key, _| {
-                if doomed.len() >= limit.max(1) {
-                    return Step::Stop;
-                }
-                doomed.push((space, key.clone()));
-                Step::Next
-            })?;
+            let remaining = limit.max(1) - doomed.len();
+            overlay
+                .view()
+                .scan_page(space, &range, remaining, &mut |key, _| doomed.push((space, key.clone())))?;
         }
         // What earlier jobs of the same batch wrote is not in the view: the caller's next call sees it.
         let more = !doomed.is_empty();

@@ -59,17 +59,9 @@ pub(crate) fn split_row<R: Row>(mut row: R, key: &RowKey, direct: bool) -> Parts
     let bytes = codec::encode(&row);
     let hash = row_hash(R::TABLE, key.as_bytes(), &bytes, detail.as_deref());
     let flags = if detail.is_some() { HAS_DETAIL } else { 0 } | if row.is_live() { LIVE } else { 0 };
-    let flags = flags
-        | if direct && (supports_cas(R::TABLE) || matches!(R::TABLE, TableId::Feed | TableId::Bucket)) {
-            DIRECT
-        } else {
-            0
-        };
-    let mut value = Vec::with_capacity(HEAD + bytes.len());
-    value.extend_from_slice(&hash.to_le_bytes());
-    value.push(flags);
-    value.extend_from_slice(&bytes);
-    Parts { value, hash, detail }
+    let tracks_origin = supports_cas(R::TABLE) || matches!(R::TABLE, TableId::Feed | TableId::Bucket);
+    let flags = flags | if direct && tracks_origin { DIRECT } else { 0 };
+    Parts { value: [&hash.to_le_bytes()[..], &[flags], &bytes].concat(), hash, detail }
 }
 
 impl Stored {

@@ -13,6 +13,12 @@ pub(super) enum Node {
     File(u64),
 }
 
+impl Node {
+    fn inode(self) -> Option<u64> {
+        if let Self::File(id) = self { Some(id) } else { None }
+    }
+}
+
 #[derive(Clone)]
 pub(super) enum Change {
     Write { offset: usize, bytes: Vec<u8> },
@@ -35,12 +41,11 @@ pub(super) struct Inode {
 pub(super) struct Faults {
     pub(super) failing_syncs: u64,
     pub(super) failing_reads: bool,
-    pub(super) failing_writes: bool,
     pub(super) read_only: bool,
     pub(super) crash_after: Option<u64>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct State {
     /// Directory entries as seen now, and as they would be after a crash.
     pub(super) current: BTreeMap<String, Node>,
@@ -108,23 +113,7 @@ pub(super) fn parent(path: &str) -> &str {
 impl State {
     /// An empty disk.
     pub(super) fn new(capacity: u64) -> Self {
-        Self {
-            current: BTreeMap::new(),
-            durable: BTreeMap::new(),
-            inodes: BTreeMap::new(),
-            next_inode: 1,
-            run: 0,
-            crashed: false,
-            unplugged: false,
-            capacity,
-            file_system: 1,
-            faults: Faults::default(),
-            preallocates: false,
-            operations: 0,
-            syncs: 0,
-            cached_files: 0,
-            evicted_bytes: 0,
-        }
+        Self { next_inode: 1, capacity, file_system: 1, ..Self::default() }
     }
 
     /// Counts an operation and lets the planned crash happen.
@@ -152,9 +141,6 @@ impl State {
         if self.faults.read_only {
             return Err(fault(ErrorKind::ReadOnlyFilesystem, "read-only file system"));
         }
-        if self.faults.failing_writes {
-            return Err(fault(ErrorKind::Other, "write error"));
-        }
         Ok(())
     }
 
@@ -168,31 +154,18 @@ impl State {
     }
 
     pub(super) fn used(&self) -> u64 {
-        let files = self.current.values().filter_map(|node| match node {
-            Node::File(id) => self.inodes.get(id),
-            Node::Dir => None,
-        });
+        let files = self.current.values().filter_map(|node| self.inodes.get(&node.inode()?));
         files.map(|inode| inode.current.len() as u64).sum()
     }
 
     pub(super) fn file(&mut self, path: &str) -> Option<&mut Inode> {
-        match self.current.get(path) {
-            Some(&Node::File(id)) => self.inodes.get_mut(&id),
-            _ => None,
-        }
+        self.inodes.get_mut(&self.current.get(path)?.inode()?)
     }
 
     /// Frees inodes that have no directory entry and no open handle.
     pub(super) fn collect(&mut self) {
-        let named: BTreeSet<u64> = self
-            .current
-            .values()
-            .chain(self.durable.values())
-            .filter_map(|node| match node {
-                Node::File(id) => Some(*id),
-                Node::Dir => None,
-            })
-            .collect();
+        let entries = self.current.values().chain(self.durable.values());
+        let named: BTreeSet<u64> = entries.copied().filter_map(Node::inode).collect();
         self.inodes.retain(|id, inode| named.contains(id) || Arc::strong_count(&inode.open) > 1);
     }
 

@@ -27,13 +27,8 @@ impl Tables {
     ) -> Result<Vec<Inserted>, TablesError> {
         let mut done = Vec::with_capacity(writes.len());
         for write in writes {
-            match self.insert_one(overlay, bucket, write, next_dot, now_ms) {
-                Ok(inserted) => done.push(inserted),
-                Err(error) => {
-                    overlay.discard();
-                    return Err(error);
-                }
-            }
+            let inserted = self.insert_one(overlay, bucket, write, next_dot, now_ms);
+            done.push(inserted.inspect_err(|_| overlay.discard())?);
         }
         Ok(done)
     }

@@ -60,7 +60,7 @@ pub(crate) fn number(
 }
 
 /// Removes a collected tombstone from the log, and records the highest position removed this way.
-pub(super) fn collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), TablesError> {
+pub(crate) fn collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), TablesError> {
     let at = entry(POSITION, &[key]);
     let (Some(old), Some((base, _))) = (overlay.get(Space::K2v, &at)?, base_of(key)) else { return Ok(()) };
     overlay.delete(Space::K2v, entry(LOG, &[base, &old]));

@@ -11,7 +11,7 @@ mod read;
 pub use insert::Inserted;
 pub(crate) use keys::{index_key, of_partition};
 pub use log::Changed;
-pub(crate) use log::number;
+pub(crate) use log::{collected, number};
 pub use read::{IndexPage, LogPosition};
 
 use super::reaction::Counts;
@@ -59,9 +59,4 @@ pub(crate) fn add_totals(counted: &mut BTreeMap<Vec<u8>, Counts>) {
 pub(crate) fn is_misplaced(view: &dyn View, base: &[u8], counted: Counts) -> Result<bool, TablesError> {
     let Some((partition_key, _)) = super::key::split(base) else { return Ok(false) };
     Ok(view.get(Space::K2v, &index_key(partition_key))?.is_some() != (counted.items > 0))
-}
-
-/// Removes a collected tombstone from the change log, which records the removal.
-pub(crate) fn collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), TablesError> {
-    log::collected(overlay, key)
 }

@@ -119,36 +119,29 @@ impl Tables {
         let to = request.range.to.as_ref().map(|to| with(to)).or_else(|| range::after_prefix(&prefix));
         let keys = KeyRange { from: with(&request.range.from), to };
         let limit = request.limit.max(1) as usize;
-        let (mut entries, mut next, mut visited, mut failed) = (Vec::new(), None, 0, None);
-        view.scan(Space::K2v, &keys, direction(&request.range), &mut |key, _| {
+        let (mut entries, mut next, mut visited) = (Vec::new(), None, 0);
+        try_scan(view, Space::K2v, &keys, direction(&request.range), |key, _| {
             let partition_key = &key[prefix.len()..];
             if entries.len() >= limit || visited >= MAX_VISITED {
                 next = Some(ByteBuf::from(partition_key.to_vec()));
-                return Step::Stop;
+                return Ok(Step::Stop);
             }
             visited += 1;
             let row_key = self.key(&key[1..], &[]);
             if !holds(Partition(row_key.partition())) {
-                return Step::Next;
+                return Ok(Step::Next);
             }
-            let read = counters::read_k2v(view, row_key.base()).and_then(|counts| {
-                let text = std::str::from_utf8(partition_key);
-                text.map(|text| (text.to_owned(), counts)).map_err(|e| TablesError::DamagedEntry {
-                    what: "an entry of the index of K2V partition keys",
-                    reason: e.to_string(),
-                })
-            });
-            match read {
-                Ok((_, counts)) if counts.entries == 0 => {}
-                Ok(read) => entries.push(read),
-                Err(error) => {
-                    failed = Some(error);
-                    return Step::Stop;
-                }
+            let counts = counters::read_k2v(view, row_key.base())?;
+            let text = std::str::from_utf8(partition_key).map_err(|e| TablesError::DamagedEntry {
+                what: "an entry of the index of K2V partition keys",
+                reason: e.to_string(),
+            })?;
+            if counts.entries > 0 {
+                entries.push((text.to_owned(), counts));
             }
-            Step::Next
+            Ok(Step::Next)
         })?;
-        failed.map_or(Ok((entries, next)), Err)
+        Ok((entries, next))
     }
 
     /// The totals of a bucket's items in a partition.

@@ -51,7 +51,7 @@ async fn commit_update(node: &Node, update: &CheckpointUpdate) -> Result<(), Rpc
     for disk in &update.advance {
         // A disk that hangs or is missing keeps its old checkpoint.
         if let Ok(Ok(end)) = tokio::time::timeout(CHECKPOINT_TIMEOUT, node.blocks.store.end(*disk)).await {
-            write_ahead::put_checkpoint(&mut batch, &end);
+            batch.extend(write_ahead::checkpoint_entry(&end));
         }
     }
     // Every put that wrote a record before those positions has started by now. Once these puts finish, their rows are in the engine, and
@@ -96,8 +96,7 @@ async fn replay_one(node: &Node, StoredRedo { block, location, redo }: StoredRed
     let known = node.blocks.locate(block).await?.is_some_and(|at| node.blocks.store.is_readable(&at));
     let mut entries = if known { Batch::new() } else { index_entry(block, &location) };
     if let Some(staged) = staged {
-        let tables = node.rows.plane()?.tables;
-        let key = node.rows.blocking(move |rows| Ok(tables.staged_key(&*rows.engine.snapshot(), &staged)?));
+        let key = node.rows.read_tables(move |tables, view| tables.staged_key(view, &staged));
         if let Some(key) = key.await? {
             entries.put(Space::Node, key, redo);
             // A layout that was forced on the stopped node must not cost it acknowledged rows.

@@ -12,6 +12,7 @@
 
 use crate::blocks::{DiskId, DiskUse, Location, SegmentUsage};
 use crate::node::{Node, indexed_location};
+use crate::rounds::Round;
 use crate::workers::support::block_copies::{
     Moved, entries_in_segment, is_in_segment, relocate, wait_for_puts,
 };
@@ -103,10 +104,8 @@ impl Worker<Background> for Compaction {
         let asked = round.began_ms.is_some();
         let Some(chosen) = self.choose(background, asked).await else {
             if asked {
-                background
-                    .block_work
-                    .advance_round(node, NAME, round.number, |round| round.finish(now_ms))
-                    .await?;
+                let finish = |round: &mut Round| round.finish(now_ms);
+                background.block_work.advance_round(node, NAME, round.number, finish).await?;
             }
             return Ok(Next::After(IDLE_INTERVAL));
         };
@@ -157,7 +156,7 @@ impl Compaction {
 
     fn best(&self, background: &Background, disks: &[Candidates], asked: bool) -> Option<SegmentProgress> {
         let least = if asked { 0 } else { u64::from(background.settings.compact_dead_percent.max(1)) };
-        let mut best: Option<(u64, SegmentProgress)> = None;
+        let mut best: Option<(u64, DiskId, u32)> = None;
         for Candidates { disk, appending, segments } in disks {
             let least = if disk.is_low_on_space { least.min(LOW_SPACE_PERCENT) } else { least };
             for (&segment, usage) in segments {
@@ -171,22 +170,14 @@ impl Compaction {
                     (false, _) => dead > HEADER_BYTES || all_dead,
                 };
                 let skipped = self.skipped.lock().contains_key(&(disk.disk, segment));
-                let better = best.as_ref().is_none_or(|(most, _)| share > *most);
+                let better = best.as_ref().is_none_or(|(most, ..)| share > *most);
                 if worth && share >= least && !skipped && better {
-                    best = Some((
-                        share,
-                        SegmentProgress {
-                            disk: disk.disk,
-                            segment,
-                            offset: 0,
-                            blocks: Vec::new(),
-                            damaged: false,
-                        },
-                    ));
+                    best = Some((share, disk.disk, segment));
                 }
             }
         }
-        best.map(|(_, chosen)| chosen)
+        let (_, disk, segment) = best?;
+        Some(SegmentProgress { disk, segment, offset: 0, blocks: Vec::new(), damaged: false })
     }
 }
 

@@ -77,20 +77,18 @@ impl Worker<Background> for Rebalance {
         }
         drop(moves);
         let faults = round.faults + failed;
-        background
-            .block_work
-            .advance_round(node, NAME, round.number, |round| {
-                (round.done, round.faults) = (round.done + page.examined, faults);
-                if let Some(next) = page.next {
-                    round.cursor = next;
-                    return;
-                }
-                round.finish(now);
-                if faults > 0 {
-                    round.wanted.get_or_insert(now + RETRY_INTERVAL.as_millis() as u64);
-                }
-            })
-            .await?;
+        let record_step = |round: &mut Round| {
+            (round.done, round.faults) = (round.done + page.examined, faults);
+            if let Some(next) = page.next {
+                round.cursor = next;
+                return;
+            }
+            round.finish(now);
+            if faults > 0 {
+                round.wanted.get_or_insert(now + RETRY_INTERVAL.as_millis() as u64);
+            }
+        };
+        background.block_work.advance_round(node, NAME, round.number, record_step).await?;
         let done = round.done + page.examined;
         report.progress(done, round.all.max(done));
         Ok(Next::Again)

@@ -122,15 +122,14 @@ pub(crate) async fn trust(node: &Arc<Node>) -> Result<(), RpcError> {
 }
 
 async fn entries(node: &Node) -> Result<Vec<(Bytes, Bytes)>, RpcError> {
-    node.rows
-        .blocking(|rows| {
-            let mut entries = Vec::new();
-            rows.engine.for_each(Space::Node, &staged::all(), &mut |key, value| {
-                entries.push((key.clone(), value.clone()));
-            })?;
-            Ok(entries)
-        })
-        .await
+    let read = node.rows.blocking(|rows| {
+        let mut entries = Vec::new();
+        rows.engine.for_each(Space::Node, &staged::all(), &mut |key, value| {
+            entries.push((key.clone(), value.clone()));
+        })?;
+        Ok(entries)
+    });
+    read.await
 }
 
 /// An entry's block reference and staged write.
@@ -148,10 +147,7 @@ fn staged_row(entry: Bytes, value: &[u8]) -> Option<StagedRow> {
 
 /// The sync also makes the applied rows durable.
 async fn delete_entries(node: &Node, keys: Vec<Bytes>) -> Result<(), RpcError> {
-    let mut batch = Batch::new();
-    for key in keys {
-        batch.delete(Space::Node, key);
-    }
+    let batch = Batch::of_deletes(Space::Node, keys);
     node.rows.plane()?.commit.submit(Job::entries(batch)).await?;
     Ok(())
 }

@@ -148,9 +148,7 @@ impl Pass {
         let node = &background.node;
         let (from, grace, at) = (self.next.clone(), background.settings.block_grace, layout.clone());
         let page = pull::reading(node, move |node| read_page(node, &at, from, grace)).await?;
-        if !page.finished.is_empty() {
-            node.rows.plane()?.commit.submit(Job::done(page.finished)).await?;
-        }
+        pull::dequeue(node, page.finished).await?;
         background.trim_blocks(&page.damaged).await?;
         self.next = page.next;
         self.blocks += page.blocks;
@@ -216,10 +214,7 @@ impl Pass {
                 Ok(Trimmed::Outdated) | Err(_) => {}
             }
         }
-        if !finished.is_empty() {
-            node.rows.plane()?.commit.submit(Job::done(finished)).await?;
-        }
-        Ok(())
+        pull::dequeue(node, finished).await
     }
 
     /// The candidates that every other node of their partition confirms. `ask` returns one node's answers, in order.

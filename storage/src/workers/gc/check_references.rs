@@ -189,15 +189,10 @@ async fn renewed(
     for group in groups.into_values() {
         for references in group.chunks(MAX_REFERENCES).map(<[_]>::to_vec) {
             calls.push(async move {
-                let place = references.first().map(|(block, _)| place_of_block(block));
+                let place = place_of_block(&references[0].0);
                 let ask = ReadRenewals { references: references.clone() };
-                let replies = match place {
-                    Some(place) => {
-                        quorum::read(&node.control.cluster, place, ask).await.map_err(WorkerError::other)
-                    }
-                    None => Ok(Vec::new()),
-                };
-                (references, replies)
+                let replies = quorum::read(&node.control.cluster, place, ask).await;
+                (references, replies.map_err(WorkerError::other))
             });
         }
     }

@@ -62,13 +62,8 @@ async fn drop_until(
     loop {
         let partition_key = partition_key.to_vec();
         let read = move |node: &Node| {
-            tables.events_until(
-                &*node.rows.engine.snapshot(),
-                &partition_key,
-                until,
-                from.as_ref(),
-                JOB_EVENTS,
-            )
+            let view = node.rows.engine.snapshot();
+            tables.events_until(&*view, &partition_key, until, from.as_ref(), JOB_EVENTS)
         };
         let keys = pull::reading(node, read).await?;
         let count = keys.len();

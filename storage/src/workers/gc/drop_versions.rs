@@ -10,9 +10,9 @@ use super::queue_reader::{BatchLimits, QueueReader, Schedule};
 use super::references::{drop_manifests, drop_references, finish, read_page};
 use super::replicas::{call_all, members};
 use super::version_liveness::{Liveness, Subject, read_and_write_back, write_merge};
-use crate::commit::Job;
 use crate::node::Node;
 use crate::tables::queue::{Entry, Kind, Work};
+use crate::workers::support::pull;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use bytes::Bytes;
 use hayloft_common::codec;
@@ -136,9 +136,7 @@ async fn drop_versions(
             Liveness::Unknown => {}
         }
     }
-    if !wanted.is_empty() {
-        node.rows.plane()?.commit.submit(Job::done(wanted)).await?;
-    }
+    pull::dequeue(node, wanted).await?;
     let dropped: Vec<(Subject, Vec<Hash>)> =
         gone.iter().map(|queued| (queued.subject.clone(), queued.blocks.clone())).collect();
     let (done, failed) = drop_references(node, &dropped).await?;
@@ -182,9 +180,7 @@ async fn drop_uploads(
             Err(error) => record_error(node, report, Some(error)),
         }
     }
-    if !open.is_empty() {
-        node.rows.plane()?.commit.submit(Job::done(open)).await?;
-    }
+    pull::dequeue(node, open).await?;
     report.count(finished.len() as u64, 0);
     finish(node, finished).await
 }

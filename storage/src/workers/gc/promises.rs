@@ -20,7 +20,6 @@ use hayloft_common::map::HashSet;
 use hayloft_common::stamp::HybridClock;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::cas::ReadPromises;
-use hayloft_proto::message::table::ReadRow;
 use hayloft_proto::quorum::cas;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -161,13 +160,10 @@ impl Worker<Background> for Promises {
                 pass.began = Some(now);
                 pass.before = std::mem::take(&mut pass.seen);
             }
-            let mut range = KeyRange::all();
-            range.from = pass.from.as_ref().map(|from| from.to_vec()).unwrap_or_default();
-            range
+            KeyRange { from: pass.from.as_ref().map(|from| from.to_vec()).unwrap_or_default(), to: None }
         };
-        let page = node.blocking(move |node| {
-            promise::entries(&*node.rows.engine.snapshot(), &range, PAGE).map_err(RpcError::from)
-        });
+        let page =
+            node.rows.blocking(move |rows| Ok(promise::entries(&*rows.engine.snapshot(), &range, PAGE)?));
         let (entries, next) = page.await?;
         let (mut old, is_over) = self.sort(entries, next);
         // Removing a promise can raise a floor, which would refuse an acknowledged row that is still staged or on a missing disk.
@@ -193,16 +189,11 @@ impl Promises {
         report: &Report,
         kept: Vec<(Bytes, Bytes)>,
     ) -> Result<(), WorkerError> {
-        let tables = node.rows.plane()?.tables;
-        let rows: Vec<ReadRow> = node
-            .blocking(move |node| {
-                let view = node.rows.engine.snapshot();
-                let row = |(key, value): &(Bytes, Bytes)| conditional::unsettled(tables, &*view, key, value);
-                let rows: Result<Vec<_>, _> = kept.iter().map(row).collect();
-                Ok(rows?.into_iter().flatten().collect())
-            })
-            .await?;
-        for row in rows {
+        let rows = node.rows.read_tables(move |tables, view| {
+            let row = |(key, value): &(Bytes, Bytes)| conditional::unsettled(tables, view, key, value);
+            kept.iter().map(row).collect::<Result<Vec<_>, _>>()
+        });
+        for row in rows.await?.into_iter().flatten() {
             let partition = node.control.cluster.layout().partition_of_key(&row.partition_key);
             if !node.control.is_member(partition) {
                 continue;

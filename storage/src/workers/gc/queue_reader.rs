@@ -204,14 +204,10 @@ async fn repair_entries(
         tracing::error!(key = hex::encode(key), "dropping a queue entry that cannot be decoded");
     }
     let mut batch = queue::done(damaged);
-    batch.extend(queue::entries(dated(ahead), now_ms));
+    let work = ahead.into_iter().filter_map(|(key, entry)| Some((queue::partition_of(&key)?, entry.work)));
+    batch.extend(queue::entries(work, now_ms));
     node.rows.plane()?.commit.submit(Job::entries(batch)).await?;
     Ok(())
-}
-
-/// The partition and work of each entry, for queueing it again.
-pub(super) fn dated(entries: Vec<(Bytes, Entry)>) -> impl Iterator<Item = (u16, Work)> {
-    entries.into_iter().filter_map(|(key, entry)| Some((queue::partition_of(&key)?, entry.work)))
 }
 
 #[cfg(test)]

@@ -32,10 +32,8 @@ pub async fn run(node: &Arc<Node>) -> Result<u64, WorkerError> {
                     && let (Ok(block), Ok(version)) = (block.try_into(), version.try_into())
                 {
                     let partition = u16::from_be_bytes([key[0], key[1]]);
-                    work.push((
-                        partition,
-                        Work::CheckRef { block: Hash(block), version: VersionId(version) },
-                    ));
+                    let check = Work::CheckRef { block: Hash(block), version: VersionId(version) };
+                    work.push((partition, check));
                 }
             })?;
             let mut missing = Vec::with_capacity(work.len());

@@ -55,14 +55,8 @@ fn batches(partition_of: impl Fn(&Hash) -> u16, dropped: &[(Subject, Vec<Hash>)]
         let mut batch: Option<(References, usize)> = None;
         for (index, block) in references {
             let Subject { version, owner } = dropped[index].0.clone();
-            let row = BlockRefRow {
-                block,
-                version,
-                created_ms: 0,
-                owner,
-                deleted: true,
-                class: StorageClass::Standard,
-            };
+            let class = StorageClass::Standard;
+            let row = BlockRefRow { block, version, created_ms: 0, owner, deleted: true, class };
             let bytes = codec::encode(&row);
             if batch.as_ref().is_some_and(|(b, len)| b.rows.len() >= BATCH_ROWS || *len >= BATCH_BYTES) {
                 out.extend(batch.take().map(|(batch, _)| batch));
@@ -156,12 +150,7 @@ pub(super) async fn read_page<R: Row>(
         if next.as_ref().is_some_and(|next| key >= *next) {
             continue;
         }
-        match rows.get_mut(&key) {
-            Some(have) => have.merge(&row),
-            None => {
-                rows.insert(key, row);
-            }
-        }
+        rows.entry(key).and_modify(|merged| merged.merge(&row)).or_insert(row);
     }
     Ok((rows.into_values().collect(), next))
 }

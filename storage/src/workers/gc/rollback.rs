@@ -42,12 +42,8 @@ async fn exchange(
     advance: bool,
 ) -> Result<(), RpcError> {
     let rounds = node.control.layout_store.rounds(about.iter().copied()).await;
-    match node
-        .control
-        .cluster
-        .call(peer, &ExchangeRounds { rounds, advance }, Body::empty(), CALL_DEADLINE)
-        .await
-    {
+    let request = ExchangeRounds { rounds, advance };
+    match node.control.cluster.call(peer, &request, Body::empty(), CALL_DEADLINE).await {
         Ok((told, _)) => merge(node, &told, false).await,
         // Release 0.3 keeps no rounds.
         Err(RpcError::Remote { code: RemoteCode::Unsupported, .. }) => Ok(()),
@@ -63,11 +59,8 @@ pub(crate) async fn check(node: &Node, peer: NodeId) -> Result<(), RpcError> {
 /// Waits until another replica of each partition has answered, or this node has learned that it was rolled back. False after a timeout.
 pub(crate) async fn check_all_partitions(node: &Node) -> bool {
     let (control, layout) = (&node.control, node.control.cluster.layout());
-    let served = layout
-        .read_layout()
-        .partitions_of(node.id)
-        .into_iter()
-        .filter(|partition| control.serves(*partition));
+    let assigned = layout.read_layout().partitions_of(node.id);
+    let served = assigned.into_iter().filter(|partition| control.serves(*partition));
     let mut unchecked: BTreeSet<Vec<NodeId>> = served
         .filter_map(|partition| layout.read_layout().nodes_of(partition).ok())
         .filter(|set| set.len() > 1)
@@ -85,8 +78,8 @@ pub(crate) async fn check_all_partitions(node: &Node) -> bool {
         *peer != node.id && (pool.dial_error(*peer).is_none() || pool.peer_stats(*peer).connected)
     };
     while !unchecked.is_empty() {
-        let limit =
-            if unchecked.iter().flatten().any(may_answer) { CONNECTING_TIMEOUT } else { UNREACHABLE_TIMEOUT };
+        let is_connecting = unchecked.iter().flatten().any(may_answer);
+        let limit = if is_connecting { CONNECTING_TIMEOUT } else { UNREACHABLE_TIMEOUT };
         let waited = node.env.now().saturating_sub(began);
         if waited >= limit {
             return false;

@@ -187,9 +187,7 @@ impl Tombstones {
             return Ok(());
         }
         let (found, idle) = look_up(background, new).await?;
-        if !idle.is_empty() {
-            node.rows.plane()?.commit.submit(Job::done(idle)).await?;
-        }
+        pull::dequeue(node, idle).await?;
         let asked = batches(found).into_iter().map(|(table, partition, tombstones)| async move {
             let epoch = node.control.cluster.layout().epoch;
             let batch = Batch { table, partition, epoch, due: Duration::ZERO, tombstones };
@@ -245,11 +243,9 @@ impl Tombstones {
         let now = node.env.now();
         let layout = node.control.cluster.layout();
         let nodes = members(&layout, batch.partition);
-        let missed: Vec<NodeId> = nodes
-            .iter()
-            .copied()
-            .filter(|id| !node.control.cluster.pool().peer_stats(*id).connected)
-            .collect();
+        let pool = node.control.cluster.pool();
+        let missed: Vec<NodeId> =
+            nodes.iter().copied().filter(|id| !pool.peer_stats(*id).connected).collect();
         if layout.epoch != batch.epoch || nodes.is_empty() || !missed.is_empty() {
             let mut state = self.state.lock();
             state.backoff(batch.partition, now);
@@ -257,13 +253,8 @@ impl Tombstones {
             return None;
         }
         let (table, partition) = (batch.table, batch.partition);
-        let (batch, rows) = match rows_of(node, batch).await {
-            Ok(read) => read,
-            Err(error) => {
-                record_error(node, report, Some(error));
-                return None;
-            }
-        };
+        let (batch, rows) =
+            rows_of(node, batch).await.map_err(|error| record_error(node, report, Some(error))).ok()?;
         if rows.is_empty() {
             return None;
         }

@@ -16,7 +16,6 @@ use crate::workers::support::pull;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::cas::{CasRow, supports_cas};
 use hayloft_common::codec;
-use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectVersion, PartRow, Row, RowError, TableId};
@@ -84,11 +83,8 @@ impl RowAddress {
     }
 
     fn read(&self) -> ReadRow {
-        ReadRow {
-            table: self.table,
-            partition_key: self.partition_key.clone(),
-            sort_key: self.sort_key.clone(),
-        }
+        let Self { table, partition_key, sort_key } = self.clone();
+        ReadRow { table, partition_key, sort_key }
     }
 }
 
@@ -130,12 +126,8 @@ fn summarize(table: TableId, rows: &[Option<Vec<u8>>]) -> Result<RowSummary, Row
 fn summarize_rows<R: Versioned>(rows: &[Option<Vec<u8>>]) -> Result<RowSummary, RowError> {
     let copies = decode_copies::<R>(rows)?;
     let held = copies.iter().filter_map(R::version).collect();
-    let merged = merge_copies(copies);
-    Ok(RowSummary {
-        version: merged.as_ref().and_then(R::version),
-        held,
-        differ: rows.windows(2).any(|pair| pair[0] != pair[1]),
-    })
+    let version = merge_copies(copies).as_ref().and_then(R::version);
+    Ok(RowSummary { version, held, differ: rows.windows(2).any(|pair| pair[0] != pair[1]) })
 }
 
 fn decode_copies<R: Row>(rows: &[Option<Vec<u8>>]) -> Result<Vec<R>, RowError> {
@@ -159,15 +151,14 @@ fn head_requests(places: impl IntoIterator<Item = RowAddress>) -> Vec<ReadHeads>
     for place in places {
         groups.entry((place.table, place.partition_key)).or_default().push(ByteBuf::from(place.sort_key));
     }
-    let cut = |((table, partition_key), keys): ((TableId, Vec<u8>), Vec<ByteBuf>)| {
-        let ask = move |keys: &[ByteBuf]| ReadHeads {
-            table,
-            partition_key: partition_key.clone(),
-            sort_keys: keys.to_vec(),
-        };
-        keys.chunks(MAX_READ_HEADS).map(ask).collect::<Vec<_>>()
-    };
-    groups.into_iter().flat_map(cut).collect()
+    let mut requests = Vec::new();
+    for ((table, partition_key), keys) in groups {
+        for chunk in keys.chunks(MAX_READ_HEADS) {
+            let sort_keys = chunk.to_vec();
+            requests.push(ReadHeads { table, partition_key: partition_key.clone(), sort_keys });
+        }
+    }
+    requests
 }
 
 /// Groups the replies to one request by row.
@@ -314,7 +305,8 @@ pub(super) async fn read_and_write_back(
     partition_key: &[u8],
     sort_key: &[u8],
 ) -> Result<Option<Vec<u8>>, WorkerError> {
-    let began = StartTime::now(&node.env);
+    // Both clocks are read, because a suspend may advance only one.
+    let (began, began_ms) = (node.env.now(), node.env.wall_millis());
     let ask = ReadRow { table, partition_key: partition_key.to_vec(), sort_key: sort_key.to_vec() };
     let place = Hash::of(partition_key);
     let replies =
@@ -331,7 +323,8 @@ pub(super) async fn read_and_write_back(
     rows.extend(own);
     let (merged, differ) = merge_rows(table, &rows)?;
     if let Some(row) = merged.as_ref().filter(|_| differ) {
-        if began.is_older(&node.env, REPAIR_MAX_AGE) {
+        let wall_age = Duration::from_millis(node.env.wall_millis().saturating_sub(began_ms));
+        if node.env.now().saturating_sub(began).max(wall_age) > REPAIR_MAX_AGE {
             return Err(RpcError::Timeout.into());
         }
         let row = RowBytes { table, bytes: row.clone() };
@@ -400,25 +393,6 @@ pub(crate) async fn write_merge(
         .await
         .map_err(WorkerError::other)?;
     Ok(())
-}
-
-/// A start time on both the monotonic and the wall clock, because a suspend may advance only one.
-#[derive(Clone, Copy)]
-pub(super) struct StartTime {
-    now: Duration,
-    wall_ms: u64,
-}
-
-impl StartTime {
-    pub(super) fn now(env: &Env) -> Self {
-        Self { now: env.now(), wall_ms: env.wall_millis() }
-    }
-
-    /// Whether more than `age` has passed since.
-    pub(super) fn is_older(&self, env: &Env, age: Duration) -> bool {
-        let by_wall = Duration::from_millis(env.wall_millis().saturating_sub(self.wall_ms));
-        env.now().saturating_sub(self.now) > age || by_wall > age
-    }
 }
 
 #[cfg(test)]

@@ -168,11 +168,8 @@ impl Worker<Background> for LayoutSync {
             }
             return Ok(Next::Again);
         }
-        node.control.membership.set_progress(
-            synced,
-            u32::try_from(rows_left).unwrap_or(u32::MAX),
-            blocks_left,
-        );
+        let partitions_left = u32::try_from(rows_left).unwrap_or(u32::MAX);
+        node.control.membership.set_progress(synced, partitions_left, blocks_left);
         Ok(if busy_with_rows || busy_with_blocks { Next::Again } else { Next::After(POLL_INTERVAL) })
     }
 }

@@ -132,20 +132,18 @@ impl BlockScan {
         let now = node.env.wall_millis();
         let ended = cursor.is_none();
         let disks = present(node);
-        background
-            .block_work
-            .advance_round(node, NAME, round.number, |round| {
-                round.done += examined;
-                round.faults += found;
-                if let Some(cursor) = cursor {
-                    round.cursor = cursor;
-                } else {
-                    round.finish(now);
-                    // Record the disks added during the round. The next step detects one that was lost.
-                    round.disks.extend(disks);
-                }
-            })
-            .await?;
+        let record_step = |round: &mut Round| {
+            round.done += examined;
+            round.faults += found;
+            if let Some(cursor) = cursor {
+                round.cursor = cursor;
+            } else {
+                round.finish(now);
+                // Record the disks added during the round. The next step detects one that was lost.
+                round.disks.extend(disks);
+            }
+        };
+        background.block_work.advance_round(node, NAME, round.number, record_step).await?;
         report.count(examined, 0);
         report.progress(round.done + examined, round.all.max(round.done + examined));
         report.notes(vec![format!("problems found so far: {}", round.faults + found)]);
@@ -161,7 +159,7 @@ impl BlockScan {
         &self,
         background: &Arc<Background>,
         from: Vec<u8>,
-    ) -> Result<(Option<Vec<u8>>, u64, u64), WorkerError> {
+    ) -> Result<StepResult, WorkerError> {
         let node = &background.node;
         let (page, missing, excess) = reading(node, move |node| read_references(node, from)).await?;
         background.trim_blocks(&excess).await?;
@@ -170,11 +168,7 @@ impl BlockScan {
     }
 
     /// Queues index entries that have no live reference or cannot be decoded.
-    async fn index(
-        &self,
-        background: &Arc<Background>,
-        from: Vec<u8>,
-    ) -> Result<(Option<Vec<u8>>, u64, u64), WorkerError> {
+    async fn index(&self, background: &Arc<Background>, from: Vec<u8>) -> Result<StepResult, WorkerError> {
         let node = &background.node;
         let tables = node.rows.plane()?.tables;
         let read = reading(node, move |node| {
@@ -207,12 +201,7 @@ impl BlockScan {
     }
 
     /// Removes block files without an index entry, a few directories of each disk at a time.
-    async fn files(
-        &self,
-        node: &Arc<Node>,
-        at: &[u8],
-        report: &Report,
-    ) -> Result<(Option<Vec<u8>>, u64, u64), WorkerError> {
+    async fn files(&self, node: &Arc<Node>, at: &[u8], report: &Report) -> Result<StepResult, WorkerError> {
         let first = at.first().copied().unwrap_or_default();
         let (mut last, mut listed, mut found) = (first, 0, 0);
         for directory in first..=first.saturating_add(DIRECTORIES - 1) {
@@ -237,6 +226,9 @@ impl BlockScan {
         Ok((last.checked_add(1).map(|next| vec![FILES, next]), 0, found))
     }
 }
+
+/// The next cursor (`None` ends the round), the number of entries examined, and the number of problems found.
+type StepResult = (Option<Vec<u8>>, u64, u64);
 
 /// The progress of one page.
 #[derive(Default)]

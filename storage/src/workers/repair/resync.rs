@@ -321,8 +321,7 @@ impl Resync {
     ) -> Vec<(Bytes, Entry)> {
         // The minimum window is `resync_parallel` full blocks, in bytes. More small blocks fit, so that neither network latency nor local syncs
         // limit the rate.
-        let room = (background.settings.resync_parallel.max(1) as u64 * (1 << 20)) / FETCH_UNIT_BYTES;
-        let most = room as usize;
+        let most = background.settings.resync_parallel.max(1) * (1 << 20) / UNIT_BYTES;
         let window = FetchWindow::new(most);
         let (window, memory) = (&window, &Semaphore::new(STORE_BUDGET * most));
         // Backpressure: a task is taken only once it has memory, so read-ahead cannot outrun the fetches.
@@ -337,11 +336,8 @@ impl Resync {
         let done = admitted.map(|(task, units, memory)| async move {
             let slot = window.acquire(units).await?;
             self.wait_for_bandwidth(background).await;
-            let fetched = tokio::time::timeout(
-                TRANSFER_LIFETIME,
-                self.fetch(background, task.block, None, Some((slot, memory)), report),
-            )
-            .await;
+            let transfer = self.fetch(background, task.block, None, Some((slot, memory)), report);
+            let fetched = tokio::time::timeout(TRANSFER_LIFETIME, transfer).await;
             let done =
                 fetched.unwrap_or_else(|_| Err(WorkerError::Other("timed out fetching the block".into())));
             note(background, report, task, done)
@@ -459,10 +455,8 @@ async fn trim_if_excess(background: &Arc<Background>, block: Hash) -> Result<(),
         return Ok(());
     }
     let layout = node.control.cluster.layout();
-    if reading(node, move |node| node.holding(&layout, &*node.rows.engine.snapshot(), &block))
-        .await?
-        .is_excess()
-    {
+    let holding = reading(node, move |node| node.holding(&layout, &*node.rows.engine.snapshot(), &block));
+    if holding.await?.is_excess() {
         background.trim_blocks(&[block]).await?;
     }
     Ok(())

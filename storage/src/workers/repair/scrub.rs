@@ -83,24 +83,21 @@ struct Position {
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     let node = &background.node;
     let now = node.env.wall_millis();
-    background
-        .block_work
-        .change_round(node, NAME, |round| {
-            round.paused = false;
-            round.wanted = Some(now);
-            if !round.asked {
-                round.began_ms = None;
-            }
-        })
-        .await?;
+    let change = |round: &mut Round| {
+        round.paused = false;
+        round.wanted = Some(now);
+        if !round.asked {
+            round.began_ms = None;
+        }
+    };
+    background.block_work.change_round(node, NAME, change).await?;
     background.workers.wake(NAME);
     Ok(())
 }
 
 /// Pauses or resumes scrubbing. A pause survives restarts.
 pub async fn pause(background: &Arc<Background>, paused: bool) -> Result<(), WorkerError> {
-    let node = &background.node;
-    background.block_work.change_round(node, NAME, |round| round.paused = paused).await?;
+    background.block_work.change_round(&background.node, NAME, |round| round.paused = paused).await?;
     background.workers.wake(NAME);
     Ok(())
 }
@@ -109,16 +106,14 @@ pub async fn pause(background: &Arc<Background>, paused: bool) -> Result<(), Wor
 pub async fn cancel(background: &Arc<Background>) -> Result<(), WorkerError> {
     let node = &background.node;
     let now = node.env.wall_millis();
-    background
-        .block_work
-        .change_round(node, NAME, |round| {
-            round.wanted = None;
-            if round.began_ms.is_some() {
-                round.began_ms = Some(now);
-                round.finish(now);
-            }
-        })
-        .await
+    let change = |round: &mut Round| {
+        round.wanted = None;
+        if round.began_ms.is_some() {
+            round.began_ms = Some(now);
+            round.finish(now);
+        }
+    };
+    background.block_work.change_round(node, NAME, change).await
 }
 
 /// The scrub's worker variables. Times are Unix seconds.
@@ -257,14 +252,12 @@ impl Scrub {
         report.count(found.blocks, found.bytes);
         cursor.disks.insert(disk, Position { bytes: position.bytes + found.bytes, ..found.position });
         let encoded = codec::encode(&cursor);
-        background
-            .block_work
-            .advance_round(node, NAME, round.number, |round| {
-                round.cursor = encoded;
-                round.done += found.bytes;
-                round.faults += faults;
-            })
-            .await
+        let record_step = |round: &mut Round| {
+            round.cursor = encoded;
+            round.done += found.bytes;
+            round.faults += faults;
+        };
+        background.block_work.advance_round(node, NAME, round.number, record_step).await
     }
 
     async fn finish(&self, background: &Arc<Background>, round: &Round) -> Result<(), WorkerError> {

@@ -119,9 +119,7 @@ impl Peers {
     fn put_back(&mut self, id: NodeId, now: Duration, round: Result<Round, ()>, interval: Duration) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         match round {
-            Ok(round) if !round.is_over() => {
-                peer.round = Some(round);
-            }
+            Ok(round) if !round.is_over() => peer.round = Some(round),
             Ok(round) if !round.failed => {
                 (peer.failures, peer.is_compared) = (0, true);
                 peer.due = if peer.is_requested { now } else { now + interval };
@@ -172,12 +170,8 @@ impl Worker<Background> for TableSync {
                 peers.partners.iter().map(|id| (*id, pool.peer_stats(*id).connected)).collect();
             let interruptions = if is_sparse { membership.interruptions(&peers.partners) } else { 0 };
             let was_interrupted = std::mem::replace(&mut peers.interruptions, interruptions) != interruptions;
-            peers.refresh_peers(
-                now,
-                layout.epoch,
-                &nodes,
-                background.sync.take_compare_request() || was_interrupted,
-            );
+            let are_all_due = background.sync.take_compare_request() || was_interrupted;
+            peers.refresh_peers(now, layout.epoch, &nodes, are_all_due);
             background.sync.set_catching_up(peers.is_catching_up());
             peers.choose(now)
         };

@@ -109,9 +109,7 @@ impl BlockWork {
             });
             rounds.insert(name, round.unwrap_or_default());
         }
-        rounds
-            .get_mut(name)
-            .ok_or_else(|| WorkerError::Other("the record of a newly started round is missing".into()))
+        Ok(rounds.entry(name).or_default())
     }
 }
 
@@ -159,12 +157,8 @@ impl BlockWork {
 
     /// The blocks of which no other node had an intact copy at the last attempt.
     pub fn lost(&self) -> BTreeSet<Hash> {
-        self.resync_errors
-            .lock()
-            .iter()
-            .filter(|(_, trouble)| trouble.lost)
-            .map(|(block, _)| *block)
-            .collect()
+        let errors = self.resync_errors.lock();
+        errors.iter().filter(|(_, trouble)| trouble.lost).map(|(block, _)| *block).collect()
     }
 
     /// Ends the backoff of these blocks.

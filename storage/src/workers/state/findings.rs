@@ -92,12 +92,9 @@ impl Verification {
         let state = self.0.lock();
         let mut findings = state.findings.clone();
         if !findings.running {
-            findings
-                .samples
-                .extend(state.lost.samples.values().chain(state.acknowledged.samples.values()).cloned());
-            findings
-                .samples
-                .extend((state.acknowledged.unlisted > 0).then(|| ACKNOWLEDGED_UNLISTED.to_owned()));
+            let samples = &mut findings.samples;
+            samples.extend(state.lost.samples.values().chain(state.acknowledged.samples.values()).cloned());
+            samples.extend((state.acknowledged.unlisted > 0).then(|| ACKNOWLEDGED_UNLISTED.to_owned()));
         }
         findings
     }

@@ -65,7 +65,8 @@ impl SyncState {
 
     /// Locks a partition against concurrent pulls, drops and recounts.
     pub(crate) async fn lock(&self, partition: Partition) -> MutexGuard<'_, ()> {
-        self.partitions.of(partition).lock().await
+        let locks = &self.partitions.0;
+        locks[usize::from(partition.0) % locks.len()].lock().await
     }
 }
 
@@ -75,11 +76,5 @@ struct PartitionLocks(Vec<tokio::sync::Mutex<()>>);
 impl Default for PartitionLocks {
     fn default() -> Self {
         Self((0..256).map(|_| tokio::sync::Mutex::new(())).collect())
-    }
-}
-
-impl PartitionLocks {
-    fn of(&self, partition: Partition) -> &tokio::sync::Mutex<()> {
-        &self.0[usize::from(partition.0) % self.0.len()]
     }
 }

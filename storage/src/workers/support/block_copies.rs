@@ -33,10 +33,7 @@ const MAX_LOST_WHOLE: usize = 100_000;
 const INDEX_PAGE: usize = 65_536;
 
 /// Locks a block exclusively, which excludes all puts.
-pub(crate) async fn lock<'a>(
-    node: &'a Arc<Node>,
-    block: &Hash,
-) -> Result<RwLockWriteGuard<'a, ()>, WorkerError> {
+async fn lock<'a>(node: &'a Node, block: &Hash) -> Result<RwLockWriteGuard<'a, ()>, WorkerError> {
     let lock = node.blocks.locks.of(block).write();
     tokio::time::timeout(LOCK_TIMEOUT, lock)
         .await
@@ -141,13 +138,8 @@ pub(crate) async fn trim(
             return Ok(Trimmed::Freed(0));
         };
         let stray = stray.insert(background.block_work.watch_put(&node.env, block));
-        let location = match with_timeout(node.blocks.store.put_verified(
-            Purpose::Keep,
-            block,
-            fragment.clone(),
-        ))
-        .await
-        {
+        let put = node.blocks.store.put_verified(Purpose::Keep, block, fragment.clone());
+        let location = match with_timeout(put).await {
             // Trimming is how a full disk gets space back, so it may use the reserve.
             Err(WorkerError::Block(BlockError::NoSpace)) => {
                 with_timeout(node.blocks.store.put_to(from.disk, Purpose::Upkeep, block, fragment)).await?
@@ -373,11 +365,7 @@ pub(crate) async fn tidy(node: &Arc<Node>, stray: &StrayBytes) -> Result<(), Wor
 }
 
 /// Removes a block file found on a disk, unless an index entry points to it. Returns whether it was removed.
-pub(crate) async fn remove_unindexed(
-    node: &Arc<Node>,
-    block: Hash,
-    disk: DiskId,
-) -> Result<bool, WorkerError> {
+pub(crate) async fn remove_unindexed(node: &Node, block: Hash, disk: DiskId) -> Result<bool, WorkerError> {
     let _alone = lock(node, &block).await?;
     node.rows.plane()?.commit.barrier().await?;
     let entry = node.blocks.locate(block).await?;

@@ -42,10 +42,8 @@ pub(crate) async fn verify(
     location: &Location,
     whole: Bytes,
 ) -> Result<(), WorkerError> {
-    if [PlantedBug::ParityUnchecked, PlantedBug::CodeTheEnvelope]
-        .into_iter()
-        .any(|bug| node.control.planted.has(bug))
-    {
+    let planted = node.control.planted;
+    if planted.has(PlantedBug::ParityUnchecked) || planted.has(PlantedBug::CodeTheEnvelope) {
         return Ok(());
     }
     let stored = node.blocks.store.get(&block, location).await?;

@@ -9,8 +9,10 @@ use crate::commit::Job;
 use crate::node::Node;
 use crate::tables::TablesError;
 use crate::tables::compare::{self, Walk};
+use crate::tables::queue::Entry;
 use crate::workers::background::BLOCK_RESYNC;
 use crate::workers::{Background, WorkerError};
+use bytes::Bytes;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition};
 use hayloft_common::schema::TableId;
@@ -243,15 +245,11 @@ pub(crate) async fn ask<M: Message>(
     request: &M,
 ) -> Result<M::Reply, WorkerError> {
     let call = node.control.cluster.call_at(source.epoch, source.peer, request, Body::empty(), PULL_DEADLINE);
-    match call.await {
-        Ok((reply, _)) => Ok(reply),
-        Err(error) => {
-            if let RpcError::StaleEpoch { layout } = &error {
-                node.control.cluster.learn_encoded(layout).await;
-            }
-            Err(error.into())
-        }
+    let response = call.await;
+    if let Err(RpcError::StaleEpoch { layout }) = &response {
+        node.control.cluster.learn_encoded(layout).await;
     }
+    Ok(response?.0)
 }
 
 /// Runs a call to the engine on a blocking thread.
@@ -263,4 +261,12 @@ pub(crate) async fn reading<T: Send + 'static>(
     let done = node.env.run_blocking(move || work(&this)).await;
     let stopped = |_| RpcError::remote(RemoteCode::ShuttingDown, "the node is stopping");
     Ok(done.map_err(stopped)??)
+}
+
+/// Removes finished entries from the work queue, unless they were queued again since they were read.
+pub(crate) async fn dequeue(node: &Node, finished: Vec<(Bytes, Entry)>) -> Result<(), WorkerError> {
+    if !finished.is_empty() {
+        node.rows.plane()?.commit.submit(Job::done(finished)).await?;
+    }
+    Ok(())
 }
