@@ -163,11 +163,9 @@ fn compress(plain: &[u8], level: i32, limit: usize) -> Option<Bytes> {
 fn decompress(frame: &[u8], size: usize) -> Result<Vec<u8>, EnvelopeError> {
     let damaged = |e: std::io::Error| EnvelopeError::Damaged(e.to_string());
     DECOMPRESSOR.with_borrow_mut(|slot| {
-        if slot.is_none() {
-            *slot = Some(Decompressor::new().map_err(damaged)?);
-        }
-        let Some(decompressor) = slot.as_mut() else {
-            return Err(EnvelopeError::Damaged("no decompressor".into()));
+        let decompressor = match slot {
+            Some(decompressor) => decompressor,
+            None => slot.insert(Decompressor::new().map_err(damaged)?),
         };
         let mut plain = Vec::with_capacity(size);
         decompressor.decompress_to_buffer(frame, &mut plain).map_err(damaged)?;

@@ -53,11 +53,10 @@ pub type LwwMap<K, V> = BTreeMap<K, Lww<V>>;
 impl<K: Ord + Clone, V: Clone + PartialEq + Serialize> Crdt for LwwMap<K, V> {
     fn merge(&mut self, other: &Self) {
         for (key, theirs) in other {
-            match self.get_mut(key) {
-                Some(ours) => ours.merge(theirs),
-                None => {
-                    self.insert(key.clone(), theirs.clone());
-                }
+            if let Some(ours) = self.get_mut(key) {
+                ours.merge(theirs);
+            } else {
+                self.insert(key.clone(), theirs.clone());
             }
         }
     }

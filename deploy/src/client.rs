@@ -133,15 +133,11 @@ impl Client {
     /// For the API at `url`. See [`HttpClient::new`] for `ca_cert`.
     pub fn new(url: &str, token: Option<&Secret>, ca_cert: Option<&Path>) -> Result<Self, ClientError> {
         let http = HttpClient::new(Env::real(), url, ca_cert)?;
-        let authorization = match token {
-            Some(token) => {
-                let mut value = HeaderValue::from_str(&format!("Bearer {}", token.expose()))
-                    .map_err(|_| ClientError::Token)?;
-                value.set_sensitive(true);
-                Some(value)
-            }
-            None => None,
-        };
+        let authorization = token.map(|token| HeaderValue::from_str(&format!("Bearer {}", token.expose())));
+        let mut authorization = authorization.transpose().map_err(|_| ClientError::Token)?;
+        if let Some(value) = &mut authorization {
+            value.set_sensitive(true);
+        }
         Ok(Self {
             http,
             ca_cert: ca_cert.map(Path::to_owned),
@@ -220,16 +216,14 @@ impl Client {
         body: Bytes,
     ) -> Result<Value, ClientError> {
         let (status, answer) = self.send(endpoint.method(), &endpoint.path(), query, body).await?;
+        let not_admin = |_: serde_json::Error| ClientError::NotAdmin { url: self.url().to_owned(), status };
         if status.is_success() {
             if answer.is_empty() {
                 return Ok(Value::Null);
             }
-            return serde_json::from_slice(&answer)
-                .map_err(|_| ClientError::NotAdmin { url: self.url().to_owned(), status });
+            return serde_json::from_slice(&answer).map_err(not_admin);
         }
-        let Ok(error) = serde_json::from_slice::<ErrorBody>(&answer) else {
-            return Err(ClientError::NotAdmin { url: self.url().to_owned(), status });
-        };
+        let error: ErrorBody = serde_json::from_slice(&answer).map_err(not_admin)?;
         if status == StatusCode::FORBIDDEN {
             return Err(match self.no_token.clone() {
                 Some(reason) => ClientError::NoToken { reason },

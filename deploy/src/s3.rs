@@ -73,6 +73,9 @@ pub(crate) enum S3Error {
     Status(String),
 }
 
+/// A response's status, ETag and body.
+pub(crate) type S3Response = (StatusCode, Option<String>, Bytes);
+
 /// A client of one small object.
 #[derive(Clone)]
 pub struct S3Object {
@@ -101,11 +104,8 @@ impl S3Object {
 
     /// Writes `body` unconditionally, or reads the object if there is none.
     pub(crate) async fn touch(&self, body: Option<Vec<u8>>) -> Result<(), S3Error> {
-        let (method, body) = match body {
-            Some(body) => ("PUT", body),
-            None => ("GET", Vec::new()),
-        };
-        let (status, _, answer) = self.send(method, None, body).await?;
+        let method = if body.is_some() { "PUT" } else { "GET" };
+        let (status, _, answer) = self.send(method, None, body.unwrap_or_default()).await?;
         if status.is_success() { Ok(()) } else { Err(S3Error::Status(describe(status, &answer))) }
     }
 
@@ -114,13 +114,12 @@ impl S3Object {
         self.send("DELETE", None, Vec::new()).await.map(drop)
     }
 
-    /// Returns the response's status, ETag and body.
     pub(crate) async fn send(
         &self,
         method: &str,
         condition: Option<(&'static str, &str)>,
         body: Vec<u8>,
-    ) -> Result<(StatusCode, Option<String>, Bytes), HttpError> {
+    ) -> Result<S3Response, HttpError> {
         let mut request = self.http.build(self.http.request(method, &self.path, &[]), body.into())?;
         if let Some((name, value)) = condition {
             let headers = request.headers_mut();
@@ -131,11 +130,7 @@ impl S3Object {
     }
 
     /// Reads the object unless its ETag is `etag`. Hayloft waits up to `seconds` for it to change; other stores answer at once.
-    pub(crate) async fn get_changed(
-        &self,
-        etag: &str,
-        seconds: u64,
-    ) -> Result<(StatusCode, Option<String>, Bytes), HttpError> {
+    pub(crate) async fn get_changed(&self, etag: &str, seconds: u64) -> Result<S3Response, HttpError> {
         let request = self.http.request("GET", &self.path, &[]);
         let request = request.header(IF_NONE_MATCH, etag).header("x-hayloft-wait", seconds);
         let request = self.http.build(request, Bytes::new())?;
@@ -143,11 +138,7 @@ impl S3Object {
         self.exchange(request, Limits { timeout, ..self.limits }).await
     }
 
-    async fn exchange(
-        &self,
-        request: Request<Bytes>,
-        limits: Limits,
-    ) -> Result<(StatusCode, Option<String>, Bytes), HttpError> {
+    async fn exchange(&self, request: Request<Bytes>, limits: Limits) -> Result<S3Response, HttpError> {
         let response = self.http.send(request, limits).await?;
         Ok((response.status(), http::header(&response, "etag"), response.into_body()))
     }

@@ -159,10 +159,10 @@ impl Fleet {
             },
             Err(error) => format!("cannot be watched: {error}"),
         };
-        let Some(i) = self.running.iter().position(|daemon| daemon.name == name) else {
+        let index = self.running.iter().position(|daemon| daemon.name == name);
+        let Some(path) = index.and_then(|i| self.running.remove(i).log) else {
             return format!("{name} {how}.");
         };
-        let Some(path) = self.running.remove(i).log else { return format!("{name} {how}.") };
         let log = path.display();
         match tail(&path) {
             Ok(lines) if lines.is_empty() => format!("{name} {how}; {log} is empty."),

@@ -346,9 +346,7 @@ impl<V: Stamped> Proposer<V> {
     fn prepared(&mut self) -> Next {
         match self.tracker.state() {
             QuorumState::Reached => self.promised(),
-            QuorumState::Pending if self.settled() == QuorumState::Reached && self.declined() => {
-                self.declines()
-            }
+            QuorumState::Pending if self.is_settled() && self.declined() => self.declines(),
             QuorumState::Pending => Next::Wait,
             QuorumState::Impossible if self.declined() => match self.settled() {
                 QuorumState::Reached => self.declines(),
@@ -359,11 +357,7 @@ impl<V: Stamped> Proposer<V> {
                     Next::Again
                 }
             },
-            QuorumState::Impossible if self.refused.is_empty() => {
-                self.stage = Stage::Idle;
-                Next::NoQuorum
-            }
-            QuorumState::Impossible => self.restart(),
+            QuorumState::Impossible => self.quorum_missed(),
         }
     }
 
@@ -459,9 +453,7 @@ impl<V: Stamped> Proposer<V> {
             Condition::Fails if !promised => self.finish(End::Failed),
             // If a node may hold an earlier attempt, that attempt could still take effect. The failure is then final only after a higher
             // ballot has been accepted.
-            Condition::Fails if self.tried.is_empty() && self.settled() == QuorumState::Reached => {
-                self.finish(End::Failed)
-            }
+            Condition::Fails if self.tried.is_empty() && self.is_settled() => self.finish(End::Failed),
             Condition::Fails if self.row.is_some() && has_token => self.again(true),
             Condition::Fails if self.row.is_some() => self.accepting(Accept::Same),
             // The row that the earlier attempt saw has since been deleted, and its tombstone garbage collected.
@@ -546,14 +538,19 @@ impl<V: Stamped> Proposer<V> {
                 if self.tracker.state() != QuorumState::Impossible {
                     return Next::Wait;
                 }
-                if self.refused.is_empty() {
-                    self.stage = Stage::Idle;
-                    return Next::NoQuorum;
-                }
-                self.restart()
+                self.quorum_missed()
             }
             Stage::Idle | Stage::Evaluating { .. } | Stage::Finished => Next::Wait,
         }
+    }
+
+    /// Ends an attempt that cannot reach a quorum. A higher ballot helps only if some node refused this one.
+    fn quorum_missed(&mut self) -> Next {
+        if self.refused.is_empty() {
+            self.stage = Stage::Idle;
+            return Next::NoQuorum;
+        }
+        self.restart()
     }
 
     /// Abandons the current attempt, for example because it was refused or the layout changed.

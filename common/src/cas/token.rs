@@ -19,9 +19,8 @@ pub struct IdempotencyToken(u64);
 impl IdempotencyToken {
     /// Derives the token from `call`, which must be unique to the request and the same in each of its retries.
     pub fn of(call: &[u8]) -> Self {
-        let mut number = [0; 8];
-        number.copy_from_slice(&Hash::of(call).0[..8]);
-        Self(u64::from_le_bytes(number) & TOKEN_BITS)
+        let hash = Hash::of(call);
+        Self(u64::from_le_bytes(std::array::from_fn(|at| hash.0[at])) & TOKEN_BITS)
     }
 
     /// Embeds the token in `ballot`.

@@ -36,12 +36,8 @@ impl<'de> Reader<'de> {
     /// A reader that rejects unknown fields.
     pub fn strict(bytes: &'de [u8]) -> Self {
         let parser = rmp_serde::Deserializer::from_read_ref(bytes);
-        Self {
-            parser,
-            heads: Heads { max_count: bytes.len() },
-            strict_types: None,
-            container: Container::default(),
-        }
+        let heads = Heads { max_count: bytes.len() };
+        Self { parser, heads, strict_types: None, container: Container::default() }
     }
 
     /// A reader that skips unknown trailing fields, except in the structs named by `strict_types` and in anything nested in them.
@@ -168,11 +164,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         visitor.visit_unit()
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        visitor: V,
-    ) -> Result<V::Value, Error> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_newtype_struct(self)
     }
 

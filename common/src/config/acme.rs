@@ -10,9 +10,7 @@ const MAX_NAMES: usize = 100;
 pub(super) fn check(s3: &S3ApiConfig, check: &mut Check<'_>) {
     const NAMES: &str = "s3_api.acme_names";
     check.path("s3_api.acme_state_dir", &s3.acme_state_dir);
-    if let Some(file) = &s3.acme_ca_file {
-        check.path("s3_api.acme_ca_file", file);
-    }
+    check.optional_path("s3_api.acme_ca_file", s3.acme_ca_file.as_deref());
     let names = &s3.acme_names;
     if names.is_empty() {
         return;

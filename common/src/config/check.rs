@@ -4,8 +4,7 @@ use super::environment::Origin;
 use super::keys;
 use super::problem::Problem;
 use super::rpc_secret::{RpcSecret, RpcSecretError};
-use super::secret::Source;
-use super::secret::{EnvVars, Secret};
+use super::secret::{EnvVars, Secret, Source};
 use std::net::SocketAddr;
 use std::path::Path;
 use toml::Spanned;
@@ -46,7 +45,8 @@ impl Check<'_> {
     }
 
     /// Checks a listen address, which must not conflict with that of another key.
-    pub(super) fn bind_addr(&mut self, path: &str, addr: &str) {
+    pub(super) fn bind_addr(&mut self, path: &str, addr: Option<&str>) {
+        let Some(addr) = addr else { return };
         let Ok(parsed) = addr.parse::<SocketAddr>() else {
             let text = format!(
                 "`{addr}` is not a valid listen address: use IP:PORT, such as \"[::]:3900\" or \"127.0.0.1:3900\""
@@ -75,6 +75,19 @@ impl Check<'_> {
         false
     }
 
+    pub(super) fn optional_path(&mut self, key: &str, path: Option<&Path>) {
+        if let Some(path) = path {
+            self.path(key, path);
+        }
+    }
+
+    pub(super) fn http_url(&mut self, key: &str, url: Option<&str>) {
+        if let Some(url) = url.filter(|url| !url.starts_with("https://") && !url.starts_with("http://")) {
+            let text = format!("`{url}` is not an HTTP(S) URL: it must start with `https://` or `http://`");
+            self.fail(key, text);
+        }
+    }
+
     /// Resolves a secret, and records any problem.
     pub(super) fn secret(&mut self, path: &str, source: &Source<'_>) -> Option<String> {
         if source.file.is_some_and(|file| !self.path(&format!("{path}_file"), file)) {
@@ -96,9 +109,7 @@ impl Check<'_> {
         file: Option<&Path>,
         roster_file: Option<&Path>,
     ) -> Option<RpcSecret> {
-        if let Some(path) = roster_file {
-            self.path("roster_file", path);
-        }
+        self.optional_path("roster_file", roster_file);
         let before = self.problems.len();
         let source = Source { key: "rpc_secret", env: "HAYLOFT_RPC_SECRET", inline, file };
         let Some(text) = self.secret("rpc_secret", &source) else {

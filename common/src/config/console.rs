@@ -38,17 +38,9 @@ impl ConsoleConfig {
     }
 
     pub(super) fn complete(&mut self, check: &mut Check<'_>) {
-        if let Some(addr) = &self.bind_addr {
-            check.bind_addr("console.bind_addr", addr);
-        }
-        let urls = [("public_url", &self.public_url), ("oidc_issuer", &self.oidc_issuer)];
-        for (key, url) in urls.into_iter().filter_map(|(key, url)| Some((key, url.as_ref()?))) {
-            if !is_http_url(url) {
-                let text =
-                    format!("`{url}` is not an HTTP(S) URL: it must start with `https://` or `http://`");
-                check.fail(&format!("console.{key}"), text);
-            }
-        }
+        check.bind_addr("console.bind_addr", self.bind_addr.as_deref());
+        check.http_url("console.public_url", self.public_url.as_deref());
+        check.http_url("console.oidc_issuer", self.oidc_issuer.as_deref());
         let source = Source {
             key: "oidc_client_secret",
             env: "HAYLOFT_OIDC_CLIENT_SECRET",
@@ -61,8 +53,4 @@ impl ConsoleConfig {
             check.fail("console.oidc_issuer", text.into());
         }
     }
-}
-
-pub(super) fn is_http_url(url: &str) -> bool {
-    url.starts_with("https://") || url.starts_with("http://")
 }

@@ -2,7 +2,7 @@
 
 use super::acme;
 use super::check::Check;
-use super::console::{ConsoleConfig, is_http_url};
+use super::console::ConsoleConfig;
 use super::file::{File, parse};
 use super::known::KnownKeys;
 use super::log::{LogConfig, TraceConfig};
@@ -28,7 +28,6 @@ use std::time::Duration;
 #[serde(deny_unknown_fields)]
 pub struct GatewayConfig {
     /// The gateway's zone, whose replicas it prefers. If unset, it prefers those with the lowest round-trip time.
-    #[serde(default)]
     pub zone: Option<String>,
     /// Storage nodes to dial at start; the rest is learned from them. At least one.
     pub storage_peers: Vec<Peer>,
@@ -37,13 +36,10 @@ pub struct GatewayConfig {
     /// A file that holds the secret.
     rpc_secret_file: Option<PathBuf>,
     /// The signed list of members, which the daemon keeps up to date. With it, no secret is needed.
-    #[serde(default)]
     pub roster_file: Option<PathBuf>,
     /// The limits for traffic to other zones. None: see [`super::bandwidth::path`].
-    #[serde(default)]
     pub bandwidth_file: Option<PathBuf>,
     /// Where the gateway keeps its key, so that its id stays the same. None: a new one at each start.
-    #[serde(default)]
     pub identity_file: Option<PathBuf>,
     /// Bytes of a block of new objects, before compression: 64 KiB to 16 MiB.
     #[serde(default = "default_block_size", deserialize_with = "de_usize")]
@@ -71,10 +67,8 @@ pub struct GatewayConfig {
     #[serde(default)]
     trusted_proxies: Vec<String>,
     /// A file that gets one JSON line for each request, or `-` for standard output. None: no access log.
-    #[serde(default)]
     pub access_log: Option<PathBuf>,
     /// A path at which a copy of the recovery key may exist. The cluster status warns while it does.
-    #[serde(default)]
     pub recovery_key_file: Option<PathBuf>,
     /// The S3 port.
     #[serde(default)]
@@ -286,12 +280,10 @@ impl<'de> Deserialize<'de> for Compression {
             }
 
             fn visit_i64<E: de::Error>(self, level: i64) -> Result<Compression, E> {
-                let out = || E::invalid_value(de::Unexpected::Signed(level), &self);
-                i32::try_from(level)
-                    .ok()
-                    .filter(|level| (-99..=22).contains(level))
-                    .map(Compression::Level)
-                    .ok_or_else(out)
+                match level {
+                    -99..=22 => Ok(Compression::Level(level as i32)),
+                    _ => Err(E::invalid_value(de::Unexpected::Signed(level), &self)),
+                }
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Compression, E> {
@@ -334,36 +326,10 @@ impl GatewayConfig {
     }
 
     /// The smallest configuration, with every default: for simulators and tests.
+    #[expect(clippy::expect_used, reason = "the constant text has every required key")]
     pub fn new(storage_peers: Vec<Peer>, rpc_secret: RpcSecret) -> Self {
-        Self {
-            zone: None,
-            storage_peers,
-            rpc_secret: None,
-            rpc_secret_file: None,
-            roster_file: None,
-            bandwidth_file: None,
-            identity_file: None,
-            block_size: default_block_size(),
-            inline_max: default_inline_max(),
-            compression_level: Compression::default(),
-            block_ram_buffer_max: default_block_ram(),
-            block_relay: BlockRelay::default(),
-            consistency_mode: ConsistencyMode::default(),
-            allow_world_readable_secrets: false,
-            trusted_proxies: Vec::new(),
-            access_log: None,
-            recovery_key_file: None,
-            s3_api: S3ApiConfig::default(),
-            s3_web: S3WebConfig::default(),
-            k2v_api: K2vApiConfig::default(),
-            admin: GatewayAdmin::default(),
-            console: ConsoleConfig::default(),
-            limits: LimitsConfig::default(),
-            cache: CacheConfig::default(),
-            log: LogConfig::default(),
-            trace: TraceConfig::default(),
-            resolved_rpc_secret: Some(rpc_secret),
-        }
+        let defaults: Self = toml::from_str("storage_peers = []").expect("a minimal configuration");
+        Self { storage_peers, resolved_rpc_secret: Some(rpc_secret), ..defaults }
     }
 
     /// The cluster's secret; `None` only with `roster_file`.
@@ -409,23 +375,10 @@ impl GatewayConfig {
 
     fn check_s3(&self, check: &mut Check<'_>) {
         let s3 = &self.s3_api;
-        check.bind_addr("s3_api.api_bind_addr", &s3.api_bind_addr);
-        let region_ok = |region: &str| {
-            !region.is_empty()
-                && region.len() <= 64
-                && region.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
-        };
-        if !region_ok(&s3.s3_region) {
-            check.fail(
-                "s3_api.s3_region",
-                format!("`{}` is not a valid region: use only letters, digits, - and _", s3.s3_region),
-            );
-        }
-        for region in s3.extra_regions.iter().filter(|region| !region_ok(region)) {
-            check.fail(
-                "s3_api.extra_regions",
-                format!("`{region}` is not a valid region: use only letters, digits, - and _"),
-            );
+        check.bind_addr("s3_api.api_bind_addr", Some(&s3.api_bind_addr));
+        check_region(check, "s3_api.s3_region", &s3.s3_region);
+        for region in &s3.extra_regions {
+            check_region(check, "s3_api.extra_regions", region);
         }
         if let Some(domain) = &s3.root_domain
             && domain.trim_matches('.').is_empty()
@@ -440,22 +393,21 @@ impl GatewayConfig {
                 format!("`{proxy}` is not an IP address or CIDR range, such as 192.0.2.7 or 192.0.2.0/24");
             check.fail("trusted_proxies", text);
         }
-        if let Some(url) = s3.public_url.as_ref().filter(|url| !is_http_url(url)) {
-            let text = format!("`{url}` is not an HTTP(S) URL: it must start with `https://` or `http://`");
-            check.fail("s3_api.public_url", text);
-        }
+        check.http_url("s3_api.public_url", s3.public_url.as_deref());
         acme::check(s3, check);
+        let missing = |key: &str| format!("`{key}` is missing: TLS needs both a certificate and a key");
         match (&s3.tls_cert, &s3.tls_key) {
-            (Some(_), None) => check.fail(
-                "s3_api.tls_cert",
-                "`tls_key` is missing: TLS needs both a certificate and a key".into(),
-            ),
-            (None, Some(_)) => check.fail(
-                "s3_api.tls_key",
-                "`tls_cert` is missing: TLS needs both a certificate and a key".into(),
-            ),
+            (Some(_), None) => check.fail("s3_api.tls_cert", missing("tls_key")),
+            (None, Some(_)) => check.fail("s3_api.tls_key", missing("tls_cert")),
             _ => {}
         }
+    }
+}
+
+fn check_region(check: &mut Check<'_>, key: &str, region: &str) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+    if !(1..=64).contains(&region.len()) || !region.bytes().all(is_allowed) {
+        check.fail(key, format!("`{region}` is not a valid region: use only letters, digits, - and _"));
     }
 }
 
@@ -510,27 +462,15 @@ impl File for GatewayConfig {
         }
         self.check_sizes(check);
         self.check_s3(check);
-        for (key, file) in [
-            ("identity_file", &self.identity_file),
-            ("s3_api.tls_cert", &self.s3_api.tls_cert),
-            ("s3_api.tls_key", &self.s3_api.tls_key),
-            ("bandwidth_file", &self.bandwidth_file),
-            ("access_log", &self.access_log),
-            ("recovery_key_file", &self.recovery_key_file),
-        ] {
-            if let Some(file) = file {
-                check.path(key, file);
-            }
-        }
-        if let Some(addr) = &self.s3_web.bind_addr {
-            check.bind_addr("s3_web.bind_addr", addr);
-        }
-        if let Some(addr) = &self.k2v_api.api_bind_addr {
-            check.bind_addr("k2v_api.api_bind_addr", addr);
-        }
-        if let Some(addr) = &self.admin.api_bind_addr {
-            check.bind_addr("admin.api_bind_addr", addr);
-        }
+        check.optional_path("identity_file", self.identity_file.as_deref());
+        check.optional_path("s3_api.tls_cert", self.s3_api.tls_cert.as_deref());
+        check.optional_path("s3_api.tls_key", self.s3_api.tls_key.as_deref());
+        check.optional_path("bandwidth_file", self.bandwidth_file.as_deref());
+        check.optional_path("access_log", self.access_log.as_deref());
+        check.optional_path("recovery_key_file", self.recovery_key_file.as_deref());
+        check.bind_addr("s3_web.bind_addr", self.s3_web.bind_addr.as_deref());
+        check.bind_addr("k2v_api.api_bind_addr", self.k2v_api.api_bind_addr.as_deref());
+        check.bind_addr("admin.api_bind_addr", self.admin.api_bind_addr.as_deref());
         self.log.check(check);
         self.trace.check(check);
         self.console.complete(check);

@@ -12,16 +12,12 @@ use std::collections::BTreeMap;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Deserializer};
 
+const REPLICATION_HINT: &str =
+    "it is part of the layout; set it with `hayloft layout config --replication-factor N`";
 /// Keys that people expect, mostly from Garage's file, and what to do instead.
 const HINTS: [(&str, &str); 10] = [
-    (
-        "replication_factor",
-        "it is part of the layout; set it with `hayloft layout config --replication-factor N`",
-    ),
-    (
-        "replication_mode",
-        "it is part of the layout; set it with `hayloft layout config --replication-factor N`",
-    ),
+    ("replication_factor", REPLICATION_HINT),
+    ("replication_mode", REPLICATION_HINT),
     ("db_engine", "Hayloft has only one metadata engine; remove the key"),
     ("lmdb_map_size", "Hayloft has only one metadata engine; remove the key, or set `meta_cache_size`"),
     ("use_local_tz", "lifecycle rules always use UTC; remove the key"),

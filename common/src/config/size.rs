@@ -4,7 +4,7 @@
 //! number is bytes. Durations: `ms s m h d w` or their names, also combined ("1h30m"); a bare number is seconds. Both take a decimal fraction
 //! ("1.5G"). Whatever parses also prints, and parses back to the same value.
 
-use serde::{Deserialize, Deserializer, de};
+use serde::{Deserializer, de};
 use std::fmt;
 use std::time::Duration;
 
@@ -256,15 +256,9 @@ pub fn de_duration<'de, D: Deserializer<'de>>(d: D) -> Result<Duration, D::Error
     d.deserialize_any(Units(millis, DURATION)).map(Duration::from_millis)
 }
 
-/// For serde: a size in bytes, or none.
+/// For serde: an optional size in bytes. TOML has no null, so a key that is present has a value.
 pub fn de_option_size<'de, D: Deserializer<'de>>(d: D) -> Result<Option<u64>, D::Error> {
-    struct Wrapped(u64);
-    impl<'de> Deserialize<'de> for Wrapped {
-        fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
-            de_size(d).map(Self)
-        }
-    }
-    Ok(Option::<Wrapped>::deserialize(d)?.map(|size| size.0))
+    de_size(d).map(Some)
 }
 
 #[cfg(test)]

@@ -5,8 +5,7 @@ use super::data_dir::{self, DataDir, Preallocate};
 use super::file::{File, parse};
 use super::known::KnownKeys;
 use super::log::{LogConfig, TraceConfig};
-use super::peer;
-use super::peer::Peer;
+use super::peer::{self, Peer};
 use super::problem::{ConfigError, Problem};
 use super::reload::Loaded;
 use super::rpc_secret::RpcSecret;
@@ -44,16 +43,13 @@ pub struct StorageConfig {
     /// A file that holds the secret.
     rpc_secret_file: Option<PathBuf>,
     /// The signed list of members, which the daemon keeps up to date. With it, no secret is needed.
-    #[serde(default)]
     pub roster_file: Option<PathBuf>,
     /// The limits for traffic to other zones. None: see [`super::bandwidth::path`].
-    #[serde(default)]
     pub bandwidth_file: Option<PathBuf>,
     /// The address for peers and gateways.
     #[serde(default = "default_rpc_bind")]
     pub rpc_bind_addr: String,
     /// `host:port` at which others reach this node; may be a DNS name. None: the bind address.
-    #[serde(default)]
     pub rpc_public_addr: Option<String>,
     /// Lets local processes of the same user connect through an unencrypted Unix socket. If off, they use TCP like remote peers.
     #[serde(default = "yes")]
@@ -74,7 +70,6 @@ pub struct StorageConfig {
     #[serde(default)]
     pub workers: WorkerSettings,
     /// Where metadata snapshots go; `snapshots` under `metadata_dir` if not given.
-    #[serde(default)]
     pub metadata_snapshots_dir: Option<PathBuf>,
     #[serde(default)]
     pub log: LogConfig,
@@ -150,30 +145,16 @@ impl StorageConfig {
     }
 
     /// The smallest configuration, with every default: for simulators and tests.
+    #[expect(clippy::expect_used, reason = "the constant text has every required key")]
     pub fn new(metadata_dir: &Path, data_dir: &Path, rpc_secret: RpcSecret) -> Self {
+        let defaults: Self =
+            toml::from_str("metadata_dir = ''\ndata_dir = []").expect("a minimal configuration");
+        let data_dir = vec![DataDir::new(data_dir)];
         Self {
             metadata_dir: metadata_dir.into(),
-            data_dir: vec![DataDir::new(data_dir)],
-            metadata_fsync: true,
-            data_fsync: true,
-            data_preallocate: Preallocate::default(),
-            meta_cache_size: default_meta_cache(),
-            rpc_secret: None,
-            rpc_secret_file: None,
-            roster_file: None,
-            bandwidth_file: None,
-            rpc_bind_addr: default_rpc_bind(),
-            rpc_public_addr: None,
-            rpc_local_socket: true,
-            rpc_bridge: true,
-            bootstrap_peers: Vec::new(),
-            allow_world_readable_secrets: false,
-            admin: StorageAdmin::default(),
-            workers: WorkerSettings::default(),
-            metadata_snapshots_dir: None,
-            log: LogConfig::default(),
-            trace: TraceConfig::default(),
+            data_dir,
             resolved_rpc_secret: Some(rpc_secret),
+            ..defaults
         }
     }
 
@@ -233,23 +214,17 @@ impl File for StorageConfig {
             check.fail("metadata_dir", "the path is empty".into());
         }
         check.path("metadata_dir", &self.metadata_dir);
-        if let Some(dir) = &self.metadata_snapshots_dir {
-            check.path("metadata_snapshots_dir", dir);
-        }
-        if let Some(file) = &self.bandwidth_file {
-            check.path("bandwidth_file", file);
-        }
+        check.optional_path("metadata_snapshots_dir", self.metadata_snapshots_dir.as_deref());
+        check.optional_path("bandwidth_file", self.bandwidth_file.as_deref());
         data_dir::check(&self.data_dir, &self.metadata_dir, check);
         check.range("meta_cache_size", self.meta_cache_size, 8 << 20, 1 << 40, format_size);
-        check.bind_addr("rpc_bind_addr", &self.rpc_bind_addr);
+        check.bind_addr("rpc_bind_addr", Some(&self.rpc_bind_addr));
         if let Some(addr) = &self.rpc_public_addr
             && !peer::is_host_port(addr)
         {
             check.fail("rpc_public_addr", format!("`{addr}` is not HOST:PORT"));
         }
-        if let Some(addr) = &self.admin.api_bind_addr {
-            check.bind_addr("admin.api_bind_addr", addr);
-        }
+        check.bind_addr("admin.api_bind_addr", self.admin.api_bind_addr.as_deref());
         self.workers.check(self.is_loopback_only(), check);
         self.log.check(check);
         self.trace.check(check);

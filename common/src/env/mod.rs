@@ -18,7 +18,6 @@ mod real_net;
 mod socket;
 mod tasks;
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! The task seam: every task and every piece of blocking work of a node starts here, so that a
 //! simulated crash can drop all of them.
 
-use std::future::Future;
 use std::pin::Pin;
 
 /// A task's future.

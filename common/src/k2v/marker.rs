@@ -84,9 +84,8 @@ impl Marker {
     }
 
     /// Records an item as the most recently delivered, and evicts the oldest if there are too many.
-    pub fn mark_seen(&mut self, sort_key: &[u8], context: Context) {
+    pub fn mark_seen(&mut self, sort_key: &[u8], mut context: Context) {
         let old = self.seen.iter().position(|seen| seen.sort_key == sort_key);
-        let mut context = context;
         if let Some(old) = old {
             context.merge(&self.seen.remove(old).context);
         }

@@ -150,17 +150,12 @@ impl ActiveLayout {
 
     /// Whether a node has a role in a live or queued layout.
     pub fn has_role(&self, node: NodeId) -> bool {
-        self.old
-            .iter()
-            .chain([&self.current])
-            .chain(&self.queued)
-            .any(|layout| layout.roles.contains_key(&node))
+        self.live().chain(&self.queued).any(|layout| layout.roles.contains_key(&node))
     }
 
     /// Whether a node holds `partition` in any live layout: it accepts writes for it.
     pub fn holds(&self, node: NodeId, partition: Partition) -> bool {
-        let in_layout = |layout: &Layout| layout.holds(node, partition);
-        in_layout(&self.current) || self.old.as_ref().is_some_and(in_layout)
+        self.live().any(|layout| layout.holds(node, partition))
     }
 
     /// The layouts that writes go to: the old one during a change, and the current one.
@@ -212,16 +207,14 @@ impl ActiveLayout {
         if self.is_empty() {
             return self.replace(next);
         }
-        let set_since = self.sets_since(&next);
-        Self {
-            epoch: self.next_epoch(),
-            phase: Phase::Introduced,
-            old: Some(self.current.clone()),
-            current: next,
-            set_since,
-            ..self.clone()
-        }
-        .following(self)
+        self.changing_to(next).following(self)
+    }
+
+    /// The first epoch of the change to `next`, not yet validated.
+    fn changing_to(&self, next: Layout) -> Self {
+        let (epoch, set_since) = (self.next_epoch(), self.sets_since(&next));
+        let old = Some(self.current.clone());
+        Self { epoch, phase: Phase::Introduced, old, current: next, set_since, ..self.clone() }
     }
 
     /// The next epoch, in which `next` waits for the change under way to end.
@@ -257,17 +250,8 @@ impl ActiveLayout {
             Phase::Stable => {
                 let (first, rest) =
                     self.queued.split_first().ok_or_else(|| InvalidLayout("no layout is queued".into()))?;
-                let set_since = self.sets_since(first);
-                Self {
-                    epoch: self.next_epoch(),
-                    phase: Phase::Introduced,
-                    old: Some(self.current.clone()),
-                    current: first.clone(),
-                    queued: rest.to_vec(),
-                    skipped: BTreeSet::new(),
-                    set_since,
-                }
-                .following(self)
+                let next = self.changing_to(first.clone());
+                Self { queued: rest.to_vec(), skipped: BTreeSet::new(), ..next }.following(self)
             }
         }
     }
@@ -377,7 +361,7 @@ impl ActiveLayout {
         if self.epoch <= earlier.epoch {
             return self == earlier;
         }
-        let mut known = self.old.iter().chain([&self.current]).chain(&self.queued);
+        let mut known = self.live().chain(&self.queued);
         let stage = |layout: &Self| match layout.phase {
             Phase::Introduced => (layout.current.version, 0),
             Phase::Synced => (layout.current.version, 1),

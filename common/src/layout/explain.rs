@@ -7,6 +7,7 @@ use super::solve::Problem;
 use crate::id::NodeId;
 use crate::schema::StorageClass;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// Below this partition size (100 MB) the split into partitions is too fine for the capacity: nodes differ
 /// notably in how full they are.
@@ -59,7 +60,7 @@ pub struct Statistics {
 }
 
 /// The numbers of one zone.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ZoneStatistics {
     pub name: String,
@@ -116,34 +117,22 @@ fn zone_statistics(layout: &Layout, problem: &Problem, held: &[Vec<u16>]) -> Vec
             witness: role.witness,
         });
     }
-    let mut unique = vec![0; problem.zones.len()];
+    let empty_zone = |name: &String| ZoneStatistics { name: name.clone(), ..ZoneStatistics::default() };
+    let mut zones: Vec<ZoneStatistics> = problem.zones.iter().map(empty_zone).collect();
     for (copies, held) in layout.assignment.iter().zip(held) {
         for &node in copies {
             nodes[usize::from(node)].stored_partitions += 1;
             nodes[usize::from(node)].new_partitions += usize::from(!held.contains(&node));
         }
-        let mut zones: Vec<usize> = copies.iter().map(|&node| problem.zone[usize::from(node)]).collect();
-        zones.sort_unstable();
-        zones.dedup();
-        for zone in zones {
-            unique[zone] += 1;
+        let touched: BTreeSet<usize> = copies.iter().map(|&node| problem.zone[usize::from(node)]).collect();
+        for zone in touched {
+            zones[zone].unique_partitions += 1;
         }
     }
     for node in nodes.iter_mut().filter(|node| !node.witness) {
         node.usable_capacity = node.stored_partitions as u64 * size;
     }
 
-    let mut zones: Vec<ZoneStatistics> = Vec::with_capacity(problem.zones.len());
-    for (name, unique_partitions) in problem.zones.iter().zip(unique) {
-        zones.push(ZoneStatistics {
-            name: name.clone(),
-            total_capacity: 0,
-            usable_capacity: 0,
-            unique_partitions,
-            total_replicated_partitions: 0,
-            nodes: Vec::new(),
-        });
-    }
     for (node, &zone) in nodes.into_iter().zip(&problem.zone) {
         let zone = &mut zones[zone];
         zone.total_capacity = zone.total_capacity.saturating_add(node.total_capacity);

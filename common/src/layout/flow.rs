@@ -99,18 +99,15 @@ impl Network {
             }
         }
         let reach = distance[sink];
-        if reach == i32::MAX {
-            for (potential, distance) in potential.iter_mut().zip(distance) {
-                if distance == i32::MAX {
-                    *potential += BEYOND_CUT;
-                }
-            }
-            return false;
-        }
+        let is_reachable = reach != i32::MAX;
         for (potential, distance) in potential.iter_mut().zip(distance) {
-            *potential += distance.min(reach);
+            if is_reachable {
+                *potential += distance.min(reach);
+            } else if distance == i32::MAX {
+                *potential += BEYOND_CUT;
+            }
         }
-        true
+        is_reachable
     }
 
     fn is_tight(&self, arc: usize, potential: &[i32]) -> bool {

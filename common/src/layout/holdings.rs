@@ -20,27 +20,21 @@ use crate::codec::Format;
 use crate::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// What a node holds of a partition.
+/// What a node holds of a partition. The numbers are stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PartitionState {
-    /// Nothing.
-    None,
+    None = 0,
     /// The node accepts writes and serves reads.
-    Member,
+    Member = 1,
     /// Rows to be dropped.
-    Leftover,
+    Leftover = 2,
     /// Rows to be dropped, and to be pulled again from others.
-    Lost,
+    Lost = 3,
 }
 
 impl PartitionState {
     fn byte(self) -> u8 {
-        match self {
-            Self::None => 0,
-            Self::Member => 1,
-            Self::Leftover => 2,
-            Self::Lost => 3,
-        }
+        self as u8
     }
 
     /// An unknown value decodes as lost, so that the data is not trusted.

@@ -90,12 +90,8 @@ pub fn waits_for(active: &ActiveLayout, acks: &Acks) -> Vec<Wait> {
         };
         Some(Wait { node, reason })
     };
-    active
-        .storage_nodes()
-        .into_iter()
-        .filter(|node| !active.skipped.contains(node))
-        .filter_map(wait)
-        .collect()
+    let awaited = active.storage_nodes().into_iter().filter(|node| !active.skipped.contains(node));
+    awaited.filter_map(wait).collect()
 }
 
 /// Whether the next phase may begin ([`ActiveLayout::next_phase`]); when stable, whether a layout is queued. `down`: nodes that have been silent for

@@ -142,23 +142,14 @@ impl Proposer {
         }
         self.acceptors = acceptors(&self.committed, &self.value);
         self.stage = Stage::Preparing;
-        self.reset_tracker();
-    }
-
-    fn reset_tracker(&mut self) {
         self.tracker = tracker(&self.acceptors);
     }
 
     /// Handles the reply of `node` to the *prepare* that carried `ballot`.
     pub fn on_prepare(&mut self, node: NodeId, ballot: Ballot, reply: PrepareReply) -> Step {
-        if let PrepareReply::Decided(layout) = reply {
-            return self.decided(layout);
-        }
-        if ballot != self.ballot || self.stage != Stage::Preparing {
-            return Step::Wait;
-        }
         match reply {
             PrepareReply::Decided(layout) => self.decided(layout),
+            _ if ballot != self.ballot || self.stage != Stage::Preparing => Step::Wait,
             PrepareReply::Behind { .. } => Step::SendLearn(node),
             PrepareReply::Outbid { promised } => self.outbid_by(node, promised),
             PrepareReply::Promise { accepted } => {
@@ -189,20 +180,15 @@ impl Proposer {
             }
         }
         self.stage = Stage::Accepting;
-        self.reset_tracker();
+        self.tracker = tracker(&self.acceptors);
         Step::Accept
     }
 
     /// Handles the reply of `node` to the *accept* that carried `ballot`.
     pub fn on_accept(&mut self, node: NodeId, ballot: Ballot, reply: AcceptReply) -> Step {
-        if let AcceptReply::Decided(layout) = reply {
-            return self.decided(layout);
-        }
-        if ballot != self.ballot || self.stage != Stage::Accepting {
-            return Step::Wait;
-        }
         match reply {
             AcceptReply::Decided(layout) => self.decided(layout),
+            _ if ballot != self.ballot || self.stage != Stage::Accepting => Step::Wait,
             AcceptReply::Behind { .. } => Step::SendLearn(node),
             AcceptReply::Outbid { promised } => self.outbid_by(node, promised),
             AcceptReply::Invalid { why } => {

@@ -52,17 +52,13 @@ impl Problem {
         for (node, &zone) in zone.iter().enumerate() {
             members[zone].push(node);
         }
-        let key = |bytes: &[u8]| {
-            Hash::of(bytes).0.iter().take(8).fold(0, |key, &byte| (key << 8) | u64::from(byte))
-        };
+        let key = |bytes: &[u8]| Hash::of(bytes).top64();
+        let capacity = |role: &Role| if role.witness { u64::MAX } else { role.capacity };
         Self {
             partitions: 1 << bits,
             copies: parameters.replication_factor,
             redundancy: parameters.effective_zone_redundancy(zones.len()),
-            capacity: roles
-                .values()
-                .map(|role| if role.witness { u64::MAX } else { role.capacity })
-                .collect(),
+            capacity: roles.values().map(capacity).collect(),
             min_size: vec![0; zones.len()],
             node_key: roles.keys().map(|node| key(node.as_bytes())).collect(),
             zone_key: zones.iter().map(|name| key(name.as_bytes())).collect(),

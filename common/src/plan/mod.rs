@@ -101,10 +101,8 @@ const CAVEATS: [&str; 2] = [
 
 /// Says which gateways and bridges the estimates include.
 fn network_caveat(PlanRequest { sites, off_site, .. }: &PlanRequest) -> String {
-    let (gateways, open) = (
-        sites.iter().filter(|site| !site.no_gateway).count(),
-        sites.iter().filter(|site| !site.no_open_port).count(),
-    );
+    let gateways = sites.iter().filter(|site| !site.no_gateway).count();
+    let open = sites.iter().filter(|site| !site.no_open_port).count();
     if gateways == sites.len() && open == sites.len() {
         return "The figures assume that every site has an open port and a gateway. If only one site has them, requests fail whenever \
                 that site is down, and repairs between the other sites share its uplink."

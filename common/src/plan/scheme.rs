@@ -40,11 +40,8 @@ impl Scheme {
             Self::Witness | Self::Coded | Self::ThreeCopies => 3,
             Self::FiveCopies => 5,
         };
-        Parameters {
-            replication_factor,
-            zone_redundancy: ZoneRedundancy::Maximum,
-            coding: self == Self::Coded,
-        }
+        let coding = self == Self::Coded;
+        Parameters { replication_factor, zone_redundancy: ZoneRedundancy::Maximum, coding }
     }
 
     pub(super) fn class(self) -> StorageClass {

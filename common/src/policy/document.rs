@@ -82,10 +82,8 @@ impl Policy {
             // The older version has no variables, so `${` would have a different meaning in it.
             Some(version) if version == "2008-10-17" && !contains(text, b"${") => {}
             Some(version) => {
-                return Err(PolicyError::new(
-                    "Version",
-                    format!("`{version}` is not supported; use `{VERSION}`"),
-                ));
+                let what = format!("`{version}` is not supported; use `{VERSION}`");
+                return Err(PolicyError::new("Version", what));
             }
             None if !contains(text, b"${") => {}
             None => return Err(PolicyError::new("Version", format!("is missing; use `{VERSION}`"))),
@@ -248,10 +246,8 @@ impl Principals {
         for (kind, names) in kinds {
             let at = format!("{at}.{kind}");
             if kind != "AWS" && kind != "CanonicalUser" {
-                return Err(PolicyError::new(
-                    &at,
-                    "only access keys are supported as principals, under `AWS`",
-                ));
+                let what = "only access keys are supported as principals, under `AWS`";
+                return Err(PolicyError::new(&at, what));
             }
             for name in texts(names, &at)? {
                 if name == "*" {
@@ -266,10 +262,9 @@ impl Principals {
             }
         }
         if keys.is_empty() {
-            Err(PolicyError::new(at, "at least one principal is required"))
-        } else {
-            Ok(Self::Keys(keys))
+            return Err(PolicyError::new(at, "at least one principal is required"));
         }
+        Ok(Self::Keys(keys))
     }
 }
 
@@ -350,10 +345,8 @@ impl Statement {
                 }
             }
             _ => {
-                return Err(PolicyError::new(
-                    &format!("{at}.Principal"),
-                    "exactly one of `Principal` and `NotPrincipal` is required",
-                ));
+                let what = "exactly one of `Principal` and `NotPrincipal` is required";
+                return Err(PolicyError::new(&format!("{at}.Principal"), what));
             }
         };
         let actions = PatternList::take(&mut fields, "Action", |text, at| {
@@ -471,11 +464,7 @@ impl Fields {
 
     /// Fails if any unparsed field remains.
     fn is_all(&self) -> Result<(), PolicyError> {
-        match self.left.first() {
-            None => Ok(()),
-            Some((name, _)) => {
-                Err(PolicyError::new(&self.at, format!("`{name}` is not a supported element")))
-            }
-        }
+        let Some((name, _)) = self.left.first() else { return Ok(()) };
+        Err(PolicyError::new(&self.at, format!("`{name}` is not a supported element")))
     }
 }

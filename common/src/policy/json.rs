@@ -1,5 +1,6 @@
 //! Strict JSON: keys keep their order, and a duplicate key is an error.
 
+use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use std::fmt;
 
@@ -52,12 +53,8 @@ impl<'de> Visitor<'de> for Reader {
         Ok(Json::Text(value.to_owned()))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Json, A::Error> {
-        let mut list = Vec::new();
-        while let Some(value) = from.next_element()? {
-            list.push(value);
-        }
-        Ok(Json::List(list))
+    fn visit_seq<A: SeqAccess<'de>>(self, from: A) -> Result<Json, A::Error> {
+        Vec::<Json>::deserialize(SeqAccessDeserializer::new(from)).map(Json::List)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Json, A::Error> {

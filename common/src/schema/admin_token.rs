@@ -63,10 +63,6 @@ impl Row for AdminTokenRow {
         self.scope.merge(&other.scope);
     }
 
-    fn stamp(&self) -> Option<Stamp> {
-        None
-    }
-
     fn is_live(&self) -> bool {
         !self.deleted
     }

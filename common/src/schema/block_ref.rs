@@ -10,7 +10,6 @@ use crate::codec::Format;
 use crate::hash::Hash;
 use crate::id::{BucketId, UploadId, VersionId};
 use crate::limits;
-use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,10 +107,6 @@ impl Row for BlockRefRow {
         if other.owner > self.owner {
             self.owner = other.owner.clone();
         }
-    }
-
-    fn stamp(&self) -> Option<Stamp> {
-        None
     }
 
     fn is_live(&self) -> bool {

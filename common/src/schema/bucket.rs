@@ -71,10 +71,6 @@ impl Row for BucketRow {
         self.quotas.merge(&other.quotas);
     }
 
-    fn stamp(&self) -> Option<Stamp> {
-        None
-    }
-
     fn is_live(&self) -> bool {
         !self.deleted
     }

@@ -47,10 +47,6 @@ impl Row for FloorRow {
         self.stamp = self.stamp.max(other.stamp);
     }
 
-    fn stamp(&self) -> Option<Stamp> {
-        None
-    }
-
     fn is_live(&self) -> bool {
         true
     }

@@ -8,7 +8,6 @@ use crate::codec::Format;
 use crate::id::BucketId;
 use crate::k2v::{Item, sealed_value};
 use crate::limits::{K2V_WRITERS, MAX_K2V_ITEM, MAX_K2V_KEY, MAX_K2V_ROW, MAX_K2V_VALUE};
-use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,10 +50,6 @@ impl Row for K2vItemRow {
 
     fn merge(&mut self, other: &Self) {
         self.item.merge(&other.item);
-    }
-
-    fn stamp(&self) -> Option<Stamp> {
-        None
     }
 
     fn is_live(&self) -> bool {

@@ -8,7 +8,6 @@ use crate::crdt::{Crdt, Lww, LwwMap};
 use crate::crypt::Sealed;
 use crate::env::Env;
 use crate::id::BucketId;
-use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -118,21 +117,13 @@ impl Row for KeyRow {
         Crdt::merge(&mut self.local_aliases, &other.local_aliases);
     }
 
-    fn stamp(&self) -> Option<Stamp> {
-        None
-    }
-
     fn is_live(&self) -> bool {
         !self.deleted
     }
 
     fn validate(&self) -> Result<(), RowError> {
         let t = Self::TABLE;
-        rule(
-            t,
-            !self.id.0.is_empty() && self.id.0.len() <= 128 && self.secret.len() <= 256,
-            "length of key",
-        )?;
+        rule(t, (1..=128).contains(&self.id.0.len()) && self.secret.len() <= 256, "length of key")?;
         let fields = [self.name.stamp, self.expires_ms.stamp, self.create_bucket.stamp];
         let maps = self.buckets.values().map(|b| b.stamp).chain(self.local_aliases.values().map(|a| a.stamp));
         rule(t, fields.into_iter().chain(maps).all(|s| s.is_valid()), "stamp too far in the future")

@@ -159,7 +159,9 @@ pub trait Row: Format + Clone + PartialEq + Send + Sync + 'static {
 
     /// For a last-writer-wins row, the stamp that a plain write must exceed to avoid `Outdated` (`common/docs/design.md`,
     /// "Consistency"). `None` for rows whose merge combines both sides.
-    fn stamp(&self) -> Option<Stamp>;
+    fn stamp(&self) -> Option<Stamp> {
+        None
+    }
 
     /// False for a tombstone.
     fn is_live(&self) -> bool;

@@ -283,28 +283,20 @@ impl Row for ObjectRow {
         rule(t, version.size <= limits::MAX_OBJECT_SIZE, "object size")?;
         let detail =
             version.detail.as_ref().ok_or(RowError::Rule { table: t.name(), rule: "detail missing" })?;
+        let fits_inline = version.size <= limits::MAX_INLINE as u64;
         match &detail.data {
-            ObjectData::Inline(data) if detail.sealed.is_some() => {
-                rule(t, data.is_empty() && version.size <= limits::MAX_INLINE as u64, "inline length")
+            ObjectData::Inline(data) => {
+                let expected = if detail.sealed.is_some() { 0 } else { version.size };
+                rule(t, fits_inline && data.len() as u64 == expected, "inline length")
             }
-            ObjectData::InlineBlock { entry, bytes } => rule(
-                t,
-                version.size <= limits::MAX_INLINE as u64
-                    && u64::from(entry.len) == version.size
-                    && bytes.len() == entry.stored_len(),
-                "inline length",
-            ),
-            ObjectData::Inline(data) => rule(
-                t,
-                data.len() <= limits::MAX_INLINE && data.len() as u64 == version.size,
-                "inline length",
-            ),
-            ObjectData::Blocks(blocks) => rule(
-                t,
-                blocks.len() <= limits::MAX_ROW_BLOCKS
-                    && blocks.iter().map(|b| u64::from(b.len)).sum::<u64>() == version.size,
-                "block list",
-            ),
+            ObjectData::InlineBlock { entry, bytes } => {
+                let lengths_match = u64::from(entry.len) == version.size && bytes.len() == entry.stored_len();
+                rule(t, fits_inline && lengths_match, "inline length")
+            }
+            ObjectData::Blocks(blocks) => {
+                let size: u64 = blocks.iter().map(|block| u64::from(block.len)).sum();
+                rule(t, blocks.len() <= limits::MAX_ROW_BLOCKS && size == version.size, "block list")
+            }
             ObjectData::Manifest { chunk_offsets, .. } => {
                 rule(t, !chunk_offsets.is_empty(), "empty manifest")
             }
@@ -356,10 +348,6 @@ impl Row for ManifestRow {
             self.sealed.clone_from(&other.sealed);
             self.blocks.clone_from(&other.blocks);
         }
-    }
-
-    fn stamp(&self) -> Option<Stamp> {
-        None
     }
 
     fn is_live(&self) -> bool {

@@ -27,32 +27,23 @@ pub fn whole(text: &[u8]) -> Vec<u8> {
 /// Splits a sort key into the plain key and the rest. `None` if it was not made by [`whole`].
 pub fn split(sort_key: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut out = Vec::with_capacity(sort_key.len());
-    let mut i = 0;
-    while i < sort_key.len() {
-        let byte = sort_key[i];
-        if byte != 0 {
-            out.push(byte);
-            i += 1;
-            continue;
+    let mut bytes = sort_key.iter();
+    loop {
+        match *bytes.next()? {
+            0 => match *bytes.next()? {
+                0xFF => out.push(0),
+                0x01 => return Some((out, bytes.as_slice())),
+                _ => return None,
+            },
+            byte => out.push(byte),
         }
-        match sort_key.get(i + 1) {
-            Some(0xFF) => out.push(0),
-            Some(0x01) => return Some((out, &sort_key[i + 2..])),
-            _ => return None,
-        }
-        i += 2;
     }
-    None
 }
 
 /// The first byte string above every string that begins with `prefix`; `None` if there is none.
 pub fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
-    let mut out = prefix.to_vec();
-    while let Some(last) = out.pop() {
-        if last < 0xFF {
-            out.push(last + 1);
-            return Some(out);
-        }
-    }
-    None
+    let last = prefix.iter().rposition(|byte| *byte < 0xFF)?;
+    let mut out = prefix[..=last].to_vec();
+    out[last] += 1;
+    Some(out)
 }

@@ -80,10 +80,6 @@ impl Row for UploadRow {
         }
     }
 
-    fn stamp(&self) -> Option<Stamp> {
-        None
-    }
-
     fn is_live(&self) -> bool {
         self.state != UploadState::Closed
     }

@@ -61,10 +61,8 @@ only_tagged!(BucketRow, AliasRow, AdminTokenRow);
 
 impl Tagged for BucketRow {
     fn visit_tags(&mut self, visit: Visit<'_>) {
-        visit(
-            &context::<Self>("row", &(self.id, self.created_ms, self.index_shards, self.deleted)),
-            &mut self.tag,
-        );
+        let fixed = (self.id, self.created_ms, self.index_shards, self.deleted);
+        visit(&context::<Self>("row", &fixed), &mut self.tag);
         register::<Self>(visit, "monotonic_reads", &self.id, &mut self.monotonic_reads);
         register::<Self>(visit, "quotas", &self.id, &mut self.quotas);
         for (name, alias) in &mut self.aliases {
@@ -82,10 +80,8 @@ impl Tagged for AliasRow {
 
 impl Tagged for AdminTokenRow {
     fn visit_tags(&mut self, visit: Visit<'_>) {
-        visit(
-            &context::<Self>("row", &(&self.id, self.secret, self.created_ms, self.deleted)),
-            &mut self.tag,
-        );
+        let fixed = (&self.id, self.secret, self.created_ms, self.deleted);
+        visit(&context::<Self>("row", &fixed), &mut self.tag);
         register::<Self>(visit, "name", &self.id, &mut self.name);
         register::<Self>(visit, "expires_ms", &self.id, &mut self.expires_ms);
         register::<Self>(visit, "scope", &self.id, &mut self.scope);

@@ -7,6 +7,7 @@
 use super::feed::FeedMetrics;
 use super::process;
 use super::shares::{ClusterShareMetrics, NodeShareMetrics};
+use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{
     Encoder as _, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
@@ -56,18 +57,15 @@ impl Description {
 /// The registry of one node.
 pub struct Metrics {
     registry: Registry,
-    descriptions: parking_lot::Mutex<Vec<Description>>,
-    samplers: parking_lot::Mutex<Vec<Arc<Sampler>>>,
+    descriptions: Mutex<Vec<Description>>,
+    samplers: Mutex<Vec<Arc<Sampler>>>,
 }
 
 impl Metrics {
     /// A new registry with only the build version and the process metrics.
     pub fn new(version: &str) -> Result<Self, MetricError> {
-        let metrics = Self {
-            registry: Registry::new(),
-            descriptions: parking_lot::Mutex::default(),
-            samplers: parking_lot::Mutex::default(),
-        };
+        let metrics =
+            Self { registry: Registry::new(), descriptions: Mutex::default(), samplers: Mutex::default() };
         for name in ["hayloft_build_info", "garage_build_info"] {
             let info =
                 metrics.int_gauges(name, "Always 1; the label is the version of this build", &["version"])?;
@@ -300,6 +298,7 @@ pub struct BlockState {
 impl BlockState {
     /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
+        let mirrored = |name: &str, help: &str| m.int_counter(name, help).map(MirroredCounter);
         Ok(Self {
             rc_size: m.int_gauge("block_rc_size", "Blocks stored on this node")?,
             resync_queue_length: m.int_gauge("block_resync_queue_length", "Blocks waiting for resync")?,
@@ -307,12 +306,8 @@ impl BlockState {
                 "block_resync_errored_blocks",
                 "Blocks that resync could not fetch; should return to 0",
             )?,
-            resync_counter: MirroredCounter(
-                m.int_counter("block_resync_counter", "Blocks checked by resync")?,
-            ),
-            corruption_counter: MirroredCounter(
-                m.int_counter("block_corruption_counter", "Corrupt block copies found")?,
-            ),
+            resync_counter: mirrored("block_resync_counter", "Blocks checked by resync")?,
+            corruption_counter: mirrored("block_corruption_counter", "Corrupt block copies found")?,
             shares: NodeShareMetrics::new(|name, help| m.int_gauge(name, help))?,
         })
     }
@@ -348,13 +343,12 @@ pub struct TableMetrics {
 impl TableMetrics {
     /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
-        let table = &["table_name"];
+        let gauges = |name: &str, help: &str| m.int_gauges(name, help, &["table_name"]);
         Ok(Self {
-            size: m.int_gauges("table_size", "Rows in the table", table)?,
-            gc_queue_length: m.int_gauges(
+            size: gauges("table_size", "Rows in the table")?,
+            gc_queue_length: gauges(
                 "table_gc_todo_queue_length",
                 "Tombstones waiting for garbage collection",
-                table,
             )?,
         })
     }
@@ -375,19 +369,16 @@ pub struct DiskMetrics {
 impl DiskMetrics {
     /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
-        let (volume, path) = (&["volume"], &["path"]);
+        let volume = &["volume"];
+        let by_path = |name: &str, help: &str| m.int_gauges(name, help, &["path"]);
         let avail = |name: &str| m.int_gauges(name, "Free bytes on the data or metadata volume", volume);
         let total = |name: &str| m.int_gauges(name, "Size of the data or metadata volume in bytes", volume);
         Ok(Self {
             avail: [avail("hayloft_local_disk_avail")?, avail("garage_local_disk_avail")?],
             total: [total("hayloft_local_disk_total")?, total("garage_local_disk_total")?],
-            healthy: m.int_gauges(
-                "hayloft_disk_healthy",
-                "1 if the data disk accepts reads and writes",
-                path,
-            )?,
-            disk_avail: m.int_gauges("hayloft_disk_avail_bytes", "Bytes free on the data disk", path)?,
-            disk_total: m.int_gauges("hayloft_disk_total_bytes", "Size of the data disk in bytes", path)?,
+            healthy: by_path("hayloft_disk_healthy", "1 if the data disk accepts reads and writes")?,
+            disk_avail: by_path("hayloft_disk_avail_bytes", "Bytes free on the data disk")?,
+            disk_total: by_path("hayloft_disk_total_bytes", "Size of the data disk in bytes")?,
         })
     }
 

@@ -15,24 +15,12 @@ pub struct WorkerMetrics {
 
 impl WorkerMetrics {
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
-        let worker = &["worker"];
+        let gauges = |name: &str, help: &str| m.int_gauges(name, help, &["worker"]);
         Ok(Self {
-            items: m.int_gauges(
-                "hayloft_worker_items",
-                "Items processed since the daemon started",
-                worker,
-            )?,
-            bytes: m.int_gauges(
-                "hayloft_worker_bytes",
-                "Bytes processed since the daemon started",
-                worker,
-            )?,
-            errors: m.int_gauges("hayloft_worker_errors", "Errors since the daemon started", worker)?,
-            queue: m.int_gauges(
-                "hayloft_worker_queue_length",
-                "Items queued, for workers that count them",
-                worker,
-            )?,
+            items: gauges("hayloft_worker_items", "Items processed since the daemon started")?,
+            bytes: gauges("hayloft_worker_bytes", "Bytes processed since the daemon started")?,
+            errors: gauges("hayloft_worker_errors", "Errors since the daemon started")?,
+            queue: gauges("hayloft_worker_queue_length", "Items queued, for workers that count them")?,
         })
     }
 

@@ -29,11 +29,8 @@ pub(super) fn show_list(buckets: &[BucketListItem]) -> String {
         "Local names",
     ]);
     for bucket in buckets {
-        let local: Vec<_> = bucket
-            .local_aliases
-            .iter()
-            .map(|local| format!("{}:{}", local.access_key_id, local.alias))
-            .collect();
+        let local =
+            bucket.local_aliases.iter().map(|local| format!("{}:{}", local.access_key_id, local.alias));
         let size = bucket.size;
         table.row([
             bucket.global_aliases.join(", "),
@@ -43,7 +40,7 @@ pub(super) fn show_list(buckets: &[BucketListItem]) -> String {
             size.and_then(|size| size.quotas.max_size).map(human_size).unwrap_or_default(),
             bucket.created.get(..10).unwrap_or(&bucket.created).to_owned(),
             bucket.id.to_string()[..16].to_owned(),
-            local.join(", "),
+            local.collect::<Vec<_>>().join(", "),
         ]);
     }
     let is_unknown = buckets.iter().any(|bucket| bucket.access.is_none());

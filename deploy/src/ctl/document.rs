@@ -1,7 +1,8 @@
 //! A document given on the command line: as the argument itself, in a file, or on standard input.
 
 use anyhow::Context as _;
-use std::io::Read as _;
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 
 /// The admin API takes no larger request.
@@ -11,14 +12,10 @@ const MAX_BYTES: u64 = 1 << 20;
 pub(super) fn read(argument: &str) -> anyhow::Result<String> {
     let path = ["@", "file://", "fileb://"].iter().find_map(|prefix| argument.strip_prefix(prefix));
     let (source, mut bytes) = (path.unwrap_or("standard input"), Vec::new());
+    let mut read_from = |input: &mut dyn Read| Read::take(input, MAX_BYTES + 1).read_to_end(&mut bytes);
     let done = match path {
-        _ if argument == "-" || argument == "@-" => {
-            std::io::stdin().take(MAX_BYTES + 1).read_to_end(&mut bytes)
-        }
-        Some(path) => std::fs::OpenOptions::new()
-            .read(true)
-            .open(path)
-            .and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes)),
+        _ if argument == "-" || argument == "@-" => read_from(&mut std::io::stdin()),
+        Some(path) => File::options().read(true).open(path).and_then(|mut file| read_from(&mut file)),
         None => return Ok(argument.trim_start_matches('\u{feff}').to_owned()),
     };
     done.with_context(|| format!("cannot read {source}"))?;

@@ -284,12 +284,8 @@ fn show(info: &EncryptionInfo) -> String {
     let mut text = fields(&[("Encryption", one_line(&info.status))]) + meaning + "\n";
     let mut table = Table::new(&["Node", ">Rejected rows", "Last", "Reason"]);
     for rows in &info.rejections {
-        table.row([
-            rows.name.clone(),
-            rows.count.to_string(),
-            ago(rows.last_secs_ago),
-            rows.last_row.clone(),
-        ]);
+        let last = ago(rows.last_secs_ago);
+        table.row([rows.name.clone(), rows.count.to_string(), last, rows.last_row.clone()]);
     }
     if !table.is_empty() {
         let _ = write!(

@@ -127,10 +127,7 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
             Ok(Report::new(json, format!("Key {} deleted.\n", key_label(&info))))
         }
         KeyCommand::Import { id, secret, name, yes: _ } => {
-            let secret_access_key = match secret {
-                Some(secret) => secret.clone(),
-                None => read_secret()?,
-            };
+            let secret_access_key = secret.clone().map_or_else(read_secret, Ok)?;
             let body = ImportKey { access_key_id: id.clone(), secret_access_key, name: name.clone() };
             let (json, key) = client.post_as(Endpoint::ImportKey, &[], &body).await?;
             warn_duplicate_name(client, &key).await;
@@ -213,14 +210,10 @@ fn show_list(keys: &[KeyListItem]) -> String {
 }
 
 fn show(key: &KeyInfo) -> String {
-    let mut pairs = vec![("Key id", key.access_key_id.clone()), ("Name", key.name.clone())];
-    pairs.push((
-        "Secret",
-        key.secret_access_key.clone().unwrap_or_else(|| "(shown with --show-secret)".into()),
-    ));
-    if let Some(created) = &key.created {
-        pairs.push(("Created", created.clone()));
-    }
+    let secret = key.secret_access_key.clone().unwrap_or_else(|| "(shown with --show-secret)".into());
+    let mut pairs =
+        vec![("Key id", key.access_key_id.clone()), ("Name", key.name.clone()), ("Secret", secret)];
+    pairs.extend(key.created.clone().map(|created| ("Created", created)));
     pairs.push(("Expires", expiry(key.expiration.as_deref(), key.expired)));
     pairs.push(("May create buckets", if key.permissions.create_bucket { "yes" } else { "no" }.into()));
     format!("{}\n{}", fields(&pairs), buckets(key))

@@ -175,10 +175,8 @@ pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Res
             confirm(*yes, "discard all staged changes")?;
             let (json, layout) =
                 client.post_as::<ClusterLayout>(Endpoint::RevertClusterLayout, &[], &json!({})).await?;
-            Ok(Report::new(
-                json,
-                format!("No changes are staged. The layout remains at version {}.\n", layout.version),
-            ))
+            let text = format!("No changes are staged. The layout remains at version {}.\n", layout.version);
+            Ok(Report::new(json, text))
         }
         LayoutCommand::History => progress::history(client).await,
         LayoutCommand::Wait { timeout } => progress::wait(client, *timeout).await,
@@ -231,24 +229,18 @@ fn assignments(
         // The size of a spool says nothing about the capacity of a storage node.
         let kept = old.as_ref().and_then(|role| role.capacity).filter(|_| witness == was_witness);
         let capacity = assign.witness.or(assign.capacity).or(kept);
-        let Some(zone) = zone else {
-            anyhow::bail!("node {node} has no role yet: give its zone (-z)");
-        };
+        let zone = zone.with_context(|| format!("node {node} has no role yet: give its zone (-z)"))?;
         let of_disks = || status.nodes.iter().find(|known| known.id == *id).and_then(capacity_of_disks);
-        let Some(capacity) = capacity.or_else(of_disks) else {
-            anyhow::bail!(
-                "node {node} has no capacity yet and reports no free disk space: give its capacity (-c)"
-            );
-        };
+        let capacity = capacity.or_else(of_disks).with_context(|| {
+            format!("node {node} has no capacity yet and reports no free disk space: give its capacity (-c)")
+        })?;
         let tags = if assign.tags.is_empty() {
             old.map(|role| role.tags).unwrap_or_default()
         } else {
             assign.tags.clone()
         };
-        changes.push(RoleChange::Assign {
-            id: *id,
-            role: NodeRole { zone, capacity: Some(capacity), tags, witness },
-        });
+        let role = NodeRole { zone, capacity: Some(capacity), tags, witness };
+        changes.push(RoleChange::Assign { id: *id, role });
     }
     Ok(changes)
 }
@@ -281,12 +273,8 @@ pub(super) async fn apply_copies(
         );
         return Ok(Report::new(json, text));
     }
-    let ids: BTreeSet<NodeId> = layout
-        .roles
-        .iter()
-        .map(|node| node.id)
-        .chain(layout.staged_role_changes.iter().map(RoleChange::id))
-        .collect();
+    let staged_ids = layout.staged_role_changes.iter().map(RoleChange::id);
+    let ids: BTreeSet<NodeId> = layout.roles.iter().map(|node| node.id).chain(staged_ids).collect();
     let roles: Vec<NodeRole> = ids.into_iter().filter_map(|id| role_of(&layout, id)).collect();
     let nodes = roles.len();
     let coding = layout.staged_parameters.and_then(|staged| staged.coding).or(layout.parameters.coding);
@@ -316,11 +304,8 @@ async fn show_all(client: &Client) -> anyhow::Result<Report> {
     let (json, layout) = get_layout(client).await?;
     let mut text = show_current(&layout);
     if has_staged(&layout) {
-        text = text
-            + "\n"
-            + &show_staged(&layout)
-            + "\n"
-            + &show_preview(&preview(client).await?.1, layout.version);
+        let effect = show_preview(&preview(client).await?.1, layout.version);
+        text = text + "\n" + &show_staged(&layout) + "\n" + &effect;
     } else {
         text = text + &show_warnings(&layout.warnings) + "\nNo changes are staged.\n";
     }

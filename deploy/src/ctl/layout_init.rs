@@ -76,28 +76,24 @@ fn update<'a>(
     options: &InitOptions,
     nodes: impl Iterator<Item = &'a Node>,
 ) -> anyhow::Result<UpdateClusterLayout> {
-    let roles: Vec<RoleChange> = nodes
-        .map(|node| {
-            let own = node.name().map_or_else(|| node.id.to_string()[..16].to_owned(), str::to_owned);
-            // A witness keeps its own zone and its spool, whatever the options say.
-            if let Some(role) = node.staged_role.clone().filter(|role| role.witness) {
-                return Ok(RoleChange::Assign { id: node.id, role });
-            }
-            // A machine that has joined brings its zone and capacity.
-            let joined = node.staged_role.as_ref().filter(|_| node.machine.is_some());
-            let capacity = options
-                .capacity
-                .or(joined.and_then(|role| role.capacity))
-                .or_else(|| capacity_of_disks(node));
-            let capacity = capacity
-                .with_context(|| format!("node {own} reports no free disk space: give --capacity"))?;
-            let zone = options.zone.clone().or(joined.map(|role| role.zone.clone())).unwrap_or(own);
-            Ok(RoleChange::Assign {
-                id: node.id,
-                role: NodeRole { zone, capacity: Some(capacity), tags: vec![], witness: false },
-            })
-        })
-        .collect::<anyhow::Result<_>>()?;
+    let mut roles = Vec::new();
+    for node in nodes {
+        let own = node.name().map_or_else(|| node.id.to_string()[..16].to_owned(), str::to_owned);
+        // A witness keeps its own zone and its spool, whatever the options say.
+        if let Some(role) = node.staged_role.clone().filter(|role| role.witness) {
+            roles.push(RoleChange::Assign { id: node.id, role });
+            continue;
+        }
+        // A machine that has joined brings its zone and capacity.
+        let joined = node.staged_role.as_ref().filter(|_| node.machine.is_some());
+        let capacity =
+            options.capacity.or(joined.and_then(|role| role.capacity)).or_else(|| capacity_of_disks(node));
+        let capacity =
+            capacity.with_context(|| format!("node {own} reports no free disk space: give --capacity"))?;
+        let zone = options.zone.clone().or(joined.map(|role| role.zone.clone())).unwrap_or(own);
+        let role = NodeRole { zone, capacity: Some(capacity), tags: vec![], witness: false };
+        roles.push(RoleChange::Assign { id: node.id, role });
+    }
     let parameters = LayoutParameters {
         zone_redundancy: Some(ZoneRedundancy::Maximum),
         replication_factor: Some(options.replication_factor.unwrap_or_else(|| roles.len().min(3))),

@@ -17,15 +17,9 @@ fn redundancy(value: ZoneRedundancy) -> String {
 /// `had_coding` says whether coding that is off is worth a line.
 fn parameter_fields(parameters: &LayoutParameters, had_coding: bool) -> Vec<(&'static str, String)> {
     let mut pairs = Vec::new();
-    if let Some(factor) = parameters.replication_factor {
-        pairs.push(("Copies", factor.to_string()));
-    }
-    if let Some(value) = parameters.zone_redundancy {
-        pairs.push(("Spread over", redundancy(value)));
-    }
-    if let Some(bits) = parameters.partition_bits {
-        pairs.push(("Partitions", (1_u64 << bits.min(63)).to_string()));
-    }
+    pairs.extend(parameters.replication_factor.map(|factor| ("Copies", factor.to_string())));
+    pairs.extend(parameters.zone_redundancy.map(|value| ("Spread over", redundancy(value))));
+    pairs.extend(parameters.partition_bits.map(|bits| ("Partitions", (1_u64 << bits.min(63)).to_string())));
     match parameters.coding {
         Some(true) => pairs.push(("Erasure coding", "on; coded data survives one loss, not two".into())),
         Some(false) if had_coding => pairs.push(("Erasure coding", "off".into())),
@@ -47,10 +41,8 @@ fn space_fields(layout: &ClusterLayout) -> Vec<(&'static str, String)> {
     let witness = layout.roles.iter().find(|node| node.witness);
     if let Some(node) = witness {
         let name = layout.hostnames.get(&node.id).cloned().unwrap_or_else(|| node.id.short());
-        pairs.push((
-            "Witness",
-            format!("{}; the data has two copies, and survives one loss, not two", shown(&name)),
-        ));
+        let text = format!("{}; the data has two copies, and survives one loss, not two", shown(&name));
+        pairs.push(("Witness", text));
     }
     if witness.is_some() || layout.parameters.coding == Some(true) {
         pairs.push(("Rollback", "not possible to release 0.2".into()));
@@ -128,9 +120,7 @@ pub(super) fn show_staged(layout: &ClusterLayout) -> String {
             RoleChange::Remove { .. } => table.row([id, host, "remove".to_owned()]),
         }
     }
-    if !table.is_empty() {
-        let _ = write!(text, "{table}");
-    }
+    text += &table.or_if_empty("");
     let had_coding = layout.parameters.coding == Some(true);
     for (name, value) in
         layout.staged_parameters.iter().flat_map(|staged| parameter_fields(staged, had_coding))

@@ -297,11 +297,8 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
         None
     };
     // By key, so that an invitation that was used in the meantime does not take its machine with it unconfirmed.
-    let name = plan
-        .keys
-        .first()
-        .filter(|_| plan.keys.len() == 1 || !plan.is_invitation)
-        .map_or(request.name, NodeId::to_string);
+    let key = plan.keys.first().filter(|_| plan.keys.len() == 1 || !plan.is_invitation);
+    let name = key.map_or(request.name, NodeId::to_string);
     let request = RemoveMachine { name, force: options.force, dry_run: false, roster };
     let (json, info) = client.post_as(Endpoint::RemoveMachine, &[], &request).await?;
     Ok(Report::new(json, show_removal(&info)))
@@ -390,14 +387,11 @@ fn show_roster(info: &RosterInfo) -> String {
             (false, true) => "up",
             (false, false) => "DOWN",
         };
+        let kind = node_kind(machine.bridge_only, machine.witness);
         table.row([
             machine.name.clone(),
             machine.zone.clone(),
-            runs(
-                machine.node.is_some(),
-                node_kind(machine.bridge_only, machine.witness),
-                machine.gateway.is_some(),
-            ),
+            runs(machine.node.is_some(), kind, machine.gateway.is_some()),
             machine.node.or(machine.gateway).map(|key| key.short()).unwrap_or_default(),
             state.to_owned(),
         ]);

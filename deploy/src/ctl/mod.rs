@@ -146,16 +146,11 @@ fn server_client(dir: &Path, token: Option<&Secret>) -> anyhow::Result<Client> {
             .context("the server has no admin port: set admin.api_bind_addr")
     };
     let (gateway, storage) = (dir.join(local::GATEWAY_CONFIG), dir.join(local::STORAGE_CONFIG));
-    if gateway
-        .try_exists()
-        .with_context(|| format!("cannot read {}: run this command as the server's user", dir.display()))?
-    {
-        let config = GatewayConfig::open(&gateway)?.config;
-        let mut client = Client::new(
-            &url(config.admin.api_bind_addr.as_deref())?,
-            token.or(config.admin.admin_token()),
-            None,
-        )?;
+    let unreadable = || format!("cannot read {}: run this command as the server's user", dir.display());
+    if gateway.try_exists().with_context(unreadable)? {
+        let config = GatewayConfig::load(&gateway)?;
+        let token = token.or(config.admin.admin_token());
+        let mut client = Client::new(&url(config.admin.api_bind_addr.as_deref())?, token, None)?;
         client.s3_url = Some(s3_url(&config));
         return Ok(client);
     }

@@ -49,10 +49,8 @@ async fn forget(client: &Client, node: &str) -> anyhow::Result<Report> {
     let (layout, status) = known_nodes(client).await?;
     let id = find_node(node, &layout, &status)?;
     let json = client.post(Endpoint::ForgetClusterNode, &[], &ForgetClusterNode { id }).await?;
-    Ok(Report::new(
-        json,
-        format!("Node {} is forgotten. It reappears if it is started again.\n", node_label(id, &status)),
-    ))
+    let label = node_label(id, &status);
+    Ok(Report::new(json, format!("Node {label} is forgotten. It reappears if it is started again.\n")))
 }
 
 async fn run_replace(client: &Client, replace: &Replace) -> anyhow::Result<Report> {
@@ -125,10 +123,8 @@ fn changes(
     );
     let capacity =
         replace.capacity.or(role.capacity.into_iter().chain(offered.and_then(|role| role.capacity)).min());
-    Ok(vec![
-        RoleChange::Remove { id: old },
-        RoleChange::Assign { id: new, role: NodeRole { capacity, ..role } },
-    ])
+    let role = NodeRole { capacity, ..role };
+    Ok(vec![RoleChange::Remove { id: old }, RoleChange::Assign { id: new, role }])
 }
 
 #[cfg(test)]

@@ -270,16 +270,8 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
         WorkerCommand::List { busy, errors, on } => {
             let request = ListWorkersRequest { busy_only: *busy, error_only: *errors };
             let (json, list) = client.post_as(Endpoint::ListWorkers, &on.query(), &request).await?;
-            let mut table = Table::new(&[
-                "Node",
-                "Worker",
-                "State",
-                ">Queue",
-                "Progress",
-                ">Left",
-                ">Errors",
-                "Last error",
-            ]);
+            let columns = ["Node", "Worker", "State", ">Queue", "Progress", ">Left", ">Errors", "Last error"];
+            let mut table = Table::new(&columns);
             for (host, worker) in workers_by_host(&list) {
                 table.row(line(&host, worker));
             }
@@ -401,10 +393,8 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
         BlockCommand::Info { hash, on } => {
             let request = GetBlockInfo { block_hash: *hash };
             let (json, answers) = post::<BlockDetails>(client, Endpoint::GetBlockInfo, on, &request).await?;
-            let mut text = String::new();
-            for (node, info) in &answers.success {
-                text += &block_details(&node.short(), info);
-            }
+            let text =
+                answers.success.iter().map(|(node, info)| block_details(&node.short(), info)).collect();
             Ok(report(json, text, &answers.error))
         }
         BlockCommand::Retry { all, hashes, on } => {

@@ -78,11 +78,8 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
             .await
             .context("cannot read the cluster's sites (to plan without a cluster, use --home NAME=SIZE)")?;
         // Another witness makes it another cluster.
-        (
-            cluster.sites,
-            cluster.off_site,
-            if options.witness.is_none() { cluster.current } else { Vec::new() },
-        )
+        let current = if options.witness.is_none() { cluster.current } else { Vec::new() };
+        (cluster.sites, cluster.off_site, current)
     } else {
         (homes(&options.home).map_err(escaped)?, OffSite::default(), Vec::new())
     };

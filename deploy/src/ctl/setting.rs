@@ -88,10 +88,8 @@ fn shorthand(setting: &str, text: &str) -> Option<Value> {
     let field = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
         let value = value.trim();
-        Some((
-            name.trim().to_owned(),
-            value.to_lowercase().parse().map_or_else(|_| json!(value), Value::Bool),
-        ))
+        let value = value.to_lowercase().parse().map_or_else(|_| json!(value), Value::Bool);
+        Some((name.trim().to_owned(), value))
     };
     text.split(',').map(field).collect::<Option<Map<_, _>>>().map(Value::Object)
 }
@@ -213,13 +211,8 @@ pub(super) async fn versioning(client: &Client, options: &VersioningOptions) -> 
         }
         _ => found,
     };
-    Ok(Report::new(
-        json,
-        fields(&[
-            ("Bucket", bucket_label(&bucket)),
-            ("Versioning", bucket_text::versioning(&bucket).to_owned()),
-        ]),
-    ))
+    let state = bucket_text::versioning(&bucket).to_owned();
+    Ok(Report::new(json, fields(&[("Bucket", bucket_label(&bucket)), ("Versioning", state)])))
 }
 
 pub(super) async fn website(client: &Client, options: &WebsiteOptions) -> anyhow::Result<Report> {
@@ -234,16 +227,12 @@ pub(super) async fn website(client: &Client, options: &WebsiteOptions) -> anyhow
         "documents cannot be set while turning the website off: leave them out, or write `on`"
     );
     let old = found.1.website_config.clone();
+    let index_document = index_document.clone().or_else(|| Some(old.clone()?.index_document));
+    let error_document = error_document.clone().or_else(|| old.clone()?.error_document);
     let access = WebsiteAccess {
         enabled,
-        index_document: index_document
-            .clone()
-            .or_else(|| Some(old.clone()?.index_document))
-            .filter(|name| !name.is_empty()),
-        error_document: error_document
-            .clone()
-            .or_else(|| old.clone()?.error_document)
-            .filter(|key| !key.is_empty()),
+        index_document: index_document.filter(|name| !name.is_empty()),
+        error_document: error_document.filter(|key| !key.is_empty()),
         routing_rules: old.and_then(|old| old.routing_rules),
     };
     let (json, after) =

@@ -63,18 +63,15 @@ fn nodes(status: &ClusterStatus, health: &ClusterHealth) -> String {
             .data_partition
             .filter(|_| !node.bridge_only)
             .map(|disk| format!("{} ({}%)", human_size(disk.available), percent(disk.available, disk.total)));
+        // A node with a host name has announced itself.
+        let address = node.addr.clone().or_else(|| node.hostname.as_ref().map(|_| "no open port".into()));
+        let capacity = role.and_then(|role| role.capacity).map(|bytes| human_size(bytes) + spool + staged);
         table.row([
             node.id.to_string()[..16].to_owned(),
             node.name().unwrap_or_default().to_owned(),
-            // A node with a host name has announced itself.
-            node.addr
-                .clone()
-                .or_else(|| node.hostname.as_ref().map(|_| "no open port".into()))
-                .unwrap_or_default(),
+            address.unwrap_or_default(),
             role.map_or(no_role.into(), |role| role.zone.clone()),
-            role.and_then(|role| role.capacity)
-                .map(|bytes| human_size(bytes) + spool + staged)
-                .unwrap_or_default(),
+            capacity.unwrap_or_default(),
             free.unwrap_or_default(),
             role.map(|role| role.tags.join(", ")).unwrap_or_default(),
             state(node, health),
@@ -96,10 +93,8 @@ fn routes(status: &ClusterStatus) -> String {
         } else {
             format!("through {}", name(route.via))
         };
-        callers
-            .entry((name(route.to), how))
-            .or_default()
-            .push(route.from.map_or("this gateway".into(), name));
+        let caller = route.from.map_or("this gateway".into(), name);
+        callers.entry((name(route.to), how)).or_default().push(caller);
     }
     let mut table = Table::new(&["Node", "Reached from", "Route"]);
     for ((to, how), from) in callers {
@@ -124,35 +119,18 @@ fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutH
             None => "",
         };
         pairs.push(("Copies", format!("{serving} of {wanted} serving{scope}")));
-        pairs.push((
-            "Zones",
-            format!(
-                "{} of {} up, {} more can fail",
-                redundancy.zones_up, redundancy.zones, redundancy.zone_failures_tolerated
-            ),
-        ));
+        let (up, all, spare) = (redundancy.zones_up, redundancy.zones, redundancy.zone_failures_tolerated);
+        pairs.push(("Zones", format!("{up} of {all} up, {spare} more can fail")));
     }
     if health.partitions > 0 {
         pairs.push(("Storage nodes", format!("{} of {} up", health.storage_nodes_up, health.storage_nodes)));
-        pairs.push((
-            "Partitions",
-            format!(
-                "{} in all, {} with a quorum, {} with every copy",
-                health.partitions, health.partitions_quorum, health.partitions_all_ok
-            ),
-        ));
+        let (all, quorum, full) = (health.partitions, health.partitions_quorum, health.partitions_all_ok);
+        pairs.push(("Partitions", format!("{all} in all, {quorum} with a quorum, {full} with every copy")));
     }
-    pairs.extend(health.stored.map(|stored| {
-        (
-            "Stored",
-            format!(
-                "{} (objects: {}, buckets: {})",
-                human_size(stored.bytes),
-                stored.objects,
-                stored.buckets
-            ),
-        )
-    }));
+    if let Some(stored) = health.stored {
+        let size = human_size(stored.bytes);
+        pairs.push(("Stored", format!("{size} (objects: {}, buckets: {})", stored.objects, stored.buckets)));
+    }
     pairs.extend(health.capacity.as_ref().map(|capacity| ("Usable space", usable_space(capacity))));
     pairs.extend(share_fields(health));
     pairs.extend(health.encryption.as_ref().map(|status| ("Encryption", encryption::one_line(status))));
@@ -202,18 +180,12 @@ fn share_fields(health: &ClusterHealth) -> Vec<(&'static str, String)> {
     pairs.extend(health.witness.as_ref().map(|witness| ("Witness", spool(witness))));
     if shares.partitions_unreadable > 0 {
         let (short, all) = (shares.partitions_unreadable, health.partitions);
-        pairs.push((
-            "Spare",
-            format!(
-                "NONE; in {short} of {all} partitions, too few nodes are up and complete to read all data"
-            ),
-        ));
+        let reason = "too few nodes are up and complete to read all data";
+        pairs.push(("Spare", format!("NONE; in {short} of {all} partitions, {reason}")));
     } else if shares.partitions_without_spare > 0 {
         let (exposed, all) = (shares.partitions_without_spare, health.partitions);
-        pairs.push((
-            "Spare",
-            format!("NONE in {exposed} of {all} partitions, until every node is back and complete"),
-        ));
+        let text = format!("NONE in {exposed} of {all} partitions, until every node is back and complete");
+        pairs.push(("Spare", text));
     }
     pairs
 }

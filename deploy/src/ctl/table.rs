@@ -58,22 +58,13 @@ impl std::fmt::Display for Table {
         };
         let widths: Vec<usize> = (0..self.right.len()).map(|column| width(column).unwrap_or(0)).collect();
         for row in &self.rows {
-            let mut line = String::new();
-            for (column, &width) in widths.iter().enumerate() {
+            let pad = |(column, &width): (usize, &usize)| {
                 let cell = row.get(column).map_or("", String::as_str);
-                let pad = " ".repeat(width.saturating_sub(cell.chars().count()));
-                if column > 0 {
-                    line.push_str("  ");
-                }
-                if self.right[column] {
-                    line.push_str(&pad);
-                    line.push_str(cell);
-                } else {
-                    line.push_str(cell);
-                    line.push_str(&pad);
-                }
-            }
-            writeln!(f, "{}", line.trim_end())?;
+                let spaces = " ".repeat(width.saturating_sub(cell.chars().count()));
+                if self.right[column] { spaces + cell } else { format!("{cell}{spaces}") }
+            };
+            let cells: Vec<String> = widths.iter().enumerate().map(pad).collect();
+            writeln!(f, "{}", cells.join("  ").trim_end())?;
         }
         Ok(())
     }

@@ -123,24 +123,17 @@ fn describe(fleet: &Fleet, state: &State, ids: &[String], dir: &Path) -> anyhow:
         node_id: if node.role == Role::Storage { ids.next().cloned() } else { None },
         spare: node.spare,
     });
+    let url = |port: u16| format!("http://127.0.0.1:{port}");
     Ok(ClusterFile {
         s3: S3Access {
-            endpoints: gateways.iter().map(|node| format!("http://127.0.0.1:{}", node.port)).collect(),
+            endpoints: gateways.iter().map(|node| url(node.port)).collect(),
             region: state.region.clone(),
             access_key: key.id.clone(),
             secret_key: key.secret.clone(),
             bucket: state.bucket.clone(),
         },
-        k2v: K2vAccess {
-            endpoints: gateways
-                .iter()
-                .filter_map(|node| Some(format!("http://127.0.0.1:{}", node.k2v_port?)))
-                .collect(),
-        },
-        admin: AdminAccess {
-            url: format!("http://127.0.0.1:{}", first.admin_port),
-            token: state.admin_token.clone(),
-        },
+        k2v: K2vAccess { endpoints: gateways.iter().filter_map(|node| node.k2v_port.map(url)).collect() },
+        admin: AdminAccess { url: url(first.admin_port), token: state.admin_token.clone() },
         processes: processes.collect(),
         config: state.nodes.iter().map(|node| (node.name.clone(), node.config(dir))).collect(),
     })

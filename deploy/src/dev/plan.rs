@@ -42,14 +42,6 @@ impl Role {
             Self::Gateway => "gateway",
         }
     }
-
-    /// The name of its program.
-    pub(super) fn program(self) -> &'static str {
-        match self {
-            Self::Storage => "hayloft-storage",
-            Self::Gateway => "hayloft-gateway",
-        }
-    }
 }
 
 /// One daemon.

@@ -8,7 +8,7 @@ use tokio::process::Command;
 
 /// The command that runs a daemon with `config` alone.
 pub(super) fn daemon(role: Role, config: &Path) -> anyhow::Result<Command> {
-    let mut command = supervisor::command(role.program(), config)?;
+    let mut command = supervisor::command(&format!("hayloft-{}", role.word()), config)?;
     // They would override the cluster's own configuration.
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"HAYLOFT_"))
     {
@@ -29,11 +29,7 @@ pub(super) fn start(
     let mut command = daemon(node.role, &config)?;
     command.stdin(Stdio::null()).envs(log_filter.map(|filter| ("RUST_LOG", filter)));
     command.args(clock_offset_ms.map(|ms| format!("--clock-offset-ms={ms}")));
-    let daemon = Daemon {
-        name: node.name.clone(),
-        config,
-        log: Some(node.log(dir)),
-        is_gateway: node.role == Role::Gateway,
-    };
+    let is_gateway = node.role == Role::Gateway;
+    let daemon = Daemon { name: node.name.clone(), config, log: Some(node.log(dir)), is_gateway };
     fleet.start(daemon, &mut command).map(drop)
 }

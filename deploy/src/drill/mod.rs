@@ -12,7 +12,6 @@ use crate::ctl::{Connection, Report};
 use crate::s3::{Access, S3Object};
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
-use hayloft_common::config::Secret;
 use hayloft_common::config::size::parse_duration;
 use hayloft_common::env::Env;
 use hayloft_proto::admin::{BucketInfo, ClusterHealth, Endpoint, HealthStatus, KeyInfo};
@@ -106,12 +105,8 @@ impl Outage {
         let cluster =
             cluster.context("no commands were given to stop and start it: use --take and --bring")?;
         let is_target = |process: &&Process| {
-            process.role == "storage"
-                && if options.kind == Kind::Zone {
-                    process.zone == options.name
-                } else {
-                    process.name == options.name
-                }
+            let name = if options.kind == Kind::Zone { &process.zone } else { &process.name };
+            process.role == "storage" && *name == options.name
         };
         let found: Vec<&Process> = cluster.processes.iter().filter(is_target).collect();
         anyhow::ensure!(
@@ -223,18 +218,12 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     let what = format!("{:?} {}", options.kind, options.name).to_lowercase();
     check_start(options, &what, &found)?;
     let test_bucket = TestBucket::prepare(&client, &env).await?;
+    let endpoint = options.s3_url.as_ref().or_else(|| cluster.as_ref()?.s3.endpoints.first());
+    let region = cluster.as_ref().map_or(&options.region, |cluster| &cluster.s3.region);
+    let secret = test_bucket.key.secret_access_key.as_deref().unwrap_or_default();
     let access = Access {
-        endpoint: options
-            .s3_url
-            .as_ref()
-            .or_else(|| cluster.as_ref()?.s3.endpoints.first())
-            .map_or("http://127.0.0.1:3900", String::as_str)
-            .to_owned(),
-        credentials: Credentials {
-            region: cluster.as_ref().map_or(&options.region, |cluster| &cluster.s3.region).clone(),
-            access_key: test_bucket.key.access_key_id.clone(),
-            secret_key: Secret::new(test_bucket.key.secret_access_key.clone().unwrap_or_default()),
-        },
+        endpoint: endpoint.map_or("http://127.0.0.1:3900", String::as_str).to_owned(),
+        credentials: Credentials::new(region, &test_bucket.key.access_key_id, secret),
     };
     let (ca_cert, location) = (connection.ca_cert(), (test_bucket.name.as_str(), "drill"));
     let object = S3Object::new(env.clone(), access, ca_cert.as_deref(), location, probe::REQUEST_TIMEOUT)?;

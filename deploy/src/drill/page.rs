@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use std::fmt;
 use std::time::Duration;
 
+#[derive(Default)]
 pub(super) struct Page {
     what: String,
     at: String,
@@ -21,16 +22,7 @@ pub(super) struct Page {
 
 impl Page {
     pub(super) fn new(what: &str, at_ms: u64) -> Self {
-        let (before, during, after) = Default::default();
-        Self {
-            what: what.to_owned(),
-            at: write_iso(at_ms),
-            before,
-            during,
-            after,
-            detected: None,
-            recovered: None,
-        }
+        Self { what: what.to_owned(), at: write_iso(at_ms), ..Self::default() }
     }
 
     pub(super) fn failed(&self) -> usize {
@@ -67,13 +59,8 @@ fn row(samples: &[Sample], is_write: bool) -> String {
     let mut took: Vec<Duration> = some.iter().map(|sample| sample.took).collect();
     took.sort_unstable();
     let failed = some.iter().filter(|sample| sample.failure.is_some()).count();
-    format!(
-        "{} | {failed} | {} | {} | {}",
-        some.len(),
-        quantile(&took, 0.5),
-        quantile(&took, 0.99),
-        quantile(&took, 1.0)
-    )
+    let [median, p99, max] = [0.5, 0.99, 1.0].map(|part| quantile(&took, part));
+    format!("{} | {failed} | {median} | {p99} | {max}", some.len())
 }
 
 impl fmt::Display for Page {
@@ -88,15 +75,10 @@ impl fmt::Display for Page {
         };
         writeln!(f, "{verdict}\n")?;
         writeln!(f, "- The cluster reported the failure {}.", seconds(self.detected))?;
-        writeln!(
-            f,
-            "- Once it was back online, full redundancy was restored {}.\n",
-            seconds(self.recovered)
-        )?;
-        writeln!(
-            f,
-            "| | requests | failed | median | p99 | max |\n| --- | ---: | ---: | ---: | ---: | ---: |"
-        )?;
+        let recovered = seconds(self.recovered);
+        writeln!(f, "- Once it was back online, full redundancy was restored {recovered}.\n")?;
+        writeln!(f, "| | requests | failed | median | p99 | max |")?;
+        writeln!(f, "| --- | ---: | ---: | ---: | ---: | ---: |")?;
         for (name, samples) in
             [("before", &self.before), ("during the outage", &self.during), ("afterwards", &self.after)]
         {

@@ -112,8 +112,7 @@ impl K2vClient {
             return Ok(answer);
         }
         match serde_json::from_slice::<ErrorBody>(&answer.body) {
-            Ok(error) => {
-                let ErrorBody { code, message, .. } = error;
+            Ok(ErrorBody { code, message, .. }) => {
                 Err(K2vClientError::Refused { status: answer.status, code, message })
             }
             Err(_) => Err(K2vClientError::NotK2v { url: self.url().to_owned(), status: answer.status }),

@@ -161,30 +161,21 @@ impl Target {
         let cluster = cluster.map(ClusterFile::read).transpose()?;
         let s3 = cluster.as_ref().map(|cluster| &cluster.s3);
         let first = |names: &[&str]| names.iter().find_map(|name| env(name));
-        let endpoint = self
-            .endpoint
-            .clone()
-            .or_else(|| cluster.as_ref()?.k2v.endpoints.first().cloned())
-            .or_else(|| first(&["K2V_ENDPOINT"]))
+        let choose = |option: Option<&String>, of_cluster: Option<&String>, variables: &[&str]| {
+            option.or(of_cluster).cloned().or_else(|| first(variables))
+        };
+        let endpoint = cluster.as_ref().and_then(|cluster| cluster.k2v.endpoints.first());
+        let endpoint = choose(self.endpoint.as_ref(), endpoint, &["K2V_ENDPOINT"])
             .context("no K2V endpoint was given: use --endpoint, --cluster or K2V_ENDPOINT")?;
-        let bucket = self
-            .bucket
-            .clone()
-            .or_else(|| Some(s3?.bucket.clone()))
-            .or_else(|| first(&["K2V_BUCKET"]))
+        let bucket = choose(self.bucket.as_ref(), s3.map(|s3| &s3.bucket), &["K2V_BUCKET"])
             .context("no bucket was given: use --bucket or K2V_BUCKET")?;
-        let region = self
-            .region
-            .clone()
-            .or_else(|| Some(s3?.region.clone()))
-            .or_else(|| first(&["AWS_REGION", "AWS_DEFAULT_REGION"]))
-            .unwrap_or_else(|| REGION.to_owned());
+        let region =
+            choose(self.region.as_ref(), s3.map(|s3| &s3.region), &["AWS_REGION", "AWS_DEFAULT_REGION"])
+                .unwrap_or_else(|| REGION.to_owned());
         let (access_key, secret_key) = match (&self.access_key, s3) {
             (None, Some(s3)) => (s3.access_key.clone(), s3.secret_key.clone()),
             (given, _) => (
-                given
-                    .clone()
-                    .or_else(|| first(&["AWS_ACCESS_KEY_ID"]))
+                choose(given.as_ref(), None, &["AWS_ACCESS_KEY_ID"])
                     .context("no access key was given: use --access-key, --cluster or AWS_ACCESS_KEY_ID")?,
                 first(&["AWS_SECRET_ACCESS_KEY"])
                     .context("the secret of the access key is missing: set AWS_SECRET_ACCESS_KEY")?,

@@ -49,7 +49,10 @@ pub async fn run(
     let client = K2vClient::new(Env::real(), options.target.access(cluster, &env)?, ca_cert)?;
     let out = Output { json };
     match &options.command {
-        K2vCommand::Read { partition_key, sort_key } => read(&client, partition_key, sort_key, &out).await,
+        K2vCommand::Read { partition_key, sort_key } => {
+            let answer = client.send(item("GET", partition_key, sort_key)).await?;
+            show_item(&client, &answer, &out)
+        }
         K2vCommand::Insert { partition_key, sort_key, value, file, token, replace } => {
             let value = match value {
                 Some(text) => text.clone().into_bytes(),
@@ -59,7 +62,9 @@ pub async fn run(
                 (None, true) => token_of(&client, partition_key, sort_key).await?,
                 (token, _) => token.clone(),
             };
-            write(&client, "PUT", (partition_key, sort_key), token.as_deref(), value).await
+            let call = item("PUT", partition_key, sort_key);
+            client.send(Call { token: token.as_deref(), body: value, ..call }).await?;
+            Ok(())
         }
         K2vCommand::Delete { partition_key, sort_key, token } => {
             let token = match token {
@@ -67,7 +72,8 @@ pub async fn run(
                 None => token_of(&client, partition_key, sort_key).await?,
             };
             let token = token.context("the item does not exist")?;
-            write(&client, "DELETE", (partition_key, sort_key), Some(&token), Vec::new()).await
+            client.send(Call { token: Some(&token), ..item("DELETE", partition_key, sort_key) }).await?;
+            Ok(())
         }
         K2vCommand::List { partition_key: None, range, limit, reverse, .. } => {
             index(&client, range, *limit, *reverse, &out).await
@@ -125,22 +131,6 @@ async fn token_of(client: &K2vClient, pk: &str, sk: &str) -> anyhow::Result<Opti
     }
 }
 
-async fn write(
-    client: &K2vClient,
-    method: &str,
-    (pk, sk): (&str, &str),
-    token: Option<&str>,
-    value: Vec<u8>,
-) -> anyhow::Result<()> {
-    client.send(Call { token, body: value, ..item(method, pk, sk) }).await?;
-    Ok(())
-}
-
-async fn read(client: &K2vClient, pk: &str, sk: &str, out: &Output) -> anyhow::Result<()> {
-    let answer = client.send(item("GET", pk, sk)).await?;
-    show_item(client, &answer, out)
-}
-
 /// One value as it is; several with a hint.
 fn show_item(client: &K2vClient, answer: &K2vResponse, out: &Output) -> anyhow::Result<()> {
     let values = answer.json(client.url())?;
@@ -173,14 +163,10 @@ async fn index(
     out: &Output,
 ) -> anyhow::Result<()> {
     let limit = limit.map(|limit| limit.to_string());
-    let mut query: Vec<(&str, &str)> = Vec::new();
-    for (name, value) in
-        [("prefix", &range.prefix), ("start", &range.start), ("end", &range.end), ("limit", &limit)]
-    {
-        if let Some(value) = value {
-            query.push((name, value));
-        }
-    }
+    let options =
+        [("prefix", &range.prefix), ("start", &range.start), ("end", &range.end), ("limit", &limit)];
+    let mut query: Vec<(&str, &str)> =
+        options.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?))).collect();
     if reverse {
         query.push(("reverse", "true"));
     }

@@ -36,14 +36,13 @@ fn text(value: &Value, field: &str) -> String {
 pub(super) fn items(items: &[Value]) -> String {
     let mut table = Table::new(&["Sort key", ">Bytes", "Value"]);
     for item in items {
-        let empty = Vec::new();
-        for (i, value) in item["v"].as_array().unwrap_or(&empty).iter().enumerate() {
+        for (i, value) in item["v"].as_array().into_iter().flatten().enumerate() {
             let key = if i == 0 { text(item, "sk") } else { String::new() };
             let size = value_of(value).map_or_else(String::new, |bytes| bytes.len().to_string());
             table.row([key, size, preview(value)]);
         }
     }
-    if table.is_empty() { "No items.\n".into() } else { table.to_string() }
+    table.or_if_empty("No items.\n")
 }
 
 /// Partition keys with their counts.
@@ -52,7 +51,7 @@ pub(super) fn index(keys: &[Value]) -> String {
     for key in keys {
         table.row(["pk", "entries", "conflicts", "values", "bytes"].map(|field| text(key, field)));
     }
-    if table.is_empty() { "No items.\n".into() } else { table.to_string() }
+    table.or_if_empty("No items.\n")
 }
 
 #[cfg(test)]

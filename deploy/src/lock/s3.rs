@@ -5,32 +5,23 @@
 use super::holder::{LockError, Object, PutOutcome};
 use super::state::{LockState, Observed, Precondition};
 use crate::http::HttpError;
-use crate::s3::{S3Object, code_of, describe, is_transient};
-use bytes::Bytes;
+use crate::s3::{S3Object, S3Response, code_of, describe, is_transient};
 use hyper::StatusCode;
 
 /// Classifies the failure of a request that changed nothing. A wrong certificate or scheme must not be retried forever.
 fn failed(error: HttpError) -> LockError {
-    if error.is_transient() {
-        LockError::Unavailable(error.to_string())
-    } else {
-        LockError::Refused(error.to_string())
-    }
+    let text = error.to_string();
+    if error.is_transient() { LockError::Unavailable(text) } else { LockError::Refused(text) }
 }
 
 /// Classifies a response that is neither a success nor a failed condition.
 fn refused(status: StatusCode, body: &[u8]) -> LockError {
     let text = describe(status, body);
-    if is_transient(status) {
-        return LockError::Unavailable(text);
-    }
-    LockError::Refused(text)
+    if is_transient(status) { LockError::Unavailable(text) } else { LockError::Refused(text) }
 }
 
 /// The state in the response to a GET.
-fn state_of(
-    (status, etag, body): (StatusCode, Option<String>, Bytes),
-) -> Result<Option<Observed>, LockError> {
+fn state_of((status, etag, body): S3Response) -> Result<Option<Observed>, LockError> {
     match status {
         StatusCode::OK => {
             let etag = etag.ok_or_else(|| LockError::Unavailable("the response has no ETag".into()))?;

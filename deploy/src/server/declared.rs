@@ -69,13 +69,10 @@ impl Declared {
         let key = key_from_environment()?;
         let owner: Vec<String> = key.iter().map(|key| key.id.clone()).collect();
         declared.keys.extend(key);
-        if let Some((name, list)) = ["HAYLOFT_BUCKETS", "MINIO_DEFAULT_BUCKETS"]
-            .into_iter()
-            .find_map(|name| Some((name, variable(name)?)))
-        {
-            declared
-                .buckets
-                .extend(parse_buckets(&list, &owner).with_context(|| format!("{name} is not valid"))?);
+        let names = ["HAYLOFT_BUCKETS", "MINIO_DEFAULT_BUCKETS"];
+        if let Some((name, list)) = names.into_iter().find_map(|name| Some((name, variable(name)?))) {
+            let buckets = parse_buckets(&list, &owner).with_context(|| format!("{name} is not valid"))?;
+            declared.buckets.extend(buckets);
         }
         for key in &declared.keys {
             let has_secret =
@@ -98,19 +95,15 @@ impl Declared {
         let text = text.trim_start_matches('\u{feff}');
         // The error's own rendering would quote the line, which may hold a secret.
         let mut declared: Self = toml::from_str(text).map_err(|error| {
-            let line = error
-                .span()
-                .and_then(|span| text.get(..span.start))
-                .map_or(1, |before| before.matches('\n').count() + 1);
-            let is_about_value = error.message().starts_with("invalid type");
-            anyhow!(
-                "line {line}: {}",
-                if is_about_value {
-                    "the value has the wrong type: put text in quotes, and lists in brackets"
-                } else {
-                    error.message()
-                }
-            )
+            let before = error.span().and_then(|span| text.get(..span.start));
+            let line = before.map_or(1, |before| before.matches('\n').count() + 1);
+            if error.message().starts_with("invalid type") {
+                anyhow!(
+                    "line {line}: the value has the wrong type: put text in quotes, and lists in brackets"
+                )
+            } else {
+                anyhow!("line {line}: {}", error.message())
+            }
         })?;
         for key in &mut declared.keys {
             match (&key.secret, &key.secret_file) {
@@ -131,12 +124,8 @@ fn key_from_environment() -> anyhow::Result<Option<Key>> {
         match (secret(id_name)?, secret(secret_name)?) {
             (None, None) => {}
             (Some(id), secret @ Some(_)) => {
-                return Ok(Some(Key {
-                    id: id.expose().trim().to_owned(),
-                    secret,
-                    secret_file: None,
-                    create_buckets: true,
-                }));
+                let id = id.expose().trim().to_owned();
+                return Ok(Some(Key { id, secret, secret_file: None, create_buckets: true }));
             }
             _ => bail!("only one of {id_name} and {secret_name} is set: set both"),
         }

@@ -207,11 +207,8 @@ impl Server<'_> {
             .env(SUPERVISED, "1")
             .stdin(if is_held { Stdio::piped() } else { Stdio::null() })
             .args(is_held.then_some("--hold"));
-        for name in KEY_VARIABLES
-            .map(|(_, secret)| secret)
-            .into_iter()
-            .chain([JOIN_TOKEN, crate::recovery_key::VARIABLE])
-        {
+        let secrets = KEY_VARIABLES.map(|(_, secret)| secret);
+        for name in secrets.into_iter().chain([JOIN_TOKEN, crate::recovery_key::VARIABLE]) {
             command.env_remove(name);
         }
         if is_gateway {
@@ -227,13 +224,10 @@ impl Server<'_> {
             }
             command.env("HAYLOFT_RECOVERY_KEY_FILE", dir.join(local::RECOVERY_KEY));
         } else {
-            let port = self.options.default_public_port();
-            command.envs(
-                self.settings
-                    .address
-                    .as_ref()
-                    .map(|address| ("HAYLOFT_RPC_PUBLIC_ADDR", address.with_default_port(port))),
-            );
+            if let Some(address) = &self.settings.address {
+                let port = self.options.default_public_port();
+                command.env("HAYLOFT_RPC_PUBLIC_ADDR", address.with_default_port(port));
+            }
             // Both daemons have this key, and they cannot share a port.
             if dir.join(local::GATEWAY_CONFIG).exists() {
                 command.env_remove("HAYLOFT_ADMIN_API_BIND_ADDR");

@@ -90,12 +90,8 @@ async fn apply_bucket(client: &Client, bucket: &Bucket) -> anyhow::Result<()> {
                 );
                 continue;
             };
-            let has = key
-                .buckets
-                .iter()
-                .find(|known| known.id == info.id)
-                .map(|known| known.permissions)
-                .unwrap_or_default();
+            let grant = key.buckets.iter().find(|known| known.id == info.id);
+            let has = grant.map(|known| known.permissions).unwrap_or_default();
             if !has.read || write && !has.write || owner && !has.owner {
                 client.allow(info.id, id, BucketPermissions { read: true, write, owner }).await?;
             }

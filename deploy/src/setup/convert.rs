@@ -167,10 +167,8 @@ fn add_nodes(
         outcome.add_line(format!("Added storage node {name} ({}), in zone {zone}.", node.id.short()));
         outcome.changes.push(format!("added storage node {name} to the roster"));
         let keys = MachineKeys { node: Some(node.id), gateway: None };
-        roster = roster.signed(
-            &Statement::Add(Grant { name, zone, storage: true, gateway: false, witness: false }, keys),
-            root,
-        )?;
+        let grant = Grant { name, zone, storage: true, gateway: false, witness: false };
+        roster = roster.signed(&Statement::Add(grant, keys), root)?;
     }
     Ok(roster)
 }
@@ -207,10 +205,8 @@ fn add_gateway(
     outcome.add_line(format!("Added this machine's gateway as {name}."));
     outcome.changes.push(format!("added gateway {name} to the roster"));
     let keys = MachineKeys { node: None, gateway: Some(id) };
-    Ok(roster.signed(
-        &Statement::Add(Grant { name, zone, storage: false, gateway: true, witness: false }, keys),
-        root,
-    )?)
+    let grant = Grant { name, zone, storage: false, gateway: true, witness: false };
+    Ok(roster.signed(&Statement::Add(grant, keys), root)?)
 }
 
 /// Creates the gateway's usual directory if `file` belongs there. Any other directory is the user's choice.
@@ -227,11 +223,8 @@ fn write_files(gateway: &Gateway, files: &mut Files, roster: Roster) -> anyhow::
     let roster_file = config.roster_file.clone().unwrap_or_else(|| paths.roster(Kind::Gateway));
     if config.roster_file.is_none() || !files::exists(&roster_file)? {
         make_parent(files, paths, &roster_file)?;
-        files.write(
-            &roster_file,
-            &SavedRoster { roster, addresses: Addresses::new() }.encode(),
-            Access::State,
-        )?;
+        let saved = SavedRoster { roster, addresses: Addresses::new() };
+        files.write(&roster_file, &saved.encode(), Access::State)?;
         files.keep();
     }
     let mut lines = Vec::new();

@@ -98,11 +98,8 @@ pub(super) fn create(options: &InitOptions, installer: &mut Installer<'_>) -> an
         let (key, keys) = new_keys(options.recovery_key_file.as_deref(), installer, &plan)?;
         let capacity = plan.capacity().context("the storage node has a configuration, but no roster")?;
         let pending = installer.machine.paths.first_layout();
-        installer.files.write(
-            &pending,
-            pending_text(capacity, options.plan_for).as_bytes(),
-            Access::State,
-        )?;
+        let text = pending_text(capacity, options.plan_for);
+        installer.files.write(&pending, text.as_bytes(), Access::State)?;
         let name = options.name.clone().unwrap_or_else(names::of_this_host);
         let zone = options.zone.clone().unwrap_or_else(|| name.clone());
         let add =
@@ -178,7 +175,22 @@ pub(super) struct FirstLayout {
 impl FirstLayout {
     /// Applies it through `client`, unless the cluster has a layout.
     pub(super) async fn apply(&self, client: &Client) -> anyhow::Result<()> {
-        apply(client, self.node, &self.role, self.plan_for).await
+        let status = client.status().await?;
+        let is_up = status.nodes.iter().any(|node| node.id == self.node && node.is_up);
+        anyhow::ensure!(is_up, "the storage node is not up");
+        if status.layout_version == 0 {
+            let parameters = LayoutParameters {
+                zone_redundancy: Some(ZoneRedundancy::Maximum),
+                replication_factor: Some(1),
+                partition_bits: self.plan_for.map(usize::from).map(partition_bits_for),
+                coding: None,
+            };
+            let roles = vec![RoleChange::Assign { id: self.node, role: self.role.clone() }];
+            let update = UpdateClusterLayout { roles, parameters: Some(parameters) };
+            client.post(Endpoint::UpdateClusterLayout, &[], &update).await?;
+            client.post(Endpoint::ApplyClusterLayout, &[], &ApplyClusterLayout { version: 1 }).await?;
+        }
+        Ok(())
     }
 
     pub(super) fn pending(options: &InitOptions, machine: &Machine) -> anyhow::Result<Option<Self>> {
@@ -187,14 +199,8 @@ impl FirstLayout {
         let mut saved = text.split_whitespace();
         let capacity = options.machine.capacity.or(saved.next().and_then(|word| word.parse().ok()));
         let capacity = capacity.with_context(|| format!("{} is damaged: give --capacity", file.display()))?;
-        let plan_for = match options.plan_for {
-            Some(nodes) => Some(nodes),
-            None => saved
-                .next()
-                .map(str::parse::<u16>)
-                .transpose()
-                .with_context(|| format!("{} is damaged: give --plan-for", file.display()))?,
-        };
+        let plan_for = options.plan_for.map(Ok).or_else(|| saved.next().map(str::parse::<u16>)).transpose();
+        let plan_for = plan_for.with_context(|| format!("{} is damaged: give --plan-for", file.display()))?;
         let node = machine.roster.as_ref().zip(machine.node.id()).and_then(|(roster, id)| roster.member(id));
         let (config, node) = machine.gateway.config.as_ref().zip(node).context("a daemon is not set up")?;
         let role =
@@ -208,9 +214,10 @@ impl FirstLayout {
 async fn start_with_layout(
     options: &InitOptions,
     installer: &mut Installer<'_>,
-    FirstLayout { client, node, role, plan_for }: &FirstLayout,
+    first_layout: &FirstLayout,
     is_new: bool,
 ) -> anyhow::Result<bool> {
+    let client = &first_layout.client;
     let is_left_to_user = options.machine.no_start || !services::is_systemd_running(&installer.machine.paths);
     let layout = async {
         let answers = async || Ok(client.health().await?);
@@ -218,7 +225,7 @@ async fn start_with_layout(
             return Ok(false);
         }
         let serves = async || {
-            apply(client, *node, role, *plan_for).await?;
+            first_layout.apply(client).await?;
             let (health, said) = client.health().await?;
             anyhow::ensure!(health.is_success(), "the gateway is not ready: {said}");
             Ok(())
@@ -239,33 +246,6 @@ async fn start_with_layout(
         outcome.start_commands.clear();
     }
     Ok(is_applied)
-}
-
-/// Succeeds once the cluster has a layout.
-async fn apply(client: &Client, id: NodeId, role: &NodeRole, plan_for: Option<u16>) -> anyhow::Result<()> {
-    let status = client.status().await?;
-    anyhow::ensure!(
-        status.nodes.iter().any(|node| node.id == id && node.is_up),
-        "the storage node is not up"
-    );
-    if status.layout_version == 0 {
-        let parameters = LayoutParameters {
-            zone_redundancy: Some(ZoneRedundancy::Maximum),
-            replication_factor: Some(1),
-            partition_bits: plan_for.map(usize::from).map(partition_bits_for),
-            coding: None,
-        };
-        let roles = vec![RoleChange::Assign { id, role: role.clone() }];
-        client
-            .post(
-                Endpoint::UpdateClusterLayout,
-                &[],
-                &UpdateClusterLayout { roles, parameters: Some(parameters) },
-            )
-            .await?;
-        client.post(Endpoint::ApplyClusterLayout, &[], &ApplyClusterLayout { version: 1 }).await?;
-    }
-    Ok(())
 }
 
 fn describe_encryption(options: &InitOptions, outcome: &mut Outcome) {

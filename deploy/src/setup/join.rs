@@ -151,12 +151,8 @@ async fn admit(
     if plan.capacity().is_some() {
         files::remove(&installer.machine.paths.first_layout())?;
     }
-    let membership = Membership {
-        saved: &joined.saved,
-        zone: &grant.zone,
-        public_addr: public_addr.as_deref(),
-        peers: &peers,
-    };
+    let public_addr = public_addr.as_deref();
+    let membership = Membership { saved: &joined.saved, zone: &grant.zone, public_addr, peers: &peers };
     installer.write(&plan, &membership)?;
     installer.outcome.capacity = capacity;
     Ok(plan.capacity().map(|_| Reachability { verified, lan }))

@@ -1,6 +1,6 @@
 //! Access control lists (ACLs), which grant access to a bucket or object in addition to the permissions of access keys.
 
-use super::{Refusal, Setting};
+use super::Setting;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -257,10 +257,6 @@ impl Setting for Acl {
     const NUMBER: u16 = super::number::ACL;
     const NAME: &'static str = "acl";
     const ELEMENT: &'static str = "AccessControlPolicy";
-
-    fn check(&self) -> Result<(), Refusal> {
-        Ok(())
-    }
 }
 
 #[cfg(test)]

@@ -15,7 +15,9 @@ pub trait Setting: Serialize + DeserializeOwned + Send + Sync + 'static {
     const ELEMENT: &'static str;
 
     /// Rejects invalid and unsupported values.
-    fn check(&self) -> Result<(), Refusal>;
+    fn check(&self) -> Result<(), Refusal> {
+        Ok(())
+    }
 
     /// What in this value a gateway of an earlier release would mishandle.
     fn requirement(&self) -> Option<Requirement> {

@@ -154,14 +154,6 @@ impl Setting for Lifecycle {
     }
 }
 
-impl Lifecycle {
-    /// The shortest time for which an enabled rule keeps noncurrent versions.
-    pub fn shortest_noncurrent_days(&self) -> Option<u32> {
-        let enabled = self.rules.iter().filter(|rule| rule.status == Status::Enabled);
-        enabled.filter_map(|rule| Some(rule.noncurrent_version_expiration?.noncurrent_days)).min()
-    }
-}
-
 impl LifecycleRule {
     fn check(&self) -> Result<(), Refusal> {
         let invalid = |text: &str| Err(Refusal::Argument(text.to_owned()));
@@ -331,6 +323,12 @@ impl LifecycleRule {
 }
 
 impl Lifecycle {
+    /// The shortest time for which an enabled rule keeps noncurrent versions.
+    pub fn shortest_noncurrent_days(&self) -> Option<u32> {
+        let enabled = self.rules.iter().filter(|rule| rule.status == Status::Enabled);
+        enabled.filter_map(|rule| Some(rule.noncurrent_version_expiration?.noncurrent_days)).min()
+    }
+
     /// The rule that expires an object first, and when.
     pub fn first_to_expire(&self, item: &LifecycleItem<'_>) -> Option<(u64, &LifecycleRule)> {
         let dated = self.rules.iter().filter_map(|rule| Some((rule.expires_ms(item)?, rule)));

@@ -57,7 +57,6 @@ use crate::crdt::{Crdt, LwwMap};
 use crate::crypt::Sealed;
 use crate::id::BucketId;
 use crate::limits::{MAX_ROW_SIZE, MAX_SETTING};
-use crate::stamp::Stamp;
 use erased_serde::Deserializer;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -176,10 +175,6 @@ impl Row for SettingsRow {
 
     fn merge(&mut self, other: &Self) {
         Crdt::merge(&mut self.documents, &other.documents);
-    }
-
-    fn stamp(&self) -> Option<Stamp> {
-        None
     }
 
     fn is_live(&self) -> bool {

@@ -53,25 +53,22 @@ impl Setting for Origin {
     const ELEMENT: &'static str = "Origin";
 
     fn check(&self) -> Result<(), Refusal> {
-        let missing = |what| Err(Refusal::Argument(format!("{what} is missing")));
-        match self {
-            Self { endpoint, .. } if !endpoint.contains("://") => {
-                Err(Refusal::Argument(format!("`{endpoint}` is not a URL: write https://HOST")))
-            }
-            Self { bucket, .. } if bucket.is_empty() => missing("the origin's bucket name"),
-            Self { access_key_id, secret_access_key, .. }
-                if access_key_id.is_empty() || secret_access_key.is_empty() =>
-            {
-                missing("the origin's access key")
-            }
-            Self { session_token, ca_certificates, .. }
-                if session_token.iter().chain(ca_certificates).any(|text| text.len() > MAX_TEXT) =>
-            {
-                let text = "the session token and the CA certificates may have 32 KiB each: give only the store's own CA";
-                Err(Refusal::Argument(text.into()))
-            }
-            _ => Ok(()),
+        let invalid = |text: &str| Err(Refusal::Argument(text.to_owned()));
+        if !self.endpoint.contains("://") {
+            return invalid(&format!("`{}` is not a URL: write https://HOST", self.endpoint));
         }
+        if self.bucket.is_empty() {
+            return invalid("the origin's bucket name is missing");
+        }
+        if self.access_key_id.is_empty() || self.secret_access_key.is_empty() {
+            return invalid("the origin's access key is missing");
+        }
+        if self.session_token.iter().chain(&self.ca_certificates).any(|text| text.len() > MAX_TEXT) {
+            return invalid(
+                "the session token and the CA certificates may have 32 KiB each: give only the store's own CA",
+            );
+        }
+        Ok(())
     }
 
     fn requirement(&self) -> Option<Requirement> {
@@ -81,10 +78,8 @@ impl Setting for Origin {
             Self { ca_certificates: Some(_), .. } => "CA certificates",
             _ => return None,
         };
-        Some(Requirement {
-            capability: Capability::OriginOptions,
-            feature: format!("an origin with {option}"),
-        })
+        let feature = format!("an origin with {option}");
+        Some(Requirement { capability: Capability::OriginOptions, feature })
     }
 }
 

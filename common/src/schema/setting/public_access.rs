@@ -1,6 +1,6 @@
 //! The public access block, which prevents a bucket from being made public by mistake.
 
-use super::{Refusal, Setting};
+use super::Setting;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +21,4 @@ impl Setting for PublicAccessBlock {
     const NUMBER: u16 = super::number::PUBLIC_ACCESS;
     const NAME: &'static str = "publicAccessBlock";
     const ELEMENT: &'static str = "PublicAccessBlockConfiguration";
-
-    fn check(&self) -> Result<(), Refusal> {
-        Ok(())
-    }
 }

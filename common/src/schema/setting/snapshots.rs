@@ -113,12 +113,8 @@ impl Snapshots {
             return false;
         }
         self.snapshots.push(due);
-        let mut scheduled: Vec<u64> = self
-            .snapshots
-            .iter()
-            .filter(|s| s.name.starts_with(SCHEDULED_PREFIX))
-            .map(Snapshot::at_ms)
-            .collect();
+        let scheduled = self.snapshots.iter().filter(|s| s.name.starts_with(SCHEDULED_PREFIX));
+        let mut scheduled: Vec<u64> = scheduled.map(Snapshot::at_ms).collect();
         scheduled.sort_unstable();
         let oldest = scheduled.len().saturating_sub(keep as usize);
         let from = scheduled.get(oldest).copied().unwrap_or_default();

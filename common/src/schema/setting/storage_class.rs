@@ -1,6 +1,6 @@
 //! A bucket's default storage class. S3 has no such setting, so only the admin API writes it. A bucket without it is standard.
 
-use super::{Refusal, Setting};
+use super::Setting;
 use crate::capability::{Capability, Requirement};
 use crate::schema::StorageClass;
 use serde::{Deserialize, Serialize};
@@ -19,10 +19,6 @@ impl Setting for DefaultClass {
     const NUMBER: u16 = super::number::STORAGE_CLASS;
     const NAME: &'static str = "storageClass";
     const ELEMENT: &'static str = "StorageClassConfiguration";
-
-    fn check(&self) -> Result<(), Refusal> {
-        Ok(())
-    }
 
     fn requirement(&self) -> Option<Requirement> {
         let feature = "the coded storage class".to_owned();

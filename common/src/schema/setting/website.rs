@@ -185,13 +185,8 @@ impl RoutingRule {
             (None, None) => (String::new(), key),
         };
         let code = http_redirect_code.as_ref().and_then(|code| code.parse().ok()).unwrap_or(301);
-        RedirectTarget {
-            code,
-            protocol: *protocol,
-            host: host_name.clone(),
-            replacement,
-            key: key.to_owned(),
-        }
+        let (host, key) = (host_name.clone(), key.to_owned());
+        RedirectTarget { code, protocol: *protocol, host, replacement, key }
     }
 }
 
@@ -210,13 +205,8 @@ impl Website {
     pub fn redirect(&self, key: &str, error: Option<u16>) -> Option<RedirectTarget> {
         if let Some(Host { host_name, protocol }) = &self.redirect_all_requests_to {
             let (host, key) = (Some(host_name.clone()), key.to_owned());
-            return Some(RedirectTarget {
-                code: 301,
-                protocol: *protocol,
-                host,
-                replacement: String::new(),
-                key,
-            });
+            let replacement = String::new();
+            return Some(RedirectTarget { code: 301, protocol: *protocol, host, replacement, key });
         }
         self.rules().iter().find(|rule| rule.applies(key, error)).map(|rule| rule.redirect_for(key))
     }

@@ -41,12 +41,10 @@ const UNSUPPORTED: [(&str, &str, &str); 3] = [
     ("bucket-encryption.xml", "aws:kms", "encryption with keys"),
 ];
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 struct User {
-    #[serde(default)]
     secret_key: String,
-    #[serde(default)]
     status: String,
 }
 
@@ -71,19 +69,17 @@ struct Mapped {
     policy: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Group {
-    #[serde(default)]
     members: Option<Vec<String>>,
-    #[serde(default)]
     status: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Quota {
-    #[serde(default)]
     quota: u64,
-    #[serde(default)]
     size: u64,
 }
 
@@ -248,12 +244,8 @@ pub(super) fn plan(dir: &Path, root_user: Option<&str>, now_ms: u64) -> anyhow::
             (Ok(layers), Ok(expiration)) => {
                 let name = if service.name.is_empty() { &service.parent } else { &service.name }.clone();
                 let secret = service.secret_key.clone();
-                add(
-                    &mut plan,
-                    Key { id: id.clone(), secret, name, expiration, create_bucket: false },
-                    &layers,
-                    notes,
-                );
+                let key = Key { id: id.clone(), secret, name, expiration, create_bucket: false };
+                add(&mut plan, key, &layers, notes);
             }
             (Err(why), _) | (_, Err(why)) => plan.left.push(format!("key {id}: {why}")),
         }
