@@ -1,12 +1,13 @@
 //! How fast blocks are released and fetched again, measured. Ignored: they take long and prove nothing about right or
 //! wrong. Run optimised: `cargo test --release -p hayloft-storage --test all -- --ignored --nocapture blocks_rates`.
 use crate::blocks_support::on_node::*;
-use crate::support::{Machine, start_all};
+use crate::blocks_support::without_reserve;
+use crate::support::{Machine, now, start_all};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;
-use hayloft_storage::blocks::{BlockConfig, DiskConfig};
+use hayloft_storage::blocks::DiskConfig;
 use hayloft_storage::daemon::Running;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
@@ -15,7 +16,7 @@ fn number(name: &str, default: u64) -> u64 {
 fn machines(dirs: &[tempfile::TempDir]) -> Vec<Machine> {
     let machine = |dir: &tempfile::TempDir| {
         let mut machine = Machine::new(vec![DiskConfig::path(dir.path().join("data"))]);
-        machine.blocks = BlockConfig { disk_reserve: 0, ..BlockConfig::default() };
+        machine.blocks = without_reserve();
         machine
     };
     dirs.iter().map(machine).collect()
@@ -24,11 +25,6 @@ fn machines(dirs: &[tempfile::TempDir]) -> Vec<Machine> {
 async fn put_many(running: &[Running], count: u64, len: usize) -> Vec<Hash> {
     let puts = stream::iter(0..count).map(|seed| put_on_all(running, seed, len));
     puts.buffer_unordered(64).collect().await
-}
-
-#[expect(clippy::disallowed_methods, reason = "a measurement")]
-fn now() -> Instant {
-    Instant::now()
 }
 
 async fn all_gone(running: &Running, hashes: &[Hash]) -> bool {

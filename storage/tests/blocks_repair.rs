@@ -1,6 +1,6 @@
 //! Nodes that lose blocks, disks or their index get them back by themselves, and let go what nothing refers to.
-use crate::blocks_support::block;
 use crate::blocks_support::on_node::*;
+use crate::blocks_support::{IDENTITY, block, inline_env, put, small};
 use crate::support::{Machine, join, start_all};
 use hayloft_common::hash::Hash;
 use hayloft_storage::blocks::format::segment_path;
@@ -78,11 +78,7 @@ async fn many_blocks_are_fetched_in_the_order_in_which_they_lie() {
     until_has_all(node, &hashes).await;
     let mut came = Vec::new();
     for hash in hashes {
-        let place = async |node: &Arc<Node>| match node.blocks.locate(hash).await.unwrap().unwrap().place {
-            DiskAddress::Packed { segment, offset } => (segment, offset),
-            DiskAddress::Plain => panic!("{hash} is not packed"),
-        };
-        came.push((place(node).await, place(source).await.0));
+        came.push((packed_at(node, hash).await, packed_at(source, hash).await.0));
     }
     came.sort_unstable();
     // The newest segment first, but for the 64 blocks that are under way together.
@@ -119,18 +115,13 @@ async fn bad_copies_found_by_a_scrub_are_replaced_and_unneeded_files_removed() {
     let mut large = own[0].files().into_iter().filter(|path| path.starts_with("blocks/"));
     assert!(own[0].flip_bit(&large.next().unwrap(), 4000));
     own[0].remove(&large.next().unwrap()).unwrap();
-    let segment = own[0].files().into_iter().find(|path| path.starts_with("segments/")).unwrap();
-    // In the bytes of one, and in the header of another.
-    for (hash, byte) in [(hashes[1], 100), (hashes[2], 20)] {
-        let place = node.blocks.locate(hash).await.unwrap().unwrap().place;
-        let DiskAddress::Packed { offset, .. } = place else { panic!("{hash} is not packed") };
-        assert!(own[0].flip_bit(&segment, 8 * (u64::from(offset) + byte)));
-    }
-    // Of one in another segment zeros are left.
-    let place = node.blocks.locate(hashes[29]).await.unwrap().unwrap().place;
-    let DiskAddress::Packed { segment, offset } = place else { panic!("it is not packed") };
+    // Corrupt the payload of one packed block, and the header of another.
+    corrupt_record(node, &own[0], hashes[1], 100).await;
+    corrupt_record(node, &own[0], hashes[2], 20).await;
+    // Zero a record in another segment.
+    let (segment, offset) = packed_at(node, hashes[29]).await;
     let file = own[0].open(&segment_path(segment), Access::Write).unwrap();
-    file.write_at(&[0; 384], offset.into()).unwrap();
+    file.write_at(&[0; 384], offset).unwrap();
     // A node begins a round by itself, which may be past the damage.
     let background = &running[0].background;
     scrub::cancel(background).await.unwrap();
@@ -157,14 +148,7 @@ async fn released_blocks_leave_nothing_on_disk() {
     for hash in &hashes[10..] {
         drop_reference(node, *hash).await;
     }
-    until("unreferred blocks are released", async || {
-        let mut gone = true;
-        for hash in &hashes[10..] {
-            gone &= node.blocks.locate(*hash).await.unwrap().is_none();
-        }
-        gone
-    })
-    .await;
+    until("unreferenced blocks are released", async || locations(node, &hashes[10..]).await.is_empty()).await;
     compaction::start(&running[0].background).await.unwrap();
     until("space is given back", async || own[0].used() < used / 6).await;
     for hash in kept {
@@ -204,12 +188,7 @@ async fn a_drained_disk_ends_up_empty_and_a_new_one_gets_its_share() {
 
 /// How many of the blocks lie on a disk.
 async fn lying_on(node: &Arc<Node>, disk: DiskId, hashes: &[Hash]) -> usize {
-    let mut count = 0;
-    for hash in hashes {
-        let location = node.blocks.locate(*hash).await.unwrap();
-        count += usize::from(location.is_some_and(|location| location.disk == disk));
-    }
-    count
+    locations(node, hashes).await.iter().filter(|location| location.disk == disk).count()
 }
 
 async fn stats_id(node: &Arc<Node>, path: &str) -> DiskId {
@@ -233,14 +212,7 @@ async fn a_node_that_lost_its_metadata_finds_its_blocks_again_and_keeps_those_th
     // Once it has everything that its place in the layout gives it, it knows that nothing refers to them but this.
     join(std::slice::from_ref(&again), false).await;
     put_on_all(std::slice::from_ref(&again), 0, 3000).await;
-    until("what nothing refers to is let go", async || {
-        let mut left = 0;
-        for hash in &hashes {
-            left += usize::from(again.node.blocks.locate(*hash).await.unwrap().is_some());
-        }
-        left == 1
-    })
-    .await;
+    until("one block is left", async || locations(&again.node, &hashes).await.len() == 1).await;
     assert!(has(&again.node, &hashes[0]).await);
 }
 
@@ -251,18 +223,12 @@ async fn the_index_is_rebuilt_from_the_disks_alone_however_often() {
     let store = crate::blocks_support::open(&[&own[0], &own[1]], &index);
     let mut hashes = Vec::new();
     for seed in 0..40 {
-        hashes.push(
-            crate::blocks_support::put(&store, &index, seed, if seed % 3 == 0 { 3000 } else { 300 }).await,
-        );
+        hashes.push(put(&store, &index, seed, if seed % 3 == 0 { 3000 } else { 300 }).await);
     }
     let engine: Arc<dyn Engine> = Arc::new(machine.metadata.open().unwrap());
     for dropped in [0, 40] {
-        let env = crate::blocks_support::inline_env();
-        let disks = memory(&own);
-        let config = crate::blocks_support::small();
-        let identity = crate::blocks_support::IDENTITY;
-        let mut progress = |_: &data_disks::Rebuilt| {};
-        let done = data_disks::rebuild_stopped(&engine, disks, identity, config, &env, &mut progress);
+        let (env, mut progress) = (inline_env(), |_: &data_disks::Rebuilt| {});
+        let done = data_disks::rebuild_stopped(&engine, memory(&own), IDENTITY, small(), &env, &mut progress);
         let found = done.await.unwrap();
         assert_eq!((found.blocks, found.duplicates, found.damaged, found.dropped), (40, 0, 0, dropped));
         let rebuilt = EngineIndex(engine.clone());
@@ -277,10 +243,7 @@ async fn a_replaced_disk_is_taken_once_its_path_was_accepted() {
     let (own, machine) = (disks(&["a", "b"]), Machine::new(Vec::new()));
     let engine: Arc<dyn Engine> = Arc::new(machine.metadata.open().unwrap());
     let open = async || {
-        let env = crate::blocks_support::inline_env();
-        let config = crate::blocks_support::small();
-        let opened =
-            data_disks::open(&engine, memory(&own), crate::blocks_support::IDENTITY, config, &env).await;
+        let opened = data_disks::open(&engine, memory(&own), IDENTITY, small(), &inline_env()).await;
         opened.unwrap().readable_disks().len()
     };
     assert_eq!(open().await, 2);

@@ -10,7 +10,6 @@ use hayloft_storage::blocks::{
     MemoryIndex, OpenError, adopt,
 };
 use hayloft_storage::disk::{Access, Disk, MemoryDisk};
-use std::sync::Arc;
 
 #[tokio::test]
 async fn blocks_of_all_sizes_come_back_from_real_disks_after_a_restart() {
@@ -28,11 +27,8 @@ async fn blocks_of_all_sizes_come_back_from_real_disks_after_a_restart() {
         for _ in 0..2 {
             for (seed, hash) in hashes.iter().enumerate() {
                 let envelope = get(&store, &index, hash).await;
-                assert_eq!(
-                    block::open(&envelope, hash, 1 << 20).unwrap().len(),
-                    envelope.len() - 1,
-                    "{seed}"
-                );
+                let plain = block::open(&envelope, hash, 1 << 20).unwrap();
+                assert_eq!(plain.len(), envelope.len() - 1, "{seed}");
             }
             // Where syncs are slow, space was preallocated.
             store.close();
@@ -115,10 +111,8 @@ async fn a_put_whose_bytes_do_not_match_its_hash_is_refused() {
     for wrong in [envelope, large.slice(..large.len() - 1), Bytes::new(), Bytes::from_static(&[9, 9])] {
         assert!(matches!(store.put(hash, wrong).await, Err(BlockError::Refused { .. })));
     }
-    assert!(matches!(
-        store.put(hash, vec![0; (16 << 20) + 2].into()).await,
-        Err(BlockError::TooLarge { .. })
-    ));
+    let oversized = vec![0; (16 << 20) + 2].into();
+    assert!(matches!(store.put(hash, oversized).await, Err(BlockError::TooLarge { .. })));
     assert_eq!(disk.operations(), before);
 }
 
@@ -254,13 +248,11 @@ async fn read_only_and_failing_disks_are_quarantined_not_fatal() {
     let drained = DiskConfig { read_only: true, ..memory(&a) };
     let store = try_open(vec![drained.clone()], &index).unwrap();
     get(&store, &index, &hash).await;
+    let location = index.get(&hash).unwrap();
     let (new, envelope) = block(2, 500);
     let error = store.put(new, envelope.clone()).await.unwrap_err();
     assert!(error.to_string().contains("read-only: configured"), "{error}");
-    assert!(matches!(
-        store.delete(&hash, &index.get(&hash).unwrap()).await,
-        Err(BlockError::ReadOnly { .. })
-    ));
+    assert!(matches!(store.delete(&hash, &location).await, Err(BlockError::ReadOnly { .. })));
     let store = try_open(vec![drained, memory(&b)], &index).unwrap();
     store.put(new, envelope.clone()).await.unwrap();
     // A file system that turned read-only, then reads that fail.
@@ -270,11 +262,11 @@ async fn read_only_and_failing_disks_are_quarantined_not_fatal() {
     assert!(stats.iter().all(|disk| disk.health.word() == "read-only"));
     a.fail_reads(true);
     for _ in 0..16 {
-        assert!(matches!(store.get(&hash, &index.get(&hash).unwrap()).await, Err(BlockError::Io { .. })));
+        assert!(matches!(store.get(&hash, &location).await, Err(BlockError::Io { .. })));
     }
-    let error = store.get(&hash, &index.get(&hash).unwrap()).await.unwrap_err();
+    let error = store.get(&hash, &location).await.unwrap_err();
     assert!(matches!(error, BlockError::DiskFailed { .. }), "{error}");
-    assert!(!store.is_readable(&index.get(&hash).unwrap()));
+    assert!(!store.is_readable(&location));
     // It does not even open: the store does, and says so.
     let store = open(&[&a, &b], &index);
     let stats = store.stats().await.unwrap();
@@ -301,10 +293,8 @@ async fn a_block_that_could_not_be_read_is_not_taken_for_stored_the_next_time() 
 async fn foreign_and_mixed_up_directories_are_refused_by_name() {
     let index = MemoryIndex::default();
     let refused = |disk: &MemoryDisk, identity: Identity| {
-        open_store(vec![memory(disk)], identity, small(), inline_env(), &index)
-            .err()
-            .map(|e| e.to_string())
-            .unwrap_or_default()
+        let opened = open_store(vec![memory(disk)], identity, small(), inline_env(), &index);
+        opened.err().map(|e| e.to_string()).unwrap_or_default()
     };
     let disk = MemoryDisk::new("/data/one");
     let store = open(&[&disk], &index);
@@ -360,8 +350,8 @@ async fn an_unmounted_disk_is_not_taken_for_a_new_one() {
 
 /// A store with the usual sizes, whose batches are what [`put_together`] brings.
 fn open_in_turn(disk: &MemoryDisk) -> BlockStore {
-    let config = BlockConfig { disk_reserve: 0, ..BlockConfig::default() };
-    open_store(vec![memory(disk)], IDENTITY, config, in_turn_env(), &MemoryIndex::default()).unwrap()
+    open_store(vec![memory(disk)], IDENTITY, without_reserve(), in_turn_env(), &MemoryIndex::default())
+        .unwrap()
 }
 
 async fn put_together(store: &BlockStore, seeds: std::ops::Range<u64>, len: usize) {
@@ -396,32 +386,21 @@ async fn no_zeros_are_written_for_a_small_batch_between_large_ones() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_puts_of_one_hash_are_harmless() {
-    let (disk, index) = (MemoryDisk::new("a"), Arc::new(MemoryIndex::default()));
+    let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
     let config = BlockConfig { segment_size: 1 << 20, ..small() };
     let store = open_store(vec![memory(&disk)], IDENTITY, config, Env::real(), &index).unwrap();
-    let puts = (0..2000_u64).map(|i| {
-        let (store, index) = (store.clone(), index.clone());
-        async move {
-            let (hash, envelope) = block(i / 2, 500);
-            let location = store.put(hash, envelope.clone()).await.unwrap();
-            index.insert(hash, location);
-            assert_eq!(store.get(&hash, &location).await.unwrap(), envelope);
-        }
-    });
-    futures::future::join_all(puts).await;
+    let put_and_get = async |seed: u64, len: usize| {
+        let (hash, envelope) = block(seed, len);
+        let location = store.put(hash, envelope.clone()).await.unwrap();
+        index.insert(hash, location);
+        assert_eq!(store.get(&hash, &location).await.unwrap(), envelope);
+    };
+    futures::future::join_all((0..2000).map(|i| put_and_get(i / 2, 500))).await;
     assert_eq!(index.entries().len(), 1000);
     for (hash, _) in index.entries() {
         get(&store, &index, &hash).await;
     }
-    let large = (0..200_u64).map(|i| {
-        let store = store.clone();
-        async move {
-            let (hash, envelope) = block(i / 20, 5000);
-            let location = store.put(hash, envelope.clone()).await.unwrap();
-            assert_eq!(store.get(&hash, &location).await.unwrap(), envelope);
-        }
-    });
-    futures::future::join_all(large).await;
+    futures::future::join_all((0..200).map(|i| put_and_get(i / 20, 5000))).await;
     let plain = disk.files().iter().filter(|path| path.starts_with("blocks/")).count();
     assert_eq!(plain, 10);
 }
@@ -442,10 +421,7 @@ async fn without_fsync_nothing_is_synced() {
 #[tokio::test]
 async fn a_directory_of_a_lost_node_is_taken_over_with_its_blocks() {
     let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
-    let hash = {
-        let store = open(&[&disk], &index);
-        put(&store, &index, 1, 100).await
-    };
+    let hash = put(&open(&[&disk], &index), &index, 1, 100).await;
     let heir = Identity { node: NodeId([9; 32]), ..IDENTITY };
     let open_as =
         |identity| open_store(vec![memory(&disk)], identity, small(), inline_env(), &MemoryIndex::default());
@@ -464,9 +440,8 @@ async fn a_directory_of_a_lost_node_is_taken_over_with_its_blocks() {
 async fn long_packed_blocks_give_their_space_back_and_leave_their_neighbours_whole() {
     use std::os::unix::fs::MetadataExt as _;
     let (dir, index) = (tempfile::tempdir().unwrap(), MemoryIndex::default());
-    let config = BlockConfig { disk_reserve: 0, ..BlockConfig::default() };
-    let store =
-        open_store(vec![DiskConfig::path(dir.path())], IDENTITY, config, Env::real(), &index).unwrap();
+    let disks = vec![DiskConfig::path(dir.path())];
+    let store = open_store(disks, IDENTITY, without_reserve(), Env::real(), &index).unwrap();
     let lens = [100, 1 << 20, (256 << 10) - 1, 300_001, 5, (512 << 10) - 65, 1 << 20];
     let puts = lens.iter().zip(0..).map(|(len, seed)| put(&store, &index, seed, *len));
     let hashes = futures::future::join_all(puts).await;

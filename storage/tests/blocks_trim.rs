@@ -14,8 +14,6 @@ use hayloft_proto::message::block::{PutBlock, ShowShares};
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 use hayloft_proto::quorum::fetch;
 use hayloft_proto::transport::body::Body;
-use hayloft_storage::blocks::DiskAddress;
-use hayloft_storage::blocks::format::segment_path;
 use hayloft_storage::commit::Job;
 use hayloft_storage::daemon::Running;
 use hayloft_storage::disk::MemoryDisk;
@@ -128,9 +126,7 @@ async fn scrub_restores_a_corrupt_fragment() {
     let (hash, envelope) = put_coded(&running, 1).await;
     until_trimmed(&running, hash).await;
     for (one, disk) in running.iter().zip(&disks) {
-        let location = one.node.blocks.locate(hash).await.unwrap().unwrap();
-        let DiskAddress::Packed { segment, offset } = location.place else { panic!("a fragment is packed") };
-        assert!(disk.flip_bit(&segment_path(segment), (u64::from(offset) + 1000) * 8));
+        corrupt_record(&one.node, disk, hash, 1000).await;
         assert!(!has(&one.node, &hash).await);
         scrub::start(&one.background).await.unwrap();
         until_trimmed(&running, hash).await;

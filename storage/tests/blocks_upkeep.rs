@@ -8,8 +8,7 @@ use hayloft_common::hash::Hash;
 use hayloft_proto::message::block::{GetBlock, PutBlock};
 use hayloft_proto::message::sync::DiskPosition;
 use hayloft_proto::transport::body::Body;
-use hayloft_storage::blocks::format::segment_path;
-use hayloft_storage::blocks::{DiskAddress, Purpose};
+use hayloft_storage::blocks::Purpose;
 use hayloft_storage::commit::Job;
 use hayloft_storage::disk::MemoryDisk;
 use hayloft_storage::meta::Space;
@@ -17,7 +16,7 @@ use hayloft_storage::node::{Node, index_entry};
 use hayloft_storage::workers::disks::{compaction, rebalance};
 use hayloft_storage::workers::repair::{read_ahead, scrub};
 use hayloft_storage::workers::{self, Background, Next, Report, Worker, WorkerError};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -83,6 +82,16 @@ impl Alone {
         self.restart().await;
     }
 
+    /// Puts 60 blocks, and restarts after a crash with all disks in use. Returns the blocks' seeds.
+    async fn fill_and_add_disks(&mut self, crash_seed: u64) -> BTreeSet<u64> {
+        for seed in 0..60 {
+            assert!(put(self.node(), seed).await);
+        }
+        self.machine.disks = self.disks.iter().map(memory).collect();
+        self.crash(crash_seed).await;
+        (0..60).collect()
+    }
+
     fn node(&self) -> &Arc<Node> {
         self.machine.node()
     }
@@ -116,7 +125,7 @@ async fn read(node: &Arc<Node>, seed: u64) -> bool {
 }
 
 /// Everything happens at once: a new disk gets its share, blocks are released, segments compacted, new blocks come.
-async fn upheaval(alone: &mut Alone, live: &mut BTreeMap<u64, Hash>) {
+async fn upheaval(alone: &mut Alone, live: &mut BTreeSet<u64>) {
     let (node, background) = (alone.node().clone(), alone.background().clone());
     for seed in (0..60).filter(|seed| seed % 5 != 0) {
         live.remove(&seed);
@@ -127,15 +136,15 @@ async fn upheaval(alone: &mut Alone, live: &mut BTreeMap<u64, Hash>) {
     let _ = rebalance::start(&background).await;
     for seed in 100..112 {
         if put(&node, seed).await {
-            live.insert(seed, block(seed, len_of(seed)).0);
+            live.insert(seed);
         }
         tokio::time::sleep(Duration::from_secs(3)).await;
         let _ = compaction::start(&background).await;
     }
 }
 
-async fn all_readable(node: &Arc<Node>, live: &BTreeMap<u64, Hash>) {
-    for seed in live.keys() {
+async fn all_readable(node: &Arc<Node>, live: &BTreeSet<u64>) {
+    for seed in live {
         assert!(read(node, *seed).await, "block {seed} is lost");
     }
 }
@@ -144,14 +153,7 @@ async fn all_readable(node: &Arc<Node>, live: &BTreeMap<u64, Hash>) {
 async fn crash_at(step: u64, seed: u64) -> bool {
     let disks = [MemoryDisk::new("a"), MemoryDisk::new("b")];
     let mut alone = Alone::start_seeded(&disks, 1, seed).await;
-    let mut live = BTreeMap::new();
-    for seed in 0..60 {
-        assert!(put(alone.node(), seed).await);
-        live.insert(seed, block(seed, len_of(seed)).0);
-    }
-    // The second disk is new.
-    alone.machine.disks = disks.iter().map(memory).collect();
-    alone.crash(seed).await;
+    let mut live = alone.fill_and_add_disks(seed).await;
     for disk in &disks {
         disk.crash_after(step);
     }
@@ -175,7 +177,7 @@ async fn crash_at(step: u64, seed: u64) -> bool {
     let dead: u64 = stats.iter().map(|disk| disk.dead_bytes).sum();
     assert!(dead < 4096, "dead bytes are given back: {dead}");
     let files = disks.iter().flat_map(MemoryDisk::files).filter(|path| path.starts_with("blocks/")).count();
-    let large = live.keys().filter(|seed| len_of(**seed) > 1024).count();
+    let large = live.iter().filter(|seed| len_of(**seed) > 1024).count();
     assert!((large..=large + 12).contains(&files), "{files} files for {large} large blocks");
     crashed
 }
@@ -254,9 +256,7 @@ async fn a_requested_scrub_also_reads_what_the_periodic_one_has_passed() {
         tokio::time::sleep(Duration::from_secs(10)).await;
     }
     tokio::time::sleep(Duration::from_mins(1)).await;
-    let location = alone.node().blocks.locate(block(0, len_of(0)).0).await.unwrap().unwrap();
-    let DiskAddress::Packed { segment, offset } = location.place else { panic!("it is not packed") };
-    assert!(disks[0].flip_bit(&segment_path(segment), 8 * (u64::from(offset) + 100)));
+    corrupt_record(alone.node(), &disks[0], block(0, len_of(0)).0, 100).await;
     scrub::start(alone.background()).await.unwrap();
     tokio::time::sleep(Duration::from_mins(1)).await;
     assert_eq!(variable("scrub-bad-copies").await, "1");
@@ -266,30 +266,20 @@ async fn a_requested_scrub_also_reads_what_the_periodic_one_has_passed() {
 async fn readers_do_not_notice_that_blocks_are_moved() {
     let disks = [MemoryDisk::new("a"), MemoryDisk::new("b")];
     let mut alone = Alone::start(&disks, 1).await;
-    let mut live = BTreeMap::new();
-    for seed in 0..60 {
-        assert!(put(alone.node(), seed).await);
-        live.insert(seed, block(seed, len_of(seed)).0);
-    }
-    alone.machine.disks = disks.iter().map(memory).collect();
-    alone.crash(1).await;
+    let mut live = alone.fill_and_add_disks(1).await;
     let node = alone.node().clone();
-    let tasks = node.env.tasks.clone();
     let (done, reader) = tokio::sync::oneshot::channel();
-    tasks.spawn(
-        "reader",
-        Box::pin(async move {
-            let mut reads = 0;
-            for _ in 0..4000 {
-                for seed in (0..60).step_by(5) {
-                    assert!(read(&node, seed).await, "block {seed} could not be read");
-                    reads += 1;
-                }
-                tokio::time::sleep(Duration::from_millis(7)).await;
+    alone.node().env.spawn("reader", async move {
+        let mut reads = 0;
+        for _ in 0..4000 {
+            for seed in (0..60).step_by(5) {
+                assert!(read(&node, seed).await, "block {seed} could not be read");
+                reads += 1;
             }
-            done.send(reads).unwrap();
-        }),
-    );
+            tokio::time::sleep(Duration::from_millis(7)).await;
+        }
+        done.send(reads).unwrap();
+    });
     upheaval(&mut alone, &mut live).await;
     assert_eq!(reader.await.unwrap(), 48_000);
     let moved = alone.node().blocks.store.stats().await.unwrap();

@@ -97,10 +97,7 @@ async fn one_of_many_creators_wins_and_the_others_see_its_row() {
     let cluster = TestCluster::start(short_delays()).await;
     let nodes: Vec<Arc<Cluster>> = cluster.up().map(|node| node.control.cluster.clone()).collect();
     for round in 0..5 {
-        let tries = (0..12).map(|i| {
-            let node = &nodes[i % 3];
-            async move { (i as u64, create(node, i as u64).await) }
-        });
+        let tries = (0..12).map(async |i: usize| (i as u64, create(&nodes[i % 3], i as u64).await));
         let ends = futures::future::join_all(tries).await;
         let won: Vec<u64> =
             ends.iter().filter(|(_, o)| matches!(o.end, End::Written(_))).map(|(i, _)| *i).collect();
@@ -184,11 +181,8 @@ async fn a_plain_write_between_the_phases_is_not_lost() {
     assert_eq!(newest, creation.stamp());
     put(&node, Some(7), &clock()).await;
     let rows = number(8, creation.stamp());
-    assert_eq!(
-        creation.write(rows, Vec::new()).await.unwrap(),
-        StepOutcome::Row,
-        "it has to be judged again"
-    );
+    let outcome = creation.write(rows, Vec::new()).await.unwrap();
+    assert_eq!(outcome, StepOutcome::Row, "the condition must be evaluated again");
     assert_eq!(value(creation.row()), Some(7));
     assert_eq!(creation.fail().await.unwrap(), StepOutcome::Finished(End::Failed));
     assert_eq!(read(&node).await, Some(7));

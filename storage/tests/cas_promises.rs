@@ -1,7 +1,7 @@
 //! What one node promises to conditional writes: durable before it answers, kept against plain writes and not against copies,
 //! given back, forgotten; all or nothing of an accept.
 
-use crate::support::{deleted, read_request, row_bytes, upload_row};
+use crate::support::{deleted, read_request, row_bytes, stamp_at, upload_row};
 use bytes::Bytes;
 use hayloft_common::cas::{AcceptReply, Lineage, Prepared, RowStamp, Wanted};
 use hayloft_common::env::Env;
@@ -45,15 +45,13 @@ impl Node {
     }
 
     async fn prepare(&self, micros: u64, wanted: Wanted) -> PrepareRowReply {
-        let ask = PrepareRow { row: ask(), ballot: at(micros), wanted };
+        let ask = PrepareRow { row: ask(), ballot: stamp_at(micros), wanted };
         self.job(Job::prepare(ask)).await.prepared.unwrap()
     }
 
     async fn accept(&self, micros: u64, base: RowStamp, others: Vec<RowBytes>) -> AcceptReply {
         let rows = [vec![object(micros)], others].concat();
-        let accept =
-            AcceptRow { ballot: at(micros), base, lineage: Lineage::default(), rows, events: Vec::new() };
-        self.job(Job::accept(accept)).await.accepted.unwrap()
+        self.job(accept_job(micros, base, rows)).await.accepted.unwrap()
     }
 
     async fn write(&self, mode: WriteMode, micros: u64) -> RowOutcome {
@@ -83,20 +81,17 @@ impl Node {
     }
 }
 
-fn at(micros: u64) -> Stamp {
-    Stamp { micros, writer: 1 }
-}
-
-fn row(micros: u64) -> ObjectRow {
-    deleted("k", micros)
-}
-
 fn object(micros: u64) -> RowBytes {
-    row_bytes(&row(micros))
+    row_bytes(&deleted("k", micros))
 }
 
 fn ask() -> ReadRow {
-    read_request(&row(0))
+    read_request(&deleted("k", 0))
+}
+
+fn accept_job(micros: u64, base: RowStamp, rows: Vec<RowBytes>) -> Job {
+    let ballot = stamp_at(micros);
+    Job::accept(AcceptRow { ballot, base, lineage: Lineage::default(), rows, events: Vec::new() })
 }
 
 fn upload() -> UploadRow {
@@ -108,8 +103,8 @@ async fn a_promise_that_was_answered_survives_a_power_cut() {
     let node = Node::start(MemoryDisk::new());
     assert_eq!(node.prepare(9, Wanted::Nothing).await.reply, Prepared::Promised { settled: true });
     let node = node.cut();
-    assert_eq!(node.write(WriteMode::Put, 5).await, RowOutcome::Outdated(at(9)));
-    assert_eq!(node.prepare(8, Wanted::Anything).await.reply, Prepared::Refused { above: at(9) });
+    assert_eq!(node.write(WriteMode::Put, 5).await, RowOutcome::Outdated(stamp_at(9)));
+    assert_eq!(node.prepare(8, Wanted::Anything).await.reply, Prepared::Refused { above: stamp_at(9) });
     assert_eq!(node.accept(9, NOTHING, vec![]).await, AcceptReply::Accepted);
     let node = node.cut();
     assert_eq!(node.row(), Some(9));
@@ -122,12 +117,12 @@ async fn a_promise_that_was_answered_survives_a_power_cut() {
 async fn plain_writes_keep_to_promises_and_copies_do_not_settle_anything() {
     let node = Node::start(MemoryDisk::new());
     node.prepare(9, Wanted::Anything).await;
-    assert_eq!(node.write(WriteMode::Put, 8).await, RowOutcome::Outdated(at(9)));
+    assert_eq!(node.write(WriteMode::Put, 8).await, RowOutcome::Outdated(stamp_at(9)));
     assert_eq!(node.write(WriteMode::Merge, 8).await, RowOutcome::Written);
     assert_eq!(node.prepare(10, Wanted::Anything).await.reply, Prepared::Promised { settled: false });
     assert_eq!(node.prepare(11, Wanted::Never).await.reply, Prepared::Declined { settled: false });
     // Judged before the copy came.
-    assert_eq!(node.accept(10, NOTHING, vec![]).await, AcceptReply::Refused { above: at(10) });
+    assert_eq!(node.accept(10, NOTHING, vec![]).await, AcceptReply::Refused { above: stamp_at(10) });
     assert_eq!(node.write(WriteMode::Put, 12).await, RowOutcome::Written);
     assert_eq!(node.prepare(13, Wanted::Never).await.reply, Prepared::Declined { settled: true });
     // The same row again as a copy: it was written here before.
@@ -141,22 +136,15 @@ async fn an_accept_is_done_as_a_whole_or_not_at_all() {
     let closed = row_bytes(&upload());
     node.prepare(9, Wanted::Anything).await;
     let refused = node.accept(8, NOTHING, vec![closed.clone()]).await;
-    assert_eq!(refused, AcceptReply::Refused { above: at(9) });
+    assert_eq!(refused, AcceptReply::Refused { above: stamp_at(9) });
     assert!(node.row().is_none() && !node.has(&upload()));
     assert_eq!(node.accept(9, NOTHING, vec![closed.clone()]).await, AcceptReply::Accepted);
     assert!(node.row() == Some(9) && node.has(&upload()));
-    let others = |ballot, rows| AcceptRow {
-        ballot,
-        base: NOTHING,
-        lineage: Lineage::default(),
-        rows,
-        events: Vec::new(),
-    };
-    for wrong in [others(at(20), vec![]), others(at(20), vec![object(19)]), others(at(20), vec![closed])] {
-        let error = node.commit.submit(Job::accept(wrong)).await.unwrap_err();
+    for wrong in [vec![], vec![object(19)], vec![closed]] {
+        let error = node.commit.submit(accept_job(20, NOTHING, wrong)).await.unwrap_err();
         assert!(matches!(error, CommitError::Tables(_)), "{error}");
     }
-    let late = Job::prepare(PrepareRow { row: ask(), ballot: at(30), wanted: Wanted::Anything });
+    let late = Job::prepare(PrepareRow { row: ask(), ballot: stamp_at(30), wanted: Wanted::Anything });
     let error = node.commit.submit(late.at_epoch(6)).await.unwrap_err();
     assert!(matches!(error, CommitError::StaleEpoch), "{error}");
     assert_eq!(node.prepare(21, Wanted::Anything).await.reply, Prepared::Promised { settled: true });
@@ -166,15 +154,15 @@ async fn an_accept_is_done_as_a_whole_or_not_at_all() {
 async fn promises_are_given_back_and_forgotten_when_what_is_stored_says_as_much() {
     let node = Node::start(MemoryDisk::new());
     node.prepare(9, Wanted::Anything).await;
-    let release = ReleasePromises { row: ask(), ballots: vec![at(9)] };
+    let release = ReleasePromises { row: ask(), ballots: vec![stamp_at(9)] };
     node.job(Job::release_promises(release)).await;
     assert!(node.promises().is_empty());
     // Without a row the floor takes over.
     node.prepare(9, Wanted::Anything).await;
     assert_eq!(node.forget().await, [true]);
     assert!(node.promises().is_empty());
-    assert_eq!(node.write(WriteMode::Put, 9).await, RowOutcome::Outdated(at(9)));
-    let floor = FloorRow { of: TableId::Object, partition_key: ask().partition_key, stamp: at(9) };
+    assert_eq!(node.write(WriteMode::Put, 9).await, RowOutcome::Outdated(stamp_at(9)));
+    let floor = FloorRow { of: TableId::Object, partition_key: ask().partition_key, stamp: stamp_at(9) };
     assert!(node.has(&floor));
     // Not into the future: all keys beside it would suffer.
     let future = Stamp { micros: u64::MAX >> 2, writer: 1 };
@@ -196,7 +184,7 @@ async fn promises_are_given_back_and_forgotten_when_what_is_stored_says_as_much(
     assert_eq!(unsettled(&entry[0]), None);
     // Nor is an entry forgotten that is not the one that was looked at.
     node.prepare(13, Wanted::Never).await;
-    node.accept(13, RowStamp::Row(at(12)), vec![]).await;
+    node.accept(13, RowStamp::Row(stamp_at(12)), vec![]).await;
     assert_eq!(node.job(Job::forget_promises(entry)).await.done, [false]);
     assert_eq!(node.forget().await, [true]);
 }
@@ -211,16 +199,12 @@ async fn promises_are_handed_over_by_partition_in_pages() {
     assert_eq!((page.entries.len(), page.next), (1, None));
     assert_eq!(promise::page(&*node.engine, partition ^ 1, &[]).unwrap().entries.len(), 0);
     let other = Node::start(MemoryDisk::new());
-    let entries: Vec<(Bytes, Bytes)> = page
-        .entries
-        .into_iter()
-        .map(|(key, value)| (Bytes::from(key.into_vec()), Bytes::from(value.into_vec())))
-        .collect();
-    other.job(Job::adopt_promises(entries)).await;
-    assert_eq!(other.write(WriteMode::Put, 8).await, RowOutcome::Outdated(at(9)));
+    let entries = page.entries.into_iter().map(|(k, v)| (k.into_vec().into(), v.into_vec().into()));
+    other.job(Job::adopt_promises(entries.collect())).await;
+    assert_eq!(other.write(WriteMode::Put, 8).await, RowOutcome::Outdated(stamp_at(9)));
     // It is not this one's to be given back.
-    other.job(Job::release_promises(ReleasePromises { row: ask(), ballots: vec![at(9)] })).await;
-    assert_eq!(other.write(WriteMode::Put, 8).await, RowOutcome::Outdated(at(9)));
+    other.job(Job::release_promises(ReleasePromises { row: ask(), ballots: vec![stamp_at(9)] })).await;
+    assert_eq!(other.write(WriteMode::Put, 8).await, RowOutcome::Outdated(stamp_at(9)));
     // Who drops the partition drops them too.
     other.job(Job::forget(partition, 100)).await;
     assert!(other.promises().is_empty());

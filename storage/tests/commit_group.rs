@@ -38,10 +38,7 @@ fn start(disk: &MemoryDisk, config: Config) -> (CommitQueue, Arc<MemoryEngine>) 
 async fn many_writers_share_syncs_and_each_sees_the_row_before_it() {
     let disk = MemoryDisk::new();
     let (queue, engine) = start(&disk, Config::default());
-    let jobs = (1..=200).map(|i| {
-        let queue = queue.clone();
-        async move { queue.submit(put(&[alias("same", i), alias(&format!("own{i}"), 1)])).await }
-    });
+    let jobs = (1..=200).map(|i| queue.submit(put(&[alias("same", i), alias(&format!("own{i}"), 1)])));
     let outcomes = futures::future::join_all(jobs).await;
     for (i, outcome) in (1..=200).zip(outcomes) {
         let outcome = outcome.unwrap();
@@ -75,10 +72,8 @@ async fn a_bad_job_fails_alone() {
     let (queue, engine) = start(&MemoryDisk::new(), Config::default());
     let bad = RowBytes { table: TableId::Alias, bytes: vec![9, 9] };
     let bad = Job::rows(WriteRows::new(WriteMode::Put, vec![bad]));
-    let mut forged = Batch::new();
-    forged.put(Space::Counters, "x", "y");
-    let mut index = Batch::new();
-    index.put(Space::BlockIndex, "block", "place");
+    let forged = Batch::of_put(Space::Counters, "x", "y");
+    let index = Batch::of_put(Space::BlockIndex, "block", "place");
     let (bad, forged, good) = tokio::join!(
         biased;
         queue.submit(bad),

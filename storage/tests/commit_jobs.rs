@@ -73,9 +73,7 @@ fn reference(block: Hash, version: u8, deleted: bool) -> RowBytes {
 }
 
 fn index(block: Hash) -> Batch {
-    let mut batch = Batch::new();
-    batch.put(Space::BlockIndex, block.as_bytes().to_vec(), "place");
-    batch
+    Batch::of_put(Space::BlockIndex, block.as_bytes().to_vec(), "place")
 }
 
 fn put_block(n: u8, version: u8) -> Job {

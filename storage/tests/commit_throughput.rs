@@ -1,12 +1,10 @@
 //! How many rows per second one node commits; a measurement, not a check. Run it alone, optimised:
 //! `cargo test --release -p hayloft-storage --test all -- --ignored --nocapture commit_throughput`.
 
-use crate::support::{open_fjall, row_bytes};
+use crate::support::{live_state, open_fjall, row_bytes};
 use hayloft_common::env::Env;
 use hayloft_common::id::{BucketId, VersionId};
-use hayloft_common::schema::{
-    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, VersionExtension,
-};
+use hayloft_common::schema::{ObjectData, ObjectMetadata, ObjectRow, ObjectState};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 use hayloft_storage::commit::{CommitQueue, Config, Job};
@@ -15,37 +13,18 @@ use hayloft_storage::tables::Tables;
 use std::sync::Arc;
 
 fn row(writer: usize, i: usize, inline: usize) -> RowBytes {
-    let detail = ObjectDetail {
-        metadata: ObjectMetadata::from_headers(vec![(
-            "content-type".into(),
-            "application/octet-stream".into(),
-        )]),
-        checksum: None,
-        parts: vec![],
-        data: ObjectData::Inline(vec![7; inline]),
-        sealed: None,
-    };
     let mut id = [0; 16];
     id[..8].copy_from_slice(&(i as u64).to_le_bytes());
     id[8..].copy_from_slice(&(writer as u64).to_le_bytes());
-    let version = ObjectVersion {
-        id: VersionId(id),
-        modified_ms: 1_700_000_000_000,
-        size: inline as u64,
-        etag: hex::encode(id),
-        checksum: None,
-        detail: Some(Box::new(detail)),
-        extension: VersionExtension::default(),
-    };
-    let row = ObjectRow {
-        bucket: BucketId([(writer % 16) as u8; 16]),
-        shard: 0,
-        key: format!("photos/{writer:03}/{i:06}.jpg"),
-        slot: Slot::Null,
-        stamp: Stamp { micros: 1_700_000_000_000_000 + i as u64, writer: writer as u64 },
-        state: ObjectState::Live(Box::new(version)),
-    };
-    row_bytes(&row)
+    let mut state =
+        live_state(VersionId(id), inline as u64, &hex::encode(id), ObjectData::Inline(vec![7; inline]));
+    let ObjectState::Live(version) = &mut state else { panic!("not live") };
+    version.modified_ms = 1_700_000_000_000;
+    let headers = vec![("content-type".into(), "application/octet-stream".into())];
+    version.detail.as_mut().unwrap().metadata = ObjectMetadata::from_headers(headers);
+    let (bucket, key) = (BucketId([(writer % 16) as u8; 16]), format!("photos/{writer:03}/{i:06}.jpg"));
+    let stamp = Stamp { micros: 1_700_000_000_000_000 + i as u64, writer: writer as u64 };
+    row_bytes(&ObjectRow::current(bucket, 0, key, stamp, state))
 }
 
 async fn measure(writers: usize, per_writer: usize, inline: usize, fsync: bool) {
@@ -55,13 +34,10 @@ async fn measure(writers: usize, per_writer: usize, inline: usize, fsync: bool) 
     let config = Config { fsync, ..Config::default() };
     let queue = CommitQueue::start(&env, engine.clone(), Tables::new(8), config, Arc::new(|| 0));
     let begin = env.now();
-    let tasks = (0..writers).map(|writer| {
-        let queue = queue.clone();
-        async move {
-            for i in 0..per_writer {
-                let rows = vec![row(writer, i, inline)];
-                queue.submit(Job::rows(WriteRows::new(WriteMode::Put, rows))).await.unwrap();
-            }
+    let tasks = (0..writers).map(async |writer| {
+        for i in 0..per_writer {
+            let rows = vec![row(writer, i, inline)];
+            queue.submit(Job::rows(WriteRows::new(WriteMode::Put, rows))).await.unwrap();
         }
     });
     futures::future::join_all(tasks).await;

@@ -28,9 +28,7 @@ async fn a_row_with_the_data_of_another_version_is_replaced_by_a_copy() {
     let (key, of_old) = detail().unwrap();
     cluster.put(std::slice::from_ref(&new)).await;
     until("the victim has the new version", || detail().is_some_and(|(_, value)| value != of_old)).await;
-    let mut batch = Batch::new();
-    batch.put(Space::Detail, key, of_old);
-    victim.rows.engine.commit(batch, true).unwrap();
+    victim.rows.engine.commit(Batch::of_put(Space::Detail, key, of_old), true).unwrap();
 
     let client = cluster.node(0).control.cluster.clone();
     let ask = read_request(&new);

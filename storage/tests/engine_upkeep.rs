@@ -2,28 +2,24 @@
 //! take long, and most only measure. Run them alone, optimised:
 //! `cargo test --release -p hayloft-storage --test all -- --ignored --nocapture engine_upkeep`.
 
-use crate::support::open_fjall;
-use hayloft_common::id::{ClusterId, NodeId};
+use crate::blocks_support::{IDENTITY, random_bytes};
+use crate::support::{now, open_fjall};
 use hayloft_common::schema::TableId;
 use hayloft_storage::meta::fjall::{Config, FjallEngine};
-use hayloft_storage::meta::{Batch, Engine, Identity, Space, SpaceStats, View as _};
+use hayloft_storage::meta::{Batch, Engine, KeyRange, Space, SpaceStats, View as _};
 use hayloft_storage::workers::disks::metadata_compaction::should_compact;
 use std::io::Read as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const ROWS: Space = Space::Table(TableId::Object);
 
-fn open(dir: &tempfile::TempDir) -> Arc<FjallEngine> {
-    Arc::new(open_fjall(dir.path()))
-}
-
-/// Bytes that don't compress.
-fn value(seed: u64, len: usize) -> Vec<u8> {
-    let mut bytes = vec![0; len];
-    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
-    bytes
+/// An engine in a new directory.
+fn create() -> (tempfile::TempDir, Arc<FjallEngine>) {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open_fjall(dir.path());
+    (dir, Arc::new(engine))
 }
 
 fn commit(engine: &FjallEngine, count: u64, each: impl Fn(&mut Batch, u64)) {
@@ -44,11 +40,10 @@ fn of(engine: &FjallEngine, space: Space) -> (u64, u64) {
 /// Where all that was written is removed again, nothing newer than a journal stands in a table, and the engine would keep it.
 #[test]
 fn journals_go_though_nothing_is_left_of_what_they_hold() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(&dir);
+    let (_dir, engine) = create();
     for round in 0..40 {
         commit(&engine, 2000, |batch, n| {
-            batch.put(Space::Queue, n.to_be_bytes().to_vec(), value(n + round, 2000));
+            batch.put(Space::Queue, n.to_be_bytes().to_vec(), random_bytes(n + round, 2000));
         });
         commit(&engine, 2000, |batch, n| batch.delete(Space::Queue, n.to_be_bytes().to_vec()));
         engine.tidy().unwrap();
@@ -82,47 +77,44 @@ fn is_in_files(dir: &std::path::Path, text: &[u8]) -> bool {
 
 #[test]
 fn overwritten_rows_leave_the_disk_with_the_journal() {
-    let dir = tempfile::tempdir().unwrap();
-    let (engine, places) = (open(&dir), [(ROWS, 100), (Space::Detail, 100), (Space::Detail, 3000)]);
+    let (dir, engine) = create();
+    let places = [(ROWS, 100), (Space::Detail, 100), (Space::Detail, 3000)];
     let write = |seed: u64| {
         let mut batch = Batch::new();
         for (space, len) in places {
-            batch.put(space, vec![5, len as u8], value(seed, len));
+            batch.put(space, vec![5, len as u8], random_bytes(seed, len));
         }
         engine.commit(batch, true).unwrap();
     };
     write(1);
     write(2);
-    assert!(is_in_files(dir.path(), &value(1, 32)));
+    assert!(is_in_files(dir.path(), &random_bytes(1, 32)));
     engine.replace_journal().unwrap();
     for space in [ROWS, Space::Detail] {
         engine.compact(space).unwrap();
     }
-    assert!(!is_in_files(dir.path(), &value(1, 32)));
+    assert!(!is_in_files(dir.path(), &random_bytes(1, 32)));
     assert!(of(&engine, Space::Detail).1 < 1 << 20, "the padding is gone");
     drop(engine);
-    let engine = open(&dir);
+    let engine = open_fjall(dir.path());
     for (space, len) in places {
-        assert_eq!(engine.get(space, &[5, len as u8]).unwrap().unwrap(), value(2, len));
+        assert_eq!(engine.get(space, &[5, len as u8]).unwrap().unwrap(), random_bytes(2, len));
     }
 }
 
-fn bytes_of_files(dir: &std::path::Path) -> u64 {
-    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    entries
-        .map(
-            |path| if path.is_dir() { bytes_of_files(&path) } else { path.metadata().map_or(0, |m| m.len()) },
-        )
-        .sum()
+fn bytes_of_files(path: &std::path::Path) -> u64 {
+    if !path.is_dir() {
+        return path.metadata().map_or(0, |metadata| metadata.len());
+    }
+    std::fs::read_dir(path).unwrap().map(|entry| bytes_of_files(&entry.unwrap().path())).sum()
 }
 
 /// Else they would stay until much more is written, and be deleted under the engine's lock.
 #[test]
 fn the_files_that_a_compaction_replaces_are_gone_when_it_ends() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(&dir);
+    let (dir, engine) = create();
     let taken = || bytes_of_files(&dir.path().join("keyspaces"));
-    commit(&engine, 2000, |batch, n| batch.put(ROWS, n.to_be_bytes().to_vec(), value(n, 1000)));
+    commit(&engine, 2000, |batch, n| batch.put(ROWS, n.to_be_bytes().to_vec(), random_bytes(n, 1000)));
     engine.compact(ROWS).unwrap();
     assert!(taken() > 2_000_000);
     commit(&engine, 2000, |batch, n| batch.delete(ROWS, n.to_be_bytes().to_vec()));
@@ -137,15 +129,14 @@ fn details(engine: &FjallEngine) -> SpaceStats {
 fn put_details(engine: &FjallEngine, numbers: std::ops::Range<u64>, step: u64, round: u64) {
     commit(engine, numbers.end - numbers.start, |batch, n| {
         let n = numbers.start + n;
-        batch.put(Space::Detail, (n * step).to_be_bytes().to_vec(), value(n * 4 + round, 8000));
+        batch.put(Space::Detail, (n * step).to_be_bytes().to_vec(), random_bytes(n * 4 + round, 8000));
     });
 }
 
 /// Else the engine would delete them, under its lock.
 #[test]
 fn files_that_a_reader_kept_go_with_the_next_tidying() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(&dir);
+    let (dir, engine) = create();
     let taken = || bytes_of_files(&dir.path().join("keyspaces")) / 1_000_000;
     put_details(&engine, 0..250, 1, 0);
     engine.compact(Space::Detail).unwrap();
@@ -161,8 +152,7 @@ fn files_that_a_reader_kept_go_with_the_next_tidying() {
 /// The engine rewrites no file of which less than a quarter is dead.
 #[test]
 fn what_a_compaction_leaves_asks_for_no_other() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(&dir);
+    let (_dir, engine) = create();
     put_details(&engine, 0..250, 1, 0);
     engine.compact(Space::Detail).unwrap();
     put_details(&engine, 0..50, 5, 1);
@@ -178,11 +168,6 @@ fn what_a_compaction_leaves_asks_for_no_other() {
     assert!((0..3000).any(is_noticed));
 }
 
-#[expect(clippy::disallowed_methods, reason = "a measurement")]
-fn now() -> Instant {
-    Instant::now()
-}
-
 /// How long small synced commits take while something else is done: the middle, the 999th of 1,000, the longest.
 fn waits(engine: &Arc<FjallEngine>, work: impl FnOnce()) -> [Duration; 3] {
     let (stop, committing) = (Arc::new(AtomicBool::new(false)), engine.clone());
@@ -192,8 +177,8 @@ fn waits(engine: &Arc<FjallEngine>, work: impl FnOnce()) -> [Duration; 3] {
         let mut waits = Vec::new();
         while !stopped.load(Ordering::Relaxed) {
             let mut batch = Batch::new();
-            batch.put(ROWS, b"beside".to_vec(), value(waits.len() as u64, 200));
-            batch.put(Space::Detail, b"beside".to_vec(), value(waits.len() as u64, 500));
+            batch.put(ROWS, b"beside".to_vec(), random_bytes(waits.len() as u64, 200));
+            batch.put(Space::Detail, b"beside".to_vec(), random_bytes(waits.len() as u64, 500));
             let began = now();
             committing.commit(batch, true).unwrap();
             waits.push(began.elapsed());
@@ -212,9 +197,8 @@ fn waits(engine: &Arc<FjallEngine>, work: impl FnOnce()) -> [Duration; 3] {
 #[ignore = "a minute"]
 fn a_million_snapshots_show_whole_batches_while_buffers_are_written_out() {
     let dir = tempfile::tempdir().unwrap();
-    let identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([1; 32]) };
     let config = Config { memtable_bytes: 1 << 20, ..Config::new(dir.path()) };
-    let engine = FjallEngine::open(&config, &identity).unwrap();
+    let engine = FjallEngine::open(&config, &IDENTITY).unwrap();
     let done = AtomicBool::new(false);
     let read = |view: &dyn hayloft_storage::meta::View, space| view.get(space, b"n").unwrap();
     std::thread::scope(|scope| {
@@ -223,7 +207,7 @@ fn a_million_snapshots_show_whole_batches_while_buffers_are_written_out() {
                 let mut batch = Batch::new();
                 batch.put(ROWS, b"n".to_vec(), n.to_be_bytes().to_vec());
                 for other in 0..40u64 {
-                    batch.put(ROWS, value(n * 40 + other, 30), vec![7; 200]);
+                    batch.put(ROWS, random_bytes(n * 40 + other, 30), vec![7; 200]);
                 }
                 batch.put(Space::Detail, b"n".to_vec(), n.to_be_bytes().to_vec());
                 engine.commit(batch, true).unwrap();
@@ -249,12 +233,11 @@ fn a_million_snapshots_show_whole_batches_while_buffers_are_written_out() {
 #[test]
 #[ignore = "a measurement"]
 fn writes_while_a_million_removed_rows_are_compacted() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(&dir);
+    let (_dir, engine) = create();
     let key = |n: u64| [&blake3::hash(&n.to_le_bytes()).as_bytes()[..], b"/photo.jpg"].concat();
     commit(&engine, 1_000_000, |batch, n| {
-        batch.put(ROWS, key(n), value(n, 250));
-        batch.put(Space::Detail, key(n), value(n, 100));
+        batch.put(ROWS, key(n), random_bytes(n, 250));
+        batch.put(Space::Detail, key(n), random_bytes(n, 100));
     });
     let remove = waits(&engine, || {
         commit(&engine, 1_000_000, |batch, n| {
@@ -280,8 +263,7 @@ fn writes_while_a_million_removed_rows_are_compacted() {
 #[test]
 #[ignore = "a measurement"]
 fn space_of_data_that_were_overwritten_three_times() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(&dir);
+    let (dir, engine) = create();
     let count = std::env::var("HAYLOFT_OVERWRITTEN").map_or(100_000, |count| count.parse().unwrap());
     let ratio = || bytes_of_files(dir.path()) as f64 / (count * 8000) as f64;
     for round in 0..4 {
@@ -303,27 +285,21 @@ fn space_of_data_that_were_overwritten_three_times() {
         );
     }
     assert!(ratio() <= 1.3, "{:?}", details(&engine));
-    assert_eq!(engine.get(Space::Detail, &0u64.to_be_bytes()).unwrap().unwrap(), value(3, 8000));
+    assert_eq!(engine.get(Space::Detail, &0u64.to_be_bytes()).unwrap().unwrap(), random_bytes(3, 8000));
 }
 
 #[test]
 #[ignore = "a measurement"]
 fn a_start_with_four_million_index_entries() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(&dir);
+    let (dir, engine) = create();
     let key = |n: u64| blake3::hash(&n.to_le_bytes()).as_bytes().to_vec();
-    commit(&engine, 4_000_000, |batch, n| batch.put(Space::BlockIndex, key(n), value(n, 20)));
+    commit(&engine, 4_000_000, |batch, n| batch.put(Space::BlockIndex, key(n), random_bytes(n, 20)));
     drop(engine);
     let began = now();
-    let engine = open(&dir);
+    let engine = open_fjall(dir.path());
     let opened = began.elapsed();
     let mut entries = 0;
-    let all = hayloft_storage::meta::KeyRange::all();
-    let mut count = |_: &bytes::Bytes, _: &bytes::Bytes| {
-        entries += 1;
-        hayloft_storage::meta::Step::Next
-    };
-    engine.scan(Space::BlockIndex, &all, hayloft_storage::meta::Direction::Forward, &mut count).unwrap();
+    engine.for_each(Space::BlockIndex, &KeyRange::all(), &mut |_, _| entries += 1).unwrap();
     println!(
         "opened in {opened:?}; {entries} entries counted in {:?}, beside requests",
         began.elapsed().saturating_sub(opened)

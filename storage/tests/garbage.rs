@@ -2,8 +2,8 @@
 //! then the tombstones; what is wanted stays, whatever node was away meanwhile.
 
 use crate::support::{
-    BUCKET, TestCluster, block_on, deleted, keys, object, object_of, owner, part_version, read_request,
-    reference, row_bytes, rows, short_delays, until, upload_row, version,
+    BUCKET, TestCluster, block_on, deleted, isolated, keys, object, object_of, owner, part_version,
+    read_request, reference, row_bytes, rows, short_delays, stamp_at, until, upload_row, version,
 };
 use hayloft_common::cas::Wanted;
 use hayloft_common::env::Env;
@@ -12,8 +12,8 @@ use hayloft_common::id::{UploadId, VersionId};
 use hayloft_common::schema::{
     BlockEntry, BlockOwner, ManifestRow, ObjectData, ObjectRow, PartRow, PartState, Row, TableId,
 };
-use hayloft_common::stamp::{HybridClock, Stamp};
-use hayloft_proto::message::table::{ReadRow, WriteMode, WriteRows};
+use hayloft_common::stamp::HybridClock;
+use hayloft_proto::message::table::{WriteMode, WriteRows};
 use hayloft_proto::quorum;
 use hayloft_proto::quorum::cas::{Operation, StepOutcome};
 use hayloft_proto::transport::body::Body;
@@ -33,6 +33,11 @@ fn is_empty(node: &Arc<Node>) -> bool {
         && keys(node, Space::BlockIndex).is_empty()
         && keys(node, Space::Counters).is_empty()
         && keys(node, Space::Detail).is_empty()
+}
+
+/// Whether a node holds exactly `count` block references, all live, and has no queued work.
+fn is_settled(node: &Node, count: usize) -> bool {
+    rows(node, TableId::BlockRef) == (count, count) && keys(node, Space::Queue).is_empty()
 }
 
 async fn read(cluster: &TestCluster, key: &str) -> Option<ObjectRow> {
@@ -57,13 +62,8 @@ async fn what_a_replaced_version_held_goes_and_after_the_deletion_nothing_is_lef
     cluster.put(&[object("k", 10, version(1), first)]).await;
     let second = cluster.put_blocks(version(2), &owner("k"), &[b"two", b"shared"]).await;
     cluster.put(&[object("k", 20, version(2), second.clone())]).await;
-    cluster
-        .until_all("the replaced version's references are gone", |node| {
-            rows(node, TableId::BlockRef) == (2, 2)
-                && keys(node, Space::BlockIndex).len() == 2
-                && keys(node, Space::Queue).is_empty()
-        })
-        .await;
+    let has_two = |node: &Arc<Node>| is_settled(node, 2) && keys(node, Space::BlockIndex).len() == 2;
+    cluster.until_all("the replaced version's references are gone", has_two).await;
     assert_eq!(read(&cluster, "k").await.unwrap().live().unwrap().id, version(2));
     cluster.put(&[deleted("k", 30)]).await;
     cluster.until_all("all is gone", is_empty).await;
@@ -72,7 +72,7 @@ async fn what_a_replaced_version_held_goes_and_after_the_deletion_nothing_is_lef
     for node in cluster.up() {
         let reply = cluster.client().call(node.id, &late, Body::empty(), Duration::from_secs(5)).await;
         let outcomes = reply.unwrap().0.outcomes;
-        let floor = Stamp { micros: 30, writer: 1 };
+        let floor = stamp_at(30);
         assert_eq!(outcomes, [hayloft_proto::message::table::RowOutcome::Outdated(floor)]);
     }
 }
@@ -87,18 +87,13 @@ async fn references_of_an_upload_live_as_long_as_they_are_renewed() {
         cluster.renew(version(1), &owner("kept"), &blocks).await;
     }
     cluster.put(&[object("kept", 10, version(1), blocks)]).await;
-    let looked_at = |node: &Arc<Node>| {
-        rows(node, TableId::BlockRef) == (1, 1)
-            && keys(node, Space::BlockIndex).len() == 1
-            && keys(node, Space::Queue).is_empty()
-    };
+    let looked_at = |node: &Arc<Node>| is_settled(node, 1) && keys(node, Space::BlockIndex).len() == 1;
     cluster.until_all("the abandoned upload is gone and the committed one was looked at", looked_at).await;
 }
 
 #[tokio::test]
 async fn a_version_that_only_one_node_has_keeps_its_references() {
-    let settings = Settings { anti_entropy_interval: Duration::from_hours(1), ..short_delays() };
-    let cluster = TestCluster::start(settings).await;
+    let cluster = TestCluster::start(isolated()).await;
     let blocks = cluster.put_blocks(version(1), &owner("k"), &[b"one"]).await;
     // A commit that reached one node and was never answered.
     let rows_of = vec![row_bytes(&object("k", 10, version(1), blocks))];
@@ -116,26 +111,21 @@ async fn a_version_that_only_one_node_has_keeps_its_references() {
 /// failed. Either the change is refused, or the version has its blocks.
 #[tokio::test]
 async fn a_kept_version_is_not_given_up_under_who_changes_it() {
-    let settings = Settings { anti_entropy_interval: Duration::from_hours(1), ..short_delays() };
-    let cluster = TestCluster::start(settings).await;
-    let id = VersionId::kept(Stamp { micros: 10, writer: 1 });
+    let cluster = TestCluster::start(isolated()).await;
+    let id = VersionId::kept(stamp_at(10));
     let blocks = cluster.put_blocks(id, &owner("k"), &[b"one"]).await;
     let kept = |row: ObjectRow, stamp| ObjectRow { slot: id.slot().unwrap(), stamp, ..row };
     let live = |stamp| kept(object("k", 0, id, blocks.clone()), stamp);
     let newer = object_of("k", 0, version(9), 3, ObjectData::Inline(b"new".into()));
     let head = |stamp| ObjectRow { stamp, ..newer.clone() };
-    let first = Stamp { micros: 20, writer: 1 };
+    let first = stamp_at(20);
     cluster.put(&[head(first), live(first)]).await;
 
-    let read = ReadRow {
-        table: TableId::Object,
-        partition_key: head(first).partition_key(),
-        sort_key: head(first).sort_key(),
-    };
+    let read = read_request(&head(first));
     let clock = HybridClock::new(Env::real());
     let mut change = Operation::new(cluster.client(), &clock, read, Wanted::Anything, None);
     assert_eq!(change.prepare().await.unwrap(), StepOutcome::Row);
-    let gone = vec![row_bytes(&kept(deleted("k", 0), Stamp { micros: 30, writer: 1 }))];
+    let gone = vec![row_bytes(&kept(deleted("k", 0), stamp_at(30)))];
     let write = WriteRows::new(WriteMode::Merge, gone);
     let one = cluster.node(2);
     cluster.client().call(one.id, &write, Body::empty(), Duration::from_secs(5)).await.unwrap();
@@ -157,7 +147,7 @@ async fn put_part(cluster: &TestCluster, number: u16, id: u8, micros: u64) {
     let plain = format!("part {number} {id}");
     let blocks = cluster.put_blocks(version(id), &part_owner(number), &[plain.as_bytes()]).await;
     let state = PartState::Live(part_version(id, plain.len() as u64, blocks));
-    let stamp = Stamp { micros, writer: 1 };
+    let stamp = stamp_at(micros);
     let (key, upload) = ("k".into(), UploadId([9; 16]));
     cluster.put(&[PartRow { bucket: BUCKET, shard: 0, key, upload, number, stamp, state }]).await;
 }
@@ -169,12 +159,7 @@ async fn parts_of_a_closed_upload_go_also_those_that_come_late() {
     put_part(&cluster, 1, 1, 10).await;
     put_part(&cluster, 2, 2, 11).await;
     put_part(&cluster, 2, 3, 12).await;
-    until("the replaced part is gone, the others were looked at", || {
-        cluster
-            .up()
-            .all(|node| rows(node, TableId::BlockRef) == (2, 2) && keys(node, Space::Queue).is_empty())
-    })
-    .await;
+    cluster.until_all("the replaced part is gone, the others were checked", |node| is_settled(node, 2)).await;
     cluster.put(&[upload_row(9, true)]).await;
     cluster.until_all("all parts are gone", is_empty).await;
     put_part(&cluster, 3, 4, u64::from(u32::MAX)).await;
@@ -208,13 +193,8 @@ async fn block_lists_in_rows_of_their_own_go_with_their_version() {
     // Never committed.
     let blocks = cluster.put_blocks(version(2), &owner("k"), &plain[..20]).await;
     write(2, &blocks).await;
-    cluster
-        .until_all("what was not committed is gone", |node| {
-            rows(node, TableId::Manifest) == (10, 10)
-                && rows(node, TableId::BlockRef) == (70, 70)
-                && keys(node, Space::Queue).is_empty()
-        })
-        .await;
+    let is_clean = |node: &Arc<Node>| rows(node, TableId::Manifest) == (10, 10) && is_settled(node, 70);
+    cluster.until_all("what was not committed is gone", is_clean).await;
     cluster.put(&[deleted("k", 20)]).await;
     cluster.until_all("all is gone", is_empty).await;
 }
@@ -224,12 +204,8 @@ async fn a_node_that_was_away_while_an_object_was_deleted_does_not_bring_it_back
     let mut cluster = TestCluster::start(short_delays()).await;
     let blocks = cluster.put_blocks(version(1), &owner("k"), &[b"one"]).await;
     cluster.put(&[object("k", 10, version(1), blocks)]).await;
-    until("all nodes have it", || {
-        cluster
-            .up()
-            .all(|node| rows(node, TableId::Object) == (1, 1) && rows(node, TableId::BlockRef) == (1, 1))
-    })
-    .await;
+    let tables = [TableId::Object, TableId::BlockRef];
+    cluster.until_all("all nodes have it", |node| tables.map(|table| rows(node, table)) == [(1, 1); 2]).await;
     cluster.crash(2);
     cluster.put(&[deleted("k", 20)]).await;
     tokio::time::sleep(Duration::from_secs(3)).await;

@@ -39,14 +39,9 @@ fn text(text: &str) -> Option<String> {
     Some(text.to_owned())
 }
 
-fn query(partition_key: &str, limit: Option<usize>) -> RangeQuery {
-    RangeQuery {
-        partition_key: partition_key.into(),
-        range: KeyRange::all(),
-        limit,
-        conflicts_only: false,
-        tombstones: false,
-    }
+pub(crate) fn query(partition_key: &str, limit: Option<usize>) -> RangeQuery {
+    let partition_key = partition_key.into();
+    RangeQuery { partition_key, range: KeyRange::all(), limit, conflicts_only: false, tombstones: false }
 }
 
 async fn read(k2v: &K2v, partition_key: &str, sort_key: &str) -> Option<Item> {
@@ -339,16 +334,11 @@ async fn a_poll_goes_on_when_nodes_it_watches_crash() {
     let mut cluster = TestCluster::start(short_delays()).await;
     let at = cluster.node(2).control.cluster.clone();
     let k2v = K2v::new(at, 10);
-    let waiting = {
-        let k2v = k2v.clone();
-        let (done, item) = tokio::sync::oneshot::channel();
-        let poll = async move {
-            let item = k2v.poll_item(BUCKET, "p", "s", Context::new(), LONG, false).await.unwrap();
-            done.send(item).unwrap();
-        };
-        hayloft_common::env::Env::real().spawn("poll", poll);
-        item
-    };
+    let (done, waiting) = tokio::sync::oneshot::channel();
+    hayloft_common::env::Env::real().spawn("poll", async move {
+        let item = k2v.poll_item(BUCKET, "p", "s", Context::new(), LONG, false).await.unwrap();
+        done.send(item).unwrap();
+    });
     for i in [0, 1] {
         until_watched(&cluster).await;
         cluster.crash(i);

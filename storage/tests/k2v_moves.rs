@@ -1,10 +1,11 @@
 //! K2V while the layout changes: nothing acknowledged is lost, and polls see each write, from before the change to after it.
 
+use crate::k2v_cluster::query;
 use crate::support::TestCluster;
 use bytes::Bytes;
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Context, KeyRange};
-use hayloft_proto::quorum::k2v::{K2v, RangeQuery, insert_of};
+use hayloft_proto::quorum::k2v::{K2v, insert_of};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
@@ -36,8 +37,7 @@ async fn follow(k2v: &K2v, partition_key: &str, done: &AtomicBool, written: &Ato
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn items_move_to_other_nodes_while_they_are_written_and_polled() {
-    let nodes = TestCluster::without_layout(4).await;
-    nodes.apply(&[0, 1, 2], 3).await;
+    let nodes = TestCluster::with_three_members(4, 3).await;
     let k2v = K2v::new(nodes.node(1).control.cluster.clone(), 100);
     let (done, written) = (AtomicBool::new(false), AtomicU32::new(0));
     let writing = async {
@@ -60,14 +60,7 @@ async fn items_move_to_other_nodes_while_they_are_written_and_polled() {
     tokio::join!(biased; writing, moving, follow(&k2v, "p", &done, &written), follow(&k2v, "q", &done, &written));
     let count = written.load(Ordering::Relaxed) as usize;
     for key in ["p", "q"] {
-        let query = RangeQuery {
-            partition_key: key.into(),
-            range: KeyRange::all(),
-            limit: None,
-            conflicts_only: false,
-            tombstones: false,
-        };
-        assert_eq!(k2v.range(BUCKET, &query, false).await.unwrap().items.len(), count);
+        assert_eq!(k2v.range(BUCKET, &query(key, None), false).await.unwrap().items.len(), count);
     }
     nodes.until_converged().await;
     assert_eq!(k2v.totals(BUCKET).await.unwrap().entries, 2 * count as u64);

@@ -1,10 +1,9 @@
 //! Items on one node: through the commit queue and on real files; what is counted, listed and logged beside them follows
 //! from the rows, whatever was written in which order, and goes with them.
 
-use crate::support::{block_on, scan_all, stored_rows};
+use crate::support::{BUCKET, block_on, open_fjall, scan_all, stored_rows};
 use bytes::Bytes;
 use hayloft_common::env::Env;
-use hayloft_common::id::{BucketId, ClusterId, NodeId};
 use hayloft_common::k2v::{Context, KeyRange as Keys};
 use hayloft_common::schema::{K2vItemRow, Row as _, TableId};
 use hayloft_proto::message::k2v::{
@@ -12,16 +11,14 @@ use hayloft_proto::message::k2v::{
 };
 use hayloft_proto::quorum::k2v::item_of;
 use hayloft_storage::commit::{CommitQueue, Config, Job};
-use hayloft_storage::meta::fjall::{Config as FjallConfig, FjallEngine};
 use hayloft_storage::meta::memory::MemoryDisk;
-use hayloft_storage::meta::{Batch, Engine, Identity, Space, View};
+use hayloft_storage::meta::{Batch, Engine, Space, View};
 use hayloft_storage::tables::Tables;
 use hayloft_storage::tables::recount::recount;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const BUCKET: BucketId = BucketId([1; 16]);
 const TABLES: fn() -> Tables = || Tables::new(1);
 
 fn queue(engine: &Arc<dyn Engine>) -> CommitQueue {
@@ -49,10 +46,7 @@ fn range(engine: &Arc<dyn Engine>, queue: &CommitQueue, partition_key: &str) -> 
 #[test]
 fn items_on_files_survive_a_restart_and_their_log_goes_on() {
     let dir = tempfile::tempdir().unwrap();
-    let identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
-    let open = || -> Arc<dyn Engine> {
-        Arc::new(FjallEngine::open(&FjallConfig::new(dir.path().join("db")), &identity).unwrap())
-    };
+    let open = || -> Arc<dyn Engine> { Arc::new(open_fjall(&dir.path().join("db"))) };
     let first = block_on(async {
         let engine = open();
         let queue = queue(&engine);

@@ -5,8 +5,7 @@ use hayloft_common::layout::PartitionState;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queued_changes_go_on_without_the_node_that_drives_first_and_it_catches_up() {
-    let mut nodes = TestCluster::without_layout(4).await;
-    nodes.apply(&[0, 1, 2], 3).await;
+    let mut nodes = TestCluster::with_three_members(4, 3).await;
     nodes.until_stable(1).await;
     nodes.write(0, 0..20).await;
     // Whoever comes first in order of id would propose at once.
@@ -36,27 +35,9 @@ async fn queued_changes_go_on_without_the_node_that_drives_first_and_it_catches_
     assert_eq!(rows_of(nodes.node(3)), 0);
 }
 
-/// A write that was never acknowledged may leave that, too: a reference everywhere, the block on one node.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_ends_though_the_last_copy_of_a_block_was_on_a_node_that_is_gone_for_good() {
-    let mut nodes = TestCluster::without_layout(4).await;
-    nodes.apply(&[0, 1, 2], 3).await;
-    nodes.until_stable(1).await;
-    nodes.write(0, [1]).await;
-    nodes.until_converged().await;
-    nodes.take_down(2).await;
-    for i in 0..2 {
-        nodes.lose_block(i, 1).await;
-    }
-    nodes.apply(&[0, 1, 3], 3).await;
-    nodes.skip(2).await;
-    nodes.until_stable(2).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_skipped_node_keeps_the_last_copy_of_a_block_until_the_members_have_fetched_it() {
-    let mut nodes = TestCluster::without_layout(4).await;
-    nodes.apply(&[0, 1, 2], 3).await;
+/// Replaces node 2 with node 3 while node 2 is down and has the only copy of a block. Waits for the change to end.
+async fn move_without_the_last_copy() -> TestCluster {
+    let mut nodes = TestCluster::with_three_members(4, 3).await;
     nodes.until_stable(1).await;
     nodes.write(0, [1]).await;
     nodes.until_converged().await;
@@ -68,6 +49,18 @@ async fn a_skipped_node_keeps_the_last_copy_of_a_block_until_the_members_have_fe
     nodes.apply(&[0, 1, 3], 3).await;
     nodes.skip(2).await;
     nodes.until_stable(2).await;
+    nodes
+}
+
+/// A write that was never acknowledged may leave that, too: a reference everywhere, the block on one node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_ends_though_the_last_copy_of_a_block_was_on_a_node_that_is_gone_for_good() {
+    move_without_the_last_copy().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_skipped_node_keeps_the_last_copy_of_a_block_until_the_members_have_fetched_it() {
+    let mut nodes = move_without_the_last_copy().await;
     assert_eq!(nodes.missing(3), 1);
     nodes.restart(2).await;
     nodes.until_stable(2).await;

@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_away_gets_what_it_missed() {
-    let mut nodes = TestCluster::without_layout(3).await;
-    nodes.apply(&[0, 1, 2], 3).await;
+    let mut nodes = TestCluster::with_three_members(3, 3).await;
     nodes.write(0, 0..20).await;
     nodes.take_down(2).await;
     nodes.write(0, 20..100).await;
@@ -21,8 +20,7 @@ async fn a_node_that_was_away_gets_what_it_missed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stale_leaf_index_is_rebuilt_and_serves_a_node_that_was_away() {
-    let mut nodes = TestCluster::without_layout(3).await;
-    nodes.apply(&[0, 1, 2], 3).await;
+    let mut nodes = TestCluster::with_three_members(3, 3).await;
     nodes.write(0, 0..20).await;
     nodes.until_converged().await;
     for i in 0..3 {
@@ -47,8 +45,7 @@ async fn a_stale_leaf_index_is_rebuilt_and_serves_a_node_that_was_away() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_moves_to_a_new_node_while_writes_go_on_and_the_one_that_leaves_forgets_it() {
-    let nodes = TestCluster::without_layout(4).await;
-    nodes.apply(&[0, 1, 2], 3).await;
+    let nodes = TestCluster::with_three_members(4, 3).await;
     nodes.write(1, 0..100).await;
     let (moved, next) = (AtomicBool::new(false), AtomicU32::new(100));
     let writing = async {
@@ -77,8 +74,7 @@ async fn data_moves_to_a_new_node_while_writes_go_on_and_the_one_that_leaves_for
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_replication_factor_is_a_move_like_any_other() {
-    let nodes = TestCluster::without_layout(3).await;
-    nodes.apply(&[0, 1, 2], 1).await;
+    let nodes = TestCluster::with_three_members(3, 1).await;
     nodes.write(0, 0..60).await;
     nodes.apply(&[0, 1, 2], 3).await;
     nodes.until_stable(2).await;
@@ -92,8 +88,7 @@ async fn another_replication_factor_is_a_move_like_any_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_lost_its_metadata_fills_itself_from_the_others_before_it_serves() {
-    let mut nodes = TestCluster::without_layout(3).await;
-    nodes.apply(&[0, 1, 2], 3).await;
+    let mut nodes = TestCluster::with_three_members(3, 3).await;
     nodes.write(0, 0..60).await;
     nodes.until_converged().await;
     nodes.take_down(2).await;
@@ -111,8 +106,7 @@ async fn a_node_that_lost_its_metadata_fills_itself_from_the_others_before_it_se
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_cut_off_while_it_is_filled_goes_on_and_a_block_that_nobody_has_holds_nothing_up() {
-    let mut nodes = TestCluster::without_layout(4).await;
-    nodes.apply(&[0, 1, 2], 3).await;
+    let mut nodes = TestCluster::with_three_members(4, 3).await;
     nodes.write(0, 0..150).await;
     nodes.until_converged().await;
     for i in 0..3 {

@@ -1,8 +1,8 @@
 //! The storage nodes' part in a conversion: they refuse old generations, report old rows, and release replaced blocks.
 
 use crate::support::{
-    BUCKET, TestCluster, block_on, deleted, keys, object, object_of, owner, row_bytes, rows, short_delays,
-    version,
+    BUCKET, TestCluster, block_on, deleted, isolated, keys, object, object_of, owner, row_bytes, rows,
+    short_delays, version,
 };
 use hayloft_common::codec;
 use hayloft_common::crdt::Lww;
@@ -23,17 +23,11 @@ use hayloft_proto::transport::body::Body;
 use hayloft_storage::meta::{Batch, Space};
 use hayloft_storage::node::Node;
 use hayloft_storage::tables::scan;
-use hayloft_storage::workers::Settings;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(9);
-
-/// Without anti-entropy, so that a row stays on the nodes to which it was sent.
-fn isolated() -> Settings {
-    Settings { anti_entropy_interval: Duration::from_hours(1), ..short_delays() }
-}
 
 /// Starts generation 1 on all nodes.
 fn encrypt(cluster: &TestCluster) {
@@ -135,8 +129,7 @@ async fn a_scan_names_corrupt_rows_and_leaves_out_other_partitions() {
     let cluster = TestCluster::start(isolated()).await;
     merge(&cluster, 1, &[small("a", 10), small("b", 10)]).await.unwrap();
     let node = cluster.node(1);
-    let mut batch = Batch::new();
-    batch.delete(Space::Detail, keys(node, Space::Detail).remove(0));
+    let batch = Batch::of_delete(Space::Detail, keys(node, Space::Detail).remove(0));
     node.rows.engine.commit(batch, true).unwrap();
     let (view, ask) = (node.rows.engine.snapshot(), request(Selection::OldRows, false));
     let page = scan::page(&*view, &ask, &(0..4).collect()).unwrap();

@@ -1,6 +1,6 @@
 //! Pulls through the leaf index read only the leaves that differ, and bring the same rows as a scan whatever state the index is in.
 
-use crate::support::{open_fjall, scan_range};
+use crate::support::{Counting, open_fjall, scan_range};
 use crate::sync_rows::{dump, object};
 use bytes::Bytes;
 use hayloft_common::layout::Partition;
@@ -8,14 +8,13 @@ use hayloft_common::schema::TableId;
 use hayloft_proto::message::table::{RowBytes, WriteMode};
 use hayloft_storage::limits::DEFAULT_LEAF_INDEX_ROWS;
 use hayloft_storage::meta::memory::MemoryDisk;
-use hayloft_storage::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, View, Visitor};
+use hayloft_storage::meta::{Batch, Engine, KeyRange, Space};
 use hayloft_storage::tables::compare::{self, Walk};
 use hayloft_storage::tables::fingerprint::LEAVES;
 use hayloft_storage::tables::leaf_index::{self, Rebuild};
 use hayloft_storage::tables::stored::Stored;
 use hayloft_storage::tables::{Overlay, Tables};
 use proptest::prelude::*;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 const TABLE: TableId = TableId::Object;
@@ -24,32 +23,6 @@ const PARTITION: Partition = Partition(0);
 const LARGE: usize = 40_000;
 /// No leaf reaches this threshold, so the node writes and reads like release 0.2.
 const NO_INDEX: u64 = u64::MAX;
-
-/// A view that counts the entries that are read through it.
-struct Counting<'a> {
-    view: Arc<dyn View>,
-    reads: &'a AtomicUsize,
-}
-
-impl View for Counting<'_> {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, MetaError> {
-        self.reads.fetch_add(1, Ordering::Relaxed);
-        self.view.get(space, key)
-    }
-
-    fn scan(
-        &self,
-        space: Space,
-        range: &KeyRange,
-        direction: Direction,
-        visit: &mut Visitor<'_>,
-    ) -> Result<(), MetaError> {
-        self.view.scan(space, range, direction, &mut |key, value| {
-            self.reads.fetch_add(1, Ordering::Relaxed);
-            visit(key, value)
-        })
-    }
-}
 
 /// What a pull brought and cost. The reads exclude the fingerprints that are compared first.
 #[derive(Debug, Default)]
@@ -100,9 +73,9 @@ impl Replica {
 
     fn write(&self, rows: &[RowBytes]) {
         for rows in rows.chunks(5000) {
-            assert!(
-                self.change(|overlay| self.tables.apply(overlay, WriteMode::Merge, rows, 1).unwrap().kept)
-            );
+            let applied =
+                self.change(|overlay| self.tables.apply(overlay, WriteMode::Merge, rows, 1).unwrap());
+            assert!(applied.kept);
         }
     }
 

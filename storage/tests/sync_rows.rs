@@ -13,7 +13,6 @@ use hayloft_proto::message;
 use hayloft_proto::message::sync::{LeavesReply, SyncRows};
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 use hayloft_storage::commit::{CommitQueue, Config, Job};
-use hayloft_storage::meta::fjall::FjallEngine;
 use hayloft_storage::meta::memory::MemoryDisk;
 use hayloft_storage::meta::{Engine, Space, View};
 use hayloft_storage::tables::Tables;
@@ -22,9 +21,10 @@ use hayloft_storage::tables::fingerprint::leaf_of;
 use proptest::prelude::*;
 use std::sync::Arc;
 
-const BITS: u8 = 2;
+/// Few partitions, so that each holds several rows.
+pub(crate) const BITS: u8 = 2;
 
-fn tables() -> Tables {
+pub(crate) fn tables() -> Tables {
     Tables::new(BITS)
 }
 
@@ -32,11 +32,11 @@ pub(crate) fn object(bucket: u8, key: &str, micros: u64, inline: usize) -> RowBy
     row_bytes(&inline_object(bucket, key, micros, inline, ETAG))
 }
 
-fn reference(block: u8, version: u8, deleted: bool) -> RowBytes {
+pub(crate) fn reference(block: u8, version: u8, deleted: bool) -> RowBytes {
     row_bytes(&block_ref(Hash([block; 32]), version, deleted))
 }
 
-fn apply(engine: &dyn Engine, rows: &[RowBytes]) {
+pub(crate) fn apply(engine: &dyn Engine, rows: &[RowBytes]) {
     for rows in rows.chunks(1000) {
         assert!(transact(engine, |overlay| tables().apply(overlay, WriteMode::Merge, rows, 1).unwrap().kept));
     }
@@ -202,8 +202,7 @@ fn nothing_outside_of_the_range_the_leaves_and_the_partition_is_given() {
 #[ignore = "a measurement"]
 async fn rows_and_bytes_for_a_thousand_of_a_hundred_thousand() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let engines = dirs.iter().map(|dir| Arc::new(open_fjall(dir.path())));
-    let engines: Vec<Arc<FjallEngine>> = engines.collect();
+    let engines = dirs.each_ref().map(|dir| Arc::new(open_fjall(dir.path())));
     let env = Env::real();
     let rows: Vec<_> = (0..100_000).map(|i| object(1, &format!("photos/{i:06}.jpg"), 7, 1)).collect();
     let differing: Vec<_> =

@@ -1,17 +1,18 @@
 //! Listings equal a naive model for hostile keys, prefixes, delimiters and limits; paging through gives
 //! exactly the whole; a big folder is skipped over, not read.
 
-use crate::support::{deleted, live_state, row_bytes, scan_all, transact, version};
+use crate::support::{Counting, deleted, live_state, row_bytes, scan_all, transact, version};
 use hayloft_common::codec;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{ObjectData, ObjectRow, ObjectState, Row, Slot, TableId, sort_key};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{ListEntry, ListKeys, ReadRange, WriteMode};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
-use hayloft_storage::meta::{Direction, KeyRange, MetaError, Space, View, Visitor};
+use hayloft_storage::meta::{Direction, Space};
 use hayloft_storage::tables::Tables;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 fn row(key: &str, slot: Slot, live: bool) -> ObjectRow {
@@ -36,16 +37,8 @@ fn short(row: &ObjectRow) -> Vec<u8> {
 fn ask(prefix: &str, delimiter: Option<&str>, from: Vec<u8>, limit: u32) -> ListKeys {
     let partition_key = row("x", Slot::Null, true).partition_key();
     let (prefix, delimiter) = (prefix.to_owned(), delimiter.map(str::to_owned));
-    ListKeys {
-        table: TableId::Object,
-        partition_key,
-        prefix,
-        delimiter,
-        from,
-        limit,
-        tombstones: false,
-        omit: 0,
-    }
+    let table = TableId::Object;
+    ListKeys { table, partition_key, prefix, delimiter, from, limit, tombstones: false, omit: 0 }
 }
 
 /// The definition: walk all rows in order.
@@ -80,21 +73,8 @@ fn naive(
 }
 
 fn key() -> impl Strategy<Value = String> {
-    let piece = prop_oneof![
-        Just("a"),
-        Just("b"),
-        Just("/"),
-        Just("//"),
-        Just("a/"),
-        Just("\0"),
-        Just("\u{1}"),
-        Just("😀"),
-        Just("é"),
-        Just("\u{7f}"),
-        Just("\u{10ffff}"),
-        Just("-"),
-    ];
-    proptest::collection::vec(piece, 1..6).prop_map(|p| p.concat())
+    let pieces = vec!["a", "b", "/", "//", "a/", "\0", "\u{1}", "😀", "é", "\u{7f}", "\u{10ffff}", "-"];
+    proptest::collection::vec(proptest::sample::select(pieces), 1..6).prop_map(|p| p.concat())
 }
 
 fn slot() -> impl Strategy<Value = Slot> {
@@ -187,28 +167,6 @@ omit: 0,
     }
 }
 
-/// Counts the rows a listing looks at.
-struct Counting<'a>(&'a dyn View, AtomicUsize);
-
-impl View for Counting<'_> {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<bytes::Bytes>, MetaError> {
-        self.0.get(space, key)
-    }
-
-    fn scan(
-        &self,
-        space: Space,
-        range: &KeyRange,
-        direction: Direction,
-        visit: &mut Visitor<'_>,
-    ) -> Result<(), MetaError> {
-        self.0.scan(space, range, direction, &mut |key, value| {
-            self.1.fetch_add(1, Ordering::Relaxed);
-            visit(key, value)
-        })
-    }
-}
-
 #[test]
 fn a_folder_costs_one_row_however_many_it_holds() {
     let mut rows = Vec::new();
@@ -217,10 +175,10 @@ fn a_folder_costs_one_row_however_many_it_holds() {
     }
     rows.push(row("folder2", Slot::Null, true));
     let (tables, engine) = store(&rows);
-    let view = Counting(&engine, AtomicUsize::new(0));
+    let view = Counting { view: Arc::new(engine), reads: &AtomicUsize::new(0) };
     let page = tables.list_keys(&view, &ask("", Some("/"), Vec::new(), 100)).unwrap();
     assert_eq!((page.entries.len(), page.next), (6, None));
-    assert_eq!(view.1.into_inner(), 6);
+    assert_eq!(view.reads.load(Ordering::Relaxed), 6);
 }
 
 #[test]

@@ -12,39 +12,20 @@ use hayloft_common::schema::{
     TableId, UploadRow, index_partition_key,
 };
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::message::table::{IndexCounters, ReadCounters, RowBytes, RowOutcome, WriteMode};
+use hayloft_proto::message::table::{IndexCounters, ReadCounters, ReadRow, RowBytes, RowOutcome, WriteMode};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
 use hayloft_storage::meta::{Engine, Space, View};
 use hayloft_storage::tables::fingerprint::Leaves;
 use hayloft_storage::tables::queue::{self, Kind, Work};
 use hayloft_storage::tables::{Overlay, Tables};
 use proptest::prelude::*;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const TABLES: [TableId; 4] = [TableId::Object, TableId::Upload, TableId::Part, TableId::BlockRef];
 const SHARDS: [(u8, u16); 3] = [(1, 0), (1, 1), (2, 0)];
 
 /// Encoded rows by table, partition key and sort key.
 type Model = BTreeMap<(TableId, Vec<u8>, Vec<u8>), Vec<u8>>;
-
-#[derive(Clone, Debug)]
-enum Any {
-    Object(ObjectRow),
-    Upload(UploadRow),
-    Part(PartRow),
-    Ref(BlockRefRow),
-}
-
-impl Any {
-    fn encode(&self) -> RowBytes {
-        match self {
-            Self::Object(row) => row_bytes(row),
-            Self::Upload(row) => row_bytes(row),
-            Self::Part(row) => row_bytes(row),
-            Self::Ref(row) => row_bytes(row),
-        }
-    }
-}
 
 fn stamp() -> impl Strategy<Value = Stamp> {
     (0u64..5, 0u64..2).prop_map(|(micros, writer)| Stamp { micros, writer })
@@ -63,14 +44,14 @@ fn version(id: u8, n: usize, inline: bool) -> ObjectState {
     live_state(VersionId([id; 16]), 10 * n as u64, &id.to_string(), data)
 }
 
-fn any_row() -> impl Strategy<Value = Any> {
+fn any_row() -> impl Strategy<Value = RowBytes> {
     let live = (0u8..6, 0usize..3, any::<bool>()).prop_map(|(id, n, inline)| version(id, n, inline));
     let object = (place(), "[ab]", stamp(), prop_oneof![1 => Just(ObjectState::Tombstone), 3 => live])
         .prop_map(|((bucket, shard), key, stamp, state)| {
-            Any::Object(ObjectRow { bucket, shard, key, slot: Slot::Null, stamp, state })
+            row_bytes(&ObjectRow { bucket, shard, key, slot: Slot::Null, stamp, state })
         });
     let upload = (place(), 0u8..3, any::<bool>()).prop_map(|((bucket, shard), id, closed)| {
-        Any::Upload(UploadRow { bucket, shard, ..upload_row(id, closed) })
+        row_bytes(&UploadRow { bucket, shard, ..upload_row(id, closed) })
     });
     let part_state = prop_oneof![
         1 => Just(PartState::Tombstone),
@@ -80,22 +61,21 @@ fn any_row() -> impl Strategy<Value = Any> {
     ];
     let part = (place(), 1u16..3, stamp(), part_state).prop_map(|((bucket, shard), number, stamp, state)| {
         let upload = UploadId([1; 16]);
-        Any::Part(PartRow { bucket, shard, key: "k".into(), upload, number, stamp, state })
+        row_bytes(&PartRow { bucket, shard, key: "k".into(), upload, number, stamp, state })
     });
     let reference = (0u8..3, 0u8..3, any::<bool>())
-        .prop_map(|(block, version, deleted)| Any::Ref(block_ref(Hash([block; 32]), version, deleted)));
+        .prop_map(|(block, version, deleted)| row_bytes(&block_ref(Hash([block; 32]), version, deleted)));
     prop_oneof![4 => object, 1 => upload, 2 => part, 1 => reference]
 }
 
 /// Applies the groups, each one request, each `per_batch` requests one batch.
-fn apply(tables: Tables, groups: &[Vec<Any>], per_batch: usize) -> MemoryEngine {
+fn apply(tables: Tables, groups: &[Vec<RowBytes>], per_batch: usize) -> MemoryEngine {
     let engine = MemoryDisk::new().open().unwrap();
     for chunk in groups.chunks(per_batch) {
         let snapshot = engine.snapshot();
         let mut overlay = Overlay::new(&*snapshot);
-        for group in chunk {
-            let rows: Vec<_> = group.iter().map(Any::encode).collect();
-            let applied = tables.apply(&mut overlay, WriteMode::Merge, &rows, 1).unwrap();
+        for rows in chunk {
+            let applied = tables.apply(&mut overlay, WriteMode::Merge, rows, 1).unwrap();
             overlay.keep();
             assert!(applied.kept && applied.outcomes.iter().all(|o| *o == RowOutcome::Written));
         }
@@ -110,10 +90,10 @@ fn dump(engine: &dyn Engine) -> Dump {
 }
 
 /// The merge of all rows, made without storage.
-fn merged(rows: &[Any]) -> Model {
-    fn put<R: Row>(into: &mut Model, row: &R) {
+fn merged(rows: &[RowBytes]) -> Model {
+    fn put<R: Row>(into: &mut Model, bytes: &[u8]) {
+        let mut row: R = codec::decode(bytes).unwrap();
         let key = (R::TABLE, row.partition_key(), row.sort_key());
-        let mut row = row.clone();
         if let Some(old) = into.get(&key) {
             row.merge(&codec::decode(old).unwrap());
         }
@@ -121,11 +101,11 @@ fn merged(rows: &[Any]) -> Model {
     }
     let mut out = BTreeMap::new();
     for row in rows {
-        match row {
-            Any::Object(row) => put(&mut out, row),
-            Any::Upload(row) => put(&mut out, row),
-            Any::Part(row) => put(&mut out, row),
-            Any::Ref(row) => put(&mut out, row),
+        match row.table {
+            TableId::Object => put::<ObjectRow>(&mut out, &row.bytes),
+            TableId::Upload => put::<UploadRow>(&mut out, &row.bytes),
+            TableId::Part => put::<PartRow>(&mut out, &row.bytes),
+            _ => put::<BlockRefRow>(&mut out, &row.bytes),
         }
     }
     out
@@ -154,7 +134,7 @@ fn recount(model: &Model, partition_key: &[u8]) -> IndexCounters {
     counters
 }
 
-fn shuffled(mut rows: Vec<Any>, mut seed: u64) -> Vec<Any> {
+fn shuffled(mut rows: Vec<RowBytes>, mut seed: u64) -> Vec<RowBytes> {
     for i in (1..rows.len()).rev() {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         rows.swap(i, (seed >> 33) as usize % (i + 1));
@@ -162,8 +142,8 @@ fn shuffled(mut rows: Vec<Any>, mut seed: u64) -> Vec<Any> {
     rows
 }
 
-fn grouped(rows: &[Any], size: usize) -> Vec<Vec<Any>> {
-    rows.chunks(size).map(<[Any]>::to_vec).collect()
+fn grouped(rows: &[RowBytes], size: usize) -> Vec<Vec<RowBytes>> {
+    rows.chunks(size).map(<[RowBytes]>::to_vec).collect()
 }
 
 proptest! {
@@ -182,9 +162,7 @@ proptest! {
 
         let model = merged(&rows);
         for ((table, pk, sk), bytes) in &model {
-            let ask = hayloft_proto::message::table::ReadRow {
-                table: *table, partition_key: pk.clone(), sort_key: sk.clone(),
-            };
+            let ask = ReadRow { table: *table, partition_key: pk.clone(), sort_key: sk.clone() };
             let stored = tables.read_row(&one, &ask).unwrap();
             prop_assert_eq!(stored.as_ref(), Some(bytes));
         }
@@ -195,11 +173,8 @@ proptest! {
         }
         for table in TABLES {
             let mut rows_seen = 0;
-            let mut partitions: Vec<u16> =
+            let partitions: BTreeSet<u16> =
                 model.keys().filter(|(t, _, _)| *t == table).map(|(_, pk, _)| tables.partition(pk)).collect();
-            partitions.dedup();
-            partitions.sort_unstable();
-            partitions.dedup();
             for partition in partitions {
                 let leaves = Leaves::read(&one, table, partition).unwrap();
                 prop_assert_eq!(&leaves, &Leaves::recompute(&one, table, partition).unwrap());
@@ -285,15 +260,13 @@ fn one_outdated_row_keeps_its_whole_request_out() {
 #[test]
 fn a_superseded_version_with_blocks_is_queued_with_its_block_list() {
     let node = Node::new();
+    let queued = || queue::read(&node.engine, &Kind::DropVersion.range(), 10).unwrap();
     node.write(WriteMode::Put, &[object(1, version(1, 2, false))]);
     node.write(WriteMode::Put, &[object(2, version(1, 2, false))]);
-    assert!(
-        queue::read(&node.engine, &Kind::DropVersion.range(), 10).unwrap().is_empty(),
-        "the same version is not superseded"
-    );
+    assert!(queued().is_empty(), "the same version is not superseded");
     node.write(WriteMode::Put, &[object(3, version(2, 1, true))]);
     node.write(WriteMode::Put, &[object(4, ObjectState::Tombstone)]);
-    let entries = queue::read(&node.engine, &Kind::DropVersion.range(), 10).unwrap();
+    let entries = queued();
     assert_eq!(entries.len(), 1, "inline data needs no removal");
     assert_eq!(entries[0].1.queued_ms, 77);
     let Work::DropVersion { version, blocks, manifest_chunks, .. } = &entries[0].1.work else {
@@ -302,7 +275,7 @@ fn a_superseded_version_with_blocks_is_queued_with_its_block_list() {
     assert_eq!((*version, *manifest_chunks), (VersionId([1; 16]), 0));
     assert_eq!(*blocks, vec![Hash([1; 32]), Hash([2; 32])]);
     node.engine.commit(queue::done([entries[0].0.clone()]), true).unwrap();
-    assert!(queue::read(&node.engine, &Kind::DropVersion.range(), 10).unwrap().is_empty());
+    assert!(queued().is_empty());
 }
 
 #[test]
@@ -310,10 +283,8 @@ fn a_refused_row_leaves_its_request_unwritten_and_names_the_rule() {
     let node = Node::new();
     let snapshot = node.engine.snapshot();
     let mut overlay = Overlay::new(&*snapshot);
-    let good = Any::Object(object(1, ObjectState::Tombstone)).encode();
-    let mut bad = object(1, ObjectState::Tombstone);
-    bad.key = "x".repeat(2000);
-    let bad = Any::Object(bad).encode();
+    let good = row_bytes(&object(1, ObjectState::Tombstone));
+    let bad = row_bytes(&deleted(&"x".repeat(2000), 1));
     let garbage = RowBytes { table: TableId::Object, bytes: vec![1, 0xc1, 7] };
     let huge = RowBytes { table: TableId::Object, bytes: vec![1; 3 << 20] };
     for wrong in [bad, garbage, huge] {

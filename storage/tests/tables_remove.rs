@@ -2,38 +2,27 @@
 //! them, and leaves nothing else behind.
 
 use crate::support::{
-    block_ref, inline_object, part_version, row_bytes, scan_all, stored_rows, transact, upload_row,
+    inline_object, part_version, row_bytes, scan_all, stamp_at, stored_rows, transact, upload_row,
 };
+use crate::sync_rows::{BITS, apply, reference, tables};
 use bytes::Bytes;
 use hayloft_common::codec;
-use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, UploadId, VersionId};
 use hayloft_common::schema::{
-    BlockRefRow, FloorRow, ManifestRow, ObjectRow, PartRow, PartState, Row, TableId, UploadRow,
-    index_partition_key,
+    FloorRow, ManifestRow, ObjectRow, PartRow, PartState, Row, TableId, UploadRow, index_partition_key,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{IndexCounters, ReadCounters, RowBytes, RowOutcome, WriteMode};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
 use hayloft_storage::meta::{Engine, KeyRange, Space, View};
+use hayloft_storage::tables::Overlay;
 use hayloft_storage::tables::fingerprint::Leaves;
 use hayloft_storage::tables::queue::{self, Kind, Work};
 use hayloft_storage::tables::stored::Stored;
-use hayloft_storage::tables::{Overlay, Tables};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Few partitions, so that they hold several things.
-const BITS: u8 = 2;
 const BUCKETS: [u8; 4] = [1, 2, 3, 4];
-
-fn tables() -> Tables {
-    Tables::new(BITS)
-}
-
-fn stamp(micros: u64) -> Stamp {
-    Stamp { micros, writer: 1 }
-}
 
 fn object(bucket: u8, key: &str, micros: u64, live: bool) -> ObjectRow {
     inline_object(bucket, key, micros, if live { 10 } else { 0 }, "e")
@@ -47,11 +36,7 @@ fn part(bucket: u8, number: u16, micros: u64, live: bool) -> PartRow {
     let version = part_version(micros as u8, 7, vec![]);
     let state = if live { PartState::Live(version) } else { PartState::Tombstone };
     let (bucket, key, upload) = (BucketId([bucket; 16]), "k".into(), UploadId([bucket; 16]));
-    PartRow { bucket, shard: 0, key, upload, number, stamp: stamp(micros), state }
-}
-
-fn reference(block: u8, version: u8, deleted: bool) -> BlockRefRow {
-    block_ref(Hash([block; 32]), version, deleted)
+    PartRow { bucket, shard: 0, key, upload, number, stamp: stamp_at(micros), state }
 }
 
 #[derive(Clone, Debug)]
@@ -68,7 +53,7 @@ fn op() -> impl Strategy<Value = Op> {
         4 => (bucket(), "[ab]", 0u64..12, any::<bool>()).prop_map(|(b, k, m, l)| row_bytes(&object(b, &k, m, l))),
         1 => (bucket(), any::<bool>()).prop_map(|(b, closed)| row_bytes(&upload(b, closed))),
         2 => (bucket(), 1u16..3, 0u64..12, any::<bool>()).prop_map(|(b, n, m, l)| row_bytes(&part(b, n, m, l))),
-        2 => (0u8..6, 0u8..3, any::<bool>()).prop_map(|(b, v, deleted)| row_bytes(&reference(b, v, deleted))),
+        2 => (0u8..6, 0u8..3, any::<bool>()).prop_map(|(b, v, deleted)| reference(b, v, deleted)),
         1 => (0u8..4, any::<bool>()).prop_map(|(v, deleted)| {
             let version = VersionId([v; 16]);
             row_bytes(&ManifestRow { version, chunk: 0, blocks: vec![], deleted, sealed: None })
@@ -239,26 +224,22 @@ proptest! {
     }
 }
 
-fn write(engine: &MemoryEngine, rows: &[RowBytes]) {
-    transact(engine, |overlay| tables().apply(overlay, WriteMode::Merge, rows, 1).unwrap());
-}
-
 #[test]
 fn a_part_is_queued_to_go_unless_its_upload_is_open_here() {
     let drops = |engine: &MemoryEngine| queue::read(engine, &Kind::DropParts.range(), 10).unwrap().len();
     let engine = MemoryDisk::new().open().unwrap();
-    write(&engine, &[row_bytes(&upload(1, false)), row_bytes(&part(1, 1, 5, true))]);
+    apply(&engine, &[row_bytes(&upload(1, false)), row_bytes(&part(1, 1, 5, true))]);
     assert_eq!(drops(&engine), 0);
-    write(&engine, &[row_bytes(&upload(1, true))]);
+    apply(&engine, &[row_bytes(&upload(1, true))]);
     assert_eq!(drops(&engine), 1, "closing it queues its parts");
     let entry = queue::read(&engine, &Kind::DropParts.range(), 10).unwrap();
     engine.commit(queue::done(entry.into_iter().map(|(key, _)| key)), true).unwrap();
-    write(&engine, &[row_bytes(&part(1, 1, 6, false))]);
+    apply(&engine, &[row_bytes(&part(1, 1, 6, false))]);
     assert_eq!(drops(&engine), 0, "a deleted part needs nothing");
-    write(&engine, &[row_bytes(&part(1, 2, 6, true))]);
+    apply(&engine, &[row_bytes(&part(1, 2, 6, true))]);
     assert_eq!(drops(&engine), 1, "a late part");
-    write(&engine, &[row_bytes(&part(2, 1, 6, true))]);
+    apply(&engine, &[row_bytes(&part(2, 1, 6, true))]);
     assert_eq!(drops(&engine), 2, "a part of an upload that is not known here");
-    write(&engine, &[row_bytes(&upload(3, true))]);
+    apply(&engine, &[row_bytes(&upload(3, true))]);
     assert_eq!(drops(&engine), 3, "an upload that is first heard of when it is closed");
 }

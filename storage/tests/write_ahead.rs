@@ -83,18 +83,23 @@ fn the_engine_alone_would_lose_some() {
     assert!((0..20).any(|_| loses_the_last_put_without_replay()));
 }
 
-fn loses_the_last_put_without_replay() -> bool {
-    let disk = MemoryDisk::new("a");
-    let mut machine = Machine::in_memory([&disk]);
-    machine.planted = machine.planted.with_if(PlantedBug::SkipRedo, true);
+/// Puts ten objects on the first machine, and cuts its power.
+fn put_ten_and_crash(machines: &[Machine], disk: &MemoryDisk) {
     run(async {
-        let running = start_all(std::slice::from_ref(&machine)).await;
+        let running = start_all(machines).await;
         for n in 0..10 {
             put(&running[0].node, n, 1, 200).await;
         }
     });
-    machine.metadata.crash(0);
+    machines[0].metadata.crash(0);
     disk.crash(0);
+}
+
+fn loses_the_last_put_without_replay() -> bool {
+    let disk = MemoryDisk::new("a");
+    let mut machine = Machine::in_memory([&disk]);
+    machine.planted = machine.planted.with_if(PlantedBug::SkipRedo, true);
+    put_ten_and_crash(std::slice::from_ref(&machine), &disk);
     run(async {
         let running = machine.start().await;
         stored(&running.node, 9).await.is_none()
@@ -156,14 +161,7 @@ fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
 fn without_its_disk() -> (Vec<Machine>, MemoryDisk) {
     let disk = MemoryDisk::new("a");
     let machines = vec![Machine::in_memory([&disk]), Machine::in_memory(&[MemoryDisk::new("b")])];
-    run(async {
-        let running = start_all(&machines).await;
-        for n in 0..10 {
-            put(&running[0].node, n, 1, 200).await;
-        }
-    });
-    machines[0].metadata.crash(0);
-    disk.crash(0);
+    put_ten_and_crash(&machines, &disk);
     disk.unplug();
     (machines, disk)
 }
@@ -206,9 +204,7 @@ fn a_corrupt_checkpoint_makes_the_node_distrust_its_metadata() {
         let (key, value) = checkpoints(&engine).pop().expect("the puts left a checkpoint");
         let mut value = value.to_vec();
         corrupt(&mut value);
-        let mut batch = Batch::new();
-        batch.put(Space::Node, key, value);
-        engine.commit(batch, true).unwrap();
+        engine.commit(Batch::of_put(Space::Node, key, value), true).unwrap();
         drop(engine);
         run(async {
             let node = machines[0].start().await.node;

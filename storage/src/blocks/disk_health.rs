@@ -220,21 +220,17 @@ fn is_disk_error(error: &io::Error) -> bool {
 mod tests {
     use super::*;
 
-    fn io(kind: io::ErrorKind) -> io::Error {
-        io::Error::from(kind)
-    }
-
     #[test]
     fn a_full_disk_recovers_and_a_failed_sync_does_not() {
         let mut monitor = Monitor::new(false);
         assert_eq!(monitor.apply(Event::Space { available: 10, reserve: 5 }), None);
         assert_eq!(
-            monitor.apply(Event::WriteFailed(&io(io::ErrorKind::StorageFull))).unwrap().word(),
+            monitor.apply(Event::WriteFailed(&io::ErrorKind::StorageFull.into())).unwrap().word(),
             "full"
         );
         assert!(monitor.health().accepts_deletions() && !monitor.health().accepts_writes());
         assert_eq!(monitor.apply(Event::Space { available: 10, reserve: 5 }), Some(Health::Healthy));
-        let changed = monitor.apply(Event::SyncFailed(&io(io::ErrorKind::Other))).unwrap();
+        let changed = monitor.apply(Event::SyncFailed(&io::ErrorKind::Other.into())).unwrap();
         assert_eq!(changed.word(), "read-only");
         assert_eq!(monitor.apply(Event::Space { available: 10, reserve: 5 }), None);
         assert!(!monitor.health().accepts_writes() && monitor.health().accepts_reads());
@@ -278,15 +274,15 @@ mod tests {
     fn read_errors_in_a_row_quarantine_a_disk() {
         let mut monitor = Monitor::new(true);
         for _ in 1..MAX_READ_ERRORS {
-            assert_eq!(monitor.apply(Event::ReadFailed(&io(io::ErrorKind::Other))), None);
+            assert_eq!(monitor.apply(Event::ReadFailed(&io::ErrorKind::Other.into())), None);
         }
         monitor.apply(Event::ReadSucceeded);
         for _ in 1..MAX_READ_ERRORS {
-            assert_eq!(monitor.apply(Event::ReadFailed(&io(io::ErrorKind::Other))), None);
+            assert_eq!(monitor.apply(Event::ReadFailed(&io::ErrorKind::Other.into())), None);
         }
-        let changed = monitor.apply(Event::ReadFailed(&io(io::ErrorKind::Other))).unwrap();
+        let changed = monitor.apply(Event::ReadFailed(&io::ErrorKind::Other.into())).unwrap();
         assert_eq!(changed.word(), "failed");
-        assert_eq!(monitor.apply(Event::SyncFailed(&io(io::ErrorKind::Other))), None);
+        assert_eq!(monitor.apply(Event::SyncFailed(&io::ErrorKind::Other.into())), None);
         assert!(!monitor.health().accepts_reads());
     }
 }

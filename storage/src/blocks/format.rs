@@ -293,12 +293,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn header() -> RecordHeader {
-        RecordHeader::new(
-            Hash([0xab; 32]),
-            DiskId(7),
-            DiskAddress::Packed { segment: 3, offset: 640 },
-            b"payload",
-        )
+        let place = DiskAddress::Packed { segment: 3, offset: 640 };
+        RecordHeader::new(Hash([0xab; 32]), DiskId(7), place, b"payload")
     }
 
     #[test]

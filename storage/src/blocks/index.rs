@@ -198,12 +198,8 @@ mod tests {
 
     #[test]
     fn the_first_forms_stay_readable() {
-        let packed = Location {
-            disk: DiskId(1),
-            place: DiskAddress::Packed { segment: 2, offset: 64 },
-            len: 300,
-            fragment: None,
-        };
+        let place = DiskAddress::Packed { segment: 2, offset: 64 };
+        let packed = Location { disk: DiskId(1), place, len: 300, fragment: None };
         assert_eq!(hex::encode(packed.encode()), "010100000002000000400000002c010000");
         let plain = Location { place: DiskAddress::Plain, ..packed };
         assert_eq!(hex::encode(plain.encode()), "02010000002c010000");

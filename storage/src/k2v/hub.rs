@@ -273,10 +273,11 @@ mod tests {
     use hayloft_common::id::BucketId;
     use hayloft_common::k2v::{Item, Marker, WriterId};
 
+    const BUCKET: BucketId = BucketId([1; 16]);
     const NOW: Duration = Duration::ZERO;
 
     fn watch(id: u64, what: K2vWatched) -> K2vWatch {
-        K2vWatch { id, bucket: BucketId([1; 16]), partition_key: "p".into(), what }
+        K2vWatch { id, bucket: BUCKET, partition_key: "p".into(), what }
     }
 
     fn item(id: u64, sort_key: &str, seen: u64) -> K2vWatch {
@@ -287,12 +288,7 @@ mod tests {
     fn change(base: &[u8], sort_key: &str, time: u64) -> Changed {
         let mut item = Item::new();
         assert!(item.insert(WriterId(1), time, &Context::new(), None));
-        let row = K2vItemRow {
-            bucket: BucketId([1; 16]),
-            partition_key: "p".into(),
-            sort_key: sort_key.into(),
-            item,
-        };
+        let row = K2vItemRow { bucket: BUCKET, partition_key: "p".into(), sort_key: sort_key.into(), item };
         let stored = [vec![0; 17], codec::encode(&row)].concat();
         Changed { base: base.to_vec(), sort_key: sort_key.into(), stored: Bytes::from(stored) }
     }

@@ -23,13 +23,9 @@ pub(super) fn run(fresh: impl Fn() -> Reopen) {
 
 const OBJECT: Space = Space::Table(TableId::Object);
 
-fn collect(view: &dyn View, space: Space, range: &KeyRange, direction: Direction) -> Vec<Vec<u8>> {
+fn keys(view: &dyn View, range: &KeyRange) -> Vec<Vec<u8>> {
     let mut out = Vec::new();
-    view.scan(space, range, direction, &mut |key, _| {
-        out.push(key.to_vec());
-        Step::Next
-    })
-    .unwrap();
+    view.for_each(OBJECT, range, &mut |key, _| out.push(key.to_vec())).unwrap();
     out
 }
 
@@ -59,16 +55,14 @@ fn batches_span_keyspaces_and_outlive_reopening(open: &Reopen) {
 }
 
 fn snapshots_stand_still(engine: &dyn Engine) {
-    let mut batch = Batch::new();
-    batch.put(OBJECT, "a", "old");
-    engine.commit(batch, false).unwrap();
+    engine.commit(Batch::of_put(OBJECT, "a", "old"), false).unwrap();
     let before = engine.snapshot();
     let mut batch = Batch::new();
     batch.put(OBJECT, "a", "new");
     batch.put(OBJECT, "b", "new");
     engine.commit(batch, true).unwrap();
     assert_eq!(before.get(OBJECT, b"a").unwrap().as_deref(), Some(&b"old"[..]));
-    assert_eq!(collect(&*before, OBJECT, &KeyRange::all(), Direction::Forward).len(), 1);
+    assert_eq!(keys(&*before, &KeyRange::all()).len(), 1);
     assert_eq!(engine.get(OBJECT, b"a").unwrap().as_deref(), Some(&b"new"[..]));
 }
 
@@ -136,16 +130,14 @@ fn scans_stop_and_seek(engine: &dyn Engine) {
     };
     engine.scan(OBJECT, &KeyRange::new([1], [1, 20]), Direction::Reverse, &mut visit).unwrap();
     assert_eq!(seen, [19, 18, 16, 2, 1, 0]);
-    let none = collect(engine, OBJECT, &KeyRange::new([9], [2]), Direction::Forward);
+    let none = keys(engine, &KeyRange::new([9], [2]));
     assert!(none.is_empty());
 }
 
 fn long_values_come_back(open: &Reopen) {
     let engine = open();
     for i in 0..20u8 {
-        let mut batch = Batch::new();
-        batch.put(Space::Detail, vec![i % 10], vec![i; 300_000]);
-        engine.commit(batch, i == 19).unwrap();
+        engine.commit(Batch::of_put(Space::Detail, vec![i % 10], vec![i; 300_000]), i == 19).unwrap();
     }
     drop(engine);
     let engine = open();
@@ -163,11 +155,7 @@ fn random_batches_and_scans_equal_a_plain_map(engine: &dyn Engine) {
     runner
         .run(&(batches, scans), |(batches, scans)| {
             // Opening is slow on a real disk: each case empties the engine instead.
-            let mut batch = Batch::new();
-            for key in collect(engine, OBJECT, &KeyRange::all(), Direction::Forward) {
-                batch.delete(OBJECT, key);
-            }
-            engine.commit(batch, false).unwrap();
+            engine.commit(Batch::of_deletes(OBJECT, keys(engine, &KeyRange::all())), false).unwrap();
             let mut model: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
             for ops in batches {
                 let mut batch = Batch::new();

@@ -449,6 +449,8 @@ mod tests {
     use hayloft_common::id::ClusterId;
     use std::time::Duration;
 
+    const OURS: Identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
+
     fn small(path: &Path) -> Config {
         // The smallest memtables, to force frequent flushes.
         Config { cache_bytes: 1 << 20, memtable_bytes: 1, workers: 1, ..Config::new(path) }
@@ -468,12 +470,11 @@ mod tests {
     #[test]
     fn a_directory_without_a_later_keyspace_opens_and_gets_it() {
         let dir = tempfile::tempdir().unwrap();
-        let ours = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
-        let engine = FjallEngine::open(&small(dir.path()), &ours).unwrap();
+        let engine = FjallEngine::open(&small(dir.path()), &OURS).unwrap();
         engine.commit(Batch::of_put(Space::Queue, "key", "value"), true).unwrap();
         engine.db.delete_keyspace(engine.space(Space::Promise).clone()).unwrap();
         drop(engine);
-        let engine = FjallEngine::open(&small(dir.path()), &ours).unwrap();
+        let engine = FjallEngine::open(&small(dir.path()), &OURS).unwrap();
         assert_eq!(engine.get(Space::Queue, b"key").unwrap().as_deref(), Some(&b"value"[..]));
         engine.commit(Batch::of_put(Space::Promise, "key", "value"), true).unwrap();
         assert!(engine.get(Space::Promise, b"key").unwrap().is_some());
@@ -482,9 +483,8 @@ mod tests {
     #[test]
     fn a_directory_that_may_lack_something_says_so_once() {
         let dir = tempfile::tempdir().unwrap();
-        let ours = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
         let config = small(&dir.path().join("db"));
-        let open = || FjallEngine::open(&config, &ours).unwrap();
+        let open = || FjallEngine::open(&config, &OURS).unwrap();
         let doubt = |engine: &FjallEngine| engine.get(Space::Node, format::UNTRUSTED_KEY).unwrap();
         let engine = open();
         let tables = engine.space(Space::Detail).path().to_owned();
@@ -504,13 +504,12 @@ mod tests {
     #[test]
     fn a_second_opening_and_another_node_are_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let ours = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
-        let engine = FjallEngine::open(&small(dir.path()), &ours).unwrap();
-        assert!(matches!(FjallEngine::open(&small(dir.path()), &ours), Err(MetaError::Locked { .. })));
+        let engine = FjallEngine::open(&small(dir.path()), &OURS).unwrap();
+        assert!(matches!(FjallEngine::open(&small(dir.path()), &OURS), Err(MetaError::Locked { .. })));
         drop(engine);
-        let other = Identity { node: NodeId([3; 32]), ..ours };
+        let other = Identity { node: NodeId([3; 32]), ..OURS };
         assert!(matches!(FjallEngine::open(&small(dir.path()), &other), Err(MetaError::OtherNode { .. })));
-        FjallEngine::open(&small(dir.path()), &ours).unwrap();
+        FjallEngine::open(&small(dir.path()), &OURS).unwrap();
     }
 
     #[test]
@@ -530,11 +529,7 @@ mod tests {
         let open = |node: NodeId| {
             let dir = tempfile::tempdir().unwrap();
             let config = Config { memtable_bytes: 4 << 20, ..small(dir.path()) }.for_node(&node);
-            (
-                FjallEngine::open(&config, &Identity { cluster: ClusterId([1; 16]), node }).unwrap(),
-                config,
-                dir,
-            )
+            (FjallEngine::open(&config, &Identity { node, ..OURS }).unwrap(), config, dir)
         };
         let replicas = [open(NodeId([0; 32])), open(NodeId([255; 32]))];
         let space = Space::ALL.into_iter().find(|space| space.is_busy()).unwrap();
@@ -543,8 +538,7 @@ mod tests {
         assert!(bytes < replicas[1].1.memtable_of(space));
         for (engine, ..) in &replicas {
             for key in 0..=bytes / 1000 {
-                let mut batch = Batch::new();
-                batch.put(space, key.to_be_bytes().to_vec(), vec![7; 1000]);
+                let batch = Batch::of_put(space, key.to_be_bytes().to_vec(), vec![7; 1000]);
                 engine.commit(batch, false).unwrap();
             }
         }

@@ -180,10 +180,8 @@ mod tests {
             claim(&engine, &Identity { cluster, ..OURS }),
             Err(MetaError::OtherCluster { found: OURS.cluster, expected: cluster })
         );
-        let mut batch = Batch::new();
         let future = Record { format: 7, cluster: OURS.cluster, node: OURS.node };
-        batch.put(Space::Node, RECORD_KEY, codec::encode(&future));
-        engine.commit(batch, true).unwrap();
+        engine.commit(Batch::of_put(Space::Node, RECORD_KEY, codec::encode(&future)), true).unwrap();
         assert_eq!(claim(&engine, &OURS), Err(MetaError::UnknownFormat { found: 7, known: FORMAT }));
     }
 

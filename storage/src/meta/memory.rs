@@ -355,20 +355,15 @@ mod tests {
     use crate::meta::conformance;
 
     fn put(key: &str) -> Batch {
-        let mut batch = Batch::new();
-        batch.put(Space::Node, key.to_owned(), "v");
-        batch
+        Batch::of_put(Space::Node, key.to_owned(), "v")
     }
 
     fn keys(engine: &MemoryEngine) -> String {
-        let mut out = String::new();
+        let mut out = Vec::new();
         engine
-            .scan(Space::Node, &KeyRange::all(), Direction::Forward, &mut |key, _| {
-                out.push_str(std::str::from_utf8(key).unwrap());
-                Step::Next
-            })
+            .for_each(Space::Node, &KeyRange::all(), &mut |key, _| out.extend_from_slice(&key[..]))
             .unwrap();
-        out
+        String::from_utf8(out).unwrap()
     }
 
     #[test]

@@ -15,49 +15,39 @@ use std::sync::Arc;
 
 pub(crate) const IDENTITY: Identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
 
-/// Runs blocking work on the spot, as the simulator does.
-struct Inline;
+/// Real tasks, with a custom runner for blocking work.
+struct CustomBlocking(fn(BlockingJob));
 
-impl Tasks for Inline {
+impl Tasks for CustomBlocking {
     fn spawn(&self, name: &'static str, task: TaskFuture) -> TaskHandle {
         RealTasks.spawn(name, task)
     }
 
     fn run_blocking(&self, job: BlockingJob) {
-        job();
+        self.0(job);
     }
 }
 
+/// Runs blocking work inline, as the simulator does.
 pub(crate) fn inline_env() -> Env {
-    Env { tasks: Arc::new(Inline), ..Env::real() }
+    Env { tasks: Arc::new(CustomBlocking(|job| job())), ..Env::real() }
 }
 
-/// Runs blocking work as a task. With one thread, that is when all who could go on have done so, however quick the machine is.
-struct InTurn;
-
-impl Tasks for InTurn {
-    fn spawn(&self, name: &'static str, task: TaskFuture) -> TaskHandle {
-        RealTasks.spawn(name, task)
-    }
-
-    fn run_blocking(&self, job: BlockingJob) {
-        self.spawn("blocking work", Box::pin(async move { job() }));
-    }
-}
-
+/// Runs blocking work as a task. On a single thread it then runs after all ready tasks, however fast the machine is.
 pub(crate) fn in_turn_env() -> Env {
-    Env { tasks: Arc::new(InTurn), ..Env::real() }
+    let spawn = |job: BlockingJob| {
+        RealTasks.spawn("blocking work", Box::pin(async move { job() }));
+    };
+    Env { tasks: Arc::new(CustomBlocking(spawn)), ..Env::real() }
+}
+
+pub(crate) fn without_reserve() -> BlockConfig {
+    BlockConfig { disk_reserve: 0, ..BlockConfig::default() }
 }
 
 /// Small sizes, so that tests cross every boundary: 1 KiB and more is plain, segments hold some records.
 pub(crate) fn small() -> BlockConfig {
-    BlockConfig {
-        pack_below: 1024,
-        punch_from: 512,
-        segment_size: 4096,
-        disk_reserve: 0,
-        ..BlockConfig::default()
-    }
+    BlockConfig { pack_below: 1024, punch_from: 512, segment_size: 4096, ..without_reserve() }
 }
 
 pub(crate) fn memory(disk: &MemoryDisk) -> DiskConfig {
@@ -85,10 +75,16 @@ pub(crate) fn open_store(
     Ok(store)
 }
 
+/// Incompressible bytes that depend only on `seed`.
+pub(crate) fn random_bytes(seed: u64, len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
 /// A block of `len` bytes that `seed` chooses, incompressible, with its name and envelope.
 pub(crate) fn block(seed: u64, len: usize) -> (Hash, Bytes) {
-    let mut plain = vec![0; len];
-    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut plain);
+    let plain = random_bytes(seed, len);
     (Hash::of(&plain), block::encode(&plain, None))
 }
 

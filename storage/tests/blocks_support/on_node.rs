@@ -11,7 +11,10 @@ use hayloft_proto::message::Message;
 use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 use hayloft_proto::transport::body::Body;
+use hayloft_storage::blocks::format::segment_path;
+use hayloft_storage::blocks::{DiskAddress, Location};
 use hayloft_storage::daemon::Running;
+use hayloft_storage::disk::MemoryDisk;
 use hayloft_storage::node::Node;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,4 +82,27 @@ pub(crate) async fn until_has_all(node: &Arc<Node>, hashes: &[Hash]) {
         at == hashes.len()
     })
     .await;
+}
+
+/// The locations of those of the blocks that a node has indexed.
+pub(crate) async fn locations(node: &Node, hashes: &[Hash]) -> Vec<Location> {
+    let mut found = Vec::new();
+    for hash in hashes {
+        found.extend(node.blocks.locate(*hash).await.unwrap());
+    }
+    found
+}
+
+/// The segment and offset of a packed block.
+pub(crate) async fn packed_at(node: &Node, hash: Hash) -> (u32, u64) {
+    match node.blocks.locate(hash).await.unwrap().unwrap().place {
+        DiskAddress::Packed { segment, offset } => (segment, offset.into()),
+        DiskAddress::Plain => panic!("{hash} is not packed"),
+    }
+}
+
+/// Flips a bit in byte `byte` of a packed block's record.
+pub(crate) async fn corrupt_record(node: &Node, disk: &MemoryDisk, hash: Hash, byte: u64) {
+    let (segment, offset) = packed_at(node, hash).await;
+    assert!(disk.flip_bit(&segment_path(segment), 8 * (offset + byte)));
 }

@@ -1,6 +1,7 @@
 //! Clusters of [`Machine`]s: forming them, changing their layout, and crashing and restarting their nodes.
 
 use super::{FAST_POLL, Machine, TIMEOUT, keys, poll_until, retry, rows, until};
+use crate::blocks_support::without_reserve;
 use hayloft_common::config::Peer;
 use hayloft_common::env::{BackOff, Env};
 use hayloft_common::id::NodeId;
@@ -8,7 +9,6 @@ use hayloft_common::layout::{ActiveLayout, Ballot, Parameters, Phase, Role, Zone
 use hayloft_common::schema::TableId;
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::membership::layout_consensus::Agreement;
-use hayloft_storage::blocks::BlockConfig;
 use hayloft_storage::daemon::Running;
 use hayloft_storage::disk::MemoryDisk;
 use hayloft_storage::meta::Space;
@@ -37,6 +37,11 @@ pub(crate) fn short_delays() -> Settings {
         down_after: ms(2000),
         ..Settings::default()
     }
+}
+
+/// As [`short_delays`] without anti-entropy, so that a row stays on the nodes to which it was sent.
+pub(crate) fn isolated() -> Settings {
+    Settings { anti_entropy_interval: Duration::from_hours(1), ..short_delays() }
 }
 
 /// An unshared loopback address, so that a restarted node finds its port free. Linux answers on all of 127.0.0.0/8, and
@@ -105,7 +110,7 @@ impl TestCluster {
         for i in 0..count {
             let mut machine = Machine::in_memory([&cluster.disks[i]]);
             machine.settings = settings.clone();
-            machine.blocks = BlockConfig { disk_reserve: 0, ..BlockConfig::default() };
+            machine.blocks = without_reserve();
             machine.rpc.back_off = BackOff { first: Duration::from_millis(100), longest: max_backoff };
             machine.hostname = format!("node{i}");
             machine.address = own_address();
@@ -124,11 +129,13 @@ impl TestCluster {
         cluster
     }
 
-    /// Nodes that get their first layout from [`Self::apply`].
-    pub(crate) async fn without_layout(count: usize) -> Self {
+    /// `count` nodes, of which the first three get roles in a first layout, by consensus.
+    pub(crate) async fn with_three_members(count: usize, replication_factor: usize) -> Self {
         let (down_after, tombstone_settle) = (Duration::from_secs(3), Duration::from_millis(100));
         let settings = Settings { down_after, tombstone_settle, ..Settings::default() };
-        Self::boot(count, settings, Duration::from_millis(500)).await
+        let cluster = Self::boot(count, settings, Duration::from_millis(500)).await;
+        cluster.apply(&[0, 1, 2], replication_factor).await;
+        cluster
     }
 
     /// Starts a node that is down, with the running nodes as its bootstrap peers.
@@ -242,16 +249,11 @@ fn describe(running: &Running) -> String {
         .flat_map(|kind| queue::read(&*node.rows.engine, &kind.range(), 10).unwrap())
         .map(|(_, entry)| format!("{:?} of {} ms ago", entry.work, node.env.wall_millis() - entry.queued_ms))
         .collect();
-    let workers: Vec<String> = running
-        .background
-        .workers
-        .list()
-        .iter()
-        .map(|slot| {
-            let status = slot.report.status();
-            format!("{}: {:?} {:?}", slot.name, status.last_error, status.notes)
-        })
-        .collect();
+    let mut workers = Vec::new();
+    for slot in running.background.workers.list() {
+        let status = slot.report.status();
+        workers.push(format!("{}: {:?} {:?}", slot.name, status.last_error, status.notes));
+    }
     let blocks = keys(node, Space::BlockIndex).len();
     format!("rows {tables:?}, {blocks} blocks, queue {queue:#?}, workers {workers:#?}")
 }

@@ -1,22 +1,23 @@
 //! Direct access to a metadata engine, bypassing the commit queue.
 
+use crate::blocks_support::IDENTITY;
 use bytes::Bytes;
-use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_common::schema::TableId;
 use hayloft_storage::meta::fjall::{Config, FjallEngine};
-use hayloft_storage::meta::{Direction, Engine, Identity, KeyRange, Space, Step, View};
+use hayloft_storage::meta::{Direction, Engine, KeyRange, MetaError, Space, View, Visitor};
 use hayloft_storage::node::Node;
 use hayloft_storage::tables::Overlay;
 use hayloft_storage::tables::stored::Stored;
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Values by keyspace name and key.
 pub(crate) type Dump = BTreeMap<(&'static str, Vec<u8>), Vec<u8>>;
 
 pub(crate) fn open_fjall(dir: &Path) -> FjallEngine {
-    let identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([1; 32]) };
-    FjallEngine::open(&Config::new(dir), &identity).unwrap()
+    FjallEngine::open(&Config::new(dir), &IDENTITY).unwrap()
 }
 
 /// Commits what `change` writes as one synced batch.
@@ -31,11 +32,7 @@ pub(crate) fn transact<T>(engine: &dyn Engine, change: impl FnOnce(&mut Overlay<
 
 pub(crate) fn scan_range(view: &dyn View, space: Space, range: &KeyRange) -> Vec<(Bytes, Bytes)> {
     let mut entries = Vec::new();
-    let mut add = |key: &Bytes, value: &Bytes| {
-        entries.push((key.clone(), value.clone()));
-        Step::Next
-    };
-    view.scan(space, range, Direction::Forward, &mut add).unwrap();
+    view.for_each(space, range, &mut |key, value| entries.push((key.clone(), value.clone()))).unwrap();
     entries
 }
 
@@ -73,4 +70,30 @@ pub(crate) fn rows(node: &Node, table: TableId) -> (usize, usize) {
 /// How many rows a node has in all tables.
 pub(crate) fn rows_of(node: &Node) -> usize {
     TableId::ALL.into_iter().map(|table| keys(node, Space::Table(table)).len()).sum()
+}
+
+/// A view that counts the entries that are read through it.
+pub(crate) struct Counting<'a> {
+    pub(crate) view: Arc<dyn View>,
+    pub(crate) reads: &'a AtomicUsize,
+}
+
+impl View for Counting<'_> {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, MetaError> {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.view.get(space, key)
+    }
+
+    fn scan(
+        &self,
+        space: Space,
+        range: &KeyRange,
+        direction: Direction,
+        visit: &mut Visitor<'_>,
+    ) -> Result<(), MetaError> {
+        self.view.scan(space, range, direction, &mut |key, value| {
+            self.reads.fetch_add(1, Ordering::Relaxed);
+            visit(key, value)
+        })
+    }
 }

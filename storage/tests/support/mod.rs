@@ -8,7 +8,7 @@ mod workload;
 
 pub(crate) use {cluster::*, engine::*, machine::*, sample_rows::*};
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The longest wait for background work.
 const TIMEOUT: Duration = Duration::from_mins(2);
@@ -42,4 +42,9 @@ pub(crate) async fn retry(what: &str, attempt: impl AsyncFnMut() -> bool) {
 /// Runs `work` on a new runtime, whose tasks end with it.
 pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
+}
+
+#[expect(clippy::disallowed_methods, reason = "a measurement")]
+pub(crate) fn now() -> Instant {
+    Instant::now()
 }

@@ -22,6 +22,10 @@ pub(crate) fn read_request<R: Row>(row: &R) -> ReadRow {
     ReadRow { table: R::TABLE, partition_key: row.partition_key(), sort_key: row.sort_key() }
 }
 
+pub(crate) fn stamp_at(micros: u64) -> Stamp {
+    Stamp { micros, writer: 1 }
+}
+
 pub(crate) fn owner(key: &str) -> BlockOwner {
     BlockOwner::Object { bucket: BUCKET, shard: 0, key: key.into() }
 }
@@ -31,14 +35,8 @@ pub(crate) fn version(id: u8) -> VersionId {
 }
 
 pub(crate) fn reference(block: Hash, version: VersionId, owner: &BlockOwner) -> BlockRefRow {
-    BlockRefRow {
-        block,
-        version,
-        created_ms: 1,
-        owner: owner.clone(),
-        deleted: false,
-        class: StorageClass::Standard,
-    }
+    let owner = owner.clone();
+    BlockRefRow { block, version, created_ms: 1, owner, deleted: false, class: StorageClass::Standard }
 }
 
 /// A reference from version `id` of the object "k".
@@ -62,7 +60,7 @@ pub(crate) fn live_state(id: VersionId, size: u64, etag: &str, data: ObjectData)
 
 /// The row of a deleted object.
 pub(crate) fn deleted(key: &str, micros: u64) -> ObjectRow {
-    let (stamp, state) = (Stamp { micros, writer: 1 }, ObjectState::Tombstone);
+    let (stamp, state) = (stamp_at(micros), ObjectState::Tombstone);
     ObjectRow { bucket: BUCKET, shard: 0, key: key.into(), slot: Slot::Null, stamp, state }
 }
 
@@ -88,11 +86,8 @@ pub(crate) fn inline_object(bucket: u8, key: &str, micros: u64, len: usize, etag
 
 /// A multipart upload of the object "k".
 pub(crate) fn upload_row(id: u8, closed: bool) -> UploadRow {
-    let open = UploadState::Open {
-        metadata: ObjectMetadata::default(),
-        checksum: None,
-        class: StorageClass::Standard,
-    };
+    let metadata = ObjectMetadata::default();
+    let open = UploadState::Open { metadata, checksum: None, class: StorageClass::Standard };
     let state = if closed { UploadState::Closed } else { open };
     let (key, upload) = ("k".into(), UploadId([id; 16]));
     UploadRow { bucket: BUCKET, shard: 0, key, upload, created_ms: 1, state, completed: None, sealed: None }

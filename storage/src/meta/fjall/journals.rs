@@ -271,9 +271,7 @@ mod tests {
     fn database(dir: &Path) -> (PathBuf, usize) {
         let engine = open(dir);
         for n in 0..10u8 {
-            let mut batch = Batch::new();
-            batch.put(Space::Queue, vec![n], vec![n + 1; 2000]);
-            engine.commit(batch, true).unwrap();
+            engine.commit(Batch::of_put(Space::Queue, vec![n], vec![n + 1; 2000]), true).unwrap();
         }
         drop(engine);
         let journal = list(dir).unwrap().pop().unwrap().1;
@@ -333,13 +331,8 @@ mod tests {
 
     /// Opening must fail and leave every journal as it was.
     fn refusal(dir: &Path) -> MetaError {
-        let journals = || -> Vec<_> {
-            list(dir)
-                .unwrap()
-                .into_iter()
-                .map(|(number, path)| (number, std::fs::read(path).unwrap()))
-                .collect()
-        };
+        let read = |(number, path): (u64, PathBuf)| (number, std::fs::read(path).unwrap());
+        let journals = || list(dir).unwrap().into_iter().map(read).collect::<Vec<_>>();
         let before = journals();
         let error = FjallEngine::open_unclaimed(&Config::new(dir)).err().unwrap();
         assert!(journals() == before, "a journal was changed");

@@ -84,12 +84,8 @@ mod tests {
         let of = |thread: &PathBuf| {
             let status =
                 std::fs::read_to_string(thread.join("status")).ok().filter(|s| s.contains("fjall:worker"))?;
-            status
-                .lines()
-                .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?
-                .trim()
-                .parse::<u64>()
-                .ok()
+            let count = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
+            count.trim().parse::<u64>().ok()
         };
         threads.iter().filter_map(of).sum()
     }

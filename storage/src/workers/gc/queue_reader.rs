@@ -234,12 +234,8 @@ mod tests {
     fn only_what_is_ripe_and_ours_is_read_and_a_pass_comes_to_its_end() {
         let engine = MemoryDisk::new().open().unwrap();
         let far = 1_000_000_000;
-        engine
-            .commit(
-                queued(&[(1, 1, 100), (1, 2, 900), (1, 3, far), (2, 4, 100), (3, 5, 100), (3, 6, 500)]),
-                true,
-            )
-            .unwrap();
+        let batch = queued(&[(1, 1, 100), (1, 2, 900), (1, 3, far), (2, 4, 100), (3, 5, 100), (3, 6, 500)]);
+        engine.commit(batch, true).unwrap();
         let mut broken = Batch::new();
         broken.put(Space::Queue, check(9).key(3), vec![Entry::VERSION, 0]);
         broken.put(Space::Queue, check(10).key(3), vec![Entry::VERSION + 1, 0]);

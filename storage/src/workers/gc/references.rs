@@ -195,11 +195,7 @@ mod tests {
     #[test]
     fn references_of_many_versions_travel_by_partition_and_each_block_once() {
         let owner = BlockOwner::Object { bucket: BucketId([1; 16]), shard: 0, key: "k".into() };
-        let subject = |n: u16| {
-            let mut id = [0; 16];
-            id[..2].copy_from_slice(&n.to_be_bytes());
-            Subject { version: VersionId(id), owner: owner.clone() }
-        };
+        let subject = |n: u16| Subject { version: subject_id(n), owner: owner.clone() };
         let block = |n: u8| Hash([n; 32]);
         let dropped: Vec<_> = (0..1500).map(|n| (subject(n), vec![block(1), block(2), block(1)])).collect();
         let batches = batches(|block| u16::from(block.0[0]), &dropped);

@@ -293,6 +293,8 @@ mod tests {
     use super::*;
     use hayloft_common::layout::{Layout, Parameters, Role, ZoneRedundancy, compute};
 
+    const PARAMETERS: Parameters =
+        Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::AtLeast(1), coding: false };
     const ME: NodeId = NodeId([9; 32]);
 
     fn node(i: u8) -> NodeId {
@@ -301,11 +303,7 @@ mod tests {
 
     /// A layout of one partition on these nodes.
     fn on(before: &ActiveLayout, holders: &[u8]) -> ActiveLayout {
-        let parameters = Parameters {
-            replication_factor: holders.len(),
-            zone_redundancy: ZoneRedundancy::AtLeast(1),
-            coding: false,
-        };
+        let parameters = Parameters { replication_factor: holders.len(), ..PARAMETERS };
         let role = |i: &u8| {
             (node(*i), Role { zone: format!("z{i}"), capacity: 1 << 30, tags: vec![], witness: false })
         };
@@ -315,9 +313,7 @@ mod tests {
     }
 
     fn first(holders: &[u8]) -> ActiveLayout {
-        let parameters =
-            Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::AtLeast(1), coding: false };
-        on(&ActiveLayout::empty(parameters, 0), holders)
+        on(&ActiveLayout::empty(PARAMETERS, 0), holders)
     }
 
     /// This node's tasks after it has learned these layouts in order.
