@@ -99,8 +99,8 @@ pub fn encode(plain: &[u8], level: Option<i32>) -> Bytes {
 /// As [`encode`], but `None` if compression saves too little.
 pub fn compressed(plain: &[u8], level: i32) -> Option<Bytes> {
     let level = level.clamp(MIN_LEVEL, MAX_LEVEL);
-    let may_pay = plain.len() >= MIN_COMPRESS && looks_compressible(plain, level);
-    may_pay.then(|| compress(plain, level, plain.len() - plain.len() / 32))?
+    let is_worth_trying = plain.len() >= MIN_COMPRESS && looks_compressible(plain, level);
+    is_worth_trying.then(|| compress(plain, level, plain.len() - plain.len() / 32))?
 }
 
 /// Unwraps an envelope: the plain block, whose hash is `expect` and whose size is at most `max_size`.
@@ -139,7 +139,7 @@ fn looks_compressible(plain: &[u8], level: i32) -> bool {
 /// One zstd envelope whose payload is at most `limit` bytes; `None` if it would be longer.
 fn compress(plain: &[u8], level: i32, limit: usize) -> Option<Bytes> {
     COMPRESSOR.with_borrow_mut(|slot| {
-        if slot.as_ref().is_none_or(|(kept, _)| *kept != level) {
+        if slot.as_ref().is_none_or(|(cached_level, _)| *cached_level != level) {
             // Fails only when out of memory. The block is then stored raw, which is always valid.
             *slot = Some((level, Compressor::new(level).ok()?));
         }

@@ -5,7 +5,7 @@ use crate::id::NodeId;
 use std::fmt;
 
 /// The maximum number of members that a message lists by name. The rest are only counted.
-const MAX_NAMED: usize = 8;
+const MAX_LISTED: usize = 8;
 
 /// The first two numbers of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -119,11 +119,11 @@ impl fmt::Display for OldMember {
 
 /// Lists members for a message.
 pub fn list_members(members: &[OldMember]) -> String {
-    let mut named: Vec<String> = members.iter().take(MAX_NAMED).map(ToString::to_string).collect();
-    if members.len() > MAX_NAMED {
-        named.push(format!("and {} more", members.len() - MAX_NAMED));
+    let mut listed: Vec<String> = members.iter().take(MAX_LISTED).map(ToString::to_string).collect();
+    if members.len() > MAX_LISTED {
+        listed.push(format!("and {} more", members.len() - MAX_LISTED));
     }
-    named.join(", ")
+    listed.join(", ")
 }
 
 /// A capability cannot be used until these members are upgraded.

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 /// A value whose merge is associative, commutative and idempotent.
 pub trait Crdt: Clone + PartialEq {
-    /// Merges `other` into this value.
     fn merge(&mut self, other: &Self);
 }
 

@@ -32,18 +32,18 @@ pub fn replace_with(
     content: &[u8],
     prepare: impl FnOnce(&File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let draft = path.with_added_extension("new");
+    let temporary = path.with_added_extension("new");
     // A temporary file that a crash left behind may have another mode.
-    if let Err(error) = std::fs::remove_file(&draft)
+    if let Err(error) = std::fs::remove_file(&temporary)
         && error.kind() != io::ErrorKind::NotFound
     {
         return Err(error);
     }
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
     prepare(&file)?;
     file.write_all(content)?;
     file.sync_all()?;
-    std::fs::rename(&draft, path)?;
+    std::fs::rename(&temporary, path)?;
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::options().read(true).open(directory)?.sync_all()
 }

@@ -12,7 +12,6 @@ impl Hash {
         Self(*blake3::hash(data).as_bytes())
     }
 
-    /// The raw bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }

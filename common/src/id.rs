@@ -23,7 +23,6 @@ macro_rules! hex_id {
             /// Length in bytes.
             pub const LEN: usize = $len;
 
-            /// The raw bytes.
             pub fn as_bytes(&self) -> &[u8] {
                 &self.0
             }

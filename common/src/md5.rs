@@ -49,11 +49,11 @@ impl Md5 {
 
     /// Completes the buffered block and buffers the tail of `data`. Returns the whole blocks in between, which the caller must hash.
     fn begin<'a>(&mut self, data: &'a [u8]) -> &'a [u8] {
-        let held = self.held();
+        let buffered = self.buffered();
         self.length += data.len() as u64;
-        let (first, data) = data.split_at(((BLOCK - held) % BLOCK).min(data.len()));
-        self.rest[held..][..first.len()].copy_from_slice(first);
-        if held + first.len() == BLOCK {
+        let (first, data) = data.split_at(((BLOCK - buffered) % BLOCK).min(data.len()));
+        self.rest[buffered..][..first.len()].copy_from_slice(first);
+        if buffered + first.len() == BLOCK {
             compress(&mut self.state, &[self.rest]);
         }
         let (whole, rest) = data.split_at(data.len() - data.len() % BLOCK);
@@ -61,15 +61,15 @@ impl Md5 {
         whole
     }
 
-    fn held(&self) -> usize {
+    fn buffered(&self) -> usize {
         (self.length % BLOCK as u64) as usize
     }
 
     pub fn finish(mut self) -> [u8; 16] {
-        let (held, mut last) = (self.held(), [0; 2 * BLOCK]);
-        last[..held].copy_from_slice(&self.rest[..held]);
-        last[held] = 0x80;
-        let end = (held + 9).next_multiple_of(BLOCK);
+        let (buffered, mut last) = (self.buffered(), [0; 2 * BLOCK]);
+        last[..buffered].copy_from_slice(&self.rest[..buffered]);
+        last[buffered] = 0x80;
+        let end = (buffered + 9).next_multiple_of(BLOCK);
         last[end - 8..end].copy_from_slice(&self.length.wrapping_mul(8).to_le_bytes());
         compress(&mut self.state, last[..end].as_chunks().0);
         let mut digest = [0; 16];
@@ -102,13 +102,14 @@ struct Job {
 }
 
 impl Md5Batcher {
-    /// Hashes the next bytes of a stream. Until `hurry` completes, it waits for other streams to fill the lanes, because two take as long as eight.
+    /// Hashes the next bytes of a stream. Until `deadline` completes, it waits for other streams to fill the lanes, because two
+    /// take as long as eight.
     pub async fn update(
         self: &Arc<Self>,
         env: &Env,
         mut md5: Md5,
         data: &Bytes,
-        hurry: impl Future<Output = ()>,
+        deadline: impl Future<Output = ()>,
     ) -> Result<Md5, Dropped> {
         let data = data.slice_ref(md5.begin(data));
         let (done, mut result) = oneshot::channel();
@@ -120,7 +121,7 @@ impl Md5Batcher {
         if !is_full {
             tokio::select! { biased;
                 md5 = &mut result => return md5.map_err(|_| Dropped),
-                () = hurry => {}
+                () = deadline => {}
             }
         }
         self.begin(env);

@@ -178,8 +178,8 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         visitor: V,
     ) -> Result<V::Value, Error> {
         match prebuilt(name)? {
-            Some(made) => {
-                Reader::strict(made).deserialize_struct(name, fields, visitor).map_err(Error::custom)
+            Some(encoded) => {
+                Reader::strict(encoded).deserialize_struct(name, fields, visitor).map_err(Error::custom)
             }
             None => visitor.visit_seq(Parts { sampler: self, left: fields.len() }),
         }
@@ -292,23 +292,23 @@ impl<'a> Golden<'a> {
         encode: impl Fn(&T) -> Vec<u8>,
         decode: impl Fn(&[u8]) -> Result<T, E>,
     ) {
-        let mut say = |text: String| self.problems += &(text + "\n");
+        let mut report = |text: String| self.problems += &(text + "\n");
         let known = self.known.remove(name).unwrap_or_default();
         match samples::<T>() {
             Ok(values) => {
                 let lines: BTreeSet<_> = values.iter().map(|value| hex::encode(encode(value))).collect();
                 for new in lines.iter().filter(|line| !known.contains(line.as_str())) {
-                    say(format!("to add:\n{name}\t{new}"));
+                    report(format!("to add:\n{name}\t{new}"));
                 }
             }
-            Err(error) => say(format!("{name}: no sample: {error}")),
+            Err(error) => report(format!("{name}: no sample: {error}")),
         }
         for line in known {
             let read = hex::decode(line).map_err(|e| e.to_string());
             match read.and_then(|bytes| decode(&bytes).map_err(|e| e.to_string())) {
                 Ok(value) if hex::encode(encode(&value)) == line => {}
-                Ok(_) => say(format!("{name}: written differently now: {line}")),
-                Err(error) => say(format!("{name}: {error}: {line}")),
+                Ok(_) => report(format!("{name}: written differently now: {line}")),
+                Err(error) => report(format!("{name}: {error}: {line}")),
             }
         }
     }
@@ -316,14 +316,14 @@ impl<'a> Golden<'a> {
     /// For bytes that samples cannot produce, such as ciphertext: checks that `written` is recorded under the name, and that `reads` accepts every
     /// recorded encoding.
     pub fn check_written(&mut self, name: &str, written: &[u8], reads: impl Fn(&[u8]) -> bool) {
-        let mut say = |text: String| self.problems += &(text + "\n");
+        let mut report = |text: String| self.problems += &(text + "\n");
         let (known, written) = (self.known.remove(name).unwrap_or_default(), hex::encode(written));
         if !known.contains(written.as_str()) {
-            say(format!("to add:\n{name}\t{written}"));
+            report(format!("to add:\n{name}\t{written}"));
         }
         for line in known {
             if !hex::decode(line).is_ok_and(|bytes| reads(&bytes)) {
-                say(format!("{name}: no longer read: {line}"));
+                report(format!("{name}: no longer read: {line}"));
             }
         }
     }

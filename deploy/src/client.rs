@@ -123,7 +123,7 @@ pub(crate) async fn poll<T>(
     tokio::time::timeout(limit, attempts).await.map_err(|_| last)
 }
 
-/// Reads `value` as `T`, or says which answer was not understood.
+/// Reads `value` as `T`, or fails with an error that names the endpoint.
 pub fn read<T: DeserializeOwned>(endpoint: Endpoint, value: &Value) -> Result<T, ClientError> {
     T::deserialize(value)
         .map_err(|error| ClientError::Shape { endpoint: endpoint.name(), reason: error.to_string() })
@@ -215,15 +215,15 @@ impl Client {
         query: &[(&str, &str)],
         body: Bytes,
     ) -> Result<Value, ClientError> {
-        let (status, answer) = self.send(endpoint.method(), &endpoint.path(), query, body).await?;
+        let (status, response_body) = self.send(endpoint.method(), &endpoint.path(), query, body).await?;
         let not_admin = |_: serde_json::Error| ClientError::NotAdmin { url: self.url().to_owned(), status };
         if status.is_success() {
-            if answer.is_empty() {
+            if response_body.is_empty() {
                 return Ok(Value::Null);
             }
-            return serde_json::from_slice(&answer).map_err(not_admin);
+            return serde_json::from_slice(&response_body).map_err(not_admin);
         }
-        let error: ErrorBody = serde_json::from_slice(&answer).map_err(not_admin)?;
+        let error: ErrorBody = serde_json::from_slice(&response_body).map_err(not_admin)?;
         if status == StatusCode::FORBIDDEN {
             return Err(match self.no_token.clone() {
                 Some(reason) => ClientError::NoToken { reason },
@@ -318,16 +318,17 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    /// A client of a server that answers one request with `answer`, and the task that gives the request.
-    async fn one_answer(status: &str, answer: &str) -> (Client, impl Future<Output = String>) {
+    /// A client of a server that answers one request with `response_body`, and the task that gives the request.
+    async fn one_answer(status: &str, response_body: &str) -> (Client, impl Future<Output = String>) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
-        let answer = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{answer}", answer.len());
+        let response_body =
+            format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{response_body}", response_body.len());
         let serve = async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut buffer = [0; 4096];
             let n = stream.read(&mut buffer).await.unwrap();
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            stream.write_all(response_body.as_bytes()).await.unwrap();
             String::from_utf8_lossy(&buffer[..n]).into_owned()
         };
         (Client::new(&url, Some(&Secret::new("tok")), None).unwrap(), serve)
@@ -337,8 +338,8 @@ mod tests {
     async fn a_call_sends_token_and_query_and_reads_json() {
         let (client, serve) = one_answer("200 OK", "[]").await;
         let query = [("search", "a b&c"), ("showSecretKey", "true")];
-        let (answer, request) = tokio::join!(client.get(Endpoint::GetKeyInfo, &query), serve);
-        assert_eq!(answer.unwrap(), serde_json::json!([]));
+        let (response_body, request) = tokio::join!(client.get(Endpoint::GetKeyInfo, &query), serve);
+        assert_eq!(response_body.unwrap(), serde_json::json!([]));
         assert!(
             request.starts_with("GET /v2/GetKeyInfo?search=a%20b%26c&showSecretKey=true HTTP/1.1\r\n"),
             "{request}"
@@ -350,20 +351,20 @@ mod tests {
     async fn refusals_carry_the_gateways_message() {
         let body = r#"{"code":"NoSuchBucket","message":"no bucket is named x","region":"r","path":"/"}"#;
         let (client, serve) = one_answer("404 Not Found", body).await;
-        let (answer, _) = tokio::join!(client.get(Endpoint::GetBucketInfo, &[]), serve);
-        let error = answer.unwrap_err();
+        let (response_body, _) = tokio::join!(client.get(Endpoint::GetBucketInfo, &[]), serve);
+        let error = response_body.unwrap_err();
         assert!(error.is_not_found());
         assert_eq!(error.to_string(), "no bucket is named x (NoSuchBucket)");
         let (client, serve) = one_answer("403 Forbidden", body).await;
-        let (answer, _) = tokio::join!(client.get(Endpoint::GetBucketInfo, &[]), serve);
-        assert!(matches!(answer.unwrap_err(), ClientError::Forbidden { .. }));
+        let (response_body, _) = tokio::join!(client.get(Endpoint::GetBucketInfo, &[]), serve);
+        assert!(matches!(response_body.unwrap_err(), ClientError::Forbidden { .. }));
         let (client, serve) = one_answer("404 Not Found", "<html>").await;
-        let (answer, _) = tokio::join!(client.get(Endpoint::GetBucketInfo, &[]), serve);
-        assert!(answer.unwrap_err().to_string().contains("is it the right port?"));
+        let (response_body, _) = tokio::join!(client.get(Endpoint::GetBucketInfo, &[]), serve);
+        assert!(response_body.unwrap_err().to_string().contains("is it the right port?"));
         let body = body.replace("no bucket is named x", "there is no endpoint /v2/GetEncryption");
         let (client, serve) = one_answer("400 Bad Request", &body).await;
-        let (answer, _) = tokio::join!(client.get(Endpoint::GetEncryption, &[]), serve);
-        assert!(matches!(answer.unwrap_err(), ClientError::OldGateway { .. }));
+        let (response_body, _) = tokio::join!(client.get(Endpoint::GetEncryption, &[]), serve);
+        assert!(matches!(response_body.unwrap_err(), ClientError::OldGateway { .. }));
     }
 
     #[tokio::test]

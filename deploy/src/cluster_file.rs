@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterFile {
     pub s3: S3Access,
-    /// With the same keys and bucket.
+    /// K2V uses the credentials and the bucket of `s3`.
     #[serde(default)]
     pub k2v: K2vAccess,
     pub admin: AdminAccess,
@@ -22,7 +22,6 @@ pub struct ClusterFile {
     pub config: BTreeMap<String, PathBuf>,
 }
 
-/// For S3 clients.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct S3Access {
     /// One for each gateway.
@@ -33,14 +32,12 @@ pub struct S3Access {
     pub bucket: String,
 }
 
-/// For K2V clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct K2vAccess {
     /// One for each gateway.
     pub endpoints: Vec<String>,
 }
 
-/// For the admin interface.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdminAccess {
     pub url: String,
@@ -54,35 +51,34 @@ pub struct Process {
     pub role: String,
     pub name: String,
     pub zone: String,
-    /// When the file was written.
+    /// The process ID at the time this file was written.
     pub pid: u32,
-    /// Of its data, configuration and log.
+    /// The directory of its data, configuration and log.
     pub dir: PathBuf,
-    /// Storage: for peers. Gateway: for S3 clients.
+    /// The RPC address of a storage node, or the S3 address of a gateway.
     pub addr: String,
-    /// For health, metrics and (gateway) administration.
+    /// The address for health checks, metrics and, on a gateway, the admin API.
     pub admin_addr: String,
-    /// Storage: its id in the layout.
+    /// A storage node's ID in the layout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_id: Option<String>,
-    /// Storage: it was started without a role.
+    /// Whether this is a storage node that was started without a role.
     #[serde(default)]
     pub spare: bool,
 }
 
-/// An entry of `fronts.json`: what connects to `front` must reach `addr`.
+/// An entry of `fronts.json`: a proxy must listen on `front` and forward to `addr`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Front {
-    /// Of the storage node.
+    /// The storage node's name.
     pub name: String,
-    /// `host:port` that the node gives out as its own.
+    /// `host:port` that the node advertises.
     pub front: String,
     /// `host:port` where it listens.
     pub addr: String,
 }
 
 impl ClusterFile {
-    /// Reads `path`.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         let text = std::fs::read(path).with_context(|| {
             format!("cannot read {}: give the file that `hayloft dev` wrote", path.display())
@@ -91,13 +87,13 @@ impl ClusterFile {
             .with_context(|| format!("{} is not a file that `hayloft dev` wrote", path.display()))
     }
 
-    /// Writes `path` in one step, readable by its owner only.
+    /// Writes `path` atomically, readable by its owner only.
     pub fn write(&self, path: &Path) -> anyhow::Result<()> {
         write_private(path, &serde_json::to_vec_pretty(self)?)
     }
 }
 
-/// Replaces the file at `path` in one step: a reader sees the old content or the new. Mode 0600.
+/// Replaces the file at `path` atomically: a reader sees the old content or the new. Mode 0600.
 pub fn write_private(path: &Path, content: &[u8]) -> anyhow::Result<()> {
     let name = path.file_name().with_context(|| format!("{} is not a valid file name", path.display()))?;
     let mut temporary = name.to_owned();

@@ -41,7 +41,7 @@ impl AccessOptions {
         self.resolve(cluster, &|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
     }
 
-    /// Options come first, then the cluster file, then the environment: an option of this very call must win.
+    /// Options come first, then the cluster file, then the environment: a command-line option must override both.
     fn resolve(&self, cluster: Option<&Path>, env: EnvVars<'_>) -> anyhow::Result<Access> {
         let cluster = cluster.map(ClusterFile::read).transpose()?.map(|file| file.s3);
         let first = |names: &[&str]| names.iter().find_map(|name| env(name));
@@ -105,11 +105,10 @@ impl S3Object {
     /// Writes `body` unconditionally, or reads the object if there is none.
     pub(crate) async fn touch(&self, body: Option<Vec<u8>>) -> Result<(), S3Error> {
         let method = if body.is_some() { "PUT" } else { "GET" };
-        let (status, _, answer) = self.send(method, None, body.unwrap_or_default()).await?;
-        if status.is_success() { Ok(()) } else { Err(S3Error::Status(describe(status, &answer))) }
+        let (status, _, response_body) = self.send(method, None, body.unwrap_or_default()).await?;
+        if status.is_success() { Ok(()) } else { Err(S3Error::Status(describe(status, &response_body))) }
     }
 
-    /// Deletes the object.
     pub(crate) async fn delete(&self) -> Result<(), HttpError> {
         self.send("DELETE", None, Vec::new()).await.map(drop)
     }

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 
 /// How long a daemon may take to stop before it is killed. A gateway gives running requests 30 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(35);
-/// How much of the end of a log is looked at.
+/// How many bytes are read from the end of a log.
 const TAIL_BYTES: u64 = 16 << 10;
 /// How many of its lines are shown.
 const TAIL_LINES: usize = 15;
@@ -67,7 +67,7 @@ impl Stop {
     }
 }
 
-/// The command that runs this program as the daemon `program`. It dies with its handle.
+/// The command that runs this program as the daemon `program`. The process is killed when its handle is dropped.
 pub(crate) fn command(program: &str, config: &Path) -> anyhow::Result<Command> {
     let own = std::env::current_exe().context("cannot find the path of this executable")?;
     let mut command = Command::new(&own);
@@ -111,7 +111,7 @@ impl Fleet {
         }
         let (exit, stdin) = (self.exit.clone(), child.stdin.take());
         self.env.spawn("wait for a daemon", async move {
-            // Nobody listens any more only when everything is over.
+            // The receiver is gone only after shutdown, so a failed send is harmless.
             let _ = exit.send((name, child.wait().await));
         });
         Ok(stdin)
@@ -124,7 +124,6 @@ impl Fleet {
         }
     }
 
-    /// How many daemons run.
     pub(crate) fn count(&self) -> usize {
         self.running.len()
     }
@@ -145,13 +144,13 @@ impl Fleet {
     /// Waits until a daemon ends. Returns its name, and how it ended. Cancel-safe.
     pub(crate) async fn next_exit(&mut self) -> (String, String) {
         let Some((name, status)) = self.exits.recv().await else { return std::future::pending().await };
-        let how = self.take_exit(&name, status);
-        (name, how)
+        let outcome = self.take_exit(&name, status);
+        (name, outcome)
     }
 
-    /// Forgets a daemon that ended; how it ended, with the end of its log.
+    /// Removes a daemon that exited from the list. Returns a description of its exit, with the end of its log.
     fn take_exit(&mut self, name: &str, status: std::io::Result<ExitStatus>) -> String {
-        let how = match status {
+        let outcome = match status {
             Ok(status) => match (status.signal(), status.code()) {
                 (Some(signal), _) => format!("was ended by signal {signal}"),
                 (None, Some(code)) => format!("ended with exit code {code}"),
@@ -161,17 +160,17 @@ impl Fleet {
         };
         let index = self.running.iter().position(|daemon| daemon.name == name);
         let Some(path) = index.and_then(|i| self.running.remove(i).log) else {
-            return format!("{name} {how}.");
+            return format!("{name} {outcome}.");
         };
         let log = path.display();
         match tail(&path) {
-            Ok(lines) if lines.is_empty() => format!("{name} {how}; {log} is empty."),
-            Ok(lines) => format!("{name} {how}. The end of {log}:\n  {}", lines.join("\n  ")),
-            Err(error) => format!("{name} {how}; {log} cannot be read: {error}"),
+            Ok(lines) if lines.is_empty() => format!("{name} {outcome}; {log} is empty."),
+            Ok(lines) => format!("{name} {outcome}. The end of {log}:\n  {}", lines.join("\n  ")),
+            Err(error) => format!("{name} {outcome}; {log} cannot be read: {error}"),
         }
     }
 
-    /// Stops every daemon. Gateways go first: the requests that they let end need the storage nodes.
+    /// Stops every daemon. Gateways go first: the requests that they are draining need the storage nodes.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         let mut killed = self.stop_matching(|daemon| daemon.is_gateway).await;
         killed.extend(self.stop_matching(|daemon| !daemon.is_gateway).await);
@@ -184,20 +183,20 @@ impl Fleet {
         self.pid_file.as_deref().map_or(Ok(()), remove_if_exists)
     }
 
-    /// Asks some daemons to stop, waits, and kills those that do not; their names.
-    async fn stop_matching(&mut self, is_meant: impl Fn(&Running) -> bool) -> Vec<String> {
-        for daemon in self.running.iter().filter(|daemon| is_meant(daemon)) {
+    /// Sends SIGTERM to the selected daemons, and SIGKILL after the timeout. Returns the names of those that were killed.
+    async fn stop_matching(&mut self, is_selected: impl Fn(&Running) -> bool) -> Vec<String> {
+        for daemon in self.running.iter().filter(|daemon| is_selected(daemon)) {
             signal(daemon.pid, Signal::TERM);
         }
         let all = async {
-            while self.running.iter().any(&is_meant) {
+            while self.running.iter().any(&is_selected) {
                 let Some((name, _)) = self.exits.recv().await else { break };
                 self.running.retain(|daemon| daemon.name != name);
             }
         };
         let mut names = Vec::new();
         if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {
-            for daemon in self.running.iter().filter(|daemon| is_meant(daemon)) {
+            for daemon in self.running.iter().filter(|daemon| is_selected(daemon)) {
                 signal(daemon.pid, Signal::KILL);
                 names.push(daemon.name.clone());
             }
@@ -206,7 +205,7 @@ impl Fleet {
     }
 }
 
-/// Sends a signal; a process that is gone needs none.
+/// Sends a signal. Errors are ignored, because the process may already have exited.
 fn signal(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
         let _ = kill_process(pid, signal);
@@ -237,9 +236,9 @@ fn runs_with(pid: u32, config: &Path) -> bool {
 pub(crate) async fn stop_leftovers(dir: &Path) -> anyhow::Result<()> {
     let path = dir.join("pids.json");
     let Ok(text) = std::fs::read(&path) else { return Ok(()) };
-    let left: Vec<Running> =
+    let leftovers: Vec<Running> =
         serde_json::from_slice(&text).with_context(|| format!("cannot parse {}", path.display()))?;
-    for daemon in left.iter().filter(|daemon| runs_with(daemon.pid, &daemon.config)) {
+    for daemon in leftovers.iter().filter(|daemon| runs_with(daemon.pid, &daemon.config)) {
         eprintln!("{} (pid {}) is still running from an earlier run: stopping it.", daemon.name, daemon.pid);
         signal(daemon.pid, Signal::TERM);
         let Some(pid) = i32::try_from(daemon.pid).ok().and_then(Pid::from_raw) else { continue };

@@ -98,8 +98,8 @@ impl Acceptor {
 
     /// The sort keys of the companions of the row stamped `row`. Empty unless that row was the last one accepted here.
     pub fn companion_keys(&self, row: Stamp) -> impl Iterator<Item = &[u8]> {
-        let is_it = self.companion_keys.stamp == row;
-        self.companion_keys.sort_keys.iter().filter(move |_| is_it).map(|key| &key[..])
+        let is_last_accepted = self.companion_keys.stamp == row;
+        self.companion_keys.sort_keys.iter().filter(move |_| is_last_accepted).map(|key| &key[..])
     }
 
     /// Handles *prepare* (phase 1). A duplicate of the latest prepare is promised again.
@@ -111,9 +111,9 @@ impl Acceptor {
         if fails {
             return Prepared::Declined { settled };
         }
-        let again = self.open.last() == Some(&ballot);
+        let is_duplicate = self.open.last() == Some(&ballot);
         let above = row_stamp.stamp().max(self.promised());
-        if row_stamp.stamp() >= ballot || (self.promised() >= ballot && !again) {
+        if row_stamp.stamp() >= ballot || (self.promised() >= ballot && !is_duplicate) {
             return Prepared::Refused { above };
         }
         self.open.retain(|open| *open != ballot && *open > row_stamp.stamp());

@@ -18,7 +18,6 @@ use crate::stamp::Stamp;
 /// A replicated row, ordered by its stamp.
 pub trait Stamped {
     fn stamp(&self) -> Stamp;
-    /// Merges `other` into this row.
     fn absorb(&mut self, other: Self);
 }
 
@@ -56,7 +55,6 @@ pub enum Next {
     Restart,
     /// Too few nodes replied to form a quorum.
     NoQuorum,
-    /// The operation has ended.
     Finished(End),
 }
 
@@ -103,14 +101,14 @@ pub struct UnackedWrite {
     stamp: Stamp,
     sets: ReplicaSets,
     /// The nodes that may hold the row: every recipient that has not explicitly refused it.
-    maybe_at: Vec<NodeId>,
+    possible_holders: Vec<NodeId>,
 }
 
 impl UnackedWrite {
     /// Records that a row stamped `stamp` is being sent to all nodes of `sets`.
     pub fn new(stamp: Stamp, sets: ReplicaSets) -> Self {
-        let maybe_at = Tracker::new(&sets.sets, |_| 1).nodes().collect();
-        Self { stamp, sets, maybe_at }
+        let possible_holders = Tracker::new(&sets.sets, |_| 1).nodes().collect();
+        Self { stamp, sets, possible_holders }
     }
 
     /// The same record for a row that carries `stamp`, in a batch whose rows have stamps of their own.
@@ -121,35 +119,35 @@ impl UnackedWrite {
 
     /// Records that the row was also sent to `nodes`.
     pub fn sent(&mut self, nodes: &[NodeId]) {
-        let new: Vec<NodeId> = nodes.iter().filter(|node| !self.maybe_at.contains(node)).copied().collect();
-        self.maybe_at.extend(new);
+        let new: Vec<NodeId> =
+            nodes.iter().filter(|node| !self.possible_holders.contains(node)).copied().collect();
+        self.possible_holders.extend(new);
     }
 
     pub fn may_be_at(&self, node: NodeId) -> bool {
-        self.maybe_at.contains(&node)
+        self.possible_holders.contains(&node)
     }
 
     /// Records a refusal. The caller must know that no other message delivered the row to this node.
     pub fn refused(&mut self, node: NodeId) {
-        self.maybe_at.retain(|maybe_at| *maybe_at != node);
+        self.possible_holders.retain(|possible_holders| *possible_holders != node);
     }
 
-    /// Whether every recipient refused the row.
     pub fn all_refused(&self) -> bool {
-        self.maybe_at.is_empty()
+        self.possible_holders.is_empty()
     }
 
     /// Whether the row may have reached a write quorum: of the sets at the time of the attempt, of the sets `now`, or of unknown sets in
     /// between.
     fn may_have_reached_quorum(&self, now: &ReplicaSets) -> bool {
-        let may = |sets: &ReplicaSets| {
+        let reaches_quorum = |sets: &ReplicaSets| {
             let mut tracker = sets.tracker();
-            for node in &self.maybe_at {
+            for node in &self.possible_holders {
                 tracker.ok(*node);
             }
             tracker.state() == QuorumState::Reached
         };
-        may(&self.sets) || may(now) || now.version > self.sets.version.saturating_add(1)
+        reaches_quorum(&self.sets) || reaches_quorum(now) || now.version > self.sets.version.saturating_add(1)
     }
 }
 
@@ -185,7 +183,7 @@ pub struct Proposer<V> {
     tracker: Tracker,
     refused: Vec<NodeId>,
     /// Each node's state of the row, and whether the row is settled on that node.
-    held: Vec<(NodeId, RowStamp, bool)>,
+    replica_states: Vec<(NodeId, RowStamp, bool)>,
     row: Option<V>,
     row_stamp: RowStamp,
     lineage: Lineage,
@@ -210,7 +208,7 @@ impl<V: Stamped> Proposer<V> {
             tracker: sets.tracker(),
             sets,
             refused: Vec::new(),
-            held: Vec::new(),
+            replica_states: Vec::new(),
             row: None,
             row_stamp: NOTHING,
             lineage: Lineage::default(),
@@ -237,8 +235,9 @@ impl<V: Stamped> Proposer<V> {
         self.token.filter(|_| !self.keeps_row).map_or(ballot, |token| token.on(ballot))
     }
 
-    /// Asks for a new attempt, whose ballot carries the idempotency token unless the attempt `keeps_row` the existing row.
-    fn again(&mut self, keeps_row: bool) -> Next {
+    /// Requests a new attempt without backoff. `keeps_row` means that it will only rewrite the existing row, so its ballot must
+    /// not carry the idempotency token.
+    fn retry_now(&mut self, keeps_row: bool) -> Next {
         self.keeps_row = keeps_row;
         self.stage = Stage::Idle;
         Next::Again
@@ -254,7 +253,7 @@ impl<V: Stamped> Proposer<V> {
         self.tracker = sets.tracker();
         self.sets = sets;
         self.refused.clear();
-        self.held.clear();
+        self.replica_states.clear();
         (self.row, self.row_stamp, self.lineage) = (None, NOTHING, Lineage::default());
         self.stage = Stage::Preparing;
     }
@@ -322,11 +321,13 @@ impl<V: Stamped> Proposer<V> {
             Prepared::Promised { settled } => (true, settled),
             Prepared::Declined { settled } => (false, settled),
         };
-        if self.held.iter().any(|(other, _, _)| *other == node) || !self.tracker.nodes().any(|n| n == node) {
+        if self.replica_states.iter().any(|(other, _, _)| *other == node)
+            || !self.tracker.nodes().any(|n| n == node)
+        {
             return Next::Wait;
         }
         let row_stamp = row.as_ref().map_or(RowStamp::Absent { floor }, |row| RowStamp::Row(row.stamp()));
-        self.held.push((node, row_stamp, settled));
+        self.replica_states.push((node, row_stamp, settled));
         self.row_stamp = self.row_stamp.merge(row_stamp);
         self.lineage.merge(&lineage);
         match (&mut self.row, row) {
@@ -346,10 +347,10 @@ impl<V: Stamped> Proposer<V> {
     fn prepared(&mut self) -> Next {
         match self.tracker.state() {
             QuorumState::Reached => self.promised(),
-            QuorumState::Pending if self.is_settled() && self.declined() => self.declines(),
+            QuorumState::Pending if self.is_settled() && self.declined() => self.on_declined(),
             QuorumState::Pending => Next::Wait,
             QuorumState::Impossible if self.declined() => match self.settled() {
-                QuorumState::Reached => self.declines(),
+                QuorumState::Reached => self.on_declined(),
                 QuorumState::Pending => Next::Wait,
                 QuorumState::Impossible => {
                     self.may_decline = false;
@@ -369,7 +370,7 @@ impl<V: Stamped> Proposer<V> {
 
     /// Whether some node returned its state without promising.
     fn declined(&self) -> bool {
-        self.held.iter().any(|(node, _, _)| !self.tracker.done().any(|done| done == *node))
+        self.replica_states.iter().any(|(node, _, _)| !self.tracker.done().any(|done| done == *node))
     }
 
     /// Whether the merged row is settled on a write quorum. If so, that quorum also holds all its companion rows.
@@ -383,7 +384,7 @@ impl<V: Stamped> Proposer<V> {
         for node in self.tracker.failed() {
             tracker.fail(node);
         }
-        for (node, row_stamp, settled) in &self.held {
+        for (node, row_stamp, settled) in &self.replica_states {
             let same = match (row_stamp, self.row_stamp) {
                 (RowStamp::Absent { .. }, RowStamp::Absent { .. }) => true,
                 (ours, merged) => *ours == merged,
@@ -398,7 +399,7 @@ impl<V: Stamped> Proposer<V> {
     }
 
     /// Continues without a quorum of promises: the row is settled, and at least one node reports that the condition fails.
-    fn declines(&mut self) -> Next {
+    fn on_declined(&mut self) -> Next {
         if let Some(stamp) = self.applied_by_other() {
             return self.finish(End::Written(stamp));
         }
@@ -443,7 +444,7 @@ impl<V: Stamped> Proposer<V> {
         let Stage::Evaluating { promised } = self.stage else { return Next::Wait };
         let has_token = self.token.is_some_and(|token| token.is_on(self.ballot));
         match condition {
-            Condition::Holds if promised && self.token.is_some() && !has_token => self.again(false),
+            Condition::Holds if promised && self.token.is_some() && !has_token => self.retry_now(false),
             Condition::Holds if promised => self.accepting(Accept::New),
             Condition::Holds => {
                 self.may_decline = false;
@@ -454,7 +455,7 @@ impl<V: Stamped> Proposer<V> {
             // If a node may hold an earlier attempt, that attempt could still take effect. The failure is then final only after a higher
             // ballot has been accepted.
             Condition::Fails if self.tried.is_empty() && self.is_settled() => self.finish(End::Failed),
-            Condition::Fails if self.row.is_some() && has_token => self.again(true),
+            Condition::Fails if self.row.is_some() && has_token => self.retry_now(true),
             Condition::Fails if self.row.is_some() => self.accepting(Accept::Same),
             // The row that the earlier attempt saw has since been deleted, and its tombstone garbage collected.
             Condition::Fails if self.was_tried() => self.finish(End::Unknown),

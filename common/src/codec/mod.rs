@@ -30,7 +30,6 @@ pub trait Format: Serialize + DeserializeOwned {
     }
 }
 
-/// A decoding error.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CodecError {
     #[error(

@@ -17,7 +17,7 @@ const MAX_DEPTH: u8 = 100;
 /// Reads one value.
 pub struct Reader<'de> {
     parser: rmp_serde::Deserializer<ReadRefReader<'de, [u8]>>,
-    heads: Heads,
+    head_visitor: HeadVisitor,
     /// The structs in which unknown fields must not be skipped. `None` means all structs.
     strict_types: Option<&'static [&'static str]>,
     container: Container,
@@ -26,7 +26,7 @@ pub struct Reader<'de> {
 /// The array, map or variant that is being read.
 #[derive(Clone, Copy, Default)]
 struct Container {
-    left: usize,
+    remaining: usize,
     depth: u8,
     /// The enclosing struct that is listed in `strict_types`, if any.
     within: Option<&'static str>,
@@ -36,8 +36,8 @@ impl<'de> Reader<'de> {
     /// A reader that rejects unknown fields.
     pub fn strict(bytes: &'de [u8]) -> Self {
         let parser = rmp_serde::Deserializer::from_read_ref(bytes);
-        let heads = Heads { max_count: bytes.len() };
-        Self { parser, heads, strict_types: None, container: Container::default() }
+        let head_visitor = HeadVisitor { max_count: bytes.len() };
+        Self { parser, head_visitor, strict_types: None, container: Container::default() }
     }
 
     /// A reader that skips unknown trailing fields, except in the structs named by `strict_types` and in anything nested in them.
@@ -56,16 +56,16 @@ impl<'de> Reader<'de> {
     }
 
     fn head(&mut self) -> Result<Head<'de>, Error> {
-        self.parser.deserialize_any(self.heads)
+        self.parser.deserialize_any(self.head_visitor)
     }
 
-    /// Enters a container with `left` elements. Returns the outer container, to be restored afterwards.
-    fn enter(&mut self, left: usize) -> Result<Container, Error> {
+    /// Enters a container with `remaining` elements. Returns the outer container, to be restored afterwards.
+    fn enter(&mut self, remaining: usize) -> Result<Container, Error> {
         let outer = self.container;
         if outer.depth == MAX_DEPTH {
             return Err(Error::DepthLimitExceeded);
         }
-        self.container = Container { left, depth: outer.depth + 1, within: outer.within };
+        self.container = Container { remaining, depth: outer.depth + 1, within: outer.within };
         Ok(outer)
     }
 
@@ -86,21 +86,21 @@ impl<'de> Reader<'de> {
     }
 
     /// A variant is its name, or a map from its name to its content.
-    fn enter_variant(&mut self, of: &str) -> Result<(&'de str, Container), Error> {
+    fn enter_variant(&mut self, enum_name: &str) -> Result<(&'de str, Container), Error> {
         let (head, parts) = match self.head()? {
             Head::Map(1) => (self.head()?, 1),
             head => (head, 0),
         };
         let Head::Name(name) = head else {
-            return Err(Error::custom(format_args!("expected a variant of {of}")));
+            return Err(Error::custom(format_args!("expected a variant of {enum_name}")));
         };
         Ok((name, self.enter(parts)?))
     }
 
     /// Whether the current container has another element. If so, the caller must read it.
     fn advance(&mut self) -> bool {
-        let Some(left) = self.container.left.checked_sub(1) else { return false };
-        self.container.left = left;
+        let Some(remaining) = self.container.remaining.checked_sub(1) else { return false };
+        self.container.remaining = remaining;
         true
     }
 
@@ -110,11 +110,11 @@ impl<'de> Reader<'de> {
     }
 
     fn leave(&mut self, outer: Container) -> Result<(), Error> {
-        let Container { left, within, .. } = self.container;
-        if left > 0 && (self.strict_types.is_none() || within.is_some()) {
-            return Err(Error::custom(format_args!("{left} more fields than this release supports")));
+        let Container { remaining, within, .. } = self.container;
+        if remaining > 0 && (self.strict_types.is_none() || within.is_some()) {
+            return Err(Error::custom(format_args!("{remaining} more fields than this release supports")));
         }
-        for _ in 0..left {
+        for _ in 0..remaining {
             IgnoredAny::deserialize(&mut self.parser)?;
         }
         self.container = outer;
@@ -129,7 +129,7 @@ impl<'de> Reader<'de> {
     }
 }
 
-macro_rules! by_the_parser {
+macro_rules! forward_to_parser {
     ($($method:ident)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
             self.parser.$method(visitor)
@@ -140,7 +140,7 @@ macro_rules! by_the_parser {
 impl<'de> Deserializer<'de> for &mut Reader<'de> {
     type Error = Error;
 
-    by_the_parser! {
+    forward_to_parser! {
         deserialize_any deserialize_bool deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128 deserialize_f32 deserialize_f64
         deserialize_char deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf deserialize_unit
@@ -201,8 +201,13 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         Ok(value)
     }
 
-    fn deserialize_enum<V: Visitor<'de>>(self, of: &str, _: &[&str], visitor: V) -> Result<V::Value, Error> {
-        let (name, outer) = self.enter_variant(of)?;
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        enum_name: &str,
+        _: &[&str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        let (name, outer) = self.enter_variant(enum_name)?;
         let value = visitor.visit_enum(Variant(name, Parts(self)))?;
         self.leave(outer)?;
         Ok(value)
@@ -224,7 +229,7 @@ impl<'de> SeqAccess<'de> for Parts<'_, 'de> {
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Some(self.0.container.left)
+        Some(self.0.container.remaining)
     }
 }
 
@@ -240,7 +245,7 @@ impl<'de> MapAccess<'de> for Parts<'_, 'de> {
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Some(self.0.container.left / 2)
+        Some(self.0.container.remaining / 2)
     }
 }
 
@@ -284,19 +289,19 @@ enum Head<'de> {
 
 /// A visitor that reads a [`Head`] and stops before the first element.
 #[derive(Clone, Copy)]
-struct Heads {
+struct HeadVisitor {
     /// The input length, which is an upper bound on any element count.
     max_count: usize,
 }
 
-impl Heads {
+impl HeadVisitor {
     fn checked<E: serde::de::Error>(self, len: Option<usize>) -> Result<usize, E> {
         len.filter(|len| *len <= self.max_count)
             .ok_or_else(|| E::custom("the declared length exceeds the input"))
     }
 }
 
-impl<'de> Visitor<'de> for Heads {
+impl<'de> Visitor<'de> for HeadVisitor {
     type Value = Head<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

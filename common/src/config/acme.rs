@@ -22,8 +22,8 @@ pub(super) fn check(s3: &S3ApiConfig, check: &mut Check<'_>) {
     if names.len() > MAX_NAMES {
         return check.fail(NAMES, format!("{} names are too many: the limit is {MAX_NAMES}", names.len()));
     }
-    for (place, name) in names.iter().enumerate() {
-        let repeated = names[..place].contains(name).then_some("is listed twice: remove one");
+    for (index, name) in names.iter().enumerate() {
+        let repeated = names[..index].contains(name).then_some("is listed twice: remove one");
         if let Some(problem) = name_problem(name).or(repeated) {
             check.fail(NAMES, format!("{name:?} {problem}"));
         }

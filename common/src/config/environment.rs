@@ -47,22 +47,22 @@ impl<'a> Origin<'a> {
     }
 
     fn span(&self, variable: usize) -> Range<usize> {
-        let place = self.text.len() + 1 + variable;
-        place..place
+        let position = self.text.len() + 1 + variable;
+        position..position
     }
 
-    fn variable(&self, place: usize) -> Option<usize> {
-        place.checked_sub(self.text.len() + 1).filter(|variable| *variable < self.variables.0.len())
+    fn variable(&self, position: usize) -> Option<usize> {
+        position.checked_sub(self.text.len() + 1).filter(|variable| *variable < self.variables.0.len())
     }
 
-    /// Builds a problem that names the line or the variable at `place`.
-    pub(super) fn problem(&self, place: Option<usize>, text: String) -> Problem {
-        match place.map(|place| (place, self.variable(place))) {
+    /// Builds a problem that names the line or the variable at `position`.
+    pub(super) fn problem(&self, position: Option<usize>, text: String) -> Problem {
+        match position.map(|position| (position, self.variable(position))) {
             Some((_, Some(i))) => {
                 let name = &self.variables.0[i].name;
                 Problem { line: None, text: format!("{text} (set by the environment variable {name})") }
             }
-            Some((place, None)) => Problem { line: Some(line_of(self.text, place)), text },
+            Some((position, None)) => Problem { line: Some(line_of(self.text, position)), text },
             None => Problem { line: None, text },
         }
     }
@@ -152,8 +152,8 @@ fn interpretations(text: &str) -> Vec<DeValue<'_>> {
     }
     let items = DeValue::Array(items);
     match DeValue::parse(text).map(Spanned::into_inner) {
-        Ok(written @ (DeValue::Array(_) | DeValue::Table(_) | DeValue::String(_))) => vec![written],
-        Ok(written) => vec![plain, written, items],
+        Ok(parsed @ (DeValue::Array(_) | DeValue::Table(_) | DeValue::String(_))) => vec![parsed],
+        Ok(parsed) => vec![plain, parsed, items],
         Err(_) => vec![plain, items],
     }
 }

@@ -14,7 +14,6 @@ use toml::de::DeTable;
 
 /// A configuration file of one of the daemons.
 pub(super) trait File: DeserializeOwned + Send + Sync + 'static {
-    /// The default path of the file.
     const DEFAULT_PATH: &'static str;
     /// The keys that can change while the daemon runs.
     const RELOADABLE: &'static [&'static str];
@@ -22,7 +21,6 @@ pub(super) trait File: DeserializeOwned + Send + Sync + 'static {
     fn known() -> KnownKeys;
     /// Whether the file itself holds a secret, so that it must be private.
     fn holds_secret(&self) -> bool;
-    /// Whether the file allows world-readable secrets.
     fn allow_world_readable(&self) -> bool;
     fn log(&self) -> &LogConfig;
     /// Validates the values and resolves secrets.

@@ -346,8 +346,8 @@ impl GatewayConfig {
         let show = |bytes: usize| format_size(bytes as u64);
         check.range("block_size", self.block_size, 64 << 10, MAX_BLOCK_SIZE, show);
         check.range("inline_max", self.inline_max, 0, MAX_INLINE.min(self.block_size), show);
-        let most = usize::try_from(1_u64 << 40).unwrap_or(usize::MAX);
-        check.range("block_ram_buffer_max", self.block_ram_buffer_max, 8 * self.block_size, most, show);
+        let max_buffer = usize::try_from(1_u64 << 40).unwrap_or(usize::MAX);
+        check.range("block_ram_buffer_max", self.block_ram_buffer_max, 8 * self.block_size, max_buffer, show);
         let limits = &self.limits;
         check.range("limits.max_header_size", limits.max_header_size, 8 << 10, 1 << 20, show);
         for (path, value) in [

@@ -87,14 +87,14 @@ fn describe(name: &str, path: &str, known: &KnownKeys) -> String {
 /// The offset of the key at `path` (`s3_api.tls_cert`), or of its section if the key is absent.
 pub(super) fn find(table: &Spanned<DeTable<'_>>, path: &str) -> Option<usize> {
     let mut table = table.get_ref();
-    let mut place = None;
+    let mut offset = None;
     for name in path.split('.') {
         let Some((key, value)) = table.iter().find(|(key, _)| key.get_ref() == name) else { break };
-        place = Some(key.span().start);
+        offset = Some(key.span().start);
         let Some(inner) = value.get_ref().as_table() else { break };
         table = inner;
     }
-    place
+    offset
 }
 
 /// The keys that were set, with their values. These may be secrets, which are never printed.

@@ -158,7 +158,6 @@ impl StorageConfig {
         }
     }
 
-    /// Where metadata snapshots go.
     pub fn snapshots_dir(&self) -> PathBuf {
         self.metadata_snapshots_dir.clone().unwrap_or_else(|| self.metadata_dir.join("snapshots"))
     }
@@ -175,8 +174,8 @@ impl StorageConfig {
 
     /// Whether no other machine can reach this node.
     fn is_loopback_only(&self) -> bool {
-        let is_here = |addr: &String| addr.parse().is_ok_and(|addr: SocketAddr| addr.ip().is_loopback());
-        is_here(&self.rpc_bind_addr) && self.rpc_public_addr.as_ref().is_none_or(is_here)
+        let is_local = |addr: &String| addr.parse().is_ok_and(|addr: SocketAddr| addr.ip().is_loopback());
+        is_local(&self.rpc_bind_addr) && self.rpc_public_addr.as_ref().is_none_or(is_local)
     }
 }
 

@@ -84,16 +84,16 @@ impl Default for WorkerSettings {
 impl WorkerSettings {
     /// Validates the ranges. A loopback-only node (`is_loopback_only`) may use shorter delays for tests, because its messages are never delayed.
     pub(super) fn check(&self, is_loopback_only: bool, check: &mut Check<'_>) {
-        for (name, value, least) in [
+        for (name, value, safe_min) in [
             ("tombstone_settle", self.tombstone_settle, MIN_TOMBSTONE_SETTLE),
             ("promise_keep", self.promise_keep, MIN_PROMISE_KEEP),
             ("uncommitted_age", self.uncommitted_age, MIN_UNCOMMITTED_AGE),
         ] {
-            if value < least && !is_loopback_only {
-                let (value, least) = (format_duration(value), format_duration(least));
+            if value < safe_min && !is_loopback_only {
+                let (value, safe_min) = (format_duration(value), format_duration(safe_min));
                 let text = format!(
                     "{value} is dangerous: a delayed message could restore deleted data, or delete the blocks of a live \
-                     object. Use at least {least}; lower values are allowed only for tests on one machine (`rpc_bind_addr` on 127.0.0.1)"
+                     object. Use at least {safe_min}; lower values are allowed only for tests on one machine (`rpc_bind_addr` on 127.0.0.1)"
                 );
                 check.fail(&format!("workers.{name}"), text);
             }

@@ -27,7 +27,6 @@ pub fn start() {
     LEDGER.set(Some(Ledger::default()));
 }
 
-/// Stops recording.
 pub fn finish() -> Summary {
     LEDGER.take().map(|ledger| ledger.summary).unwrap_or_default()
 }

@@ -23,8 +23,8 @@ impl BackOff {
 
     /// A random duration below the delay (full jitter), for writers that conflicted.
     pub fn random(self, failures: u32, random: u64) -> Duration {
-        let most = u64::try_from(self.wait(failures).as_micros()).unwrap_or(u64::MAX);
-        Duration::from_micros(random % most.max(1))
+        let max_micros = u64::try_from(self.wait(failures).as_micros()).unwrap_or(u64::MAX);
+        Duration::from_micros(random % max_micros.max(1))
     }
 }
 

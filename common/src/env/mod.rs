@@ -85,7 +85,6 @@ impl Env {
         self.clock.monotonic()
     }
 
-    /// A random `u64`.
     pub fn random_u64(&self) -> u64 {
         u64::from_le_bytes(self.random_bytes())
     }

@@ -9,7 +9,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
-/// Any byte stream.
 pub type BoxStream = Box<dyn ByteStream>;
 
 /// Opens outgoing connections and listens for incoming ones.

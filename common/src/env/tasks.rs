@@ -3,7 +3,6 @@
 
 use std::pin::Pin;
 
-/// A task's future.
 pub type TaskFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// Work that may block its thread.
 pub type BlockingJob = Box<dyn FnOnce() + Send>;
@@ -25,9 +24,7 @@ impl TaskHandle {
 
 /// Spawns a node's concurrent tasks and blocking work.
 pub trait Tasks: Send + Sync + 'static {
-    /// Starts a task.
     fn spawn(&self, name: &'static str, task: TaskFuture) -> TaskHandle;
-    /// Starts blocking work.
     fn run_blocking(&self, job: BlockingJob);
     /// Whether a task may run work that rarely blocks inline. False in the simulator, so that it can interleave other tasks.
     fn may_block_briefly(&self) -> bool {

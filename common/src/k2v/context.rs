@@ -34,7 +34,6 @@ fn checksum(words: impl Iterator<Item = u64>) -> u64 {
 }
 
 impl Context {
-    /// An empty context.
     pub fn new() -> Self {
         Self::default()
     }
@@ -94,7 +93,6 @@ impl Context {
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// Reads a token.
     pub fn from_token(token: &str) -> Result<Self, TokenError> {
         // Before decoding, reject input that is longer than the base64 of the largest valid token.
         if token.len() > (WORD * (1 + 2 * MAX_K2V_WRITERS)).div_ceil(3) * 4 {

@@ -96,18 +96,17 @@ impl Marker {
 
     /// The text for the client, at most [`MAX_MARKER_BYTES`].
     pub fn to_text(&self) -> String {
-        let mut cut = self.clone();
+        let mut trimmed = self.clone();
         loop {
-            let packed = pack(&cut);
+            let packed = pack(&trimmed);
             // Base64 encodes three bytes as four characters.
-            if packed.len().div_ceil(3) * 4 <= MAX_MARKER_BYTES || cut.seen.is_empty() {
+            if packed.len().div_ceil(3) * 4 <= MAX_MARKER_BYTES || trimmed.seen.is_empty() {
                 return URL_SAFE_NO_PAD.encode(packed);
             }
-            cut.seen.drain(..cut.seen.len().div_ceil(2));
+            trimmed.seen.drain(..trimmed.seen.len().div_ceil(2));
         }
     }
 
-    /// Reads a marker.
     pub fn from_text(text: &str) -> Result<Self, MarkerError> {
         if text.len() > MAX_MARKER_BYTES {
             return Err(MarkerError::Damaged);
@@ -117,8 +116,8 @@ impl Marker {
         if Hash::of(packed).0[..CHECKSUM] != *sum {
             return Err(MarkerError::Damaged);
         }
-        let most = MAX_MARKER_SEEN * (MAX_K2V_KEY + 64) + (64 << 10);
-        let plain = zstd::bulk::decompress(packed, most).map_err(|_| MarkerError::Damaged)?;
+        let max_size = MAX_MARKER_SEEN * (MAX_K2V_KEY + 64) + (64 << 10);
+        let plain = zstd::bulk::decompress(packed, max_size).map_err(|_| MarkerError::Damaged)?;
         let marker: Self = codec::decode(&plain).map_err(|_| MarkerError::Damaged)?;
         let valid = marker.logs.len() <= MAX_MARKER_LOGS
             && marker.seen.len() <= MAX_MARKER_SEEN

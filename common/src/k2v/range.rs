@@ -63,7 +63,6 @@ impl KeyRange {
         Self { from: key.to_vec(), to: Some(successor(key).into()), reverse: false }
     }
 
-    /// All keys.
     pub fn all() -> Self {
         Self::default()
     }

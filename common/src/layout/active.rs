@@ -300,7 +300,7 @@ impl ActiveLayout {
             return fail("the number of partitions cannot change".into());
         }
         let same = self.current == before.current && self.set_since == before.set_since;
-        let right = match (before.phase, self.phase) {
+        let is_valid = match (before.phase, self.phase) {
             (Phase::Stable, Phase::Stable) if before.is_empty() => {
                 self.current.version == 1
                     && self.queued.is_empty()
@@ -318,7 +318,7 @@ impl ActiveLayout {
             }
             _ => false,
         };
-        if right {
+        if is_valid {
             return Ok(());
         }
         fail(format!(
@@ -333,11 +333,11 @@ impl ActiveLayout {
     }
 
     fn introduces_after(&self, before: &Self) -> bool {
-        let in_turn = match before.queued.split_first() {
+        let is_next_in_queue = match before.queued.split_first() {
             Some((first, rest)) => self.current == *first && self.queued == rest,
             None => self.queued.is_empty(),
         };
-        in_turn
+        is_next_in_queue
             && self.old.as_ref() == Some(&before.current)
             && self.skipped.is_empty()
             && self.set_since == before.sets_since(&self.current)
@@ -367,10 +367,10 @@ impl ActiveLayout {
             Phase::Synced => (layout.current.version, 1),
             Phase::Stable => (layout.current.version, 2),
         };
-        let over = stage(self) > (earlier.current.version, 1);
+        let is_finished = stage(self) > (earlier.current.version, 1);
         known.any(|layout| layout == earlier.newest())
             && stage(self) >= stage(earlier)
-            && (over || self.skipped.is_superset(&earlier.skipped))
+            && (is_finished || self.skipped.is_superset(&earlier.skipped))
     }
 
     /// The nodes from which an incomplete replica of `partition` pulls rows, and how many of them it must pull from. That many nodes together hold

@@ -61,7 +61,6 @@ impl Layout {
         self.version == 0
     }
 
-    /// The number of partitions.
     pub fn partitions(&self) -> usize {
         1 << self.bits.min(MAX_PARTITION_BITS)
     }
@@ -100,9 +99,9 @@ impl Layout {
         let at = usize::from(partition.0);
         let index = self.nodes.binary_search(&node).ok();
         let copies = self.assignment.get(at);
-        let seat = copies.and_then(|copies| copies.iter().position(|i| Some(usize::from(*i)) == index));
-        let Some(seat) = seat else { return Share::Nothing };
-        match self.shares.get(at).and_then(|shares| shares.get(seat)) {
+        let slot = copies.and_then(|copies| copies.iter().position(|i| Some(usize::from(*i)) == index));
+        let Some(slot) = slot else { return Share::Nothing };
+        match self.shares.get(at).and_then(|shares| shares.get(slot)) {
             Some(share) if class == StorageClass::Coded || self.is_witness(node) => *share,
             _ => Share::Whole,
         }
@@ -176,11 +175,11 @@ impl Layout {
             return fail("its node list does not match its roles".into());
         }
         if self.is_empty() {
-            let bare = self.roles.is_empty()
+            let is_blank = self.roles.is_empty()
                 && self.assignment.is_empty()
                 && self.shares.is_empty()
                 && self.partition_size == 0;
-            return if bare { Ok(()) } else { fail("version 0 holds roles or partitions".into()) };
+            return if is_blank { Ok(()) } else { fail("version 0 holds roles or partitions".into()) };
         }
         if self.partition_size == 0 {
             return fail("partition size 0".into());

@@ -87,7 +87,6 @@ pub enum LayoutError {
 #[error("invalid layout: {0}")]
 pub struct InvalidLayout(pub(super) String);
 
-/// Why a placement lookup failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LookupError {
     #[error("no layout applied: assign roles to the storage nodes (`layout assign`), then `layout apply`")]

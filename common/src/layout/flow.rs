@@ -45,7 +45,7 @@ impl Network {
         self.arcs.len() - 2
     }
 
-    /// What flows over an arc.
+    /// The flow on an arc.
     pub(super) fn flow(&self, arc: usize) -> u32 {
         self.arcs[arc + 1].residual
     }
@@ -81,8 +81,8 @@ impl Network {
         let mut distance = vec![i32::MAX; self.vertices];
         let mut queue = BinaryHeap::from([Reverse((0, source))]);
         distance[source] = 0;
-        while let Some(Reverse((so_far, vertex))) = queue.pop() {
-            if so_far > distance[vertex] {
+        while let Some(Reverse((vertex_distance, vertex))) = queue.pop() {
+            if vertex_distance > distance[vertex] {
                 continue;
             }
             if vertex == sink {
@@ -91,18 +91,18 @@ impl Network {
             for &arc in outgoing.of(vertex) {
                 let arc = arc as usize;
                 let Arc { to, residual, .. } = self.arcs[arc];
-                let there = so_far + self.reduced(arc, potential);
-                if residual > 0 && there < distance[to as usize] {
-                    distance[to as usize] = there;
-                    queue.push(Reverse((there, to as usize)));
+                let candidate = vertex_distance + self.reduced(arc, potential);
+                if residual > 0 && candidate < distance[to as usize] {
+                    distance[to as usize] = candidate;
+                    queue.push(Reverse((candidate, to as usize)));
                 }
             }
         }
-        let reach = distance[sink];
-        let is_reachable = reach != i32::MAX;
+        let sink_distance = distance[sink];
+        let is_reachable = sink_distance != i32::MAX;
         for (potential, distance) in potential.iter_mut().zip(distance) {
             if is_reachable {
-                *potential += distance.min(reach);
+                *potential += distance.min(sink_distance);
             } else if distance == i32::MAX {
                 *potential += BEYOND_CUT;
             }
@@ -148,8 +148,8 @@ impl Network {
         let mut path: Vec<usize> = Vec::new();
         let mut pushed = 0;
         loop {
-            let here = path.last().map_or(source, |&arc| self.arcs[arc].to as usize);
-            if here == sink {
+            let vertex = path.last().map_or(source, |&arc| self.arcs[arc].to as usize);
+            if vertex == sink {
                 let amount = path.iter().map(|&arc| self.arcs[arc].residual).min().unwrap_or(0);
                 for &arc in &path {
                     self.arcs[arc].residual -= amount;
@@ -162,15 +162,15 @@ impl Network {
             }
             let climbs = |arc: usize| {
                 let to = self.arcs[arc].to as usize;
-                level[to] == level[here] + 1 && self.is_tight(arc, potential)
+                level[to] == level[vertex] + 1 && self.is_tight(arc, potential)
             };
-            let onward = outgoing.of(here)[next[here]..].iter().position(|&arc| climbs(arc as usize));
+            let onward = outgoing.of(vertex)[next[vertex]..].iter().position(|&arc| climbs(arc as usize));
             if let Some(skip) = onward {
-                next[here] += skip;
-                path.push(outgoing.of(here)[next[here]] as usize);
+                next[vertex] += skip;
+                path.push(outgoing.of(vertex)[next[vertex]] as usize);
             } else {
                 // A dead end: step back and never try that arc again in this round.
-                next[here] = outgoing.of(here).len();
+                next[vertex] = outgoing.of(vertex).len();
                 let Some(arc) = path.pop() else { return pushed };
                 next[self.from[arc] as usize] += 1;
             }

@@ -117,10 +117,11 @@ impl Holdings {
         self.states.resize(after.current.partitions(), None.byte());
         for partition in partitions(after) {
             let held = after.holds(me, partition);
-            let unsure = self.forgetful || (first && !remembers && reads_rely_on(after, me, partition));
+            let may_lack_writes =
+                self.forgetful || (first && !remembers && reads_rely_on(after, me, partition));
             let state = match (self.state(partition), held) {
                 (None, false) => None,
-                (None, true) if unsure => Lost,
+                (None, true) if may_lack_writes => Lost,
                 (None, true) => Member,
                 (Member, true) if !may_have_left(before, after, me, partition) => Member,
                 (Member | Leftover, _) | (Lost, false) => Leftover,
@@ -215,13 +216,13 @@ fn may_have_left(before: &ActiveLayout, after: &ActiveLayout, me: NodeId, partit
         return false;
     }
     let known = [Some(&before.current), after.old.as_ref(), Some(&after.current)].into_iter().flatten();
-    let (mut seen, mut away) = (std::collections::BTreeSet::new(), false);
+    let (mut seen, mut was_absent) = (std::collections::BTreeSet::new(), false);
     for layout in known.filter(|layout| (first..=last).contains(&layout.version)) {
         seen.insert(layout.version);
-        away |= !layout.holds(me, partition);
+        was_absent |= !layout.holds(me, partition);
     }
     let all_seen = seen.len() as u64 == last - first + 1;
-    away || (!all_seen && after.set_since(partition) > first)
+    was_absent || (!all_seen && after.set_since(partition) > first)
 }
 
 #[cfg(test)]

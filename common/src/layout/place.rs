@@ -38,7 +38,6 @@ pub(super) fn assign(problem: &Problem, size: u64, held: &[Vec<u16>]) -> Option<
     Some(assignment)
 }
 
-/// The input of a placement.
 struct Placement<'a> {
     problem: &'a Problem,
     /// For each node, the number of partitions that it can take.
@@ -47,7 +46,6 @@ struct Placement<'a> {
     held: &'a [Vec<u16>],
 }
 
-/// The vertices of one partition.
 struct Vertices {
     /// Sends the copies that must go to different zones.
     spread: usize,

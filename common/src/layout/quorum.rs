@@ -177,7 +177,6 @@ impl Tracker {
         self.nodes.iter().filter(|(_, answer)| *answer == Answer::Ok).map(|(node, _)| *node)
     }
 
-    /// The nodes that failed.
     pub fn failed(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.nodes.iter().filter(|(_, answer)| *answer == Answer::Failed).map(|(node, _)| *node)
     }

@@ -22,7 +22,7 @@ const MAX_PASSES: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shape {
     Halves,
-    /// Holds the seat (position in the replica set) that stores nothing.
+    /// Holds the slot (position in the replica set) that stores nothing.
     Pair(usize),
 }
 
@@ -33,11 +33,11 @@ impl Shape {
         shares.iter().position(|share| *share == Share::Nothing).map_or(Self::Halves, Self::Pair)
     }
 
-    /// Half blocks that `seat` stores of each block.
-    fn halves(self, seat: usize) -> u64 {
+    /// Half blocks that `slot` stores of each block.
+    fn halves(self, slot: usize) -> u64 {
         match self {
             Self::Halves => 1,
-            Self::Pair(empty) if empty == seat => 0,
+            Self::Pair(empty) if empty == slot => 0,
             Self::Pair(_) => 2,
         }
     }
@@ -72,7 +72,7 @@ pub(super) fn largest_partition(nodes: impl Iterator<Item = (u64, u64)>) -> u64 
     sizes.min().map_or(0, |size| u64::try_from(size).unwrap_or(u64::MAX))
 }
 
-/// The previous share of each seat of a partition. A new node takes over that of a node that left, preferably from its zone.
+/// The previous share of each slot of a partition. A new node takes over that of a node that left, preferably from its zone.
 fn inherit(layout: &Layout, previous: Option<&Layout>, partition: usize) -> Vec<Share> {
     let ids = |layout: &Layout| -> Vec<NodeId> {
         layout.assignment[partition].iter().map(|node| layout.nodes[usize::from(*node)]).collect()
@@ -81,16 +81,16 @@ fn inherit(layout: &Layout, previous: Option<&Layout>, partition: usize) -> Vec<
         return vec![Share::Whole; SHARE_HOLDERS];
     };
     let mut unclaimed: Vec<(NodeId, Share)> = ids(previous).into_iter().zip(shares.iter().copied()).collect();
-    let mut seats: Vec<(NodeId, Option<Share>)> = ids(layout).into_iter().map(|node| (node, None)).collect();
+    let mut slots: Vec<(NodeId, Option<Share>)> = ids(layout).into_iter().map(|node| (node, None)).collect();
     let rules: [&dyn Fn(NodeId, NodeId) -> bool; 3] =
         [&|old, new| old == new, &|old, new| previous.zone_of(old) == layout.zone_of(new), &|_, _| true];
-    for is_heir in rules {
-        for (node, share) in seats.iter_mut().filter(|(_, share)| share.is_none()) {
-            let found = unclaimed.iter().position(|(old, _)| is_heir(*old, *node));
+    for inherits in rules {
+        for (node, share) in slots.iter_mut().filter(|(_, share)| share.is_none()) {
+            let found = unclaimed.iter().position(|(old, _)| inherits(*old, *node));
             *share = found.map(|at| unclaimed.remove(at).1);
         }
     }
-    seats.into_iter().map(|(_, share)| share.unwrap_or(Share::Whole)).collect()
+    slots.into_iter().map(|(_, share)| share.unwrap_or(Share::Whole)).collect()
 }
 
 struct Search<'a> {
@@ -103,8 +103,8 @@ impl Search<'_> {
     fn loads(&self, shapes: &[Shape]) -> Vec<u64> {
         let mut loads = vec![0; self.capacities.len()];
         for (set, shape) in self.sets.iter().zip(shapes) {
-            for (seat, node) in set.iter().enumerate() {
-                loads[usize::from(*node)] += shape.halves(seat);
+            for (slot, node) in set.iter().enumerate() {
+                loads[usize::from(*node)] += shape.halves(slot);
             }
         }
         loads
@@ -144,15 +144,15 @@ impl Search<'_> {
             let mut has_changed = false;
             for (set, shape) in self.sets.iter().zip(&mut shapes) {
                 let now = *shape;
-                let seats = || set.iter().map(|node| usize::from(*node)).enumerate();
+                let slots = || set.iter().map(|node| usize::from(*node)).enumerate();
                 let cost = |next: Shape| -> u64 {
-                    let load = |seat, node: usize| loads[node] - now.halves(seat) + next.halves(seat);
-                    seats().map(|(seat, node)| load(seat, node).saturating_sub(limits[node]).pow(2)).sum()
+                    let load = |slot, node: usize| loads[node] - now.halves(slot) + next.halves(slot);
+                    slots().map(|(slot, node)| load(slot, node).saturating_sub(limits[node]).pow(2)).sum()
                 };
                 let best = Shape::ALL.into_iter().min_by_key(|next| (cost(*next), *next != now));
                 let Some(next) = best.filter(|next| *next != now) else { continue };
-                for (seat, node) in seats() {
-                    loads[node] = loads[node] - now.halves(seat) + next.halves(seat);
+                for (slot, node) in slots() {
+                    loads[node] = loads[node] - now.halves(slot) + next.halves(slot);
                 }
                 (*shape, has_changed) = (next, true);
             }
@@ -164,33 +164,34 @@ impl Search<'_> {
     }
 }
 
-/// Turns shapes into shares. Fragments that exist keep their seats. New parity fragments are spread evenly, because reads
+/// Turns shapes into shares. Fragments that exist keep their slots. New parity fragments are spread evenly, because reads
 /// prefer the two halves.
 fn number_fragments(layout: &Layout, shapes: &[Shape], inherited: &[Vec<Share>]) -> Vec<Vec<Share>> {
     let is_coded = |shares: &[Share]| shares.iter().all(|share| matches!(share, Share::Fragment(_)));
     // For each node, its fragments minus three times its parity fragments: zero if it has its third of them.
-    let mut owed = vec![0_i64; layout.nodes.len()];
-    let count = |owed: &mut [i64], set: &[u16], shares: &[Share]| {
+    let mut parity_deficit = vec![0_i64; layout.nodes.len()];
+    let count = |parity_deficit: &mut [i64], set: &[u16], shares: &[Share]| {
         for (node, share) in set.iter().zip(shares) {
-            owed[usize::from(*node)] += if *share == PARITY { -2 } else { 1 };
+            parity_deficit[usize::from(*node)] += if *share == PARITY { -2 } else { 1 };
         }
     };
     let partitions = || layout.assignment.iter().zip(shapes).zip(inherited);
     for ((set, shape), old) in partitions() {
         if *shape == Shape::Halves && is_coded(old) {
-            count(&mut owed, set, old);
+            count(&mut parity_deficit, set, old);
         }
     }
     let shares = partitions().map(|((set, shape), old)| match *shape {
         Shape::Pair(empty) => {
-            (0..SHARE_HOLDERS).map(|seat| if seat == empty { Share::Nothing } else { Share::Whole }).collect()
+            (0..SHARE_HOLDERS).map(|slot| if slot == empty { Share::Nothing } else { Share::Whole }).collect()
         }
         Shape::Halves if is_coded(old) => old.clone(),
         Shape::Halves => {
-            let parity = (0..SHARE_HOLDERS).max_by_key(|seat| owed[usize::from(set[*seat])]).unwrap_or(0);
+            let parity =
+                (0..SHARE_HOLDERS).max_by_key(|slot| parity_deficit[usize::from(set[*slot])]).unwrap_or(0);
             let mut shares = vec![PARITY, Share::Fragment(0), Share::Fragment(1)];
             shares.rotate_right(parity);
-            count(&mut owed, set, &shares);
+            count(&mut parity_deficit, set, &shares);
             shares
         }
     });

@@ -152,11 +152,11 @@ impl Problem {
             improved = false;
             for (copies, held) in assignment.iter_mut().zip(held) {
                 for slot in 0..copies.len() {
-                    let giver = usize::from(copies[slot]);
+                    let source = usize::from(copies[slot]);
                     if held.contains(&copies[slot]) {
                         continue;
                     }
-                    let mut best = (giver, received[giver]);
+                    let mut best = (source, received[source]);
                     for node in 0..node_count {
                         let offer = (node, received[node] + 1);
                         if stored[node] < slots[node]
@@ -167,12 +167,12 @@ impl Problem {
                             best = offer;
                         }
                     }
-                    let (taker, _) = best;
-                    if taker != giver {
-                        copies[slot] = taker as u16;
+                    let (destination, _) = best;
+                    if destination != source {
+                        copies[slot] = destination as u16;
                         for count in [&mut stored, &mut received] {
-                            count[giver] -= 1;
-                            count[taker] += 1;
+                            count[source] -= 1;
+                            count[destination] += 1;
                         }
                         improved = true;
                     }

@@ -47,7 +47,6 @@ impl Layout {
         halves
     }
 
-    /// The witness, if there is one.
     pub fn witness(&self) -> Option<NodeId> {
         self.roles.iter().find(|(_, role)| role.witness).map(|(node, _)| *node)
     }

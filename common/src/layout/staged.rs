@@ -76,7 +76,6 @@ impl StagedChanges {
         })
     }
 
-    /// The staged parameters, if any.
     pub fn parameters(&self) -> Option<&Parameters> {
         self.parameters.value.as_ref()
     }

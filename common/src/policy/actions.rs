@@ -116,7 +116,6 @@ const K2V_ACTIONS: &[(&str, &str)] = &[
     ("k2v:ReadIndex", "s3:ListBucket"),
     ("k2v:ReadItem", "s3:GetObject"),
 ];
-/// The prefix of K2V actions.
 pub(super) const K2V: &str = "k2v:";
 
 /// The S3 action that is nearest to an action of K2V. `None` for any other action.

@@ -27,8 +27,8 @@ enum Relation {
 }
 
 impl Relation {
-    fn holds<T: PartialOrd>(self, found: &T, wanted: &T) -> bool {
-        let Some(order) = found.partial_cmp(wanted) else { return false };
+    fn holds<T: PartialOrd>(self, actual: &T, expected: &T) -> bool {
+        let Some(order) = actual.partial_cmp(expected) else { return false };
         match self {
             Self::Equal => order == Ordering::Equal,
             Self::Less => order == Ordering::Less,
@@ -42,7 +42,7 @@ impl Relation {
 #[derive(Clone, Debug, PartialEq)]
 enum Test {
     Text {
-        wanted: Vec<Pattern>,
+        expected: Vec<Pattern>,
         any_case: bool,
     },
     Number(Relation, Vec<f64>),
@@ -62,7 +62,7 @@ pub(super) struct Condition {
     /// `Not…`: none of the values may match.
     negated: bool,
     /// `ForAnyValue:` and `ForAllValues:`.
-    of: Option<Quantifier>,
+    quantifier: Option<Quantifier>,
     /// `…IfExists`: it holds for requests that lack the key.
     if_exists: bool,
 }
@@ -75,48 +75,51 @@ impl Condition {
         values: Vec<String>,
     ) -> Result<Self, PolicyError> {
         let unknown = || PolicyError::new(at, format!("unknown operator `{operator}`"));
-        let (of, name) = match operator.split_once(':') {
+        let (quantifier, name) = match operator.split_once(':') {
             None => (None, operator),
             Some(("ForAnyValue", name)) => (Some(Quantifier::Any), name),
             Some(("ForAllValues", name)) => (Some(Quantifier::All), name),
             Some(_) => return Err(unknown()),
         };
         let (name, if_exists) = name.strip_suffix("IfExists").map_or((name, false), |name| (name, true));
-        let place = format!("{at}.{operator}.{key}");
+        let path = format!("{at}.{operator}.{key}");
         let fact = ConditionKey::find(key)
-            .ok_or_else(|| PolicyError::new(&place, "this condition key is not supported"))?;
+            .ok_or_else(|| PolicyError::new(&path, "this condition key is not supported"))?;
         if values.is_empty() {
-            return Err(PolicyError::new(&place, "at least one value is required"));
+            return Err(PolicyError::new(&path, "at least one value is required"));
         }
         let (test, negated) = test(name, &values)
             .ok_or_else(unknown)?
-            .map_err(|(value, wanted)| PolicyError::new(&place, format!("`{value}` is not {wanted}")))?;
-        if matches!(test, Test::Missing(_)) && (if_exists || of.is_some()) {
+            .map_err(|(value, expected)| PolicyError::new(&path, format!("`{value}` is not {expected}")))?;
+        if matches!(test, Test::Missing(_)) && (if_exists || quantifier.is_some()) {
             return Err(unknown());
         }
-        Ok(Self { fact, test, negated, of, if_exists })
+        Ok(Self { fact, test, negated, quantifier, if_exists })
     }
 
     /// Whether the request fulfils it.
     pub(super) fn holds(&self, facts: &Evaluation<'_>) -> bool {
-        let found = facts.values(&self.fact);
+        let actual = facts.values(&self.fact);
         if let Test::Missing(missing) = self.test {
-            return found.is_empty() == missing;
+            return actual.is_empty() == missing;
         }
-        if found.is_empty() {
-            return self.if_exists || self.of == Some(Quantifier::All) || (self.negated && self.of.is_none());
+        if actual.is_empty() {
+            return self.if_exists
+                || self.quantifier == Some(Quantifier::All)
+                || (self.negated && self.quantifier.is_none());
         }
-        let mut found = found.iter().map(|value| self.test.is_met(value, facts) != self.negated);
+        let mut actual = actual.iter().map(|value| self.test.is_met(value, facts) != self.negated);
         // Without a set operator, a negated condition requires that no value matches.
-        let of = self.of.unwrap_or(if self.negated { Quantifier::All } else { Quantifier::Any });
-        match of {
-            Quantifier::Any => found.any(|met| met),
-            Quantifier::All => found.all(|met| met),
+        let quantifier =
+            self.quantifier.unwrap_or(if self.negated { Quantifier::All } else { Quantifier::Any });
+        match quantifier {
+            Quantifier::Any => actual.any(|met| met),
+            Quantifier::All => actual.all(|met| met),
         }
     }
 
     fn patterns(&self) -> &[Pattern] {
-        if let Test::Text { wanted, .. } = &self.test { wanted } else { &[] }
+        if let Test::Text { expected, .. } = &self.test { expected } else { &[] }
     }
 
     pub(super) fn key(&self) -> &ConditionKey {
@@ -140,7 +143,7 @@ impl Condition {
 
     /// Whether the condition restricts access to specific callers, so that S3 would not consider the statement public.
     pub(super) fn restricts_callers(&self) -> bool {
-        if self.negated || self.if_exists || self.of == Some(Quantifier::All) {
+        if self.negated || self.if_exists || self.quantifier == Some(Quantifier::All) {
             return false;
         }
         match (&self.fact, &self.test) {
@@ -148,13 +151,13 @@ impl Condition {
                 !networks.iter().any(|network| network.is_public())
             }
             // Anonymous callers have a value for this key too.
-            (ConditionKey::PrincipalAccount, Test::Text { wanted, .. }) => {
-                wanted.iter().all(|pattern| *pattern == Pattern::exact(super::ACCOUNT))
+            (ConditionKey::PrincipalAccount, Test::Text { expected, .. }) => {
+                expected.iter().all(|pattern| *pattern == Pattern::exact(super::ACCOUNT))
             }
             (
                 ConditionKey::UserId | ConditionKey::Username | ConditionKey::PrincipalArn,
-                Test::Text { wanted, .. },
-            ) => !wanted.iter().any(Pattern::is_everything),
+                Test::Text { expected, .. },
+            ) => !expected.iter().any(Pattern::is_everything),
             _ => false,
         }
     }
@@ -165,18 +168,18 @@ impl Condition {
 fn test(name: &str, values: &[String]) -> Option<Result<(Test, bool), (String, String)>> {
     fn all<T>(
         values: &[String],
-        wanted: &str,
+        expected: &str,
         read: impl Fn(&str) -> Option<T>,
     ) -> Result<Vec<T>, (String, String)> {
-        let read = |value: &String| read(value.trim()).ok_or_else(|| (value.clone(), wanted.to_owned()));
+        let read = |value: &String| read(value.trim()).ok_or_else(|| (value.clone(), expected.to_owned()));
         values.iter().map(read).collect()
     }
     let text = |wildcards, any_case| {
         let read = |value: &String| {
             Pattern::parse(value, wildcards).map_err(|why| (value.clone(), format!("valid: {why}")))
         };
-        let wanted = values.iter().map(read).collect::<Result<Vec<_>, _>>()?;
-        Ok(Test::Text { wanted, any_case })
+        let expected = values.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+        Ok(Test::Text { expected, any_case })
     };
     let address = || all(values, "an IP address or CIDR range", Network::parse).map(Test::Address);
     let bools = || all(values, "`true` or `false`", |value| value.to_ascii_lowercase().parse().ok());
@@ -214,30 +217,30 @@ fn parse_date(text: &str) -> Option<i64> {
     if let Ok(seconds) = text.parse::<i64>() {
         return seconds.checked_mul(1000);
     }
-    if let Ok(parse_date) = text.parse::<Timestamp>() {
-        return Some(parse_date.as_millisecond());
+    if let Ok(timestamp) = text.parse::<Timestamp>() {
+        return Some(timestamp.as_millisecond());
     }
     let day: Date = text.parse().ok()?;
     Some(day.to_zoned(TimeZone::UTC).ok()?.timestamp().as_millisecond())
 }
 
 impl Test {
-    fn is_met(&self, found: &str, facts: &Evaluation<'_>) -> bool {
+    fn is_met(&self, actual: &str, facts: &Evaluation<'_>) -> bool {
         match self {
-            Self::Text { wanted, any_case: false } => {
-                wanted.iter().any(|wanted| wanted.matches(found, facts))
+            Self::Text { expected, any_case: false } => {
+                expected.iter().any(|expected| expected.matches(actual, facts))
             }
-            Self::Text { wanted, any_case: true } => {
-                wanted.iter().any(|wanted| wanted.matches_in_any_case(found, facts))
+            Self::Text { expected, any_case: true } => {
+                expected.iter().any(|expected| expected.matches_in_any_case(actual, facts))
             }
-            Self::Number(relation, wanted) => found
+            Self::Number(relation, expected) => actual
                 .parse()
-                .is_ok_and(|found: f64| wanted.iter().any(|wanted| relation.holds(&found, wanted))),
-            Self::Date(relation, wanted) => parse_date(found)
-                .is_some_and(|found| wanted.iter().any(|wanted| relation.holds(&found, wanted))),
-            Self::Bool(wanted) => found.parse().is_ok_and(|found: bool| wanted.contains(&found)),
+                .is_ok_and(|actual: f64| expected.iter().any(|expected| relation.holds(&actual, expected))),
+            Self::Date(relation, expected) => parse_date(actual)
+                .is_some_and(|actual| expected.iter().any(|expected| relation.holds(&actual, expected))),
+            Self::Bool(expected) => actual.parse().is_ok_and(|actual: bool| expected.contains(&actual)),
             Self::Address(networks) => {
-                found.parse().is_ok_and(|found| networks.iter().any(|network| network.has(found)))
+                actual.parse().is_ok_and(|actual| networks.iter().any(|network| network.has(actual)))
             }
             Self::Missing(_) => false,
         }
@@ -258,16 +261,16 @@ mod tests {
         }
     }
 
-    fn holds(operator: &str, wanted: &[&str], found: &'static [&'static str]) -> bool {
-        let values = wanted.iter().map(ToString::to_string).collect();
+    fn holds(operator: &str, expected: &[&str], actual: &'static [&'static str]) -> bool {
+        let values = expected.iter().map(ToString::to_string).collect();
         Condition::parse("C", operator, "s3:RequestObjectTagKeys", values)
             .unwrap()
-            .holds(&Evaluation::new(&With(found), MAX_STEPS))
+            .holds(&Evaluation::new(&With(actual), MAX_STEPS))
     }
 
     #[test]
     fn operators() {
-        for (operator, wanted, met, not_met) in [
+        for (operator, expected, met, not_met) in [
             ("StringEquals", &["a", "b"][..], "b", "c"),
             ("StringEquals", &["a*"], "a*", "ab"),
             ("StringNotEquals", &["a", "b"], "c", "b"),
@@ -289,14 +292,14 @@ mod tests {
         ] {
             let (met, not_met): (&'static [&str], &'static [&str]) =
                 (Box::leak(Box::new([met])), Box::leak(Box::new([not_met])));
-            assert!(holds(operator, wanted, met), "{operator} {wanted:?} {met:?}");
-            assert!(!holds(operator, wanted, not_met), "{operator} {wanted:?} {not_met:?}");
+            assert!(holds(operator, expected, met), "{operator} {expected:?} {met:?}");
+            assert!(!holds(operator, expected, not_met), "{operator} {expected:?} {not_met:?}");
         }
     }
 
     #[test]
     fn what_a_request_lacks() {
-        for (operator, wanted, holds_without) in [
+        for (operator, expected, holds_without) in [
             ("StringEquals", "a", false),
             ("StringNotEquals", "a", true),
             ("StringEqualsIfExists", "a", true),
@@ -306,7 +309,7 @@ mod tests {
             ("Null", "true", true),
             ("Null", "false", false),
         ] {
-            assert_eq!(holds(operator, &[wanted], &[]), holds_without, "{operator}");
+            assert_eq!(holds(operator, &[expected], &[]), holds_without, "{operator}");
         }
         assert!(!holds("Null", &["true"], &["a"]));
         assert!(holds("Null", &["false"], &["a"]));

@@ -30,7 +30,7 @@ pub enum Principals {
     Everybody,
     /// Access keys by their ids, and possibly the [`ACCOUNT`].
     Keys(Vec<String>),
-    /// All but these.
+    /// Every caller except these keys (`NotPrincipal`).
     NotKeys(Vec<String>),
 }
 
@@ -93,7 +93,7 @@ impl Policy {
             Some(Json::List(list)) => list,
             Some(one) => vec![one],
         };
-        fields.is_all()?;
+        fields.reject_unknown()?;
         if statements.is_empty() {
             return Err(PolicyError::new("Statement", "is empty"));
         }
@@ -285,8 +285,8 @@ fn key_of(name: &str) -> Option<String> {
 }
 
 impl PatternList {
-    fn has(&self, is_meant: impl Fn(&Pattern) -> bool) -> bool {
-        self.patterns.iter().any(is_meant) != self.negated
+    fn has(&self, is_match: impl Fn(&Pattern) -> bool) -> bool {
+        self.patterns.iter().any(is_match) != self.negated
     }
 
     /// Takes `name` or `Not` and `name`; exactly one of them must be there.
@@ -351,8 +351,8 @@ impl Statement {
         };
         let actions = PatternList::take(&mut fields, "Action", |text, at| {
             let pattern = Pattern::plain(text);
-            let is_of_others = bucket.is_none() && text.contains(':') && !text.starts_with("s3:");
-            if actions::levels(&pattern).is_empty() && !is_of_others {
+            let is_other_service = bucket.is_none() && text.contains(':') && !text.starts_with("s3:");
+            if actions::levels(&pattern).is_empty() && !is_other_service {
                 return Err(PolicyError::new(at, format!("S3 has no action `{text}`")));
             }
             Ok(pattern)
@@ -362,7 +362,7 @@ impl Statement {
             None => Vec::new(),
             Some(json) => conditions(json, &format!("{at}.Condition"))?,
         };
-        fields.is_all()?;
+        fields.reject_unknown()?;
         let statement = Self { effect, principals, names_account, actions, resources, conditions };
         if let Some(bucket) = bucket {
             statement.check_levels(at, bucket)?;
@@ -393,31 +393,31 @@ impl Statement {
 
 /// A resource of a bucket's policy must be this bucket or something in it.
 fn resource(text: &str, at: &str, bucket: Option<&str>) -> Result<Pattern, PolicyError> {
-    let wrong = |what: String| PolicyError::new(at, format!("`{text}` {what}"));
+    let invalid = |what: String| PolicyError::new(at, format!("`{text}` {what}"));
     if text == "*" {
         return Ok(Pattern::plain(text));
     }
     let Some(bucket) = bucket else {
         // An ARN of another service matches nothing here.
-        return Pattern::parse(text.strip_prefix(ARN).unwrap_or(text), true).map_err(wrong);
+        return Pattern::parse(text.strip_prefix(ARN).unwrap_or(text), true).map_err(invalid);
     };
     let Some(name) = text.strip_prefix(ARN) else {
-        return Err(wrong(format!("is not an S3 resource: use `{ARN}{bucket}` or `{ARN}{bucket}/*`")));
+        return Err(invalid(format!("is not an S3 resource: use `{ARN}{bucket}` or `{ARN}{bucket}/*`")));
     };
-    let pattern = Pattern::parse(name, true).map_err(wrong)?;
+    let pattern = Pattern::parse(name, true).map_err(invalid)?;
     if pattern.may_match_below(bucket) || pattern.matches_any_case(bucket) {
         Ok(pattern)
     } else {
-        Err(wrong(format!("is not in the bucket `{bucket}`")))
+        Err(invalid(format!("is not in the bucket `{bucket}`")))
     }
 }
 
 fn conditions(json: Json, at: &str) -> Result<Vec<Condition>, PolicyError> {
     let mut conditions = Vec::new();
     for (operator, keys) in map(json, at)? {
-        let place = format!("{at}.{operator}");
-        for (key, values) in map(keys, &place)? {
-            let values = texts(values, &format!("{place}.{key}"))?;
+        let path = format!("{at}.{operator}");
+        for (key, values) in map(keys, &path)? {
+            let values = texts(values, &format!("{path}.{key}"))?;
             conditions.push(Condition::parse(at, &operator, &key, values)?);
         }
     }
@@ -449,22 +449,22 @@ fn one_string(json: Json, at: &str) -> Result<String, PolicyError> {
 /// The fields of a JSON object, which are removed as they are parsed.
 struct Fields {
     at: String,
-    left: Vec<(String, Json)>,
+    unparsed: Vec<(String, Json)>,
 }
 
 impl Fields {
     fn of(json: Json, at: &str) -> Result<Self, PolicyError> {
-        Ok(Self { at: at.to_owned(), left: map(json, at)? })
+        Ok(Self { at: at.to_owned(), unparsed: map(json, at)? })
     }
 
     fn take(&mut self, name: &str) -> Option<Json> {
-        let at = self.left.iter().position(|(key, _)| key == name)?;
-        Some(self.left.swap_remove(at).1)
+        let at = self.unparsed.iter().position(|(key, _)| key == name)?;
+        Some(self.unparsed.swap_remove(at).1)
     }
 
     /// Fails if any unparsed field remains.
-    fn is_all(&self) -> Result<(), PolicyError> {
-        let Some((name, _)) = self.left.first() else { return Ok(()) };
+    fn reject_unknown(&self) -> Result<(), PolicyError> {
+        let Some((name, _)) = self.unparsed.first() else { return Ok(()) };
         Err(PolicyError::new(&self.at, format!("`{name}` is not a supported element")))
     }
 }

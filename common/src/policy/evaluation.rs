@@ -13,7 +13,7 @@ pub const MAX_STEPS: usize = 1 << 20;
 
 /// The condition values of a request, with the steps that are left to evaluate policies against them.
 pub struct Evaluation<'a> {
-    facts: &'a dyn PolicyContext,
+    context: &'a dyn PolicyContext,
     /// `None` once the limit is exceeded.
     steps_left: Cell<Option<usize>>,
     /// `None` for a real request.
@@ -25,18 +25,18 @@ pub struct Evaluation<'a> {
 pub enum Assumption {
     /// Conditions hold in `Allow` statements and fail in `Deny` statements.
     BestCase,
-    /// The reverse.
+    /// Conditions fail in `Allow` statements and hold in `Deny` statements.
     WorstCase,
 }
 
 impl<'a> Evaluation<'a> {
-    pub fn new(facts: &'a dyn PolicyContext, max_steps: usize) -> Self {
-        Self { facts, steps_left: Cell::new(Some(max_steps)), assumption: None }
+    pub fn new(context: &'a dyn PolicyContext, max_steps: usize) -> Self {
+        Self { context, steps_left: Cell::new(Some(max_steps)), assumption: None }
     }
 
     /// For reports on what a caller could do. Never authorize a request with it.
-    pub fn assuming(facts: &'a dyn PolicyContext, assumption: Assumption) -> Self {
-        Self { assumption: Some(assumption), ..Self::new(facts, MAX_STEPS) }
+    pub fn assuming(context: &'a dyn PolicyContext, assumption: Assumption) -> Self {
+        Self { assumption: Some(assumption), ..Self::new(context, MAX_STEPS) }
     }
 
     /// The assumed result of a test on these keys, in a denial or a permission. `None`: the test must be made.
@@ -46,11 +46,11 @@ impl<'a> Evaluation<'a> {
         mut keys: impl Iterator<Item = &'f ConditionKey>,
     ) -> Option<bool> {
         let is_best_case = self.assumption? == Assumption::BestCase;
-        keys.any(|fact| self.facts.is_unknown(fact)).then_some(is_best_case != is_denial)
+        keys.any(|key| self.context.is_unknown(key)).then_some(is_best_case != is_denial)
     }
 
-    pub(super) fn was_checked(&self, fact: &ConditionKey) -> bool {
-        self.facts.was_checked(fact)
+    pub(super) fn was_checked(&self, key: &ConditionKey) -> bool {
+        self.context.was_checked(key)
     }
 
     /// Whether the limit was exceeded. Matches are unreliable from then on, so the request must be denied.
@@ -64,11 +64,11 @@ impl<'a> Evaluation<'a> {
         !self.is_exhausted()
     }
 
-    pub(super) fn values(&self, fact: &ConditionKey) -> Vec<String> {
+    pub(super) fn values(&self, key: &ConditionKey) -> Vec<String> {
         if self.is_exhausted() {
             return Vec::new();
         }
-        let values = self.facts.values(fact);
+        let values = self.context.values(key);
         if self.spend(values.iter().map(|value| value.len() + 1).sum()) { values } else { Vec::new() }
     }
 }

@@ -4,7 +4,6 @@ use std::fmt;
 
 macro_rules! facts {
     ($($(#[$about:meta])* $variant:ident $name:literal,)*) => {
-        /// A condition key.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum ConditionKey {
             $($(#[$about])* $variant,)*

@@ -70,7 +70,6 @@ pub struct PolicyQuery<'a> {
     pub object: Option<&'a str>,
 }
 
-/// The result of evaluating a policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Allowed,

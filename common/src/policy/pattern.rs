@@ -94,13 +94,12 @@ impl Pattern {
         false
     }
 
-    /// Whether the pattern matches every string.
     pub(super) fn is_everything(&self) -> bool {
         self.0.iter().all(|piece| *piece == Piece::Any)
     }
 
     pub(super) fn variables(&self) -> impl Iterator<Item = &ConditionKey> {
-        self.0.iter().filter_map(|piece| if let Piece::Variable(fact, _) = piece { Some(fact) } else { None })
+        self.0.iter().filter_map(|piece| if let Piece::Variable(key, _) = piece { Some(key) } else { None })
     }
 
     /// The pattern with its variables replaced. `None` if the request lacks one.
@@ -145,8 +144,8 @@ impl Pattern {
         let mut pieces = Vec::with_capacity(self.0.len());
         for piece in &self.0 {
             match piece {
-                Piece::Variable(fact, instead) => {
-                    let value = request.values(fact).into_iter().next().or_else(|| instead.clone())?;
+                Piece::Variable(key, fallback) => {
+                    let value = request.values(key).into_iter().next().or_else(|| fallback.clone())?;
                     if pieces.len() + value.len() > MAX_RESOLVED {
                         request.spend(usize::MAX);
                         return None;
@@ -165,17 +164,17 @@ fn variable(inside: &str) -> Result<Piece, String> {
     if let "*" | "?" | "$" = inside {
         return Ok(Piece::Char(inside.chars().next().unwrap_or_default()));
     }
-    let (name, instead) = match inside.split_once(',') {
-        Some((name, instead)) => {
-            let text = instead.trim().strip_prefix('\'').and_then(|text| text.strip_suffix('\''));
+    let (name, fallback) = match inside.split_once(',') {
+        Some((name, fallback)) => {
+            let text = fallback.trim().strip_prefix('\'').and_then(|text| text.strip_suffix('\''));
             let text =
                 text.ok_or_else(|| format!("the default value of `{name}` must be in single quotes"))?;
             (name, Some(text.to_owned()))
         }
         None => (inside, None),
     };
-    let fact = ConditionKey::find(name.trim()).ok_or_else(|| format!("unknown variable `{name}`"))?;
-    Ok(Piece::Variable(fact, instead))
+    let key = ConditionKey::find(name.trim()).ok_or_else(|| format!("unknown variable `{name}`"))?;
+    Ok(Piece::Variable(key, fallback))
 }
 
 /// Backtracks only to the last `*`, because retrying earlier ones cannot help. `step` ends the search when it returns `false`.
@@ -221,8 +220,8 @@ mod tests {
     struct Named(&'static str);
 
     impl PolicyContext for Named {
-        fn values(&self, fact: &ConditionKey) -> Vec<String> {
-            if *fact == ConditionKey::Username { vec![self.0.to_owned()] } else { Vec::new() }
+        fn values(&self, key: &ConditionKey) -> Vec<String> {
+            if *key == ConditionKey::Username { vec![self.0.to_owned()] } else { Vec::new() }
         }
     }
 

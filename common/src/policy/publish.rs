@@ -111,9 +111,9 @@ mod tests {
     use crate::schema::setting::{BucketPolicy, Setting as _};
 
     /// A request with these condition values.
-    struct Told(&'static [(ConditionKey, &'static str)]);
+    struct FixedContext(&'static [(ConditionKey, &'static str)]);
 
-    impl PolicyContext for Told {
+    impl PolicyContext for FixedContext {
         fn values(&self, fact: &ConditionKey) -> Vec<String> {
             self.0.iter().filter(|(known, _)| known == fact).map(|(_, value)| (*value).to_owned()).collect()
         }
@@ -146,8 +146,8 @@ mod tests {
 
     #[test]
     fn a_key_may_write_new_names_and_prepare_them() {
-        let evaluate = |policy: &BucketPolicy, key, action, told: &'static [(ConditionKey, &str)]| {
-            let facts = Told(told);
+        let evaluate = |policy: &BucketPolicy, key, action, entries: &'static [(ConditionKey, &str)]| {
+            let facts = FixedContext(entries);
             policy.read().unwrap().decide(&PolicyQuery { key: Some(key), action, object: Some("a") }, &facts)
         };
         const NEW: &[(ConditionKey, &str)] =

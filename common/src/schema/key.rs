@@ -52,10 +52,8 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    /// All rights.
     pub const ALL: Self = Self { read: true, write: true, owner: true };
 
-    /// Whether any right is given.
     pub fn any(self) -> bool {
         self.read || self.write || self.owner
     }

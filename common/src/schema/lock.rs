@@ -34,15 +34,16 @@ impl Lock {
             return Some("it is under a legal hold".to_owned());
         }
         let retention = self.retention.filter(|retention| retention.until_ms > now_ms)?;
-        let is_ended = bypass && retention.mode == RetentionMode::Governance;
-        (!is_ended).then(|| format!("it is retained until {}", write_iso(retention.until_ms)))
+        let is_bypassed = bypass && retention.mode == RetentionMode::Governance;
+        (!is_bypassed).then(|| format!("it is retained until {}", write_iso(retention.until_ms)))
     }
 
     /// Whether the retention may be replaced by `next`. Extending it in the same mode is always allowed; any other change only if it
     /// has expired or is bypassed.
     pub fn allows_retention(&self, next: Option<Retention>, now_ms: u64, bypass: bool) -> bool {
-        let Some(have) = self.retention else { return true };
-        let is_longer = next.is_some_and(|next| next.mode == have.mode && next.until_ms >= have.until_ms);
+        let Some(current) = self.retention else { return true };
+        let is_longer =
+            next.is_some_and(|next| next.mode == current.mode && next.until_ms >= current.until_ms);
         is_longer || Self { legal_hold: None, ..*self }.protection(now_ms, bypass).is_none()
     }
 }
@@ -74,7 +75,7 @@ mod tests {
     #[test]
     fn retention_only_grows() {
         let to = |mode, until_ms| Some(Retention { mode, until_ms });
-        for (have, next, bypass, may) in [
+        for (current, next, bypass, may) in [
             (Lock::default(), to(Governance, 1), false, true),
             (lock(Governance, 10), to(Governance, 11), false, true),
             (lock(Governance, 10), to(Governance, 9), false, false),
@@ -86,7 +87,7 @@ mod tests {
             (lock(Compliance, 10), None, true, false),
             (lock(Compliance, 4), None, false, true),
         ] {
-            assert_eq!(have.allows_retention(next, 5, bypass), may, "{have:?} {next:?} {bypass}");
+            assert_eq!(current.allows_retention(next, 5, bypass), may, "{current:?} {next:?} {bypass}");
         }
     }
 }

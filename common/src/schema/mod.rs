@@ -68,7 +68,6 @@ pub enum TableId {
 }
 
 impl TableId {
-    /// Every table.
     pub const ALL: [Self; 13] = [
         Self::Key,
         Self::Bucket,

@@ -210,7 +210,7 @@ impl ObjectRow {
         self.slot == Slot::Null
     }
 
-    /// The sort key of that row.
+    /// The sort key of a key's current row.
     pub fn current_key(key: &str) -> Vec<u8> {
         Self::sort_key_of(key, Slot::Null)
     }

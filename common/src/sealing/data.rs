@@ -52,12 +52,12 @@ fn readable_detail(detail: &ObjectDetail) -> ObjectDetail {
 }
 
 /// The context of a version's `ETag`, from the readable part of the version. That of its detail extends it.
-fn version_context(place: &impl Serialize, version: &ObjectVersion) -> Vec<u8> {
+fn version_context(location: &impl Serialize, version: &ObjectVersion) -> Vec<u8> {
     let ObjectVersion { id, modified_ms, size, etag, checksum, detail: _, extension } = version;
     let readable = (id, modified_ms, size, etag, checksum, extension.blocks_id, extension.has_plain_blocks);
     match extension.class {
-        StorageClass::Standard => context::<ObjectRow>("version", &(place, readable)),
-        class @ StorageClass::Coded => context::<ObjectRow>("version", &(place, readable, class)),
+        StorageClass::Standard => context::<ObjectRow>("version", &(location, readable)),
+        class @ StorageClass::Coded => context::<ObjectRow>("version", &(location, readable, class)),
     }
 }
 

@@ -15,7 +15,6 @@ pub struct BandwidthMetrics {
 }
 
 impl BandwidthMetrics {
-    /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         let direction = &["direction"];
         Ok(Self {

@@ -218,14 +218,12 @@ pub struct CallMetrics {
     pub requests: IntCounter,
     /// Calls that failed to reach the peer or to come back.
     pub errors: IntCounter,
-    /// Calls that timed out.
     pub timeouts: IntCounter,
     /// Seconds from the call to its answer.
     pub duration: Histogram,
 }
 
 impl RpcMetrics {
-    /// Registers the family.
     pub fn new(metrics: &Metrics) -> Result<Self, MetricError> {
         let labels = &["from", "to", "rpc_endpoint"];
         let counters = |name: &str, help: &str| metrics.int_counters(name, help, labels);
@@ -259,7 +257,6 @@ pub struct BlockMetrics {
 }
 
 impl BlockMetrics {
-    /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         Ok(Self {
             bytes_read: m.int_counter("block_bytes_read", "Bytes of blocks read from disk")?,
@@ -296,7 +293,6 @@ pub struct BlockState {
 }
 
 impl BlockState {
-    /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         let mirrored = |name: &str, help: &str| m.int_counter(name, help).map(MirroredCounter);
         Ok(Self {
@@ -323,7 +319,6 @@ pub struct BlockBufferMetrics {
 }
 
 impl BlockBufferMetrics {
-    /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         Ok(Self {
             compression_level: m.int_gauge("block_compression_level", "zstd level of new blocks")?,
@@ -341,7 +336,6 @@ pub struct TableMetrics {
 }
 
 impl TableMetrics {
-    /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         let gauges = |name: &str, help: &str| m.int_gauges(name, help, &["table_name"]);
         Ok(Self {
@@ -367,7 +361,6 @@ pub struct DiskMetrics {
 }
 
 impl DiskMetrics {
-    /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         let volume = &["volume"];
         let by_path = |name: &str, help: &str| m.int_gauges(name, help, &["path"]);
@@ -437,7 +430,6 @@ pub struct ClusterMetrics {
 }
 
 impl ClusterMetrics {
-    /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         let node = &["id", "role_capacity", "role_gateway", "role_zone"];
         let factor = |name: &str| m.int_gauge(name, "Replication factor of the layout");
@@ -495,7 +487,6 @@ impl ClusterMetrics {
         MirroredCounter(self.rejected_rows.with_label_values(&[node]))
     }
 
-    /// Sets the replication factor.
     pub fn set_replication_factor(&self, factor: usize) {
         for gauge in &self.replication_factor {
             gauge.set(factor as i64);
@@ -516,12 +507,10 @@ pub struct CommitMetrics {
     pub writes: MirroredCounter,
     /// Batches written. The ratio of writes to batches shows the gain from group commit.
     pub batches: MirroredCounter,
-    /// Writes that failed.
     pub failed: MirroredCounter,
 }
 
 impl CommitMetrics {
-    /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         let counted = |name: &str, help: &str| m.int_counter(name, help).map(MirroredCounter);
         Ok(Self {
@@ -539,7 +528,6 @@ pub struct IgnoredMetrics {
 }
 
 impl IgnoredMetrics {
-    /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         let help = "Unknown headers and query parameters of S3 requests that were ignored";
         Ok(Self { ignored: m.int_counters("hayloft_s3_ignored_total", help, &["name"])? })

@@ -120,7 +120,6 @@ impl Slot {
         self.wake.notify_one();
     }
 
-    /// Waits until the worker is woken.
     pub(super) async fn woken(&self) {
         self.wake.notified().await;
     }

@@ -91,8 +91,8 @@ pub fn run<H: Host, W: Worker<H>>(host: Arc<H>, worker: W) -> impl Future<Output
             }
             let (began, wakeup) = (env.now(), worker.wakeup(&host));
             slot.report.set_busy(true);
-            let done = worker.step(&host, &slot.report).await.map_err(|error| error.to_string());
-            match record(&slot, env, done, W::BACK_OFF) {
+            let result = worker.step(&host, &slot.report).await.map_err(|error| error.to_string());
+            match record(&slot, env, result, W::BACK_OFF) {
                 Next::After(pause) => wait(&slot, pause, wakeup).await,
                 Next::Again => {
                     let tranquility = if host.is_in_use() { slot.tranquility() } else { 0 };
@@ -110,13 +110,13 @@ pub fn run<H: Host, W: Worker<H>>(host: Arc<H>, worker: W) -> impl Future<Output
 }
 
 /// Updates the status with the result of a step, and turns an error into a pause.
-fn record(slot: &Slot, env: &Env, done: Result<Next, String>, back_off: BackOff) -> Next {
+fn record(slot: &Slot, env: &Env, result: Result<Next, String>, back_off: BackOff) -> Next {
     let errors_in_a_row = slot.report.change(|status| {
-        status.busy = done == Ok(Next::Again);
-        status.errors_in_a_row = if done.is_ok() { 0 } else { status.errors_in_a_row.saturating_add(1) };
+        status.busy = result == Ok(Next::Again);
+        status.errors_in_a_row = if result.is_ok() { 0 } else { status.errors_in_a_row.saturating_add(1) };
         status.errors_in_a_row
     });
-    done.unwrap_or_else(|error| {
+    result.unwrap_or_else(|error| {
         tracing::warn!(worker = slot.name, %error, "background work failed; retrying");
         slot.report.error(env.now(), &error);
         Next::After(back_off.wait(errors_in_a_row))

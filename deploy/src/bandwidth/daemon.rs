@@ -45,11 +45,11 @@ impl Machine {
         } else {
             let [storage, gateway] =
                 config_files(prefix.or(crate::local::server_dir().as_deref()).unwrap_or(Path::new("/")))?;
-            let named =
+            let from_env =
                 |variable| std::env::var_os(variable).filter(|path| prefix.is_none() && !path.is_empty());
             [
-                named("HAYLOFT_STORAGE_CONFIG").map_or(storage, PathBuf::from),
-                named("HAYLOFT_GATEWAY_CONFIG").map_or(gateway, PathBuf::from),
+                from_env("HAYLOFT_STORAGE_CONFIG").map_or(storage, PathBuf::from),
+                from_env("HAYLOFT_GATEWAY_CONFIG").map_or(gateway, PathBuf::from),
             ]
         };
         // A machine often runs one daemon and has no usable configuration for the other.
@@ -148,7 +148,7 @@ impl Usage {
     }
 
     /// Whether the daemon has applied the limits that the schedule sets for `now`.
-    pub(super) fn follows(&self, schedule: &Schedule, now: TimeOfDay) -> bool {
+    pub(super) fn has_applied(&self, schedule: &Schedule, now: TimeOfDay) -> bool {
         let (upload, download) = schedule.at(now);
         self.is_file_valid
             && self.upload.limit_bytes_per_sec == upload.bytes_per_sec()

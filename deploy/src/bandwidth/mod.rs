@@ -134,7 +134,7 @@ async fn usage_after_change(
 ) -> anyhow::Result<Usage> {
     loop {
         let usage = daemon.usage(env).await?;
-        if usage.follows(schedule, TimeOfDay::local(env.wall_millis())) || Instant::now() >= deadline {
+        if usage.has_applied(schedule, TimeOfDay::local(env.wall_millis())) || Instant::now() >= deadline {
             return Ok(usage);
         }
         tokio::time::sleep(POLL_INTERVAL).await;

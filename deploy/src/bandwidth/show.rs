@@ -21,8 +21,8 @@ pub(super) fn report(
         let name = daemon.name;
         match usage {
             Ok(usage) => {
-                let is_applied = usage.follows(schedule, now);
-                rates.row([name.to_owned(), of_limit(usage.upload), of_limit(usage.download)]);
+                let is_applied = usage.has_applied(schedule, now);
+                rates.row([name.to_owned(), rate_and_limit(usage.upload), rate_and_limit(usage.download)]);
                 if !is_applied {
                     let _ = writeln!(
                         notes,
@@ -71,8 +71,8 @@ pub(super) fn report(
 fn limits(schedule: &Schedule) -> Table {
     let cell = |limit: Limit| limit.bytes_per_sec().map_or("off".to_owned(), human_rate);
     let mut table = Table::new(&["Time", "Upload", "Download"]);
-    let usual = if schedule.periods().is_empty() { "all day" } else { "by default" };
-    table.row([usual.to_owned(), cell(schedule.upload), cell(schedule.download)]);
+    let default_label = if schedule.periods().is_empty() { "all day" } else { "by default" };
+    table.row([default_label.to_owned(), cell(schedule.upload), cell(schedule.download)]);
     for period in schedule.periods() {
         let [upload, download] =
             [period.upload, period.download].map(|limit| limit.map_or("-".to_owned(), cell));
@@ -81,7 +81,7 @@ fn limits(schedule: &Schedule) -> Table {
     table
 }
 
-fn of_limit(TransferRate { bytes_per_sec, limit_bytes_per_sec }: TransferRate) -> String {
+fn rate_and_limit(TransferRate { bytes_per_sec, limit_bytes_per_sec }: TransferRate) -> String {
     let limit =
         limit_bytes_per_sec.map_or(", no limit".to_owned(), |limit| format!(" of {}", human_rate(limit)));
     human_rate(bytes_per_sec) + &limit

@@ -1,4 +1,4 @@
-//! Applying what is staged, and how its options are read.
+//! Applies staged layout changes, and parses node capacities.
 
 use super::layout_text::{lines, show_current, show_warnings};
 use super::report::Report;

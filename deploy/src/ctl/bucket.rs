@@ -1,4 +1,4 @@
-//! `hayloft bucket`: buckets, their names, and who may use them.
+//! `hayloft bucket`: manages buckets, their aliases and access to them.
 
 use super::bucket_key;
 use super::bucket_text::{report, show_list};
@@ -240,7 +240,7 @@ pub enum Class {
 pub struct Limit(Option<u64>);
 
 fn limit(text: &str, read: impl FnOnce(&str) -> Result<u64, String>) -> Result<Limit, String> {
-    if text == "none" { Ok(Limit(None)) } else { read(text).map(|most| Limit(Some(most))) }
+    if text == "none" { Ok(Limit(None)) } else { read(text).map(|max| Limit(Some(max))) }
 }
 
 fn max_size(text: &str) -> Result<Limit, String> {
@@ -347,8 +347,8 @@ pub(super) async fn run(client: &Client, command: &BucketCommand) -> anyhow::Res
             publish(client, bucket, Some((prefix, *list))).await
         }
         BucketCommand::Unpublish { bucket } => publish(client, bucket, None).await,
-        BucketCommand::Allow(rights) => permit(client, Endpoint::AllowBucketKey, rights).await,
-        BucketCommand::Deny(rights) => permit(client, Endpoint::DenyBucketKey, rights).await,
+        BucketCommand::Allow(rights) => change_access(client, Endpoint::AllowBucketKey, rights).await,
+        BucketCommand::Deny(rights) => change_access(client, Endpoint::DenyBucketKey, rights).await,
     }
 }
 
@@ -411,7 +411,7 @@ fn usage_error(error: &anyhow::Error) -> ! {
     clap::Error::raw(clap::error::ErrorKind::ValueValidation, format!("{error:#}\n")).exit()
 }
 
-/// Changes what everybody may read.
+/// Grants anonymous reads under a prefix, optionally with listing. `None` revokes them.
 async fn publish(client: &Client, bucket: &str, wanted: Option<(&str, bool)>) -> anyhow::Result<Report> {
     let (_, info) = find_exact_bucket(client, bucket).await?;
     let after =
@@ -440,7 +440,7 @@ fn warn_if_still_public(bucket: &BucketInfo, name: &str) {
     warn(&format!("the bucket is still public: {advice}"));
 }
 
-/// Puts the policy that `change` makes of the bucket's own, and of its name.
+/// Replaces the bucket policy with the result of `change`, which receives the current policy and the bucket's name.
 async fn change_policy(
     client: &Client,
     bucket: &BucketInfo,
@@ -456,7 +456,7 @@ async fn change_policy(
     setting::put(client, bucket, "policy", policy).await
 }
 
-/// The bucket that `key` alone calls `name`.
+/// Resolves `name`, a local alias of `key`, to its bucket.
 async fn local_bucket(client: &Client, key: &str, name: &str) -> anyhow::Result<BucketInfo> {
     let key = find_exact_key(client, key).await?;
     let Some(bucket) =
@@ -486,20 +486,23 @@ async fn alias(
     find_bucket_access(client, &bucket.id.to_string()).await.map(report)
 }
 
-async fn permit(client: &Client, endpoint: Endpoint, rights: &Rights) -> anyhow::Result<Report> {
+async fn change_access(client: &Client, endpoint: Endpoint, rights: &Rights) -> anyhow::Result<Report> {
     let (_, bucket) = find_exact_bucket(client, &rights.bucket).await?;
     let key = find_exact_key(client, &rights.key).await?;
     let permissions = BucketPermissions { read: rights.read, write: rights.write, owner: rights.owner };
-    let may = matches!(endpoint, Endpoint::AllowBucketKey);
-    let heading =
-        format!("Access {} key {}.\n\n", if may { "granted to" } else { "revoked from" }, key_label(&key));
+    let is_grant = matches!(endpoint, Endpoint::AllowBucketKey);
+    let heading = format!(
+        "Access {} key {}.\n\n",
+        if is_grant { "granted to" } else { "revoked from" },
+        key_label(&key)
+    );
     let report = |bucket| {
         let report = report(bucket);
         Report { text: format!("{heading}{}", report.text), ..report }
     };
     if rights.create {
         let id = &key.access_key_id;
-        let change = |old: Option<&Value>, name: &str| policy::set_create_only(id, old, name, may);
+        let change = |old: Option<&Value>, name: &str| policy::set_create_only(id, old, name, is_grant);
         let done = change_policy(client, &bucket, change).await?;
         if !(rights.read || rights.write || rights.owner) {
             return Ok(report(done));

@@ -1,4 +1,4 @@
-//! Buckets as text for people.
+//! Human-readable output for buckets.
 
 use super::find::bucket_label;
 use super::report::{Report, UNKNOWN_ACCESS, fields, rights};
@@ -211,9 +211,11 @@ fn access(bucket: &BucketInfo) -> String {
     let without_rights =
         |id: &str, name: &str, summary: &str| ["---", id, name, "", summary].map(str::to_owned);
     if let Some(access) = &bucket.access {
-        for (who, access) in [("(anonymous)", &access.anonymous), ("(any other key)", &access.other_keys)] {
+        for (principal, access) in
+            [("(anonymous)", &access.anonymous), ("(any other key)", &access.other_keys)]
+        {
             if !access.grants.is_empty() {
-                table.row(without_rights(who, "", &access.summary));
+                table.row(without_rights(principal, "", &access.summary));
             }
         }
     }
@@ -236,7 +238,7 @@ fn access(bucket: &BucketInfo) -> String {
     table.or_if_empty(&format!("{state} Grant access with `hayloft bucket allow`.\n"))
 }
 
-/// Each setting as indented JSON that `bucket set` takes back.
+/// Each setting as indented JSON that `bucket set` accepts.
 fn settings(bucket: &BucketInfo) -> String {
     let show = |(name, value): (&String, &Value)| {
         let policy = value["Policy"].as_str().map(|text| text.trim_start_matches('\u{feff}'));

@@ -13,12 +13,12 @@ pub(super) fn read(argument: &str) -> anyhow::Result<String> {
     let path = ["@", "file://", "fileb://"].iter().find_map(|prefix| argument.strip_prefix(prefix));
     let (source, mut bytes) = (path.unwrap_or("standard input"), Vec::new());
     let mut read_from = |input: &mut dyn Read| Read::take(input, MAX_BYTES + 1).read_to_end(&mut bytes);
-    let done = match path {
+    let result = match path {
         _ if argument == "-" || argument == "@-" => read_from(&mut std::io::stdin()),
         Some(path) => File::options().read(true).open(path).and_then(|mut file| read_from(&mut file)),
         None => return Ok(argument.trim_start_matches('\u{feff}').to_owned()),
     };
-    done.with_context(|| format!("cannot read {source}"))?;
+    result.with_context(|| format!("cannot read {source}"))?;
     anyhow::ensure!(bytes.len() as u64 <= MAX_BYTES, "{source} is larger than 1 MiB: is it the right file?");
     let text =
         decode(bytes).with_context(|| format!("{source} is not UTF-8 or UTF-16 text: save it as UTF-8"))?;
@@ -26,7 +26,7 @@ pub(super) fn read(argument: &str) -> anyhow::Result<String> {
     Ok(text)
 }
 
-/// Whether an argument that is no document looks like a file's name.
+/// Whether an argument that is not a valid document looks like a file name.
 pub(super) fn is_file_name(argument: &str) -> bool {
     let path = Path::new(argument);
     path.extension().is_some_and(|extension| extension == "json" || extension == "xml") || path.is_file()

@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// For a blocked conversion to notice that the operator has acted.
+/// How long a blocked conversion is given to notice that the operator has acted.
 const RECHECK_TIME: Duration = Duration::from_secs(10);
 const CONTINUES: &str =
     "the gateways continue in the background. To wait again, run `hayloft encryption --wait`";
@@ -62,7 +62,7 @@ pub struct Encryption {
     wait: bool,
 }
 
-/// An answer of GetEncryption.
+/// A GetEncryption response.
 struct Response {
     json: Value,
     info: EncryptionInfo,
@@ -88,12 +88,12 @@ impl Response {
 }
 
 pub(super) async fn state(client: &Client, options: &Encryption) -> anyhow::Result<Report> {
-    let answer = Response::get(client).await?;
+    let response = Response::get(client).await?;
     if !options.wait {
-        return Ok(answer.report());
+        return Ok(response.report());
     }
-    let is_conversion = answer.info.status.state == EncryptionState::Converting;
-    Ok(with_advice(wait(client, answer).await?, is_conversion))
+    let is_conversion = response.info.status.state == EncryptionState::Converting;
+    Ok(with_advice(wait(client, response).await?, is_conversion))
 }
 
 /// Whether `encrypt` has to start a generation. Otherwise it only shows the progress.
@@ -107,20 +107,20 @@ fn oldest_for_rotation(keys: KeyState, readmit: bool) -> Generation {
 }
 
 pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {
-    let answer = Response::get(client).await?;
-    if !answer.info.prerequisites.is_empty() {
+    let response = Response::get(client).await?;
+    if !response.info.prerequisites.is_empty() {
         let refusal = "the cluster cannot be encrypted yet, so nothing was changed: follow the steps, then repeat this command";
-        return Ok(Report { refusal: Some(refusal.to_owned()), ..answer.report() });
+        return Ok(Report { refusal: Some(refusal.to_owned()), ..response.report() });
     }
-    let is_new = must_convert(answer.keys(), options.readmit);
+    let is_new = must_convert(response.keys(), options.readmit);
     if is_new {
-        let what = if answer.keys().is_encrypted() {
+        let what = if response.keys().is_encrypted() {
             "accept plaintext rows again, including any that a storage node has forged, and encrypt them"
         } else {
             "encrypt all data, which cannot be undone. Equal data is then stored separately, and if the recovery key and all \
              gateways are lost, so is the data"
         };
-        if !answer.keys().is_encrypted() && !options.ignore_space {
+        if !response.keys().is_encrypted() && !options.ignore_space {
             check_space(client).await?;
         }
         confirm(options.yes, what)?;
@@ -130,7 +130,7 @@ pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Res
             start_generation(client, signer, PLAINTEXT).await?;
         }
     }
-    let is_conversion = is_new || answer.info.status.state == EncryptionState::Converting;
+    let is_conversion = is_new || response.info.status.state == EncryptionState::Converting;
     Ok(with_advice(follow(client, options).await?, is_conversion))
 }
 
@@ -186,27 +186,27 @@ async fn start_generation(client: &Client, mut signer: Signer, oldest: Generatio
 }
 
 async fn follow(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {
-    let answer = Response::get(client).await.map_err(poll_failed)?;
-    if options.no_wait { Ok(answer.report()) } else { wait(client, answer).await }
+    let response = Response::get(client).await.map_err(poll_failed)?;
+    if options.no_wait { Ok(response.report()) } else { wait(client, response).await }
 }
 
 fn poll_failed(error: anyhow::Error) -> anyhow::Error {
     error.context(format!("cannot read the progress, but {CONTINUES}"))
 }
 
-async fn wait(client: &Client, mut answer: Response) -> anyhow::Result<Report> {
+async fn wait(client: &Client, mut response: Response) -> anyhow::Result<Report> {
     let (mut line, start) = (ProgressLine::new(), Instant::now());
     let poll = async {
-        if answer.is_blocked() {
+        if response.is_blocked() {
             client.get(Endpoint::GetEncryption, &[("recheck", "true")]).await?;
         }
-        while answer.info.status.state.is_changing() {
-            if answer.is_blocked() && start.elapsed() > RECHECK_TIME {
+        while response.info.status.state.is_changing() {
+            if response.is_blocked() && start.elapsed() > RECHECK_TIME {
                 return Ok(Some("some data cannot be encrypted until you act: see the warnings".to_owned()));
             }
-            line.show(&one_line(&answer.info.status), false);
+            line.show(&one_line(&response.info.status), false);
             tokio::time::sleep(POLL_INTERVAL).await;
-            answer = Response::get(client).await.map_err(poll_failed)?;
+            response = Response::get(client).await.map_err(poll_failed)?;
         }
         anyhow::Ok(None)
     };
@@ -219,7 +219,7 @@ async fn wait(client: &Client, mut answer: Response) -> anyhow::Result<Report> {
         result = poll => result,
     };
     line.clear();
-    Ok(Report { refusal: refusal?, ..answer.report() })
+    Ok(Report { refusal: refusal?, ..response.report() })
 }
 
 fn with_advice(mut report: Report, is_conversion: bool) -> Report {

@@ -7,8 +7,8 @@ use clap::Args;
 use hayloft_proto::admin::{Endpoint, Event, EventKind, EventList};
 use serde_json::Value;
 
-/// Asked for at once.
-const PAGE: usize = 1000;
+/// The most events per request.
+const PAGE_SIZE: usize = 1000;
 
 /// Which events are shown, the newest last.
 #[derive(Args, Debug)]
@@ -22,16 +22,16 @@ pub struct EventOptions {
 }
 
 pub(super) async fn run(client: &Client, options: &EventOptions) -> anyhow::Result<Report> {
-    let wanted = options.with.to_lowercase();
+    let search = options.with.to_lowercase();
     let (mut found, mut before) = (EventList::default(), None::<String>);
     loop {
-        let limit = PAGE.min(if wanted.is_empty() { options.limit } else { PAGE }).to_string();
+        let limit = PAGE_SIZE.min(if search.is_empty() { options.limit } else { PAGE_SIZE }).to_string();
         let mut query = vec![("limit", limit.as_str())];
         query.extend(before.as_deref().map(|before| ("before", before)));
         let (_, page) = client.get_as::<EventList>(Endpoint::ListEvents, &query).await?;
         found
             .events
-            .extend(page.events.into_iter().filter(|event| sentence(event).to_lowercase().contains(&wanted)));
+            .extend(page.events.into_iter().filter(|event| sentence(event).to_lowercase().contains(&search)));
         before = page.next;
         if found.events.len() >= options.limit || before.is_none() {
             break;

@@ -75,7 +75,7 @@ pub(super) async fn get_layout(client: &Client) -> Parsed<ClusterLayout> {
     client.get_as(Endpoint::GetClusterLayout, &[]).await
 }
 
-/// The layout, and the ids that a prefix may mean.
+/// Fetches the layout and the status, which together list all known nodes.
 pub(super) async fn known_nodes(client: &Client) -> anyhow::Result<(ClusterLayout, ClusterStatus)> {
     let (_, layout) = get_layout(client).await?;
     Ok((layout, client.status().await?))
@@ -101,19 +101,19 @@ fn resolve_node(prefix: &str, known: &[NodeId]) -> anyhow::Result<NodeId> {
     }
 }
 
-/// The node of that machine name, or else of that host name, id or beginning of an id.
+/// Finds a node by machine name, or else by host name, id or id prefix.
 pub(super) fn find_node(
     text: &str,
     layout: &ClusterLayout,
     status: &ClusterStatus,
 ) -> anyhow::Result<NodeId> {
-    let by = |name: fn(&Node) -> Option<&str>| -> Vec<NodeId> {
+    let matching = |name: fn(&Node) -> Option<&str>| -> Vec<NodeId> {
         let is_named = |node: &&Node| name(node).is_some_and(|name| name.eq_ignore_ascii_case(text));
         status.nodes.iter().filter(is_named).map(|node| node.id).collect()
     };
-    let mut named = by(|node| node.machine.as_deref());
+    let mut named = matching(|node| node.machine.as_deref());
     if named.is_empty() {
-        named = by(|node| node.hostname.as_deref());
+        named = matching(|node| node.hostname.as_deref());
     }
     match named.as_slice() {
         [id] => return Ok(*id),
@@ -129,18 +129,18 @@ pub(super) fn find_node(
     resolve_node(text, &known)
 }
 
-/// Adds where to look, if nothing was found.
+/// Adds a hint about the `list` command to a "not found" error.
 fn with_advice(error: ClientError, kind: &str) -> anyhow::Error {
     if error.is_not_found() { anyhow::anyhow!("{error}: see `hayloft {kind} list`") } else { error.into() }
 }
 
-/// The key that `pattern` (an id, a name, or a part of one) means. `more`: further query parameters.
+/// Finds a key by its id or name, or by a part of either.
 pub(super) async fn find_key(
     client: &Client,
     pattern: &str,
-    more: &[(&str, &str)],
+    extra_query: &[(&str, &str)],
 ) -> anyhow::Result<(Value, KeyInfo)> {
-    let query = [&[("search", pattern)], more].concat();
+    let query = [&[("search", pattern)], extra_query].concat();
     client.get_as(Endpoint::GetKeyInfo, &query).await.map_err(|error| with_advice(error, "key"))
 }
 
@@ -158,12 +158,12 @@ pub(super) async fn find_exact_bucket(client: &Client, text: &str) -> anyhow::Re
     Ok((json, bucket))
 }
 
-/// The bucket that `name` (a global name, an id, or the start of an id) means.
+/// Finds a bucket by global alias, id or id prefix.
 pub(super) async fn find_bucket(client: &Client, name: &str) -> anyhow::Result<(Value, BucketInfo)> {
     search_bucket(client, name, "false").await
 }
 
-/// The same, with its effective access.
+/// As [`find_bucket`], but includes the bucket's effective access.
 pub(super) async fn find_bucket_access(client: &Client, name: &str) -> anyhow::Result<(Value, BucketInfo)> {
     search_bucket(client, name, "true").await
 }

@@ -1,6 +1,6 @@
 //! `hayloft import`: keys with their secrets, rights, names, quotas and websites of another store.
 //!
-//! First everything is read and made into a list of steps; without `--yes` that list is all that happens.
+//! The source is first read into a plan. Without `--yes`, the plan is only printed.
 //! No key gets more access than it had: what cannot be expressed here is left out and listed.
 
 mod garage;
@@ -14,7 +14,7 @@ use crate::client::Client;
 use clap::Subcommand;
 use hayloft_common::env::Env;
 use std::path::PathBuf;
-use steps::How;
+use steps::ImportOptions;
 
 /// Import keys, permissions and buckets. Without --yes, only show the plan, and what cannot be imported and why.
 #[derive(Subcommand, Debug)]
@@ -29,16 +29,16 @@ pub enum ImportCommand {
         #[arg(long, value_name = "NAME")]
         root_user: Option<String>,
         #[command(flatten)]
-        how: How,
+        import_options: ImportOptions,
     },
 }
 
 pub(super) async fn run(client: &Client, command: &ImportCommand) -> anyhow::Result<Report> {
-    let (plan, how) = match command {
-        ImportCommand::Garage(options) => (garage::plan(client, options).await?, &options.how),
-        ImportCommand::Minio { dir, root_user, how } => {
-            (minio::plan(dir, root_user.as_deref(), Env::real().wall_millis())?, how)
+    let (plan, import_options) = match command {
+        ImportCommand::Garage(options) => (garage::plan(client, options).await?, &options.import_options),
+        ImportCommand::Minio { dir, root_user, import_options } => {
+            (minio::plan(dir, root_user.as_deref(), Env::real().wall_millis())?, import_options)
         }
     };
-    steps::execute_plan(client, plan, how).await
+    steps::execute_plan(client, plan, import_options).await
 }

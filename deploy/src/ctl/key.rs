@@ -100,8 +100,9 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
             Ok(Report::new(json, show_list(&keys)))
         }
         KeyCommand::Info { key, show_secret } => {
-            let more = [("showSecretKey", if *show_secret { "true" } else { "false" }), ("access", "true")];
-            let (json, key) = find_key(client, key, &more).await?;
+            let extra_query =
+                [("showSecretKey", if *show_secret { "true" } else { "false" }), ("access", "true")];
+            let (json, key) = find_key(client, key, &extra_query).await?;
             Ok(Report::new(json, show_with_access(&key)))
         }
         KeyCommand::Create { name, allow_create_bucket, expires_in } => {
@@ -228,18 +229,18 @@ fn buckets(key: &KeyInfo) -> String {
     let mut table =
         Table::new(&["Rights", "Bucket", "Names", "Local names", "Properties", "Effective access"]);
     let effective = key.access.as_deref().unwrap_or_default();
-    let given = key.buckets.iter().map(|bucket| (bucket.id, &bucket.global_aliases));
+    let granted = key.buckets.iter().map(|bucket| (bucket.id, &bucket.global_aliases));
     let all: BTreeMap<_, _> =
-        given.chain(effective.iter().map(|bucket| (bucket.id, &bucket.global_aliases))).collect();
+        granted.chain(effective.iter().map(|bucket| (bucket.id, &bucket.global_aliases))).collect();
     let missing = || if key.access.is_none() { "unknown" } else { "" }.to_owned();
     for (id, names) in all {
-        let given = key.buckets.iter().find(|bucket| bucket.id == id);
+        let granted = key.buckets.iter().find(|bucket| bucket.id == id);
         let effective = effective.iter().find(|bucket| bucket.id == id);
         table.row([
-            rights(given.map(|bucket| bucket.permissions).unwrap_or_default()),
+            rights(granted.map(|bucket| bucket.permissions).unwrap_or_default()),
             id.to_string()[..16].to_owned(),
             names.join(", "),
-            given.map(|bucket| bucket.local_aliases.join(", ")).unwrap_or_default(),
+            granted.map(|bucket| bucket.local_aliases.join(", ")).unwrap_or_default(),
             effective.map_or_else(missing, |bucket| bucket.properties.labels.join(", ")),
             effective.map_or_else(missing, |bucket| bucket.access.summary.clone()),
         ]);

@@ -227,8 +227,8 @@ fn assignments(
         let was_witness = old.as_ref().is_some_and(|role| role.witness);
         let witness = assign.witness.is_some() || was_witness && !assign.no_witness;
         // The size of a spool says nothing about the capacity of a storage node.
-        let kept = old.as_ref().and_then(|role| role.capacity).filter(|_| witness == was_witness);
-        let capacity = assign.witness.or(assign.capacity).or(kept);
+        let old_capacity = old.as_ref().and_then(|role| role.capacity).filter(|_| witness == was_witness);
+        let capacity = assign.witness.or(assign.capacity).or(old_capacity);
         let zone = zone.with_context(|| format!("node {node} has no role yet: give its zone (-z)"))?;
         let of_disks = || status.nodes.iter().find(|known| known.id == *id).and_then(capacity_of_disks);
         let capacity = capacity.or_else(of_disks).with_context(|| {

@@ -78,7 +78,7 @@ fn update<'a>(
 ) -> anyhow::Result<UpdateClusterLayout> {
     let mut roles = Vec::new();
     for node in nodes {
-        let own = node.name().map_or_else(|| node.id.to_string()[..16].to_owned(), str::to_owned);
+        let node_name = node.name().map_or_else(|| node.id.to_string()[..16].to_owned(), str::to_owned);
         // A witness keeps its own zone and its spool, whatever the options say.
         if let Some(role) = node.staged_role.clone().filter(|role| role.witness) {
             roles.push(RoleChange::Assign { id: node.id, role });
@@ -88,9 +88,9 @@ fn update<'a>(
         let joined = node.staged_role.as_ref().filter(|_| node.machine.is_some());
         let capacity =
             options.capacity.or(joined.and_then(|role| role.capacity)).or_else(|| capacity_of_disks(node));
-        let capacity =
-            capacity.with_context(|| format!("node {own} reports no free disk space: give --capacity"))?;
-        let zone = options.zone.clone().or(joined.map(|role| role.zone.clone())).unwrap_or(own);
+        let capacity = capacity
+            .with_context(|| format!("node {node_name} reports no free disk space: give --capacity"))?;
+        let zone = options.zone.clone().or(joined.map(|role| role.zone.clone())).unwrap_or(node_name);
         let role = NodeRole { zone, capacity: Some(capacity), tags: vec![], witness: false };
         roles.push(RoleChange::Assign { id: node.id, role });
     }

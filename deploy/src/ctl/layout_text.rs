@@ -1,4 +1,4 @@
-//! How layouts are shown to people.
+//! Human-readable output for layouts.
 
 use super::report::fields;
 use super::table::{Table, shown};
@@ -14,7 +14,7 @@ fn redundancy(value: ZoneRedundancy) -> String {
     }
 }
 
-/// `had_coding` says whether coding that is off is worth a line.
+/// Erasure coding is listed as off only if it was on before (`had_coding`).
 fn parameter_fields(parameters: &LayoutParameters, had_coding: bool) -> Vec<(&'static str, String)> {
     let mut pairs = Vec::new();
     pairs.extend(parameters.replication_factor.map(|factor| ("Copies", factor.to_string())));

@@ -369,7 +369,7 @@ fn node_kind(bridge_only: bool, witness: bool) -> &'static str {
     }
 }
 
-fn runs(has_node: bool, node: &str, gateway: bool) -> String {
+fn services_text(has_node: bool, node: &str, gateway: bool) -> String {
     let node = has_node.then_some(node);
     node.into_iter().chain(gateway.then_some("gateway")).collect::<Vec<_>>().join(", ")
 }
@@ -391,7 +391,7 @@ fn show_roster(info: &RosterInfo) -> String {
         table.row([
             machine.name.clone(),
             machine.zone.clone(),
-            runs(machine.node.is_some(), kind, machine.gateway.is_some()),
+            services_text(machine.node.is_some(), kind, machine.gateway.is_some()),
             machine.node.or(machine.gateway).map(|key| key.short()).unwrap_or_default(),
             state.to_owned(),
         ]);
@@ -401,7 +401,7 @@ fn show_roster(info: &RosterInfo) -> String {
         table.row([
             invitation.name.clone(),
             invitation.zone.clone(),
-            runs(true, node_kind(invitation.bridge_only, invitation.witness), invitation.gateway),
+            services_text(true, node_kind(invitation.bridge_only, invitation.witness), invitation.gateway),
             invitation.id.short(),
             format!("{state} {}", short_date(&invitation.expires)),
         ]);

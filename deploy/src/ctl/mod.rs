@@ -1,6 +1,6 @@
 //! The operator's commands: parse, call the admin interface, print.
 //!
-//! Each command gives a [`Report`]: the gateway's answer as it came, and the same for people.
+//! Each command returns a [`Report`]: the gateway's unmodified response, and a human-readable version.
 
 mod apply;
 mod bucket;
@@ -48,7 +48,7 @@ use hayloft_common::config::{EnvVars, GatewayConfig, Secret, StorageConfig, read
 use hayloft_proto::admin::HealthStatus;
 use std::path::{Path, PathBuf};
 
-/// Where the admin interface is used when nothing says otherwise.
+/// The admin API's address if none is configured.
 const DEFAULT_URL: &str = "http://127.0.0.1:3903";
 /// Where the package keeps the admin token of the gateway at [`DEFAULT_URL`].
 const DEFAULT_TOKEN_FILE: &str = "/etc/hayloft/admin_token";
@@ -75,7 +75,7 @@ pub struct Connection {
     #[arg(long, global = true, value_name = "FILE")]
     pub cluster: Option<PathBuf>,
     /// Print JSON, in the format of the admin API
-    // A text and not a flag, as `dev` has an option of this name that takes a file.
+    // A string rather than a flag, because `dev` has an option of this name that takes a file.
     #[arg(long, global = true, num_args = 0, default_missing_value = "stdout")]
     pub json: Option<String>,
 }
@@ -87,7 +87,7 @@ impl Connection {
         self.ca_cert.clone().or(variable.map(PathBuf::from))
     }
 
-    /// A client for what the options say, then the cluster file, then the variables of the environment, then this machine's server.
+    /// Creates a client. The options take precedence, then the cluster file, the environment, and this machine's server.
     pub fn client(&self) -> anyhow::Result<Client> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let (url, token) = self.resolve(&variable)?;
@@ -113,7 +113,7 @@ impl Connection {
         Ok(client)
     }
 
-    /// Address and token. The environment comes last: an option of this very call must win.
+    /// Address and token. The environment comes last: a command-line option must override it.
     fn resolve(&self, env: EnvVars<'_>) -> anyhow::Result<(String, Option<Secret>)> {
         let cluster = self.cluster.as_deref().map(ClusterFile::read).transpose()?;
         let url = self
@@ -273,7 +273,6 @@ pub enum Command {
     Import(import::ImportCommand),
 }
 
-/// Runs a command.
 pub async fn run(client: &Client, command: &Command) -> anyhow::Result<Report> {
     match command {
         Command::Status if client.is_storage_node => {
@@ -325,7 +324,7 @@ pub struct Health {
 async fn health(client: &Client, options: &Health) -> anyhow::Result<Report> {
     // First, since it refreshes what `/health` answers. It fails on a storage node, and without a token.
     let details = client.cluster_health().await;
-    let (status, said) = client.health().await?;
+    let (status, body) = client.health().await?;
     let details = match details {
         Err(error) if options.strict && !matches!(error, ClientError::Shape { .. }) => {
             return Err(error.into());
@@ -334,18 +333,18 @@ async fn health(client: &Client, options: &Health) -> anyhow::Result<Report> {
     };
     let healthy = status.is_success();
     let json = serde_json::json!({
-        "healthy": healthy, "status": status.as_u16(), "says": said,
+        "healthy": healthy, "status": status.as_u16(), "says": body,
         "problems": details.as_ref().map(|health| &health.problems), "health": details,
     });
     let problems = details.as_ref().map(status::problems).unwrap_or_default();
-    let is_bad = !healthy
+    let should_fail = !healthy
         || options.strict && details.as_ref().is_some_and(|health| health.status != HealthStatus::Healthy);
     if options.quiet {
-        return Ok(Report { json, text: String::new(), refusal: is_bad.then(String::new) });
+        return Ok(Report { json, text: String::new(), refusal: should_fail.then(String::new) });
     }
-    let verdict = details.as_ref().map(status::verdict).or_else(|| healthy.then(|| said.clone()));
+    let verdict = details.as_ref().map(status::verdict).or_else(|| healthy.then(|| body.clone()));
     let text = verdict.map(|verdict| format!("{}\n", shown(&verdict))).unwrap_or_default() + &problems;
-    let refusal = is_bad.then(|| format!("{} answers {status}: {}", client.url(), shown(&said)));
+    let refusal = should_fail.then(|| format!("{} answers {status}: {}", client.url(), shown(&body)));
     Ok(Report { json, text, refusal })
 }
 

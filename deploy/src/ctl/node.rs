@@ -1,4 +1,4 @@
-//! `hayloft node`: what concerns one node. Replacing stages a node in another's place; forgetting drops one that is gone.
+//! `hayloft node`: replaces a storage node with another, or forgets one that is permanently down.
 
 use super::apply::{apply, parse_capacity};
 use super::find::{find_node, known_nodes, node_label, require_exact_node};

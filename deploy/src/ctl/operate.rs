@@ -1,4 +1,4 @@
-//! `hayloft repair`, `worker`, `block`, `meta`, `verify`: what concerns nodes from inside, on one of them or on all.
+//! `hayloft repair`, `worker`, `block`, `meta`, `verify`: maintenance commands that run on one storage node or on all.
 
 use super::find::{confirm, require_exact_node};
 use super::report::{Report, ago, span};
@@ -45,7 +45,7 @@ impl OnNodes {
 pub struct Repair {
     /// What to repair
     #[arg(value_enum)]
-    what: What,
+    what: RepairKind,
     /// For `scrub`: the action to take
     #[arg(value_enum, default_value_t = Scrub::Start)]
     scrub: Scrub,
@@ -55,7 +55,7 @@ pub struct Repair {
 
 /// What to repair.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum RepairKind {
     /// Synchronize metadata with all replicas now, and fetch missing rows
     Tables,
     /// Compare references with stored blocks: fetch missing blocks, release unreferenced ones
@@ -217,8 +217,8 @@ async fn change<T: DeserializeOwned>(
 }
 
 /// Says on which nodes `what` was done; empty if there are none.
-fn done_on<T>(what: &str, answers: &PerNode<T>) -> String {
-    let nodes: Vec<String> = answers.success.keys().map(NodeId::short).collect();
+fn done_on<T>(what: &str, responses: &PerNode<T>) -> String {
+    let nodes: Vec<String> = responses.success.keys().map(NodeId::short).collect();
     match nodes.len() {
         0 => String::new(),
         1 => format!("{what} on node {}.\n", nodes[0]),
@@ -237,32 +237,33 @@ fn report(json: Value, text: String, errors: &BTreeMap<NodeId, String>) -> Repor
 
 pub(super) async fn repair(client: &Client, repair: &Repair) -> anyhow::Result<Report> {
     anyhow::ensure!(
-        repair.what == What::Scrub || repair.scrub == Scrub::Start,
+        repair.what == RepairKind::Scrub || repair.scrub == Scrub::Start,
         "only `scrub` can be paused, resumed or cancelled"
     );
     let repair_type = match (repair.what, repair.scrub) {
-        (What::Tables, _) => RepairType::Tables,
-        (What::Blocks, _) => RepairType::Blocks,
-        (What::Refs, _) => RepairType::BlockRefs,
-        (What::Counters, _) => RepairType::Counters,
-        (What::Rebalance, _) => RepairType::Rebalance,
-        (What::Compact, _) => RepairType::Compact,
-        (What::Scrub, Scrub::Start) => RepairType::Scrub(ScrubCommand::Start),
-        (What::Scrub, Scrub::Pause) => RepairType::Scrub(ScrubCommand::Pause),
-        (What::Scrub, Scrub::Resume) => RepairType::Scrub(ScrubCommand::Resume),
-        (What::Scrub, Scrub::Cancel) => RepairType::Scrub(ScrubCommand::Cancel),
+        (RepairKind::Tables, _) => RepairType::Tables,
+        (RepairKind::Blocks, _) => RepairType::Blocks,
+        (RepairKind::Refs, _) => RepairType::BlockRefs,
+        (RepairKind::Counters, _) => RepairType::Counters,
+        (RepairKind::Rebalance, _) => RepairType::Rebalance,
+        (RepairKind::Compact, _) => RepairType::Compact,
+        (RepairKind::Scrub, Scrub::Start) => RepairType::Scrub(ScrubCommand::Start),
+        (RepairKind::Scrub, Scrub::Pause) => RepairType::Scrub(ScrubCommand::Pause),
+        (RepairKind::Scrub, Scrub::Resume) => RepairType::Scrub(ScrubCommand::Resume),
+        (RepairKind::Scrub, Scrub::Cancel) => RepairType::Scrub(ScrubCommand::Cancel),
     };
     let request = LaunchRepairOperation { repair_type };
-    let (json, answers) = change::<()>(client, Endpoint::LaunchRepairOperation, &repair.on, &request).await?;
+    let (json, responses) =
+        change::<()>(client, Endpoint::LaunchRepairOperation, &repair.on, &request).await?;
     let what = match repair.scrub {
         Scrub::Start => "Started",
         Scrub::Pause => "Paused",
         Scrub::Resume => "Resumed",
         Scrub::Cancel => "Cancelled",
     };
-    let advice = if answers.success.is_empty() { "" } else { "See `hayloft worker list` for progress.\n" };
-    let text = done_on(what, &answers) + advice;
-    Ok(report(json, text, &answers.error))
+    let advice = if responses.success.is_empty() { "" } else { "See `hayloft worker list` for progress.\n" };
+    let text = done_on(what, &responses) + advice;
+    Ok(report(json, text, &responses.error))
 }
 
 pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::Result<Report> {
@@ -280,8 +281,8 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
         WorkerCommand::Info { name, on } => {
             let request = ListWorkersRequest::default();
             let (json, list) = client.post_as(Endpoint::ListWorkers, &on.query(), &request).await?;
-            let named = workers_by_host(&list).filter(|(_, worker)| worker.name == *name);
-            let text: String = named.map(|(host, worker)| details(&host, worker)).collect();
+            let matching = workers_by_host(&list).filter(|(_, worker)| worker.name == *name);
+            let text: String = matching.map(|(host, worker)| details(&host, worker)).collect();
             anyhow::ensure!(
                 !text.is_empty(),
                 "no node that was asked has a worker `{name}`: see `hayloft worker list`"
@@ -290,17 +291,17 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
         }
         WorkerCommand::Get { variable, on } => {
             let request = GetWorkerVariable { variable: variable.clone() };
-            let (json, answers) = post(client, Endpoint::GetWorkerVariable, on, &request).await?;
-            Ok(report(json, variables(&answers), &answers.error))
+            let (json, responses) = post(client, Endpoint::GetWorkerVariable, on, &request).await?;
+            Ok(report(json, variables(&responses), &responses.error))
         }
         WorkerCommand::Set { variable, value, on } => {
             let request = SetWorkerVariable { variable: variable.clone(), value: value.clone() };
-            let (json, mut answers) =
+            let (json, mut responses) =
                 change::<BTreeMap<String, String>>(client, Endpoint::SetWorkerVariable, on, &request).await?;
-            for values in answers.success.values_mut() {
+            for values in responses.success.values_mut() {
                 values.retain(|name, _| name == variable);
             }
-            Ok(report(json, variables(&answers), &answers.error))
+            Ok(report(json, variables(&responses), &responses.error))
         }
     }
 }
@@ -358,9 +359,9 @@ fn details(node: &str, worker: &Worker) -> String {
     text
 }
 
-fn variables(answers: &PerNode<BTreeMap<String, String>>) -> String {
+fn variables(responses: &PerNode<BTreeMap<String, String>>) -> String {
     let mut table = Table::new(&["Node", "Variable", "Value"]);
-    for (node, values) in &answers.success {
+    for (node, values) in &responses.success {
         for (name, value) in values {
             table.row([node.short(), name.clone(), value.clone()]);
         }
@@ -371,10 +372,10 @@ fn variables(answers: &PerNode<BTreeMap<String, String>>) -> String {
 pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Result<Report> {
     match command {
         BlockCommand::Errors { on } => {
-            let (json, answers) = get::<Vec<BlockError>>(client, Endpoint::ListBlockErrors, on).await?;
+            let (json, responses) = get::<Vec<BlockError>>(client, Endpoint::ListBlockErrors, on).await?;
             let mut table =
                 Table::new(&["Node", "Block", ">References", ">Errors", "Last try", ">Next try", "Error"]);
-            for (node, errors) in &answers.success {
+            for (node, errors) in &responses.success {
                 for error in errors {
                     table.row([
                         node.short(),
@@ -388,20 +389,22 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
                 }
             }
             let text = table.or_if_empty("No blocks have resync errors.\n");
-            Ok(report(json, text, &answers.error))
+            Ok(report(json, text, &responses.error))
         }
         BlockCommand::Info { hash, on } => {
             let request = GetBlockInfo { block_hash: *hash };
-            let (json, answers) = post::<BlockDetails>(client, Endpoint::GetBlockInfo, on, &request).await?;
+            let (json, responses) =
+                post::<BlockDetails>(client, Endpoint::GetBlockInfo, on, &request).await?;
             let text =
-                answers.success.iter().map(|(node, info)| block_details(&node.short(), info)).collect();
-            Ok(report(json, text, &answers.error))
+                responses.success.iter().map(|(node, info)| block_details(&node.short(), info)).collect();
+            Ok(report(json, text, &responses.error))
         }
         BlockCommand::Retry { all, hashes, on } => {
             let request = RetryBlockResync { all: *all, block_hashes: hashes.clone() };
-            let (json, answers) = change::<Retried>(client, Endpoint::RetryBlockResync, on, &request).await?;
-            let count: u64 = answers.success.values().map(|retried| retried.count).sum();
-            Ok(report(json, done_on(&format!("Retrying {count} blocks"), &answers), &answers.error))
+            let (json, responses) =
+                change::<Retried>(client, Endpoint::RetryBlockResync, on, &request).await?;
+            let count: u64 = responses.success.values().map(|retried| retried.count).sum();
+            Ok(report(json, done_on(&format!("Retrying {count} blocks"), &responses), &responses.error))
         }
         BlockCommand::Purge { hashes, yes } => {
             if !yes {
@@ -428,13 +431,13 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
 /// What a purge would delete, as the end of "this would".
 async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<String> {
     let buckets = bucket_names(client).await;
-    let (mut keys, mut silent) = (BTreeSet::new(), absent_nodes(client).await);
+    let (mut keys, mut unreachable) = (BTreeSet::new(), absent_nodes(client).await);
     for hash in hashes {
         let request = GetBlockInfo { block_hash: *hash };
-        let answers: PerNode<BlockDetails> = client.post_as(Endpoint::GetBlockInfo, &[], &request).await?.1;
-        silent.extend(answers.error.keys().map(NodeId::short));
+        let responses: PerNode<BlockDetails> = client.post_as(Endpoint::GetBlockInfo, &[], &request).await?.1;
+        unreachable.extend(responses.error.keys().map(NodeId::short));
         for version in
-            answers.success.into_values().flat_map(|info| info.versions).filter(|one| !one.ref_deleted)
+            responses.success.into_values().flat_map(|info| info.versions).filter(|one| !one.ref_deleted)
         {
             let (BlockOwner::Object { bucket, key, .. }
             | BlockOwner::Converted { bucket, key, .. }
@@ -446,13 +449,13 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
     let list = |names: BTreeSet<String>| {
         if names.is_empty() { "none".to_owned() } else { Vec::from_iter(names).join(", ") }
     };
-    let doubt = if silent.is_empty() {
+    let caveat = if unreachable.is_empty() {
         String::new()
     } else {
-        format!(", although nodes that are down or split off may have the blocks ({})", list(silent))
+        format!(", although nodes that are down or split off may have the blocks ({})", list(unreachable))
     };
     Ok(format!(
-        "delete every object that needs one of {} blocks ({}), or acknowledge its loss if a lock or snapshot keeps it{doubt}",
+        "delete every object that needs one of {} blocks ({}), or acknowledge its loss if a lock or snapshot keeps it{caveat}",
         hashes.len(),
         list(keys)
     ))
@@ -479,12 +482,12 @@ async fn bucket_names(client: &Client) -> BTreeMap<String, String> {
 fn block_details(node: &str, info: &BlockDetails) -> String {
     let part =
         info.fragment.map(|index| format!("fragment ({}), ", Share::Fragment(index))).unwrap_or_default();
-    let place = match &info.disk {
+    let location = match &info.disk {
         Some(disk) if info.readable => format!("{part}{} bytes on {disk}", info.stored_bytes),
         Some(disk) => format!("{part}{} bytes on {disk}, which cannot be read", info.stored_bytes),
         None => "no copy".into(),
     };
-    let mut text = format!("{node}: {place}; {} live references\n", info.refcount);
+    let mut text = format!("{node}: {location}; {} live references\n", info.refcount);
     for version in &info.versions {
         let deleted = if version.ref_deleted { " (deleted)" } else { "" };
         let owner = match &version.owner {
@@ -527,16 +530,21 @@ pub(super) async fn meta(client: &Client, command: &MetaCommand) -> anyhow::Resu
                 return Ok(trust_preview(client, node, &on).await);
             }
             let request = LaunchRepairOperation { repair_type: RepairType::TrustLost };
-            let (json, answers) =
+            let (json, responses) =
                 change::<()>(client, Endpoint::LaunchRepairOperation, &on, &request).await?;
-            return Ok(report(json, done_on("Metadata marked as complete", &answers), &answers.error));
+            return Ok(report(json, done_on("Metadata marked as complete", &responses), &responses.error));
         }
     };
-    let (json, answers) =
+    let (json, responses) =
         change::<Snapshot>(client, Endpoint::CreateMetadataSnapshot, on, &serde_json::json!({})).await?;
     let mut table = Table::new(&["Node", "Snapshot", ">Size", ">Entries"]);
-    for (node, taken) in &answers.success {
-        table.row([node.short(), taken.path.clone(), human_size(taken.bytes), taken.entries.to_string()]);
+    for (node, snapshot) in &responses.success {
+        table.row([
+            node.short(),
+            snapshot.path.clone(),
+            human_size(snapshot.bytes),
+            snapshot.entries.to_string(),
+        ]);
     }
-    Ok(report(json, table.to_string(), &answers.error))
+    Ok(report(json, table.to_string(), &responses.error))
 }

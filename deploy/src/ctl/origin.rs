@@ -17,11 +17,11 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Differences that are printed; `--json` has all.
+/// The most differences that are printed. `--json` lists all of them.
 const MAX_LISTED: usize = 50;
 /// Rounds that may send the same version of an object before the export gives up.
 const MAX_RESENDS: usize = 3;
-/// Between two rounds of `export --follow` that found nothing to do, in a cluster that has no change feed yet.
+/// The pause after a round of `export --follow` that found no changes, in a cluster that has no change feed yet.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Migrate a bucket from another S3 store while it is in use.
@@ -245,9 +245,9 @@ fn abridged(heading: &str, mut all: impl Iterator<Item = String>) -> String {
 }
 
 /// The section that lists differences, and their number.
-fn differences(missing: &[String], place: &str, different: &[String]) -> (String, usize) {
+fn differences(missing: &[String], location: &str, different: &[String]) -> (String, usize) {
     let lines =
-        missing.iter().map(|key| format!("{key}: is missing {place}")).chain(different.iter().cloned());
+        missing.iter().map(|key| format!("{key}: is missing {location}")).chain(different.iter().cloned());
     (abridged("Differences", lines), missing.len() + different.len())
 }
 
@@ -394,14 +394,14 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
         changes_after: None,
     };
     let mut exporter = Exporter { client: client.without_timeout(), request, warnings: BTreeSet::new() };
-    let (mut sum, mut previous, mut repeats) = (ExportedObjects::default(), None, 0);
+    let (mut total, mut previous, mut repeats) = (ExportedObjects::default(), None, 0);
     loop {
         let round = exporter.round().await?;
         let is_equal = round.copied + round.deleted == 0;
-        sum.copied += round.copied;
-        sum.bytes += round.bytes;
-        sum.deleted += round.deleted;
-        sum.same = round.same;
+        total.copied += round.copied;
+        total.bytes += round.bytes;
+        total.deleted += round.deleted;
+        total.same = round.same;
         if !options.yes || is_equal && !options.follow {
             break;
         }
@@ -422,12 +422,12 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-    let mut text = line(&sum, options.yes) + &section("Warnings", &exporter.warnings);
-    sum.warnings.extend(exporter.warnings);
+    let mut text = line(&total, options.yes) + &section("Warnings", &exporter.warnings);
+    total.warnings.extend(exporter.warnings);
     if !options.yes {
         text += "Nothing is done yet: repeat the command with --yes to do it.\n";
     }
-    Ok(Report::new(json!(sum), text))
+    Ok(Report::new(json!(total), text))
 }
 
 fn line(done: &ExportedObjects, is_done: bool) -> String {

@@ -71,7 +71,6 @@ pub struct Options {
     disk_speed: Option<u64>,
 }
 
-/// Runs the command.
 pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<Report> {
     let (sites, off_site, current) = if options.home.is_empty() {
         let cluster = cluster_plan(connection)

@@ -1,4 +1,4 @@
-//! How a change of the layout goes on: `hayloft layout history`, `hayloft layout wait`, a line of `hayloft status`.
+//! The progress of a layout change: `hayloft layout history`, `hayloft layout wait`, a line of `hayloft status`.
 
 use super::report::{ProgressLine, Report, ago, fields};
 use super::table::Table;
@@ -11,13 +11,13 @@ use std::fmt::Write as _;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two looks.
+/// The interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Before that, a rate says nothing.
+/// The minimum measuring time before the remaining time is estimated.
 const RATE_AFTER: Duration = Duration::from_secs(5);
 /// Width of the bar, in characters.
 const BAR_WIDTH: u64 = 20;
-/// How many nodes a line names.
+/// The most nodes that the progress line lists by name.
 const MAX_LISTED: usize = 3;
 
 pub(super) async fn get_history(client: &Client) -> Parsed<ClusterLayoutHistory> {
@@ -32,7 +32,7 @@ pub(super) async fn history(client: &Client) -> anyhow::Result<Report> {
 /// Follows the change under way, and those queued behind it, to the end; fails when `timeout` has passed.
 pub(super) async fn wait(client: &Client, timeout: Option<Duration>) -> anyhow::Result<Report> {
     let start = Instant::now();
-    let mut display = Display::new();
+    let mut display = ProgressDisplay::new();
     loop {
         let (json, history) = get_history(client).await?;
         if is_settled(&history) {
@@ -57,7 +57,7 @@ fn is_settled(history: &ClusterLayoutHistory) -> bool {
     history.phase == LayoutPhase::Stable && history.queued.is_empty()
 }
 
-/// Partitions that nodes have to look through in this change, and how many are done.
+/// The number of partitions synced so far in this change, and the total to sync.
 fn partitions(history: &ClusterLayoutHistory) -> (u64, u64) {
     let total: u64 = history.nodes.iter().map(|node| node.partitions_to_sync as u64).sum();
     let left: u64 = history.nodes.iter().map(left).sum();
@@ -153,7 +153,6 @@ pub(super) fn one_line(history: &ClusterLayoutHistory) -> Option<String> {
     Some(line)
 }
 
-/// Everything.
 fn show(history: &ClusterLayoutHistory) -> String {
     let mut table = Table::new(&[">Version", "State", ">Copies", ">Nodes", "IDs"]);
     for version in history.versions.iter().chain(&history.queued) {
@@ -208,21 +207,21 @@ fn bar(done: u64, total: u64) -> String {
     format!("[{}{}] {}%", "#".repeat(full), ".".repeat(BAR_WIDTH as usize - full), share(100))
 }
 
-/// Time that is left if the rest goes as fast as what was done in `passed`. None below a second: the change then waits for
+/// Estimates the remaining time from the rate during `elapsed`. None below a second: the change then waits for
 /// something that this count does not measure.
-fn time_left(done_then: u64, done: u64, total: u64, passed: Duration) -> Option<Duration> {
-    let since = done.checked_sub(done_then).filter(|since| *since > 0)?;
-    if passed < RATE_AFTER {
+fn time_left(done_at_start: u64, done: u64, total: u64, elapsed: Duration) -> Option<Duration> {
+    let since = done.checked_sub(done_at_start).filter(|since| *since > 0)?;
+    if elapsed < RATE_AFTER {
         return None;
     }
     let left = total.saturating_sub(done) as f64;
-    Duration::try_from_secs_f64(passed.as_secs_f64() / since as f64 * left)
+    Duration::try_from_secs_f64(elapsed.as_secs_f64() / since as f64 * left)
         .ok()
         .filter(|time| time.as_secs() > 0)
 }
 
 /// Shows the progress, with an estimate of the time that is left.
-struct Display {
+struct ProgressDisplay {
     line: ProgressLine,
     /// Epoch, time and partitions done when the present phase was first seen.
     start: Option<(u64, Instant, u64)>,
@@ -230,16 +229,16 @@ struct Display {
     peak_blocks: (u64, Instant),
 }
 
-impl Display {
+impl ProgressDisplay {
     fn new() -> Self {
         Self { line: ProgressLine::new(), start: None, peak_blocks: (0, Instant::now()) }
     }
 
     fn show(&mut self, history: &ClusterLayoutHistory) {
         let (done, total) = partitions(history);
-        let fresh = self.start.is_none_or(|(epoch, _, _)| epoch != history.epoch);
-        let (_, since, done_then) = match self.start {
-            Some(start) if !fresh => start,
+        let is_new_phase = self.start.is_none_or(|(epoch, _, _)| epoch != history.epoch);
+        let (_, since, done_at_start) = match self.start {
+            Some(start) if !is_new_phase => start,
             _ => *self.start.insert((history.epoch, Instant::now(), done)),
         };
         let mut line = String::new();
@@ -248,18 +247,18 @@ impl Display {
         }
         line += &one_line(history).unwrap_or_default();
         let blocks = blocks_left(history);
-        if fresh || blocks > self.peak_blocks.0 {
+        if is_new_phase || blocks > self.peak_blocks.0 {
             self.peak_blocks = (blocks, Instant::now());
         }
-        let (most, most_at) = self.peak_blocks;
-        let for_rows = time_left(done_then, done, total, since.elapsed());
-        let for_blocks = time_left(0, most - blocks, most, most_at.elapsed());
+        let (peak, peak_at) = self.peak_blocks;
+        let for_rows = time_left(done_at_start, done, total, since.elapsed());
+        let for_blocks = time_left(0, peak - blocks, peak, peak_at.elapsed());
         if history.nodes.iter().any(|node| node.waited_for && !node.is_up) {
             line += "; a node is down: the change continues after a minute, unless a quorum needs that node";
         } else if let Some(left) = for_rows.max(for_blocks) {
             let _ = write!(line, "; about {} left", human_duration(left));
         }
-        self.line.show(&line, fresh);
+        self.line.show(&line, is_new_phase);
     }
 }
 
@@ -344,13 +343,13 @@ mod tests {
     fn bars_and_estimates_follow_what_is_done() {
         assert_eq!(bar(0, 0), "[####################] 100%");
         assert_eq!(bar(1, 4), "[#####...............] 25%");
-        let passed = Duration::from_secs(10);
-        assert_eq!(time_left(10, 10, 100, passed), None);
+        let elapsed = Duration::from_secs(10);
+        assert_eq!(time_left(10, 10, 100, elapsed), None);
         assert_eq!(time_left(10, 20, 100, Duration::from_secs(1)), None);
-        assert_eq!(time_left(10, 20, 100, passed), Some(Duration::from_secs(80)));
-        assert_eq!(time_left(10, 100, 100, passed), None, "never \"0 s left\" while the change goes on");
-        assert_eq!(time_left(0, 999, 1000, passed), None);
-        assert_eq!(time_left(30, 20, 100, passed), None, "a new version began");
+        assert_eq!(time_left(10, 20, 100, elapsed), Some(Duration::from_secs(80)));
+        assert_eq!(time_left(10, 100, 100, elapsed), None, "never \"0 s left\" while the change goes on");
+        assert_eq!(time_left(0, 999, 1000, elapsed), None);
+        assert_eq!(time_left(30, 20, 100, elapsed), None, "a new version began");
         assert_eq!(human_duration(Duration::from_secs(150)), "2 min");
     }
 }

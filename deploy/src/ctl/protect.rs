@@ -1,4 +1,4 @@
-//! Buckets for backups, and the way back: `hayloft bucket create --protect`, `hayloft bucket restore`.
+//! Protected buckets for backups, and point-in-time restore: `hayloft bucket create --protect`, `hayloft bucket restore`.
 
 use super::find::{bucket_label, find_exact_bucket};
 use super::key::lifetime;
@@ -39,7 +39,7 @@ pub(super) fn days(text: &str) -> Result<u32, String> {
         .ok_or_else(|| "it must be whole days, such as 30d or 4w".to_owned())
 }
 
-/// What makes a bucket one in which `days` are left to take back whatever its keys do.
+/// The settings under which any change by the bucket's keys can be undone for `days` days.
 fn protection(name: &str, days: u32) -> Result<[(&'static str, Value); 4], serde_json::Error> {
     let policy = json!({"Version": "2012-10-17", "Statement": [{
         "Sid": "HayloftProtect",
@@ -96,7 +96,7 @@ pub(super) async fn protect(
 ) -> anyhow::Result<Report> {
     let id = bucket.id.to_string();
     if let Err(error) = set_up(client, name, bucket.id, days).await {
-        // Nobody is to take it for a protected one.
+        // Delete the bucket, so that it is not mistaken for a protected one.
         client.post(Endpoint::DeleteBucket, &[("id", &id)], &json!({})).await.with_context(|| {
             format!("bucket {name} is not protected ({error:#}) and could not be deleted again")
         })?;
@@ -138,23 +138,23 @@ pub(super) async fn restore(client: &Client, options: &RestoreOptions) -> anyhow
         dry_run: !options.yes,
         after: None,
     };
-    let mut sum = RestoredObjects::default();
+    let mut total = RestoredObjects::default();
     loop {
-        let (_, done) = client.post_as::<RestoredObjects>(Endpoint::RestoreObjects, &[], &request).await?;
-        sum.restored += done.restored;
-        sum.removed += done.removed;
-        sum.still_deleted = sum.still_deleted.into_iter().chain(done.still_deleted).reduce(|a, b| {
+        let (_, page) = client.post_as::<RestoredObjects>(Endpoint::RestoreObjects, &[], &request).await?;
+        total.restored += page.restored;
+        total.removed += page.removed;
+        total.still_deleted = total.still_deleted.into_iter().chain(page.still_deleted).reduce(|a, b| {
             DeletedObjects { count: a.count + b.count, first: a.first.min(b.first), last: a.last.max(b.last) }
         });
         // A relative time would move from page to page.
-        request.at = done.at.clone().unwrap_or(request.at);
-        sum.at = done.at;
-        request.after = done.next;
+        request.at = page.at.clone().unwrap_or(request.at);
+        total.at = page.at;
+        request.after = page.next;
         if request.after.is_none() {
             break;
         }
     }
-    let (restored, removed) = (sum.restored, sum.removed);
+    let (restored, removed) = (total.restored, total.removed);
     let outcome = match (options.yes, restored + removed) {
         (_, 0) => "Nothing to restore: 0 objects would change.\n".to_owned(),
         (true, _) => format!("Restored {restored} objects and deleted {removed} newer ones.\n"),
@@ -163,19 +163,19 @@ pub(super) async fn restore(client: &Client, options: &RestoreOptions) -> anyhow
              Nothing was changed: repeat the command with --yes to do it.\n"
         ),
     };
-    let text = format!("Bucket {}\n{outcome}{}", bucket_label(&bucket), restore_hints(&bucket, &sum));
-    Ok(Report::new(serde_json::to_value(sum)?, text))
+    let text = format!("Bucket {}\n{outcome}{}", bucket_label(&bucket), restore_hints(&bucket, &total));
+    Ok(Report::new(serde_json::to_value(total)?, text))
 }
 
 /// Explains a restore that finds less than the operator probably expects.
-fn restore_hints(bucket: &BucketInfo, sum: &RestoredObjects) -> String {
-    let Some(at) = &sum.at else { return String::new() };
+fn restore_hints(bucket: &BucketInfo, total: &RestoredObjects) -> String {
+    let Some(at) = &total.at else { return String::new() };
     let mut text = String::new();
     if read_iso(at) < read_iso(&bucket.created) {
         text = format!("The bucket was created at {}, after the requested time {at}.\n", bucket.created);
     }
-    let Some(DeletedObjects { count, first, last }) = &sum.still_deleted else { return text };
-    if sum.restored > 0 && last <= at {
+    let Some(DeletedObjects { count, first, last }) = &total.still_deleted else { return text };
+    if total.restored > 0 && last <= at {
         return text;
     }
     let before = write_iso(read_iso(first).unwrap_or_default().saturating_sub(1));

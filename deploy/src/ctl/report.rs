@@ -1,4 +1,4 @@
-//! What commands give back, and how they show it.
+//! The result type of commands, and shared output helpers.
 
 use super::table::shown;
 use hayloft_common::config::size::human_duration;
@@ -9,21 +9,21 @@ use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often a log that is no terminal gets a line of progress.
+/// The interval between progress lines when standard error is not a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Follows output in which a gateway of release 0.2 or older left out the effective access.
 pub(super) const UNKNOWN_ACCESS: &str = "\nProperties (such as public or protected) and effective access are unknown: the gateway is too old to report them. \
     Upgrade it to see them.\n";
 
-/// What a command found or did.
+/// The output of a command.
 #[derive(Debug)]
 pub struct Report {
-    /// The gateway's answer.
+    /// The gateway's response, printed with `--json`.
     pub json: Value,
-    /// The same for people.
+    /// The human-readable output.
     pub text: String,
-    /// Set if nothing was done: what to do instead. The command then fails.
+    /// An error message. If it is set, the command exits with a failure.
     pub refusal: Option<String>,
 }
 
@@ -38,7 +38,7 @@ pub(super) fn warn(text: &str) {
     eprintln!("hayloft: warning: {}", shown(text));
 }
 
-/// Shows progress on standard error: one line rewritten on a terminal, a line now and then elsewhere.
+/// Shows progress on standard error: one line rewritten on a terminal, or periodic lines otherwise.
 pub(super) struct ProgressLine {
     pub(super) is_terminal: bool,
     shown_at: Option<Instant>,
@@ -100,7 +100,7 @@ pub(super) fn show_steps(steps: &[NextStep]) -> String {
     text
 }
 
-/// `R`, `W` and `O` for the rights that are there.
+/// Formats read, write and owner permissions as `RWO`, with `-` for each one that is missing.
 pub(super) fn rights(permissions: hayloft_proto::admin::BucketPermissions) -> String {
     let flags = [(permissions.read, 'R'), (permissions.write, 'W'), (permissions.owner, 'O')];
     flags.iter().map(|(set, letter)| if *set { *letter } else { '-' }).collect()

@@ -1,4 +1,4 @@
-//! `hayloft bucket snapshot`: names for moments of a bucket.
+//! `hayloft bucket snapshot`: manages named points in time of a versioned bucket.
 
 use super::bucket_text::stored;
 use super::find::{bucket_label, confirm, find_bucket, find_exact_bucket};
@@ -88,9 +88,9 @@ pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::R
         (Some(SnapshotCommand::Drop { bucket, name, yes }), _) => {
             let (_, info) = find_exact_bucket(client, bucket).await?;
             let bucket = bucket_label(&info);
-            let kept: Snapshots = stored(&info)?.unwrap_or_default();
+            let setting: Snapshots = stored(&info)?.unwrap_or_default();
             // A confirmed drop is left to the gateway, whose answer scripts rely on.
-            if !yes && kept.named(name).is_none() {
+            if !yes && setting.named(name).is_none() {
                 anyhow::bail!("bucket {bucket} has no snapshot {name:?}: see `hayloft bucket snapshot list`");
             }
             let loss = "after which lifecycle rules and clients can permanently delete the versions that only it retains";
@@ -115,15 +115,15 @@ pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::R
     }
 }
 
-fn show(kept: &Snapshots) -> String {
-    let text = match kept.schedule {
+fn show(setting: &Snapshots) -> String {
+    let text = match setting.schedule {
         Some(Schedule { every_hours, keep }) => {
             format!("Schedule: a snapshot every {every_hours} hours; the newest {keep} are kept.\n")
         }
         None => String::new(),
     };
     let mut table = Table::new(&["Name", "Time"]);
-    for snapshot in &kept.snapshots {
+    for snapshot in &setting.snapshots {
         table.row([snapshot.name.clone(), snapshot.at.clone()]);
     }
     text + &table.or_if_empty("There are no snapshots.\n")

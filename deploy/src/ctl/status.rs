@@ -81,24 +81,24 @@ fn nodes(status: &ClusterStatus, health: &ClusterHealth) -> String {
     table.or_if_empty("No storage node is known yet.\n")
 }
 
-/// Who is reached through whom; nothing if every connection is direct.
+/// The table of bridged and reversed connections. Empty if every connection is direct.
 fn routes(status: &ClusterStatus) -> String {
     let name = |id: NodeId| {
         status.nodes.iter().find(|node| node.id == id).and_then(Node::name).map_or(id.short(), str::to_owned)
     };
     let mut callers: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
     for route in &status.routes {
-        let how = if route.from == Some(route.via) {
+        let description = if route.from == Some(route.via) {
             "reversed: it dials the caller".to_owned()
         } else {
             format!("through {}", name(route.via))
         };
         let caller = route.from.map_or("this gateway".into(), name);
-        callers.entry((name(route.to), how)).or_default().push(caller);
+        callers.entry((name(route.to), description)).or_default().push(caller);
     }
     let mut table = Table::new(&["Node", "Reached from", "Route"]);
-    for ((to, how), from) in callers {
-        table.row([to, from.join(", "), how]);
+    for ((to, description), from) in callers {
+        table.row([to, from.join(", "), description]);
     }
     if table.is_empty() { String::new() } else { format!("\n{table}") }
 }

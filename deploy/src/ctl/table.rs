@@ -1,40 +1,45 @@
-//! Text and aligned columns for people.
+//! Terminal output: aligned tables, escaping of untrusted text, and shell quoting.
 
 use std::borrow::Cow;
 
-/// Text of others as a terminal may get it: what would move the cursor, or turn the direction of writing, is spelled out.
+/// Escapes untrusted text, such as an object key, for printing on a terminal.
+///
+/// Control characters could move the cursor, and Unicode bidirectional controls could reorder the line. Both are
+/// replaced by escape sequences such as `\n` and `\u{202e}`.
 pub fn shown(text: &str) -> Cow<'_, str> {
-    let acts = |c: char| {
+    let needs_escape = |c: char| {
         c.is_control()
             || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
-    if !text.contains(acts) {
+    if !text.contains(needs_escape) {
         return Cow::Borrowed(text);
     }
-    let spell = |c: char| if acts(c) { c.escape_default().to_string() } else { c.to_string() };
-    Cow::Owned(text.chars().map(spell).collect())
+    let escape = |c: char| if needs_escape(c) { c.escape_default().to_string() } else { c.to_string() };
+    Cow::Owned(text.chars().map(escape).collect())
 }
 
-/// One word of a line for a shell.
+/// Quotes `text` as a single argument for a POSIX shell.
 pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// Rows under a head; columns are as wide as their widest cell.
+/// A plain-text table with a header row. Each column is as wide as its widest cell.
 pub struct Table {
-    right: Vec<bool>,
+    /// One entry per column.
+    is_right_aligned: Vec<bool>,
+    /// The first row is the header.
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// A table with these columns; those whose head starts with `>` are aligned right.
-    pub fn new(head: &[&str]) -> Self {
-        let right = head.iter().map(|name| name.starts_with('>')).collect();
-        let names = head.iter().map(|name| name.trim_start_matches('>').to_owned()).collect();
-        Self { right, rows: vec![names] }
+    /// Creates a table with these column headers. A leading `>`, as in `">Size"`, right-aligns the column.
+    pub fn new(headers: &[&str]) -> Self {
+        let is_right_aligned = headers.iter().map(|name| name.starts_with('>')).collect();
+        let names = headers.iter().map(|name| name.trim_start_matches('>').to_owned()).collect();
+        Self { is_right_aligned, rows: vec![names] }
     }
 
-    /// Adds a row; missing cells are empty.
+    /// Adds a row, and escapes its cells with [`shown`]. Missing trailing cells are left blank.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         self.rows.push(cells.into_iter().map(|cell| shown(&cell).into_owned()).collect());
     }
@@ -44,24 +49,25 @@ impl Table {
         if self.is_empty() { message.to_owned() } else { self.to_string() }
     }
 
-    /// Whether there are no rows under the head.
+    /// Whether the table has only its header.
     pub fn is_empty(&self) -> bool {
         self.rows.len() == 1
     }
 }
 
 impl std::fmt::Display for Table {
-    /// One line for each row, each ended.
+    /// Writes one line per row, with two spaces between columns and no trailing spaces.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let width = |column: usize| {
             self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max()
         };
-        let widths: Vec<usize> = (0..self.right.len()).map(|column| width(column).unwrap_or(0)).collect();
+        let widths: Vec<usize> =
+            (0..self.is_right_aligned.len()).map(|column| width(column).unwrap_or(0)).collect();
         for row in &self.rows {
             let pad = |(column, &width): (usize, &usize)| {
                 let cell = row.get(column).map_or("", String::as_str);
                 let spaces = " ".repeat(width.saturating_sub(cell.chars().count()));
-                if self.right[column] { spaces + cell } else { format!("{cell}{spaces}") }
+                if self.is_right_aligned[column] { spaces + cell } else { format!("{cell}{spaces}") }
             };
             let cells: Vec<String> = widths.iter().enumerate().map(pad).collect();
             writeln!(f, "{}", cells.join("  ").trim_end())?;
@@ -75,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_wrote_stays_text() {
+    fn untrusted_text_is_escaped() {
         let mut table = Table::new(&["Name"]);
         table.row(["a\u{1b}[2J\nb\u{202e}".to_owned()]);
         assert_eq!(table.to_string(), "Name\na\\u{1b}[2J\\nb\\u{202e}\n");

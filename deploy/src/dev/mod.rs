@@ -113,7 +113,7 @@ fn describe(fleet: &Fleet, state: &State, ids: &[String], dir: &Path) -> anyhow:
     let first = gateways.first().context("the cluster has no gateway")?;
     let mut ids = ids.iter();
     let processes = state.nodes.iter().map(|node| Process {
-        role: node.role.word().to_owned(),
+        role: node.role.as_str().to_owned(),
         name: node.name.clone(),
         zone: node.zone.clone(),
         pid: fleet.pid(&node.name).unwrap_or(0),

@@ -18,7 +18,6 @@ use std::path::{Path, PathBuf};
 const FORMAT_SECRET: u32 = 1;
 /// The format for an encrypted cluster. Its fields are the same, but releases that cannot run such a cluster refuse it.
 const FORMAT_ENCRYPTED: u32 = 2;
-/// The region of a dev cluster.
 const REGION: &str = "hayloft";
 /// The bucket that is created at the first start.
 const BUCKET: &str = "dev";
@@ -36,7 +35,7 @@ pub(super) enum Role {
 }
 
 impl Role {
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Storage => "storage",
             Self::Gateway => "gateway",
@@ -53,13 +52,13 @@ pub(super) struct Node {
     /// The RPC port of a storage node, or the S3 port of a gateway.
     pub(super) port: u16,
     pub(super) admin_port: u16,
-    /// Gateway: for K2V. Directories made by earlier versions have none.
+    /// A gateway's K2V port. Directories made by earlier versions have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) k2v_port: Option<u16>,
     /// The port that a storage node advertises instead of its own. An external proxy must listen there and forward the traffic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) front: Option<u16>,
-    /// Storage: it runs, but has no role in the first layout.
+    /// A storage node that runs, but has no role in the first layout.
     #[serde(default)]
     pub(super) spare: bool,
 }
@@ -114,7 +113,7 @@ pub(super) struct State {
     pub(super) bucket: String,
     pub(super) nodes: Vec<Node>,
     pub(super) key: Option<Key>,
-    /// The bucket is there and the key may use it.
+    /// Whether the bucket has been created and the key granted access.
     pub(super) bucket_made: bool,
     #[serde(skip)]
     pub(super) admin_token: String,
@@ -158,11 +157,11 @@ impl State {
         for node in &state.nodes {
             let home = dir.join(&node.name);
             std::fs::create_dir_all(&home).with_context(|| format!("cannot create {}", home.display()))?;
-            let more = match node.role {
+            let extra_files = match node.role {
                 Role::Storage => &options.storage_toml,
                 Role::Gateway => &options.gateway_toml,
             };
-            write_if_missing(&node.config(dir), state.config_text(node, dir, more)?.as_bytes())?;
+            write_if_missing(&node.config(dir), state.config_text(node, dir, extra_files)?.as_bytes())?;
         }
         Ok(state)
     }
@@ -261,7 +260,7 @@ impl State {
     /// Rejects options that conflict with the directory's saved state.
     fn check_options(&self, options: &Options) -> anyhow::Result<()> {
         let s3_port = self.gateways().next().map_or(0, |node| usize::from(node.port));
-        for (name, asked, made) in [
+        for (name, requested, saved) in [
             ("--storage", options.storage, self.members().count()),
             ("--spares", options.spares, self.storage().count() - self.members().count()),
             ("--disks", options.disks, self.disks),
@@ -270,9 +269,9 @@ impl State {
             ("--replication", options.replication, self.replication),
             ("--s3-port", options.s3_port.map(usize::from), s3_port),
         ] {
-            if let Some(asked) = asked.filter(|asked| *asked != made) {
+            if let Some(requested) = requested.filter(|requested| *requested != saved) {
                 anyhow::bail!(
-                    "{name} is {asked}, but this directory was made with {made}: leave it out, or choose another --dir"
+                    "{name} is {requested}, but this directory was made with {saved}: leave it out, or choose another --dir"
                 );
             }
         }
@@ -307,8 +306,8 @@ impl State {
         Ok(())
     }
 
-    /// The configuration file of `node`, with the files `more` at its end.
-    fn config_text(&self, node: &Node, dir: &Path, more: &[PathBuf]) -> anyhow::Result<String> {
+    /// The configuration file of `node`, with the files `extra_files` at its end.
+    fn config_text(&self, node: &Node, dir: &Path, extra_files: &[PathBuf]) -> anyhow::Result<String> {
         let home = dir.join(&node.name);
         let mut text = "# Generated once by `hayloft dev`. Your edits are kept.\n".to_owned();
         let credentials = if self.is_encrypted() {
@@ -352,7 +351,7 @@ impl State {
                 let _ = writeln!(text, "admin_token_file = {}", quote(&dir.join("admin_token"))?);
             }
         }
-        for path in more {
+        for path in extra_files {
             let added =
                 std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
             let _ = write!(text, "\n{}\n", added.trim_end());
@@ -479,13 +478,13 @@ mod tests {
     #[test]
     fn spares_disks_fronts_and_added_settings_reach_the_configuration() {
         let dir = tempfile::tempdir().unwrap();
-        let more = dir.path().join("more.toml");
-        std::fs::write(&more, "[log]\nlevel = \"debug\"\n").unwrap();
+        let extra_files = dir.path().join("more.toml");
+        std::fs::write(&extra_files, "[log]\nlevel = \"debug\"\n").unwrap();
         let options = Options {
             spares: Some(2),
             disks: Some(2),
             fronts: true,
-            storage_toml: vec![more],
+            storage_toml: vec![extra_files],
             ..Options::default()
         };
         let state = open(dir.path(), &options).unwrap();

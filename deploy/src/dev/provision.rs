@@ -18,9 +18,7 @@ use std::time::Duration;
 
 /// How long each step may take, for every ten daemons: they share the cores of one machine.
 const STEP_TIMEOUT: Duration = Duration::from_mins(1);
-/// The poll interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The name of the key.
 const KEY_NAME: &str = "dev";
 
 /// The id of each storage node, in order; identities are made if they are missing.
@@ -83,11 +81,11 @@ pub(super) async fn make_ready(
         .await?;
     }
     if state.key.is_none() {
-        state.key = Some(wait(fleet, "a key to be created", async || make_key(&client).await).await?);
+        state.key = Some(wait(fleet, "a key to be created", async || create_key(&client).await).await?);
         state.save(dir)?;
     }
     if let (false, Some(key)) = (state.bucket_made, &state.key) {
-        wait(fleet, "a bucket to be created", async || make_bucket(&client, &state.bucket, &key.id).await)
+        wait(fleet, "a bucket to be created", async || ensure_bucket(&client, &state.bucket, &key.id).await)
             .await?;
         state.bucket_made = true;
         state.save(dir)?;
@@ -157,7 +155,7 @@ async fn apply_layout(client: &Client, state: &State, ids: &[String]) -> anyhow:
     }
 }
 
-async fn make_key(client: &Client) -> anyhow::Result<Key> {
+async fn create_key(client: &Client) -> anyhow::Result<Key> {
     let allow = Some(KeyPermissions { create_bucket: true });
     let settings = KeySettings { name: Some(KEY_NAME.into()), allow, ..KeySettings::default() };
     let (_, key) = client.post_as::<KeyInfo>(Endpoint::CreateKey, &[], &settings).await?;
@@ -165,7 +163,7 @@ async fn make_key(client: &Client) -> anyhow::Result<Key> {
     Ok(Key { id: key.access_key_id, secret })
 }
 
-async fn make_bucket(client: &Client, name: &str, key: &str) -> anyhow::Result<()> {
+async fn ensure_bucket(client: &Client, name: &str, key: &str) -> anyhow::Result<()> {
     let bucket = match client.create_bucket(name).await {
         Err(error) if error.is_conflict() => client.bucket_named(name).await?,
         created => created?,

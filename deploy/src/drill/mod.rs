@@ -180,7 +180,7 @@ async fn has_recovered(client: &Client) -> anyhow::Result<bool> {
 }
 
 /// Polls until `done` is true, and returns how long that took.
-async fn until(env: &Env, limit: Duration, mut done: impl AsyncFnMut() -> bool) -> Option<Duration> {
+async fn poll_until(env: &Env, limit: Duration, mut done: impl AsyncFnMut() -> bool) -> Option<Duration> {
     let began = env.now();
     loop {
         if done().await {
@@ -209,7 +209,6 @@ fn check_start(options: &Options, what: &str, health: &ClusterHealth) -> anyhow:
     Ok(())
 }
 
-/// Runs a drill.
 pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<Report> {
     let (env, client) = (Env::real(), connection.client()?);
     let cluster = connection.cluster.as_deref().map(ClusterFile::read).transpose()?;
@@ -239,23 +238,23 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
 
     eprintln!("Taking {what} offline for {} s.", options.lasts.as_secs());
     outage.take().await?;
-    let taken = env.now();
+    let outage_start = env.now();
     let during = async {
-        page.detected = until(&env, options.lasts, async || {
+        page.detected = poll_until(&env, options.lasts, async || {
             client.cluster_health().await.is_ok_and(|health| health.status != HealthStatus::Healthy)
         })
         .await;
-        tokio::time::sleep(options.lasts.saturating_sub(env.now().saturating_sub(taken))).await;
+        tokio::time::sleep(options.lasts.saturating_sub(env.now().saturating_sub(outage_start))).await;
     };
     // Ctrl-C must end the outage too.
-    let is_over = tokio::select! {
+    let is_complete = tokio::select! {
         () = during => true,
         _ = tokio::signal::ctrl_c() => false,
     };
     page.during = probe.take();
     eprintln!("Bringing it back online.");
     outage.bring().await?;
-    if !is_over {
+    if !is_complete {
         drop(probe);
         test_bucket.clear(&client, &object).await;
         anyhow::bail!("the drill was interrupted; {what} is back online");
@@ -264,7 +263,7 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     let detection_delay = 5 * POLL_INTERVAL;
     tokio::time::sleep(detection_delay).await;
     page.recovered =
-        until(&env, RECOVERY_TIMEOUT, async || has_recovered(&client).await.unwrap_or(false)).await;
+        poll_until(&env, RECOVERY_TIMEOUT, async || has_recovered(&client).await.unwrap_or(false)).await;
     page.recovered = page.recovered.map(|time| time + detection_delay);
     page.after = probe.take();
     drop(probe);

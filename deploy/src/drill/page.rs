@@ -30,37 +30,36 @@ impl Page {
         all.into_iter().flatten().filter(|sample| sample.failure.is_some()).count()
     }
 
-    /// The report as JSON.
     pub(super) fn json(&self) -> Value {
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs());
-        let of = |samples: &[Sample]| {
+        let summary = |samples: &[Sample]| {
             let failed = samples.iter().filter(|sample| sample.failure.is_some()).count();
             let longest = samples.iter().map(|sample| sample.took.as_millis() as u64).max();
             json!({"requests": samples.len(), "failed": failed, "longestMs": longest})
         };
         json!({
             "what": self.what, "at": self.at, "noticedAfterSeconds": seconds(self.detected),
-            "wholeAfterSeconds": seconds(self.recovered), "before": of(&self.before), "away": of(&self.during),
-            "after": of(&self.after),
+            "wholeAfterSeconds": seconds(self.recovered), "before": summary(&self.before), "away": summary(&self.during),
+            "after": summary(&self.after),
         })
     }
 }
 
 /// The quantile `part` (0 to 1), in milliseconds.
 fn quantile(sorted: &[Duration], part: f64) -> String {
-    let place = (sorted.len() as f64 * part) as usize;
+    let index = (sorted.len() as f64 * part) as usize;
     sorted
-        .get(place.min(sorted.len().saturating_sub(1)))
+        .get(index.min(sorted.len().saturating_sub(1)))
         .map_or("–".into(), |took| format!("{} ms", took.as_millis()))
 }
 
 fn row(samples: &[Sample], is_write: bool) -> String {
-    let some: Vec<&Sample> = samples.iter().filter(|sample| sample.is_write == is_write).collect();
-    let mut took: Vec<Duration> = some.iter().map(|sample| sample.took).collect();
+    let selected: Vec<&Sample> = samples.iter().filter(|sample| sample.is_write == is_write).collect();
+    let mut took: Vec<Duration> = selected.iter().map(|sample| sample.took).collect();
     took.sort_unstable();
-    let failed = some.iter().filter(|sample| sample.failure.is_some()).count();
+    let failed = selected.iter().filter(|sample| sample.failure.is_some()).count();
     let [median, p99, max] = [0.5, 0.99, 1.0].map(|part| quantile(&took, part));
-    format!("{} | {failed} | {median} | {p99} | {max}", some.len())
+    format!("{} | {failed} | {median} | {p99} | {max}", selected.len())
 }
 
 impl fmt::Display for Page {

@@ -35,7 +35,7 @@ pub struct K2vClient {
 #[derive(Default)]
 pub struct Call<'a> {
     pub method: &'a str,
-    /// `None`: the bucket.
+    /// `None` addresses the whole bucket.
     pub partition_key: Option<&'a str>,
     pub query: Vec<(&'a str, &'a str)>,
     pub token: Option<&'a str>,
@@ -84,7 +84,6 @@ impl K2vClientError {
 }
 
 impl K2vResponse {
-    /// The body as JSON.
     pub fn json(&self, url: &str) -> Result<Value, K2vClientError> {
         serde_json::from_slice(&self.body)
             .map_err(|_| K2vClientError::NotK2v { url: url.to_owned(), status: self.status })
@@ -107,15 +106,15 @@ impl K2vClient {
         let limits = Limits { timeout: TIMEOUT + call.wait, max_response_bytes: MAX_RESPONSE_BYTES };
         let response = self.http.send(self.request(call)?, limits).await?;
         let token = http::header(&response, TOKEN);
-        let answer = K2vResponse { status: response.status(), token, body: response.into_body() };
-        if answer.status.as_u16() < 400 {
-            return Ok(answer);
+        let reply = K2vResponse { status: response.status(), token, body: response.into_body() };
+        if reply.status.as_u16() < 400 {
+            return Ok(reply);
         }
-        match serde_json::from_slice::<ErrorBody>(&answer.body) {
+        match serde_json::from_slice::<ErrorBody>(&reply.body) {
             Ok(ErrorBody { code, message, .. }) => {
-                Err(K2vClientError::Refused { status: answer.status, code, message })
+                Err(K2vClientError::Refused { status: reply.status, code, message })
             }
-            Err(_) => Err(K2vClientError::NotK2v { url: self.url().to_owned(), status: answer.status }),
+            Err(_) => Err(K2vClientError::NotK2v { url: self.url().to_owned(), status: reply.status }),
         }
     }
 

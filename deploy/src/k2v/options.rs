@@ -156,7 +156,7 @@ pub enum BatchCommand {
 }
 
 impl Target {
-    /// What the options, the cluster file and the environment say together.
+    /// Resolves each setting from its option, or else the cluster file, or else the environment.
     pub(super) fn access(&self, cluster: Option<&Path>, env: EnvVars<'_>) -> anyhow::Result<Access> {
         let cluster = cluster.map(ClusterFile::read).transpose()?;
         let s3 = cluster.as_ref().map(|cluster| &cluster.s3);

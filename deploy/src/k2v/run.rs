@@ -1,4 +1,4 @@
-//! The commands: one call of the interface each, or a read before it.
+//! Runs the K2V commands. Each is one API call, preceded by a read if it needs a causality token.
 
 use super::client::{Call, K2vClient, K2vClientError, K2vResponse};
 use super::options::{BatchCommand, K2vCommand, K2vOptions, Range};
@@ -21,14 +21,14 @@ fn print(bytes: &[u8]) {
     let _ = out.write_all(bytes).and_then(|()| out.flush());
 }
 
-/// How answers are shown.
+/// The output format.
 struct Output {
     json: bool,
 }
 
 impl Output {
-    /// JSON for programs, text for people.
-    fn either(&self, json: &Value, text: &str) -> anyhow::Result<()> {
+    /// Prints `json` with `--json`, and `text` otherwise.
+    fn emit(&self, json: &Value, text: &str) -> anyhow::Result<()> {
         if self.json {
             print((serde_json::to_string_pretty(json)? + "\n").as_bytes());
         } else {
@@ -50,8 +50,8 @@ pub async fn run(
     let out = Output { json };
     match &options.command {
         K2vCommand::Read { partition_key, sort_key } => {
-            let answer = client.send(item("GET", partition_key, sort_key)).await?;
-            show_item(&client, &answer, &out)
+            let response = client.send(item("GET", partition_key, sort_key)).await?;
+            show_item(&client, &response, &out)
         }
         K2vCommand::Insert { partition_key, sort_key, value, file, token, replace } => {
             let value = match value {
@@ -125,18 +125,18 @@ fn item<'a>(method: &'a str, partition_key: &'a str, sort_key: &'a str) -> Call<
 /// The causality token of an item; `None` if it does not exist.
 async fn token_of(client: &K2vClient, pk: &str, sk: &str) -> anyhow::Result<Option<String>> {
     match client.send(item("GET", pk, sk)).await {
-        Ok(answer) => Ok(answer.token),
+        Ok(response) => Ok(response.token),
         Err(error) if error.is_no_item() => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
 
-/// One value as it is; several with a hint.
-fn show_item(client: &K2vClient, answer: &K2vResponse, out: &Output) -> anyhow::Result<()> {
-    let values = answer.json(client.url())?;
-    let token = answer.token.clone().unwrap_or_default();
+/// Prints a single value raw. Concurrent values get previews, and a hint on resolving the conflict.
+fn show_item(client: &K2vClient, response: &K2vResponse, out: &Output) -> anyhow::Result<()> {
+    let values = response.json(client.url())?;
+    let token = response.token.clone().unwrap_or_default();
     if out.json {
-        return out.either(&json!({ "token": token, "values": values }), "");
+        return out.emit(&json!({ "token": token, "values": values }), "");
     }
     let list = values.as_array().cloned().unwrap_or_default();
     match &list[..] {
@@ -170,13 +170,13 @@ async fn index(
     if reverse {
         query.push(("reverse", "true"));
     }
-    let answer = client.send(Call { method: "GET", query, ..Call::default() }).await?.json(client.url())?;
-    let keys = answer["partitionKeys"].as_array().cloned().unwrap_or_default();
-    out.either(&answer, &(show::index(&keys) + &more(&answer)))
+    let response = client.send(Call { method: "GET", query, ..Call::default() }).await?.json(client.url())?;
+    let keys = response["partitionKeys"].as_array().cloned().unwrap_or_default();
+    out.emit(&response, &(show::index(&keys) + &next_page_hint(&response)))
 }
 
 /// A hint for fetching the next page.
-fn more(page: &Value) -> String {
+fn next_page_hint(page: &Value) -> String {
     let Some(next) = page["nextStart"].as_str() else { return String::new() };
     match shown(next) {
         Cow::Borrowed(next) => format!("More results: --start {}\n", quoted(next)),
@@ -189,11 +189,11 @@ async fn search(client: &K2vClient, query: &'static str, body: Vec<u8>) -> Resul
     client.send(call).await?.json(client.url())
 }
 
-async fn list(client: &K2vClient, wanted: Value, out: &Output) -> anyhow::Result<()> {
-    let answer = search(client, "search", serde_json::to_vec(&json!([wanted]))?).await?;
-    let page = &answer[0];
+async fn list(client: &K2vClient, request: Value, out: &Output) -> anyhow::Result<()> {
+    let response = search(client, "search", serde_json::to_vec(&json!([request]))?).await?;
+    let page = &response[0];
     let found = page["items"].as_array().cloned().unwrap_or_default();
-    out.either(page, &(show::items(&found) + &more(page)))
+    out.emit(page, &(show::items(&found) + &next_page_hint(page)))
 }
 
 struct PollItem<'a> {
@@ -216,12 +216,12 @@ impl PollItem<'_> {
             let mut call = item("GET", self.partition_key, self.sort_key);
             call.query.extend([("causality_token", seen.as_str()), ("timeout", &timeout)]);
             call.wait = Duration::from_secs(self.timeout);
-            let answer = client.send(call).await?;
-            if answer.status == hyper::StatusCode::NOT_MODIFIED {
+            let response = client.send(call).await?;
+            if response.status == hyper::StatusCode::NOT_MODIFIED {
                 anyhow::ensure!(self.follow, "nothing changed");
                 continue;
             }
-            match show_item(client, &answer, out) {
+            match show_item(client, &response, out) {
                 Err(deleted) if self.follow => eprintln!("hayloft: {deleted}"),
                 other => other?,
             }
@@ -229,7 +229,7 @@ impl PollItem<'_> {
                 return Ok(());
             }
             print(b"\n");
-            seen = answer.token.context("the response has no causality token")?;
+            seen = response.token.context("the response has no causality token")?;
         }
     }
 }
@@ -242,7 +242,7 @@ struct PollRange<'a> {
 }
 
 impl PollRange<'_> {
-    async fn ask(&self, client: &K2vClient, marker: Option<&str>) -> anyhow::Result<Option<Value>> {
+    async fn poll_once(&self, client: &K2vClient, marker: Option<&str>) -> anyhow::Result<Option<Value>> {
         let body = json!({
             "prefix": self.range.prefix, "start": self.range.start, "end": self.range.end,
             "timeout": self.timeout, "seenMarker": marker,
@@ -255,30 +255,30 @@ impl PollRange<'_> {
             wait: Duration::from_secs(self.timeout),
             ..Call::default()
         };
-        let answer = client.send(call).await?;
-        if answer.status == hyper::StatusCode::NOT_MODIFIED {
+        let response = client.send(call).await?;
+        if response.status == hyper::StatusCode::NOT_MODIFIED {
             return Ok(None);
         }
-        Ok(Some(answer.json(client.url())?))
+        Ok(Some(response.json(client.url())?))
     }
 
     async fn run(&self, client: &K2vClient, since: Option<String>, out: &Output) -> anyhow::Result<()> {
-        let marker_of = |answer: &Value| {
-            answer["seenMarker"].as_str().map(str::to_owned).context("the response has no marker")
+        let marker_of = |response: &Value| {
+            response["seenMarker"].as_str().map(str::to_owned).context("the response has no marker")
         };
         let mut marker = match since {
             Some(marker) => marker,
-            // What is there now is not what is waited for.
-            None => marker_of(&self.ask(client, None).await?.context("the response has no marker")?)?,
+            // The first response lists the existing items. Skip them, and wait for later changes.
+            None => marker_of(&self.poll_once(client, None).await?.context("the response has no marker")?)?,
         };
         loop {
-            let Some(answer) = self.ask(client, Some(&marker)).await? else {
+            let Some(response) = self.poll_once(client, Some(&marker)).await? else {
                 anyhow::ensure!(self.follow, "nothing changed");
                 continue;
             };
-            marker = marker_of(&answer)?;
-            let found = answer["items"].as_array().cloned().unwrap_or_default();
-            out.either(&answer, &show::items(&found))?;
+            marker = marker_of(&response)?;
+            let found = response["items"].as_array().cloned().unwrap_or_default();
+            out.emit(&response, &show::items(&found))?;
             if !self.follow {
                 return Ok(());
             }
@@ -287,7 +287,7 @@ impl PollRange<'_> {
 }
 
 async fn batch(client: &K2vClient, command: &BatchCommand) -> anyhow::Result<()> {
-    let answer = match command {
+    let response = match command {
         BatchCommand::Insert { file } => {
             let body = input(file.as_deref())?;
             client.send(Call { method: "POST", body, ..Call::default() }).await?;
@@ -296,6 +296,6 @@ async fn batch(client: &K2vClient, command: &BatchCommand) -> anyhow::Result<()>
         BatchCommand::Read { file } => search(client, "search", input(file.as_deref())?).await?,
         BatchCommand::Delete { file } => search(client, "delete", input(file.as_deref())?).await?,
     };
-    print((serde_json::to_string_pretty(&answer)? + "\n").as_bytes());
+    print((serde_json::to_string_pretty(&response)? + "\n").as_bytes());
     Ok(())
 }

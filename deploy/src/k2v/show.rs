@@ -1,4 +1,4 @@
-//! Items as a person reads them.
+//! Human-readable output for K2V items.
 
 use crate::ctl::table::Table;
 use base64::Engine as _;
@@ -8,18 +8,18 @@ use serde_json::Value;
 /// Longest preview of a value, in characters.
 const PREVIEW: usize = 40;
 
-/// A value of a JSON answer: its bytes, or `None` for a deletion.
+/// Decodes a base64 value from a JSON response. `None` is a deletion.
 pub(super) fn value_of(value: &Value) -> Option<Vec<u8>> {
     STANDARD.decode(value.as_str()?).ok()
 }
 
-/// A value on part of a line: text as it is, anything else by its size.
+/// A short preview: the start of a text value, or the size of a binary one.
 pub(super) fn preview(value: &Value) -> String {
     let Some(bytes) = value_of(value) else { return "(deleted)".into() };
     match std::str::from_utf8(&bytes) {
         Ok(text) if !text.chars().any(char::is_control) => {
-            let cut: String = text.chars().take(PREVIEW).collect();
-            if cut.len() < text.len() { cut + "…" } else { cut }
+            let truncated: String = text.chars().take(PREVIEW).collect();
+            if truncated.len() < text.len() { truncated + "…" } else { truncated }
         }
         _ => format!("({} bytes)", bytes.len()),
     }

@@ -1,8 +1,8 @@
 //! `hayloft lock run`: a command that runs only while a lock is held.
 //!
 //! The command gets the fencing number as `HAYLOFT_FENCE`. It is killed (SIGKILL, with all it started unless it shares our
-//! terminal) when the lock is lost or could not be renewed in time. SIGTERM and SIGINT are passed on to it; the lock is given
-//! back when it has ended.
+//! terminal) when the lock is lost or could not be renewed in time. SIGTERM and SIGINT are passed on to it; the lock is
+//! released when it exits.
 
 use super::exit::{Exit, LOST};
 use super::holder::{AcquireRequest, Held, Lock, Object};
@@ -20,7 +20,7 @@ pub const FENCE: &str = "HAYLOFT_FENCE";
 const NOT_FOUND: u8 = 127;
 const NOT_EXECUTABLE: u8 = 126;
 
-/// The command under way.
+/// The running child process.
 struct Running {
     child: Child,
     /// Whether it leads a process group of its own.
@@ -28,9 +28,9 @@ struct Running {
 }
 
 impl Running {
-    fn start(words: &[String], held: &Held) -> std::io::Result<Self> {
+    fn start(argv: &[String], held: &Held) -> std::io::Result<Self> {
         let (program, arguments) =
-            words.split_first().ok_or_else(|| std::io::Error::other("no command is given"))?;
+            argv.split_first().ok_or_else(|| std::io::Error::other("no command is given"))?;
         // In another group it could not read from the terminal.
         let is_group_leader = !std::io::stdin().is_terminal();
         let mut command = Command::new(program);
@@ -41,14 +41,14 @@ impl Running {
         Ok(Self { child: command.spawn()?, is_group_leader })
     }
 
-    fn send(&self, what: Signal) {
+    fn send(&self, kind: Signal) {
         let Some(pid) = self.child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw) else {
             return;
         };
         let sent = if self.is_group_leader {
-            rustix::process::kill_process_group(pid, what)
+            rustix::process::kill_process_group(pid, kind)
         } else {
-            rustix::process::kill_process(pid, what)
+            rustix::process::kill_process(pid, kind)
         };
         if let Err(error) = sent {
             eprintln!("hayloft: the command could not be signalled: {error}");
@@ -60,12 +60,12 @@ impl Running {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         loop {
-            // Biased: the end of the command counts first.
+            // Biased, so that the command's exit takes priority over signals.
             tokio::select! {
                 biased;
                 status = self.child.wait() => return Ok(status?),
                 _ = terminate.recv() => self.send(Signal::TERM),
-                // One that shares our terminal has got it already.
+                // A command that shares our terminal has already received the SIGINT.
                 _ = interrupt.recv() => if self.is_group_leader { self.send(Signal::INT) },
             }
         }
@@ -80,21 +80,21 @@ fn code_of(status: ExitStatus) -> u8 {
 /// Acquires the lock, runs the command, and releases the lock.
 pub(super) async fn run<O: Object>(
     lock: &Lock<O>,
-    want: &AcquireRequest,
-    words: &[String],
+    request: &AcquireRequest,
+    argv: &[String],
 ) -> anyhow::Result<Exit> {
-    let Some(mut held) = lock.acquire(want).await? else { return Ok(Exit::not_acquired()) };
+    let Some(mut held) = lock.acquire(request).await? else { return Ok(Exit::not_acquired()) };
     let token = held.state.token.clone().unwrap_or_default();
-    let mut running = match Running::start(words, &held) {
+    let mut running = match Running::start(argv, &held) {
         Ok(running) => running,
         Err(error) => {
             lock.release(&token).await?;
             let missing = error.kind() == std::io::ErrorKind::NotFound;
             let code = if missing { NOT_FOUND } else { NOT_EXECUTABLE };
-            return Ok(Exit { code, message: Some(format!("cannot run {}: {error}", words.join(" "))) });
+            return Ok(Exit { code, message: Some(format!("cannot run {}: {error}", argv.join(" "))) });
         }
     };
-    // Biased: a command that has ended has nothing to lose.
+    // Biased, because losing the lock no longer matters once the command has exited.
     let lost = tokio::select! {
         biased;
         status = running.end() => {

@@ -17,7 +17,6 @@ const POLL_INTERVAL: BackOff =
 const RETRY: Duration = Duration::from_millis(500);
 /// Longest wait of one read. Proxies commonly time out after a minute.
 const MAX_WAIT_SECS: u64 = 30;
-/// Attempts to release a lock.
 const RELEASE_ATTEMPTS: usize = 5;
 
 /// Why an operation on a lock failed.
@@ -33,10 +32,9 @@ pub enum LockError {
     Unavailable(String),
 }
 
-/// The outcome of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PutOutcome {
-    /// With this `ETag`.
+    /// The write succeeded, with this `ETag`.
     Written(String),
     /// The condition failed, and nothing was written.
     Refused,
@@ -54,7 +52,7 @@ pub trait Object: Send + Sync {
         known: &Observed,
         seconds: u64,
     ) -> impl Future<Output = Result<Option<Observed>, LockError>> + Send;
-    /// Replaces it.
+    /// Writes `state` if the precondition holds.
     fn put(
         &self,
         replaces: &Precondition,
@@ -62,7 +60,6 @@ pub trait Object: Send + Sync {
     ) -> impl Future<Output = Result<PutOutcome, LockError>> + Send;
 }
 
-/// A request to acquire a lock.
 #[derive(Clone, Debug)]
 pub struct AcquireRequest {
     /// Informational only.
@@ -72,7 +69,6 @@ pub struct AcquireRequest {
     pub wait: Option<Duration>,
 }
 
-/// A lock that is held.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
     pub etag: String,
@@ -97,7 +93,6 @@ impl Held {
     }
 }
 
-/// The outcome of a renewal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Renewed {
     Yes,
@@ -115,7 +110,7 @@ enum Read {
 
 impl Read {
     /// Whether the store was asked to wait, but returned an unchanged state early.
-    fn has_not_waited(&self, seen: Option<&Observed>, took: Duration) -> bool {
+    fn returned_early(&self, seen: Option<&Observed>, took: Duration) -> bool {
         match self {
             Self::Now => false,
             Self::OnChange { known, seconds } => {
@@ -132,10 +127,10 @@ pub struct Lock<O> {
 }
 
 impl<O: Object> Lock<O> {
-    /// A random part of `most`.
-    fn random(&self, most: Duration) -> Duration {
-        let most = u64::try_from(most.as_micros()).unwrap_or(u64::MAX).max(1);
-        Duration::from_micros(self.env.random_u64() % most)
+    /// A random duration below `max`.
+    fn random(&self, max: Duration) -> Duration {
+        let max = u64::try_from(max.as_micros()).unwrap_or(u64::MAX).max(1);
+        Duration::from_micros(self.env.random_u64() % max)
     }
 
     /// `state` with a new expiry time and a unique write id.
@@ -150,14 +145,14 @@ impl<O: Object> Lock<O> {
     }
 
     /// Waits for the lock and takes it; `None`: not within the time given.
-    pub async fn acquire(&self, want: &AcquireRequest) -> Result<Option<Held>, LockError> {
+    pub async fn acquire(&self, request: &AcquireRequest) -> Result<Option<Held>, LockError> {
         let token = hex::encode(self.env.random_bytes::<16>());
         let mut watch = Watch::new(&token);
-        let deadline = want.wait.map(|wait| self.env.now() + wait);
+        let deadline = request.wait.map(|wait| self.env.now() + wait);
         let mut next = Read::Now;
         let (mut pauses, mut refusals, mut has_warned) = (0, 0, false);
         loop {
-            let asked = self.env.now();
+            let read_started = self.env.now();
             let read = match &next {
                 Read::Now => self.object.get().await,
                 Read::OnChange { known, seconds } => self.object.wait(known, *seconds).await,
@@ -166,7 +161,7 @@ impl<O: Object> Lock<O> {
             let now = self.env.now();
             let sleep = match read.map(|seen| (watch.observe(seen.as_ref(), now), seen)) {
                 Ok((Step::Take { replaces, fence }, _)) => {
-                    let state = self.fresh(LockState::held(fence, &token, &want.owner, want.lease));
+                    let state = self.fresh(LockState::held(fence, &token, &request.owner, request.lease));
                     let sent = self.env.now();
                     match self.object.put(&replaces, &state).await {
                         Ok(PutOutcome::Written(etag)) => return Ok(Some(Held { etag, state, sent })),
@@ -183,8 +178,9 @@ impl<O: Object> Lock<O> {
                     refusals = 0;
                     let end = deadline.map_or(until, |deadline| deadline.min(until));
                     let mut sleep = Duration::ZERO;
-                    let has_not_waited = previous.has_not_waited(seen.as_ref(), now.saturating_sub(asked));
-                    if has_not_waited || end.saturating_sub(now).as_secs() == 0 {
+                    let returned_early =
+                        previous.returned_early(seen.as_ref(), now.saturating_sub(read_started));
+                    if returned_early || end.saturating_sub(now).as_secs() == 0 {
                         // Jitter, so that waiting clients do not all retry when the lease expires.
                         sleep = self.pause(&mut pauses).min(until.saturating_sub(now) + self.random(RETRY));
                     }

@@ -98,9 +98,9 @@ fn parse_location(text: &str) -> Result<(String, String), String> {
 }
 
 fn parse_lease(text: &str) -> Result<Duration, String> {
-    let (least, most) = state::LEASE_BOUNDS;
+    let (min, max) = state::LEASE_BOUNDS;
     match parse_duration(text).map_err(|error| error.to_string())? {
-        lease if (least..=most).contains(&lease) => Ok(lease),
+        lease if (min..=max).contains(&lease) => Ok(lease),
         _ => Err("the lease must be between 2s and 24h".into()),
     }
 }
@@ -123,7 +123,7 @@ impl Target {
 }
 
 impl Wait {
-    fn want(&self) -> AcquireRequest {
+    fn request(&self) -> AcquireRequest {
         let owner = self.owner.clone().unwrap_or_else(|| {
             let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
             format!("{host} process {}", std::process::id())
@@ -153,7 +153,7 @@ pub async fn run(
 ) -> anyhow::Result<Exit> {
     match command {
         LockCommand::Acquire { target, wait } => {
-            match target.lock(cluster, ca_cert, Some(wait.lease))?.acquire(&wait.want()).await? {
+            match target.lock(cluster, ca_cert, Some(wait.lease))?.acquire(&wait.request()).await? {
                 Some(held) => println!("{}", report(&held, as_json)?),
                 None => return Ok(Exit::not_acquired()),
             }
@@ -175,7 +175,7 @@ pub async fn run(
         }
         LockCommand::Run { target, wait, words } => {
             let lock = target.lock(cluster, ca_cert, Some(wait.lease))?;
-            command::run(&lock, &wait.want(), words).await
+            command::run(&lock, &wait.request(), words).await
         }
     }
 }

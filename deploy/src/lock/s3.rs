@@ -51,7 +51,7 @@ impl Object for S3Object {
         };
         let body = serde_json::to_vec(state).map_err(|e| LockError::Refused(e.to_string()))?;
         let (status, etag, body) = match self.send("PUT", Some(condition), body).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(error) if error.may_have_been_sent() => return Ok(PutOutcome::Unknown(error.to_string())),
             Err(error) => return Err(failed(error)),
         };
@@ -88,10 +88,10 @@ mod tests {
         }
     }
 
-    /// Its answer to `ask`, of a server that answers one request with `answer`; and the request.
-    async fn one_answer<T>(
-        answer: &str,
-        ask: impl AsyncFnOnce(S3Object) -> Result<T, LockError>,
+    /// Runs `operation` against a server that answers one request with `response`. Returns its result, and the request it sent.
+    async fn with_mock_server<T>(
+        response: &str,
+        operation: impl AsyncFnOnce(S3Object) -> Result<T, LockError>,
     ) -> (Result<T, LockError>, String) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let access = access(&format!("http://{}", listener.local_addr().unwrap()));
@@ -105,13 +105,13 @@ mod tests {
                 let n = stream.read(&mut buffer).await.unwrap();
                 seen.push_str(&String::from_utf8_lossy(&buffer[..n]));
             }
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
             seen
         };
-        tokio::join!(ask(object), serve)
+        tokio::join!(operation(object), serve)
     }
 
-    fn answer(status: &str, headers: &str, body: &str) -> String {
+    fn response(status: &str, headers: &str, body: &str) -> String {
         format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n{headers}\r\n{body}", body.len())
     }
 
@@ -120,13 +120,16 @@ mod tests {
         let state = LockState::held(3, "t", "me", Duration::from_secs(9));
         let body = serde_json::to_string(&state).unwrap();
         let (seen, request) =
-            one_answer(&answer("200 OK", "etag: \"e\"\r\n", &body), async |object| object.get().await).await;
+            with_mock_server(&response("200 OK", "etag: \"e\"\r\n", &body), async |object| {
+                object.get().await
+            })
+            .await;
         assert_eq!(seen.unwrap(), Some(Observed { etag: "\"e\"".into(), state }));
         assert!(request.starts_with("GET /locks/a%20b/c HTTP/1.1\r\n"), "{request}");
-        let missing = answer("404 Not Found", "", "<Error><Code>NoSuchKey</Code></Error>");
-        assert_eq!(one_answer(&missing, async |object| object.get().await).await.0.unwrap(), None);
-        let no_bucket = answer("404 Not Found", "", "<Error><Code>NoSuchBucket</Code></Error>");
-        let error = one_answer(&no_bucket, async |object| object.get().await).await.0.unwrap_err();
+        let missing = response("404 Not Found", "", "<Error><Code>NoSuchKey</Code></Error>");
+        assert_eq!(with_mock_server(&missing, async |object| object.get().await).await.0.unwrap(), None);
+        let no_bucket = response("404 Not Found", "", "<Error><Code>NoSuchBucket</Code></Error>");
+        let error = with_mock_server(&no_bucket, async |object| object.get().await).await.0.unwrap_err();
         assert!(matches!(error, LockError::Refused(text) if text.contains("NoSuchBucket")));
     }
 
@@ -134,9 +137,10 @@ mod tests {
     async fn a_wait_is_a_conditional_read_and_304_means_unchanged() {
         let known =
             Observed { etag: "\"e\"".into(), state: LockState::held(3, "t", "me", Duration::from_secs(9)) };
-        let (seen, request) =
-            one_answer(&answer("304 Not Modified", "", ""), async |object| object.wait(&known, 7).await)
-                .await;
+        let (seen, request) = with_mock_server(&response("304 Not Modified", "", ""), async |object| {
+            object.wait(&known, 7).await
+        })
+        .await;
         assert_eq!(seen.unwrap(), Some(known));
         assert!(
             request.contains("if-none-match: \"e\"\r\n") && request.contains("x-hayloft-wait: 7\r\n"),
@@ -147,23 +151,23 @@ mod tests {
     #[tokio::test]
     async fn a_write_says_what_is_known_of_it() {
         let state = LockState::held(3, "t", "me", Duration::from_secs(9));
-        let put = async |answer: String, replaces: Precondition| {
-            one_answer(&answer, async |object| object.put(&replaces, &state).await).await
+        let put = async |response: String, replaces: Precondition| {
+            with_mock_server(&response, async |object| object.put(&replaces, &state).await).await
         };
         let etag = Precondition::Etag("\"old\"".into());
-        let (wrote, request) = put(answer("200 OK", "etag: \"n\"\r\n", ""), etag.clone()).await;
+        let (wrote, request) = put(response("200 OK", "etag: \"n\"\r\n", ""), etag.clone()).await;
         assert_eq!(wrote.unwrap(), PutOutcome::Written("\"n\"".into()));
         assert!(request.contains("if-match: \"old\"\r\n"), "{request}");
-        let (wrote, request) = put(answer("412 Precondition Failed", "", ""), Precondition::Nothing).await;
+        let (wrote, request) = put(response("412 Precondition Failed", "", ""), Precondition::Nothing).await;
         assert_eq!(wrote.unwrap(), PutOutcome::Refused);
         assert!(request.contains("if-none-match: *\r\n"), "{request}");
-        assert_eq!(put(answer("409 Conflict", "", ""), etag.clone()).await.0.unwrap(), PutOutcome::Refused);
-        for unknown in [answer("503 Slow Down", "", ""), answer("500 Oops", "", ""), String::new()] {
+        assert_eq!(put(response("409 Conflict", "", ""), etag.clone()).await.0.unwrap(), PutOutcome::Refused);
+        for unknown in [response("503 Slow Down", "", ""), response("500 Oops", "", ""), String::new()] {
             assert!(matches!(put(unknown, etag.clone()).await.0.unwrap(), PutOutcome::Unknown(_)));
         }
-        let error = put(answer("403 Forbidden", "", ""), etag.clone()).await.0.unwrap_err();
+        let error = put(response("403 Forbidden", "", ""), etag.clone()).await.0.unwrap_err();
         assert!(matches!(error, LockError::Refused(_)));
-        let error = put(answer("501 Not Implemented", "", ""), etag).await.0.unwrap_err();
+        let error = put(response("501 Not Implemented", "", ""), etag).await.0.unwrap_err();
         assert!(matches!(error, LockError::Refused(_)));
     }
 

@@ -11,21 +11,21 @@ const OWN_ENTRIES: [&str; 2] = ["etc", "var"];
 
 /// Keeps a second server out for as long as the file stays open.
 pub(super) fn lock(dir: &Path, data_dirs: &[std::path::PathBuf]) -> anyhow::Result<File> {
-    let shown = dir.display();
+    let dir_name = dir.display();
     ensure!(
         !dir.to_string_lossy().contains("...}"),
-        "{shown} is MinIO's notation for several disks: give one directory, and each further disk with --data"
+        "{dir_name} is MinIO's notation for several disks: give one directory, and each further disk with --data"
     );
     let unusable = |error: io::Error| {
         let user = rustix::process::geteuid().as_raw();
         match error.kind() {
             ErrorKind::PermissionDenied => anyhow::anyhow!(
-                "user {user} cannot write to {shown}. Use a named volume, run the container as the directory's owner, or run `chown {user}` on it"
+                "user {user} cannot write to {dir_name}. Use a named volume, run the container as the directory's owner, or run `chown {user}` on it"
             ),
             ErrorKind::ReadOnlyFilesystem => {
-                anyhow::anyhow!("{shown} is read-only: mount a writable volume there")
+                anyhow::anyhow!("{dir_name} is read-only: mount a writable volume there")
             }
-            _ => anyhow::anyhow!("cannot use {shown}: {error}"),
+            _ => anyhow::anyhow!("cannot use {dir_name}: {error}"),
         }
     };
     refuse_minio(dir)?;
@@ -40,16 +40,16 @@ pub(super) fn lock(dir: &Path, data_dirs: &[std::path::PathBuf]) -> anyhow::Resu
         && error.kind() == ErrorKind::PermissionDenied
     {
         bail!(
-            "{shown} was set up by another user: run the server as that user, or change the owner of all its files"
+            "{dir_name} was set up by another user: run the server as that user, or change the owner of all its files"
         );
     }
     let file = File::options().read(true).open(dir).map_err(unusable)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => {
-            bail!("another `hayloft server` runs on {shown}: stop it, or choose another directory")
+            bail!("another `hayloft server` runs on {dir_name}: stop it, or choose another directory")
         }
-        Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("cannot lock {shown}")),
+        Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("cannot lock {dir_name}")),
     }
 }
 

@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const VARIABLE: &str = "HAYLOFT_MEMBERS";
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Members {
     names: Vec<String>,
@@ -80,16 +80,16 @@ impl Members {
     async fn roster_at(&self, member: &Address, settings: &Settings) -> anyhow::Result<RosterInfo> {
         let url = format!("http://{}:{}", member.host(), settings.admin_port);
         let client = Client::new(&url, Some(&self.admin_token), None)?;
-        let answer = tokio::time::timeout(ANSWER_TIMEOUT, client.roster()).await;
-        Ok(answer.with_context(|| format!("{url} does not answer"))??)
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.roster()).await;
+        Ok(response.with_context(|| format!("{url} does not answer"))??)
     }
 
     /// A founder that has lost its directory must not create a second cluster.
     pub(super) async fn refuse_second_cluster(&self, settings: &Settings) -> anyhow::Result<()> {
-        let answers =
+        let responses =
             join_all(self.addresses[1..].iter().map(|member| self.roster_at(member, settings))).await;
         ensure!(
-            answers.iter().all(Result::is_err),
+            responses.iter().all(Result::is_err),
             "the other members already have a cluster, but this machine's directory is empty. Mount its volume. If that is lost, invite \
              the machine under a new name, and start it with HAYLOFT_JOIN_TOKEN"
         );

@@ -133,11 +133,11 @@ impl Server<'_> {
         let mut is_prepared = false;
         loop {
             tokio::select! { biased;
-                (name, how) = fleet.next_exit() => {
+                (name, exit_message) = fleet.next_exit() => {
                     if hold.is_some() || env.now().saturating_sub(started) < MIN_UPTIME {
-                        bail!("{how} Its messages above say why");
+                        bail!("{exit_message} Its messages above say why");
                     }
-                    eprintln!("{how} Starting it again.");
+                    eprintln!("{exit_message} Starting it again.");
                     self.start(fleet, &name, false)?;
                     started = env.now();
                 }

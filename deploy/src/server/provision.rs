@@ -91,8 +91,8 @@ async fn apply_bucket(client: &Client, bucket: &Bucket) -> anyhow::Result<()> {
                 continue;
             };
             let grant = key.buckets.iter().find(|known| known.id == info.id);
-            let has = grant.map(|known| known.permissions).unwrap_or_default();
-            if !has.read || write && !has.write || owner && !has.owner {
+            let granted = grant.map(|known| known.permissions).unwrap_or_default();
+            if !granted.read || write && !granted.write || owner && !granted.owner {
                 client.allow(info.id, id, BucketPermissions { read: true, write, owner }).await?;
             }
         }
@@ -130,15 +130,15 @@ async fn apply_bucket(client: &Client, bucket: &Bucket) -> anyhow::Result<()> {
 
 /// The actions that a policy's statements allow to everyone, whatever their conditions.
 fn anonymous_actions(policy: &Value) -> BTreeSet<&str> {
-    fn listed(value: &Value) -> &[Value] {
+    fn as_list(value: &Value) -> &[Value] {
         value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
     }
-    let allows_any_origin =
-        |principal: &Value| principal == "*" || listed(&principal["AWS"]).iter().any(|one| one == "*");
-    let statements = listed(&policy["Statement"]).iter();
+    let is_everyone =
+        |principal: &Value| principal == "*" || as_list(&principal["AWS"]).iter().any(|one| one == "*");
+    let statements = as_list(&policy["Statement"]).iter();
     statements
-        .filter(|statement| statement["Effect"] == "Allow" && allows_any_origin(&statement["Principal"]))
-        .flat_map(|statement| listed(&statement["Action"]))
+        .filter(|statement| statement["Effect"] == "Allow" && is_everyone(&statement["Principal"]))
+        .flat_map(|statement| as_list(&statement["Action"]))
         .filter_map(Value::as_str)
         .collect()
 }

@@ -28,7 +28,7 @@ pub(super) fn path_line(key: &str, path: &Path) -> String {
     format!("{key} = {}", string(path.display()))
 }
 
-/// What differs between storage nodes.
+/// The values that go into a new `storage.toml`.
 pub(super) struct Storage<'a> {
     pub(super) data: &'a [PathBuf],
     pub(super) rpc: SocketAddr,
@@ -62,7 +62,7 @@ impl Storage<'_> {
     }
 }
 
-/// What differs between gateways.
+/// The values that go into a new `gateway.toml`.
 pub(super) struct Gateway<'a> {
     pub(super) zone: &'a str,
     pub(super) s3: SocketAddr,

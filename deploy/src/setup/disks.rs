@@ -43,7 +43,7 @@ enum DiskError {
     )]
     Closed { dir: PathBuf, closed: PathBuf },
     #[error("{0}. If that is intended, say how much space to offer with --capacity")]
-    Doubtful(String),
+    PossiblyUnmounted(String),
     #[error("the data disks have no free space: free some, or choose another disk with --data")]
     Full,
 }
@@ -74,7 +74,7 @@ impl ResolvedDir {
     }
 }
 
-/// Changes nothing.
+/// Validates the data directories and determines the capacity. It changes nothing on disk.
 pub(super) fn check(
     paths: &Paths,
     options: &MachineOptions,
@@ -89,43 +89,45 @@ pub(super) fn check(
         (ResolvedDir::of(paths.prefix().to_owned())?, ResolvedDir::of(paths.metadata_dir())?);
     let unmounted = unmounted(&read_text(&paths.at("etc/fstab"))?.unwrap_or_default(), &root.real)?;
     let is_sandboxed = services::is_systemd_running(paths) && !options.no_start;
-    let (mut places, mut doubts, mut free) = (Vec::<ResolvedDir>::new(), Vec::new(), 0_u64);
+    let (mut checked, mut warnings, mut free) = (Vec::<ResolvedDir>::new(), Vec::new(), 0_u64);
     for dir in &dirs {
-        let place = ResolvedDir::of(dir.clone())?;
-        let is_below = |area: &&str| place.real.starts_with(root.real.join(area));
-        if let Some(mount) = unmounted.iter().find(|mount| place.real.starts_with(mount)) {
+        let data_dir = ResolvedDir::of(dir.clone())?;
+        let is_below = |area: &&str| data_dir.real.starts_with(root.real.join(area));
+        if let Some(mount) = unmounted.iter().find(|mount| data_dir.real.starts_with(mount)) {
             anyhow::bail!(DiskError::NotMounted { dir: dir.clone(), mount: mount.clone() });
         }
         if let Some(area) = SANDBOXED.into_iter().find(is_below).filter(|_| is_sandboxed) {
             anyhow::bail!(DiskError::Sandboxed { dir: dir.clone(), area });
         }
-        let overlaps =
-            |other: &&ResolvedDir| other.real.starts_with(&place.real) || place.real.starts_with(&other.real);
-        if let Some(other) = places.iter().chain([&metadata]).find(overlaps) {
+        let overlaps = |other: &&ResolvedDir| {
+            other.real.starts_with(&data_dir.real) || data_dir.real.starts_with(&other.real)
+        };
+        if let Some(other) = checked.iter().chain([&metadata]).find(overlaps) {
             anyhow::bail!(DiskError::Overlap(other.dir.clone(), dir.clone()));
         }
-        check_directory(&place, paths)?;
+        check_directory(&data_dir, paths)?;
         if let Some(user) = files.service_user() {
-            check_reachable(&place, &root.real, user)?;
+            check_reachable(&data_dir, &root.real, user)?;
         }
-        if MOUNT_DIRS.iter().any(is_below) && place.device == root.device {
-            doubts.push(format!(
+        if MOUNT_DIRS.iter().any(is_below) && data_dir.device == root.device {
+            warnings.push(format!(
                 "{} is on the root file system, so its disk may not be mounted",
                 dir.display()
             ));
         }
-        if let Some(other) = places.iter().find(|other| other.device == place.device) {
+        if let Some(other) = checked.iter().find(|other| other.device == data_dir.device) {
             let (first, second) = (other.dir.display(), dir.display());
-            doubts.push(format!("{first} and {second} are on one file system, so a disk may not be mounted"));
+            warnings
+                .push(format!("{first} and {second} are on one file system, so a disk may not be mounted"));
         } else {
-            let space = statvfs(&place.existing).map_err(|error| failed("measure", dir)(error.into()))?;
+            let space = statvfs(&data_dir.existing).map_err(|error| failed("measure", dir)(error.into()))?;
             free = free.saturating_add(space.f_bavail.saturating_mul(space.f_frsize));
         }
-        places.push(place);
+        checked.push(data_dir);
     }
-    for doubt in doubts {
-        anyhow::ensure!(options.capacity.is_some(), DiskError::Doubtful(doubt));
-        outcome.warn(doubt);
+    for warning in warnings {
+        anyhow::ensure!(options.capacity.is_some(), DiskError::PossiblyUnmounted(warning));
+        outcome.warn(warning);
     }
     let capacity = options.capacity.or_else(|| three_digits(free)).ok_or(DiskError::Full)?;
     if capacity > free {
@@ -138,30 +140,33 @@ pub(super) fn check(
     Ok(Disks { dirs, capacity })
 }
 
-fn check_directory(place: &ResolvedDir, paths: &Paths) -> anyhow::Result<()> {
-    let dir = &place.dir;
-    if place.real == place.existing {
+fn check_directory(data_dir: &ResolvedDir, paths: &Paths) -> anyhow::Result<()> {
+    let dir = &data_dir.dir;
+    if data_dir.real == data_dir.existing {
         for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
             let entry = entry.map_err(failed("list", dir))?.file_name();
             anyhow::ensure!(entry == "lost+found", DiskError::NotEmpty { dir: dir.clone(), entry });
         }
-    } else if place.real.parent() != Some(&place.existing) && dir.parent() != Some(&paths.storage_dir()) {
+    } else if data_dir.real.parent() != Some(&data_dir.existing) && dir.parent() != Some(&paths.storage_dir())
+    {
         anyhow::bail!(DiskError::NoParent(dir.clone()));
     }
-    let writable = access(&place.existing, Access::WRITE_OK | Access::EXEC_OK);
-    Ok(writable.map_err(|error| failed("write to", &place.existing)(error.into()))?)
+    let writable = access(&data_dir.existing, Access::WRITE_OK | Access::EXEC_OK);
+    Ok(writable.map_err(|error| failed("write to", &data_dir.existing)(error.into()))?)
 }
 
 /// The directory itself will be the user's, so only its ancestors matter.
-fn check_reachable(place: &ResolvedDir, root: &Path, user: User) -> anyhow::Result<()> {
-    for parent in place.existing.ancestors().filter(|path| *path != place.real && !root.starts_with(path)) {
+fn check_reachable(data_dir: &ResolvedDir, root: &Path, user: User) -> anyhow::Result<()> {
+    for parent in
+        data_dir.existing.ancestors().filter(|path| *path != data_dir.real && !root.starts_with(path))
+    {
         let found = fs::metadata(parent).map_err(failed("access", parent))?;
         let search = match (found.uid() == user.uid, found.gid() == user.gid) {
             (true, _) => 0o100,
             (false, true) => 0o010,
             (false, false) => 0o001,
         };
-        let closed = DiskError::Closed { dir: place.dir.clone(), closed: parent.to_owned() };
+        let closed = DiskError::Closed { dir: data_dir.dir.clone(), closed: parent.to_owned() };
         anyhow::ensure!(found.mode() & search != 0, closed);
     }
     Ok(())

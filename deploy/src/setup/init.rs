@@ -26,7 +26,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-/// For daemons that the user may have started just before this command.
+/// How long to wait for daemons that the user may have started just before this command.
 const START_WAIT: Duration = Duration::from_secs(10);
 const LAYOUT_TIMEOUT: Duration = Duration::from_mins(1);
 /// A new cluster has no plaintext to accept.
@@ -220,14 +220,14 @@ async fn start_with_layout(
     let client = &first_layout.client;
     let is_left_to_user = options.machine.no_start || !services::is_systemd_running(&installer.machine.paths);
     let layout = async {
-        let answers = async || Ok(client.health().await?);
-        if is_left_to_user && (is_new || local_api::retry(START_WAIT, answers).await.is_err()) {
+        let responds = async || Ok(client.health().await?);
+        if is_left_to_user && (is_new || local_api::retry(START_WAIT, responds).await.is_err()) {
             return Ok(false);
         }
         let serves = async || {
             first_layout.apply(client).await?;
-            let (health, said) = client.health().await?;
-            anyhow::ensure!(health.is_success(), "the gateway is not ready: {said}");
+            let (health, body) = client.health().await?;
+            anyhow::ensure!(health.is_success(), "the gateway is not ready: {body}");
             Ok(())
         };
         local_api::retry(LAYOUT_TIMEOUT, serves)

@@ -3,7 +3,7 @@
 
 use super::config::is_packaged;
 use super::files::{exists, read_text};
-use super::outcome::word;
+use super::outcome::shell_arg;
 use super::paths::{Kind, NODE_KEY, Paths};
 use hayloft_common::config::{ConfigError, GatewayConfig, Problem, StorageConfig};
 use hayloft_common::id::NodeId;
@@ -122,7 +122,7 @@ impl Machine {
         if prefix == Path::new("/") {
             format!("hayloft {name}")
         } else {
-            format!("hayloft {name} --prefix {}", word(prefix))
+            format!("hayloft {name} --prefix {}", shell_arg(prefix))
         }
     }
 
@@ -153,7 +153,7 @@ fn move_aside(path: PathBuf) -> String {
     let names = (1..1000).map(|number| path.with_added_extension(format!("old{number}")));
     let aside =
         names.into_iter().find(|name| !name.exists()).unwrap_or_else(|| path.with_added_extension("old"));
-    format!("  mv {} {}", word(&path), word(&aside))
+    format!("  mv {} {}", shell_arg(&path), shell_arg(&aside))
 }
 
 /// The environment is ignored, because it is this command's and not the daemon's.

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 pub(crate) const DEFAULT_RPC_PORT: u16 = 3901;
 /// The registrar sends the nonce before its reply, so the nonce is normally there already.
 const PROBE_WAIT: Duration = Duration::from_millis(1500);
-/// For one connection, so that a silent one from somebody else does not hide the probe.
+/// The read timeout per connection, so that an unrelated idle connection does not hide the probe.
 const PROBE_READ: Duration = Duration::from_millis(500);
 
 /// A `HOST[:PORT]` from the command line.
@@ -75,7 +75,7 @@ pub(crate) fn all_interfaces() -> IpAddr {
 pub(super) fn check_free(addresses: &[(SocketAddr, &str)]) -> anyhow::Result<()> {
     let mut held = Vec::new();
     for (index, (address, option)) in addresses.iter().enumerate() {
-        let twin = addresses[..index].iter().find(|(earlier, _)| earlier.port() == address.port());
+        let same_port = addresses[..index].iter().find(|(earlier, _)| earlier.port() == address.port());
         match TcpListener::bind(address) {
             Ok(listener) => held.push(listener),
             Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
@@ -84,7 +84,7 @@ pub(super) fn check_free(addresses: &[(SocketAddr, &str)]) -> anyhow::Result<()>
                 )
             }
             Err(error) => {
-                if let Some((_, other)) = twin {
+                if let Some((_, other)) = same_port {
                     anyhow::bail!(
                         "{other} and {option} are both {}: give one of them another port",
                         address.port()

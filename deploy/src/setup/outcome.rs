@@ -39,7 +39,7 @@ pub(super) struct Outcome {
 }
 
 /// A path as a single shell argument.
-pub(super) fn word(path: &Path) -> String {
+pub(super) fn shell_arg(path: &Path) -> String {
     let text = path.to_string_lossy();
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
     if is_plain { text.into_owned() } else { quoted(&text) }
@@ -56,7 +56,6 @@ impl Outcome {
         (self.node_id, self.gateway_id) = (node, gateway);
     }
 
-    /// Adds a line of text.
     pub(super) fn add_line(&mut self, line: impl AsRef<str>) {
         self.text += &shown(line.as_ref());
         self.text.push('\n');

@@ -30,13 +30,13 @@ pub(super) struct Paths {
 
 /// The path as a configuration file can hold it: absolute, and UTF-8.
 pub(super) fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
-    let shown = path.display();
+    let original = path.display();
     anyhow::ensure!(
         !path.starts_with("~"),
-        "{shown} begins with `~`, which only a shell expands: use the absolute path"
+        "{original} begins with `~`, which only a shell expands: use the absolute path"
     );
-    let path = std::path::absolute(path).with_context(|| format!("cannot resolve the path `{shown}`"))?;
-    anyhow::ensure!(path.to_str().is_some(), "{shown} is not valid UTF-8: choose another directory");
+    let path = std::path::absolute(path).with_context(|| format!("cannot resolve the path `{original}`"))?;
+    anyhow::ensure!(path.to_str().is_some(), "{original} is not valid UTF-8: choose another directory");
     Ok(path.components().collect())
 }
 

@@ -1,7 +1,7 @@
 //! Starts the daemons under systemd, or says how to start them.
 
 use super::files::Files;
-use super::outcome::{Outcome, word};
+use super::outcome::{Outcome, shell_arg};
 use super::paths::{Kind, Paths};
 use anyhow::Context as _;
 use std::process::{Output, Stdio};
@@ -33,8 +33,9 @@ pub(super) async fn start(
 ) -> anyhow::Result<Started> {
     if !is_systemd_running(paths) {
         let user = if files.service_user().is_some() { "runuser -u hayloft -- " } else { "" };
-        let command =
-            |kind: &Kind| format!("{user}hayloft {} --config {}", kind.name(), word(&paths.config(*kind)));
+        let command = |kind: &Kind| {
+            format!("{user}hayloft {} --config {}", kind.name(), shell_arg(&paths.config(*kind)))
+        };
         outcome.start_commands = daemons.iter().map(command).collect();
         return Ok(Started::LeftToUser);
     }
@@ -44,10 +45,9 @@ pub(super) async fn start(
         return Ok(Started::LeftToUser);
     }
     for kind in daemons {
-        for (question, action, done) in
-            [("is-enabled", "enable", "enabled"), ("is-active", "start", "started")]
+        for (check, action, done) in [("is-enabled", "enable", "enabled"), ("is-active", "start", "started")]
         {
-            if !query(question, *kind).await? {
+            if !query(check, *kind).await? {
                 execute(action, *kind).await?;
                 outcome.changes.push(format!("{done} {}", unit(*kind)));
             }
@@ -85,8 +85,8 @@ async fn systemctl(arguments: &[&str]) -> anyhow::Result<Output> {
     )
 }
 
-async fn query(question: &str, kind: Kind) -> anyhow::Result<bool> {
-    Ok(systemctl(&[question, "--quiet", &unit(kind)]).await?.status.success())
+async fn query(check: &str, kind: Kind) -> anyhow::Result<bool> {
+    Ok(systemctl(&[check, "--quiet", &unit(kind)]).await?.status.success())
 }
 
 async fn execute(action: &str, kind: Kind) -> anyhow::Result<()> {

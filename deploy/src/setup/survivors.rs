@@ -77,10 +77,11 @@ pub(super) async fn merged_roster(
     // A node that fails here is not counted below.
     join_all(nodes.iter().chain(&remembered).map(|(node, address)| membership.gossip_at(*node, address)))
         .await;
-    let answers = membership.sync_roster_everywhere().await;
-    if !answers.is_empty() {
-        let answered = answers.iter().filter(|(_, result)| result.is_ok()).count();
-        outcome.add_line(format!("{answered} of {} storage nodes have sent their rosters.", answers.len()));
+    let responses = membership.sync_roster_everywhere().await;
+    if !responses.is_empty() {
+        let succeeded = responses.iter().filter(|(_, result)| result.is_ok()).count();
+        outcome
+            .add_line(format!("{succeeded} of {} storage nodes have sent their rosters.", responses.len()));
     }
     let roster = pool.trust().roster().context("the gateway has no roster")?;
     Ok(Roster::clone(&roster))

@@ -31,7 +31,7 @@ pub(crate) struct Settings {
     pub(crate) metrics_port: u16,
 }
 
-/// What a directory holds.
+/// What is already set up in the server's directory.
 pub(crate) struct Installed {
     pub(crate) name: String,
     pub(crate) has_node: bool,

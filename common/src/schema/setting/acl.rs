@@ -27,7 +27,6 @@ pub enum AccessList {
     Grants(Vec<Grant>),
 }
 
-/// S3's canned ACLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CannedAcl {
     Private,
@@ -95,20 +94,19 @@ impl Permission {
 
 impl Grant {
     fn allows(&self, wanted: Permission, key: Option<&str>) -> bool {
-        let is_meant = match &self.to {
+        let is_grantee = match &self.to {
             Grantee::AllUsers => true,
             Grantee::Keys => key.is_some(),
             Grantee::Key(id) => key == Some(id),
             Grantee::BucketOwner => false,
         };
-        is_meant && (self.allows == wanted || self.allows == Permission::FullControl)
+        is_grantee && (self.allows == wanted || self.allows == Permission::FullControl)
     }
 }
 
 impl CannedAcl {
     const ALL: [Self; 4] = [Self::Private, Self::PublicRead, Self::PublicReadWrite, Self::AuthenticatedRead];
 
-    /// The canned ACL with this name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|acl| acl.name() == name)
     }

@@ -17,7 +17,6 @@ const NEVER_SENT: [&str; 11] = [
     "TestEvent",
 ];
 
-/// The type of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventName {
     Put,

@@ -171,7 +171,7 @@ impl LifecycleRule {
         if matches!(actions, (None, None, None)) && !self.has_transitions() {
             return invalid("At least one action needs to be specified in a rule");
         }
-        let (by_tag, by_size) = (self.of(Filter::has_tags), self.of(Filter::has_sizes));
+        let (by_tag, by_size) = (self.filter_has(Filter::has_tags), self.filter_has(Filter::has_sizes));
         if let Some(Expiration { date, days, expired_object_delete_marker: marker }) = &self.expiration {
             // Tools that fill in every field send `false` beside an age, which asks for nothing.
             let marker = marker.filter(|&is_on| is_on || (date.is_none() && days.is_none()));
@@ -274,12 +274,12 @@ impl LifecycleRule {
     }
 
     fn may_transition(&self, item: &LifecycleItem<'_>) -> bool {
-        self.applies_to(item) && (item.size >= MIN_TRANSITION_SIZE || self.of(Filter::has_sizes))
+        self.applies_to(item) && (item.size >= MIN_TRANSITION_SIZE || self.filter_has(Filter::has_sizes))
     }
 
     /// Whether the predicate holds for the filter or its `And`.
-    fn of(&self, is_so: fn(&Filter) -> bool) -> bool {
-        self.filter.iter().any(|filter| is_so(filter) || filter.and.as_deref().is_some_and(is_so))
+    fn filter_has(&self, predicate: fn(&Filter) -> bool) -> bool {
+        self.filter.iter().any(|filter| predicate(filter) || filter.and.as_deref().is_some_and(predicate))
     }
 
     /// Whether the rule is enabled and its filter matches.
@@ -310,9 +310,10 @@ impl LifecycleRule {
 
     /// Whether a delete marker with no versions below it expires.
     fn expires_marker(&self, marker: &LifecycleItem<'_>, now_ms: u64) -> bool {
-        let says = self.expiration.as_ref().and_then(|expiration| expiration.expired_object_delete_marker);
+        let removes_markers =
+            self.expiration.as_ref().and_then(|expiration| expiration.expired_object_delete_marker);
         let is_due = self.expires_ms(marker).is_some_and(|due| due <= now_ms);
-        is_due || says == Some(true) && self.applies_to(marker)
+        is_due || removes_markers == Some(true) && self.applies_to(marker)
     }
 
     /// When an unfinished upload is aborted, in milliseconds since the epoch.
@@ -365,7 +366,6 @@ impl Lifecycle {
             .any(|rule| rule.noncurrent_transitions.iter().any(is_due) && rule.may_transition(old))
     }
 
-    /// Whether any rule has a transition.
     pub fn has_transitions(&self) -> bool {
         self.rules.iter().any(LifecycleRule::has_transitions)
     }
@@ -386,14 +386,13 @@ impl Lifecycle {
         self.first_to_abort(upload).is_some_and(|(when, _)| when <= now_ms)
     }
 
-    /// Whether any rule aborts uploads.
     pub fn aborts_uploads(&self) -> bool {
         self.rules.iter().any(|rule| rule.abort_incomplete_multipart_upload.is_some())
     }
 
     /// Whether any rule filters by tags.
     pub fn has_tags(&self) -> bool {
-        self.rules.iter().any(|rule| rule.of(Filter::has_tags))
+        self.rules.iter().any(|rule| rule.filter_has(Filter::has_tags))
     }
 
     /// Gives a name to each rule that has none.

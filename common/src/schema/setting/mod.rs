@@ -128,7 +128,6 @@ impl Kind {
         Self { number: S::NUMBER, name: S::NAME, element: S::ELEMENT, read, requirement }
     }
 
-    /// The setting of that name.
     pub fn named(name: &str) -> Option<&'static Self> {
         SETTINGS.iter().find(|kind| kind.name == name)
     }
@@ -138,7 +137,7 @@ impl Kind {
         (self.read)(document)
     }
 
-    /// The same for JSON.
+    /// As [`Kind::encode`], for a JSON document.
     pub fn encode_json(&self, json: &[u8]) -> Result<Vec<u8>, Refusal> {
         self.encode(&mut <dyn Deserializer<'_>>::erase(&mut serde_json::Deserializer::from_slice(json)))
     }

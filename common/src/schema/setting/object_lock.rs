@@ -16,7 +16,7 @@ pub struct ObjectLock {
     pub rule: Option<LockRule>,
 }
 
-/// It can't be switched off.
+/// Object Lock cannot be disabled, so this is its only state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Enabled {
     Enabled,

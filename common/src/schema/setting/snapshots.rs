@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 const MAX_SNAPSHOTS: usize = 1000;
 const MAX_NAME: usize = 63;
 const HOUR_MS: u64 = 60 * 60 * 1000;
-/// The name prefix of scheduled snapshots.
 const SCHEDULED_PREFIX: &str = "auto-";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +33,7 @@ pub struct Snapshot {
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 pub struct Schedule {
     pub every_hours: u32,
-    /// How many of them are kept.
+    /// The number of scheduled snapshots to retain.
     pub keep: u32,
 }
 
@@ -49,9 +48,9 @@ impl Setting for Snapshots {
         }
         let mut names = BTreeSet::new();
         for Snapshot { name, at } in &self.snapshots {
-            let is_name = (1..=MAX_NAME).contains(&name.len())
+            let is_valid_name = (1..=MAX_NAME).contains(&name.len())
                 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
-            if !is_name {
+            if !is_valid_name {
                 let text = format!(
                     "`{}` is not a valid snapshot name: use 1 to {MAX_NAME} letters, digits, `-`, `_` and `.`",
                     name.escape_debug()
@@ -162,12 +161,12 @@ mod tests {
 
     #[test]
     fn names_can_stand_in_paths() {
-        for (name, is_name) in
+        for (name, is_valid_name) in
             [("2026-12-18", true), ("", false), ("a b", false), ("a/b", false), ("ü", false)]
         {
             let at = write_iso(0);
             let kept = Snapshots { snapshots: vec![Snapshot { name: name.into(), at }], schedule: None };
-            assert_eq!(kept.check().is_ok(), is_name, "{name}");
+            assert_eq!(kept.check().is_ok(), is_valid_name, "{name}");
         }
     }
 }

@@ -61,15 +61,17 @@ impl TagSet {
         (!pairs.is_empty()).then(|| pairs.join("&"))
     }
 
-    /// Validates an object's tags.
     pub fn check_for_object(&self) -> Result<(), Refusal> {
         self.check(MAX_OBJECT_TAGS)
     }
 
-    /// Validates a set of at most `most` tags.
-    fn check(&self, most: usize) -> Result<(), Refusal> {
-        if self.tags.len() > most {
-            return Err(Refusal::Tag(format!("too many tags: {}, and the limit is {most}", self.tags.len())));
+    /// Validates a set of at most `max_tags` tags.
+    fn check(&self, max_tags: usize) -> Result<(), Refusal> {
+        if self.tags.len() > max_tags {
+            return Err(Refusal::Tag(format!(
+                "too many tags: {}, and the limit is {max_tags}",
+                self.tags.len()
+            )));
         }
         let mut keys = BTreeSet::new();
         for Tag { key, value } in &self.tags {

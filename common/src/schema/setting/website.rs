@@ -84,7 +84,6 @@ pub struct Redirect {
     pub http_redirect_code: Option<String>,
 }
 
-/// The target of a redirect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedirectTarget {
     pub code: u16,

@@ -1,7 +1,7 @@
 //! Garage, through version 2 of its admin API, which ours is compatible with.
 
 use super::plan::{Bucket, Key, Plan, Reader};
-use super::steps::How;
+use super::steps::ImportOptions;
 use crate::client::{Client, read};
 use clap::Args;
 use hayloft_common::config::{Secret, read_secret_file};
@@ -25,19 +25,19 @@ pub struct Options {
     #[arg(long, value_name = "FILE")]
     token_file: PathBuf,
     #[command(flatten)]
-    pub(super) how: How,
+    pub(super) import_options: ImportOptions,
 }
 
-/// What is read of a bucket's entry: its id has another length than ours.
+/// An entry of Garage's bucket list. It needs its own type because Garage's bucket ids differ in length from ours.
 #[derive(Deserialize)]
-struct Listed {
+struct GarageListItem {
     id: String,
 }
 
-/// A bucket as Garage shows it.
+/// Garage's GetBucketInfo response.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Shown {
+struct GarageBucket {
     id: String,
     global_aliases: Vec<String>,
     keys: Vec<BucketKey>,
@@ -54,12 +54,12 @@ pub(super) async fn plan(client: &Client, options: &Options) -> anyhow::Result<P
     let (_, keys) = garage.get_as::<Vec<KeyListItem>>(Endpoint::ListKeys, &[]).await?;
     for key in keys {
         if key.expired {
-            plan.left.push(format!("key {} ({}): it has expired", key.id, key.name));
+            plan.skipped.push(format!("key {} ({}): it has expired", key.id, key.name));
             continue;
         }
         let query = [("id", key.id.as_str()), ("showSecretKey", "true")];
         let mut json = garage.get(Endpoint::GetKeyInfo, &query).await?;
-        // Of its buckets, which have other ids than ours, nothing is wanted.
+        // The key's bucket list is not needed, and Garage's bucket ids would fail to parse.
         json["buckets"] = json!([]);
         let info: KeyInfo = read(Endpoint::GetKeyInfo, &json)?;
         match info.secret_access_key {
@@ -70,23 +70,23 @@ pub(super) async fn plan(client: &Client, options: &Options) -> anyhow::Result<P
                 create_bucket: info.permissions.create_bucket,
                 expiration: info.expiration.or(key.expiration),
             }),
-            None => plan.left.push(format!("key {}: its secret is not shown", key.id)),
+            None => plan.skipped.push(format!("key {}: its secret is not shown", key.id)),
         }
     }
-    let (_, buckets) = garage.get_as::<Vec<Listed>>(Endpoint::ListBuckets, &[]).await?;
-    let mut all: Vec<Shown> = Vec::new();
-    for Listed { id } in buckets {
+    let (_, buckets) = garage.get_as::<Vec<GarageListItem>>(Endpoint::ListBuckets, &[]).await?;
+    let mut all: Vec<GarageBucket> = Vec::new();
+    for GarageListItem { id } in buckets {
         let mut json = garage.get(Endpoint::GetBucketInfo, &[("id", &id)]).await?;
         json["id"] = id.into();
         all.push(read(Endpoint::GetBucketInfo, &json)?);
     }
-    for shown in &all {
-        add(&mut plan, shown, &all);
+    for source in &all {
+        add(&mut plan, source, &all);
     }
     Ok(plan)
 }
 
-impl Shown {
+impl GarageBucket {
     /// Key ids with the local names that they have for this bucket.
     fn local_names(&self) -> impl Iterator<Item = (&String, &String)> {
         self.keys
@@ -123,48 +123,53 @@ impl Shown {
     }
 }
 
-fn add(plan: &mut Plan, shown: &Shown, all: &[Shown]) {
-    let Some(name) = shown.global_name(all) else {
-        plan.left.push(format!("bucket {}: it has no name", shown.id));
+fn add(plan: &mut Plan, source: &GarageBucket, all: &[GarageBucket]) {
+    let Some(name) = source.global_name(all) else {
+        plan.skipped.push(format!("bucket {}: it has no name", source.id));
         return;
     };
     let mut bucket = Bucket {
         name: name.clone(),
-        aliases: shown.global_aliases.iter().skip(1).cloned().collect(),
-        quotas: shown.quotas,
-        website: shown.website_config.clone().map(|site| WebsiteAccess {
+        aliases: source.global_aliases.iter().skip(1).cloned().collect(),
+        quotas: source.quotas,
+        website: source.website_config.clone().map(|site| WebsiteAccess {
             enabled: true,
             index_document: Some(site.index_document),
             error_document: site.error_document,
             routing_rules: site.routing_rules,
         }),
-        local: shown.local_names().map(|(id, name)| (id.clone(), name.clone())).collect(),
+        local: source.local_names().map(|(id, name)| (id.clone(), name.clone())).collect(),
         ..Bucket::default()
     };
-    for entry in &shown.keys {
+    for entry in &source.keys {
         let Some(key) = plan.keys.iter().find(|key| key.id == entry.access_key_id) else { continue };
-        let mut given = entry.permissions;
-        if let Some(there) = shown.name_for(entry, all).filter(|_| given.read) {
-            let rank = usize::from(given.write) + usize::from(given.owner);
-            bucket.readers.push(Reader { key: key.clone(), bucket: there.clone(), rank });
+        let mut granted = entry.permissions;
+        if let Some(source_name) = source.name_for(entry, all).filter(|_| granted.read) {
+            let rank = usize::from(granted.write) + usize::from(granted.owner);
+            bucket.readers.push(Reader { key: key.clone(), bucket: source_name.clone(), rank });
         }
-        let mut leave = |why: String| plan.left.push(format!("key {}: bucket {name}: {why}", key.id));
-        if given.owner && !(given.read && given.write) {
-            given.owner = false;
-            leave("the owner right is left out: here it could grant itself read and write".to_owned());
+        let mut report_skipped =
+            |why: String| plan.skipped.push(format!("key {}: bucket {name}: {why}", key.id));
+        if granted.owner && !(granted.read && granted.write) {
+            granted.owner = false;
+            report_skipped(
+                "the owner right is left out: here it could grant itself read and write".to_owned(),
+            );
         }
         // Garage has no ACLs. With them, a write-only key could grant itself read access to any object.
-        if given.write && !given.read {
+        if granted.write && !granted.read {
             let actions = ["s3:PutObjectAcl", "s3:PutObjectVersionAcl"];
             let denial =
                 json!({"Effect": "Deny", "Action": actions, "Resource": format!("arn:aws:s3:::{name}/*")});
             if let Err(error) = bucket.add_statements(&key.id, vec![denial]) {
-                given.write = false;
-                leave(format!("the write right is left out, because ACLs cannot be denied: {error}"));
+                granted.write = false;
+                report_skipped(format!(
+                    "the write right is left out, because ACLs cannot be denied: {error}"
+                ));
             }
         }
-        if given.read || given.write {
-            bucket.rights.insert(key.id.clone(), given);
+        if granted.read || granted.write {
+            bucket.rights.insert(key.id.clone(), granted);
         }
     }
     plan.buckets.push(bucket);
@@ -182,7 +187,7 @@ mod tests {
                       "bucketLocalAliases": ["mine"]}],
             "quotas": {"maxSize": 5, "maxObjects": null}, "objects": 1,
         }, {"id": "cd", "globalAliases": [], "keys": []}]);
-        let all: Vec<Shown> = serde_json::from_value(all).unwrap();
+        let all: Vec<GarageBucket> = serde_json::from_value(all).unwrap();
         let mut plan = Plan { keys: vec![Key { id: "GK1".into(), ..Key::default() }], ..Plan::default() };
         add(&mut plan, &all[0], &all);
         let bucket = &plan.buckets[0];
@@ -190,6 +195,6 @@ mod tests {
         assert!(bucket.rights["GK1"].read && bucket.website.as_ref().unwrap().enabled);
         assert_eq!(bucket.quotas.max_size, Some(5));
         add(&mut plan, &all[1], &all);
-        assert_eq!(plan.left, ["bucket cd: it has no name"]);
+        assert_eq!(plan.skipped, ["bucket cd: it has no name"]);
     }
 }

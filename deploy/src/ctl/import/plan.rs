@@ -10,7 +10,6 @@ pub(super) const EVERYBODY: &str = "*";
 /// Starts the `Sid` of imported statements, so that a repeated import replaces only those.
 const SID: &str = "Imported";
 
-/// An access key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Key {
     pub(super) id: String,
@@ -96,7 +95,7 @@ impl Bucket {
 pub(super) struct Plan {
     pub(super) keys: Vec<Key>,
     pub(super) buckets: Vec<Bucket>,
-    pub(super) left: Vec<String>,
+    pub(super) skipped: Vec<String>,
 }
 
 impl Plan {

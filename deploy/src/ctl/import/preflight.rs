@@ -42,8 +42,8 @@ pub(super) fn policy_statements(info: &BucketInfo) -> serde_json::Result<Vec<Val
 /// Leaves out the keys that cannot exist here, and those whose id belongs to another key.
 pub(super) async fn check_keys(client: &Client, plan: &mut Plan) -> Result<(), ClientError> {
     for key in std::mem::take(&mut plan.keys) {
-        match obstacle(client, &key).await? {
-            Some(why) => plan.left.push(format!("key {}: {why}", key.id)),
+        match skip_reason(client, &key).await? {
+            Some(why) => plan.skipped.push(format!("key {}: {why}", key.id)),
             None => plan.keys.push(key),
         }
     }
@@ -51,7 +51,7 @@ pub(super) async fn check_keys(client: &Client, plan: &mut Plan) -> Result<(), C
     Ok(())
 }
 
-async fn obstacle(client: &Client, key: &Key) -> Result<Option<&'static str>, ClientError> {
+async fn skip_reason(client: &Client, key: &Key) -> Result<Option<&'static str>, ClientError> {
     if !KeyId::is_well_formed(&key.id) || !KeyId::is_valid_secret(&key.secret) {
         return Ok(Some(KeyId::RULES));
     }

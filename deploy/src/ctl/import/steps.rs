@@ -16,9 +16,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// What is done.
+/// Options that all import sources share.
 #[derive(Args, Debug, Clone)]
-pub struct How {
+pub struct ImportOptions {
     /// Also fill the buckets from the old store, whose S3 address this is
     #[arg(long, value_name = "URL")]
     pub(super) fill_from: Option<String>,
@@ -47,7 +47,7 @@ fn describe(plan: &Plan, fills: &Fills) -> String {
         let names: Vec<&str> =
             std::iter::once(&bucket.name).chain(&bucket.aliases).map(String::as_str).collect();
         let mut parts = vec![names.join(", ")];
-        parts.extend(bucket.rights.iter().map(|(key, given)| format!("{key} {}", rights(*given))));
+        parts.extend(bucket.rights.iter().map(|(key, granted)| format!("{key} {}", rights(*granted))));
         parts.extend(bucket.statements.keys().map(|key| match key.as_str() {
             EVERYBODY => "anonymous access by policy".to_owned(),
             key => format!("{key} by policy"),
@@ -62,18 +62,18 @@ fn describe(plan: &Plan, fills: &Fills) -> String {
         parts.extend(bucket.settings.keys().cloned());
         let _ = writeln!(text, "bucket  {}", shown(&parts.join("; ")));
     }
-    if !plan.left.is_empty() {
+    if !plan.skipped.is_empty() {
         text += "\nCan't be taken over:\n";
-        for why in &plan.left {
+        for why in &plan.skipped {
             let _ = writeln!(text, "- {}", shown(why));
         }
     }
     text
 }
 
-/// Whether something was done, or was there already.
-fn new<T>(done: Result<T, ClientError>) -> Result<bool, ClientError> {
-    match done {
+/// Whether a request created its resource. A conflict means that the resource already existed.
+fn was_created<T>(result: Result<T, ClientError>) -> Result<bool, ClientError> {
+    match result {
         Ok(_) => Ok(true),
         Err(error) if error.is_conflict() => Ok(false),
         Err(error) => Err(error),
@@ -88,33 +88,33 @@ fn not_filled(bucket: &str, why: &str) -> String {
 async fn check_buckets(
     client: &Client,
     plan: &mut Plan,
-    how: &How,
+    options: &ImportOptions,
     problems: &mut Vec<String>,
 ) -> anyhow::Result<Fills> {
     let mut fills = Fills::new();
     for mut bucket in std::mem::take(&mut plan.buckets) {
         let (name, target) = (bucket.name.clone(), preflight::target(client, &bucket, &plan.keys).await?);
-        if target == Target::Unrelated && !how.into_existing {
+        if target == Target::Unrelated && !options.into_existing {
             let why = format!(
                 "bucket {name}: a bucket with this name has other objects or keys here; rename it, or pass --into-existing"
             );
             problems.push(why.clone());
-            plan.left.push(why);
+            plan.skipped.push(why);
             continue;
         }
         // A fill stops when its key expires.
         bucket.readers.sort_by_key(|reader| (reader.key.expiration.is_some(), Reverse(reader.rank)));
-        match &how.fill_from {
+        match &options.fill_from {
             None => {}
             Some(_) if target == Target::Filling => {}
-            Some(_) if target == Target::InUse && !how.into_existing => {
-                plan.left
+            Some(_) if target == Target::InUse && !options.into_existing => {
+                plan.skipped
                     .push(not_filled(&name, "it is in use here, and a fill could restore deleted objects"));
             }
-            Some(_) if how.yes => drop(fills.insert(name, None)),
-            Some(endpoint) => match preflight::probe(&bucket, endpoint, &how.region).await {
+            Some(_) if options.yes => drop(fills.insert(name, None)),
+            Some(endpoint) => match preflight::probe(&bucket, endpoint, &options.region).await {
                 Ok(reader) => drop(fills.insert(name, Some(reader.key.id.clone()))),
-                Err(why) => plan.left.push(not_filled(&name, &why)),
+                Err(why) => plan.skipped.push(not_filled(&name, &why)),
             },
         }
         plan.buckets.push(bucket);
@@ -122,12 +122,16 @@ async fn check_buckets(
     Ok(fills)
 }
 
-pub(super) async fn execute_plan(client: &Client, mut plan: Plan, how: &How) -> anyhow::Result<Report> {
+pub(super) async fn execute_plan(
+    client: &Client,
+    mut plan: Plan,
+    options: &ImportOptions,
+) -> anyhow::Result<Report> {
     let mut problems = Vec::new();
     preflight::check_keys(client, &mut plan).await?;
-    let mut fills = check_buckets(client, &mut plan, how, &mut problems).await?;
-    let mut json = json!({"keys": plan.keys.len(), "buckets": plan.buckets.len(), "left": plan.left});
-    if !how.yes {
+    let mut fills = check_buckets(client, &mut plan, options, &mut problems).await?;
+    let mut json = json!({"keys": plan.keys.len(), "buckets": plan.buckets.len(), "left": plan.skipped});
+    if !options.yes {
         let text =
             describe(&plan, &fills) + "\nNothing is done yet: repeat the command with --yes to do it.\n";
         return Ok(Report::new(json, text));
@@ -137,10 +141,10 @@ pub(super) async fn execute_plan(client: &Client, mut plan: Plan, how: &How) -> 
         keys += usize::from(import_key(client, key).await?);
     }
     for bucket in &plan.buckets {
-        buckets += usize::from(new(client.create_bucket(&bucket.name).await)?);
+        buckets += usize::from(was_created(client.create_bucket(&bucket.name).await)?);
         let id = configure(client, bucket, &mut problems).await?;
-        if let Some(endpoint) = how.fill_from.as_ref().filter(|_| fills.contains_key(&bucket.name))
-            && let Err(why) = fill(client, id, bucket, endpoint, &how.region).await
+        if let Some(endpoint) = options.fill_from.as_ref().filter(|_| fills.contains_key(&bucket.name))
+            && let Err(why) = fill(client, id, bucket, endpoint, &options.region).await
         {
             fills.remove(&bucket.name);
             problems.push(not_filled(&bucket.name, &why));
@@ -163,7 +167,7 @@ async fn import_key(client: &Client, key: &Key) -> Result<bool, ClientError> {
         secret_access_key: key.secret.clone(),
         name: Some(key.name.clone()),
     };
-    let is_new = new(client.post(Endpoint::ImportKey, &[], &body).await)?;
+    let is_new = was_created(client.post(Endpoint::ImportKey, &[], &body).await)?;
     if key.create_bucket || key.expiration.is_some() {
         let allow = key.create_bucket.then_some(KeyPermissions { create_bucket: true });
         let body = KeySettings { allow, expiration: key.expiration.clone(), ..KeySettings::default() };
@@ -225,8 +229,9 @@ async fn add_aliases(
         }
     }
     for (name, alias) in missing {
-        if !new(client.post(Endpoint::AddBucketAlias, &[], &BucketAlias { bucket_id: info.id, alias }).await)?
-        {
+        if !was_created(
+            client.post(Endpoint::AddBucketAlias, &[], &BucketAlias { bucket_id: info.id, alias }).await,
+        )? {
             problems.push(format!("bucket {}: its alias {name} names another bucket here", bucket.name));
         }
     }

@@ -27,14 +27,14 @@ const CANNED: [(&str, &[&str]); 4] = [
     ("consoleAdmin", &["s3:*"]),
 ];
 
-/// Files with settings that are S3's own.
+/// Exported files that hold standard S3 settings, each with the setting's name.
 const SETTINGS: [(&str, &str); 4] = [
     ("versioning.xml", "versioning"),
     ("object-lock.xml", "object-lock"),
     ("lifecycle.xml", "lifecycle"),
     ("tagging.xml", "tagging"),
 ];
-/// What there is nothing for here: files, an element that says that it is in use, and what it is.
+/// Settings that are not imported: the file, text that shows the setting is in use, and a description.
 const UNSUPPORTED: [(&str, &str, &str); 3] = [
     ("notification.xml", "Configuration><", "notifications"),
     ("replication.xml", "<Rule>", "replication to other stores"),
@@ -51,7 +51,7 @@ struct User {
 /// A key that acts for a user.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Service {
+struct ServiceAccount {
     parent: String,
     secret_key: String,
     #[serde(default)]
@@ -65,7 +65,7 @@ struct Service {
 }
 
 #[derive(Deserialize)]
-struct Mapped {
+struct PolicyMapping {
     policy: String,
 }
 
@@ -128,15 +128,15 @@ fn is_enabled(status: &str) -> bool {
 struct Iam {
     users: BTreeMap<String, User>,
     groups: BTreeMap<String, Group>,
-    user_mappings: BTreeMap<String, Mapped>,
-    group_mappings: BTreeMap<String, Mapped>,
+    user_mappings: BTreeMap<String, PolicyMapping>,
+    group_mappings: BTreeMap<String, PolicyMapping>,
     policies: BTreeMap<String, Value>,
 }
 
 impl Iam {
     /// The rules of a user and of the user's enabled groups.
     fn rules(&self, user: &str, notes: &mut BTreeSet<String>) -> Result<Vec<Rule>, Skipped> {
-        let mut mapped: Vec<&Mapped> = self.user_mappings.get(user).into_iter().collect();
+        let mut mapped: Vec<&PolicyMapping> = self.user_mappings.get(user).into_iter().collect();
         for (name, group) in &self.groups {
             if !group.members.iter().flatten().any(|member| member == user) {
                 continue;
@@ -167,7 +167,7 @@ impl Iam {
     /// The rules of a service account: its parent's, narrowed by its own.
     fn service_layers(
         &self,
-        service: &Service,
+        service: &ServiceAccount,
         root_user: Option<&str>,
         notes: &mut BTreeSet<String>,
     ) -> Result<Layers, Skipped> {
@@ -196,7 +196,7 @@ impl Iam {
 }
 
 /// A service account's expiry, if it has one.
-fn expiration(service: &Service, now_ms: u64) -> Result<Option<String>, Skipped> {
+fn expiration(service: &ServiceAccount, now_ms: u64) -> Result<Option<String>, Skipped> {
     let Some(text) = &service.expiration else { return Ok(None) };
     let at: jiff::Timestamp = text.parse().map_err(|_| Skipped::Expiration(text.clone()))?;
     match u64::try_from(at.as_millisecond()) {
@@ -221,9 +221,9 @@ pub(super) fn plan(dir: &Path, root_user: Option<&str>, now_ms: u64) -> anyhow::
         group_mappings: read(&assets.join("group_mappings.json"))?,
         policies: read(&assets.join("policies.json"))?,
     };
-    let services: BTreeMap<String, Service> = read(&assets.join("svcaccts.json"))?;
+    let services: BTreeMap<String, ServiceAccount> = read(&assets.join("svcaccts.json"))?;
     let mut plan = Plan::default();
-    plan.buckets = buckets(dir, &mut plan.left)?;
+    plan.buckets = buckets(dir, &mut plan.skipped)?;
     for (id, user) in &iam.users {
         let mut notes = BTreeSet::new();
         let rules = if is_enabled(&user.status) {
@@ -234,7 +234,7 @@ pub(super) fn plan(dir: &Path, root_user: Option<&str>, now_ms: u64) -> anyhow::
         let key = Key { id: id.clone(), secret: user.secret_key.clone(), name: id.clone(), ..Key::default() };
         match rules {
             Ok(rules) => add(&mut plan, key, &Layers(vec![rules]), notes),
-            Err(why) => plan.left.push(format!("user {id}: {why}")),
+            Err(why) => plan.skipped.push(format!("user {id}: {why}")),
         }
     }
     for (id, service) in &services {
@@ -247,7 +247,7 @@ pub(super) fn plan(dir: &Path, root_user: Option<&str>, now_ms: u64) -> anyhow::
                 let key = Key { id: id.clone(), secret, name, expiration, create_bucket: false };
                 add(&mut plan, key, &layers, notes);
             }
-            (Err(why), _) | (_, Err(why)) => plan.left.push(format!("key {id}: {why}")),
+            (Err(why), _) | (_, Err(why)) => plan.skipped.push(format!("key {id}: {why}")),
         }
     }
     Ok(plan)
@@ -262,26 +262,26 @@ fn add(plan: &mut Plan, mut key: Key, layers: &Layers, mut notes: BTreeSet<Strin
             .insert("creating buckets is left out: here it would allow any name, and full access".to_owned());
     }
     for bucket in &mut plan.buckets {
-        let mut of_bucket = BTreeSet::new();
-        let access = layers.access(&bucket.name, &mut of_bucket);
+        let mut bucket_notes = BTreeSet::new();
+        let access = layers.access(&bucket.name, &mut bucket_notes);
         if access.rights.read {
             bucket.rights.insert(key.id.clone(), access.rights);
         }
         if let Err(error) = bucket.add_statements(&key.id, access.statements) {
-            of_bucket.insert(format!("its statements are left out of the bucket policy: {error}"));
+            bucket_notes.insert(format!("its statements are left out of the bucket policy: {error}"));
         }
         if ["s3:GetObject", "s3:ListBucket"].iter().all(|action| access.unrestricted.contains(action)) {
             let rank = access.unrestricted.len();
             bucket.readers.push(Reader { key: key.clone(), bucket: bucket.name.clone(), rank });
         }
-        notes.extend(of_bucket.iter().map(|note| format!("bucket {}: {note}", bucket.name)));
+        notes.extend(bucket_notes.iter().map(|note| format!("bucket {}: {note}", bucket.name)));
     }
-    plan.left.extend(notes.iter().map(|note| format!("key {}: {note}", key.id)));
+    plan.skipped.extend(notes.iter().map(|note| format!("key {}: {note}", key.id)));
     plan.keys.push(key);
 }
 
 /// Translates a bucket's own policy, which MinIO applies to anonymous requests.
-fn add_public_access(bucket: &mut Bucket, document: &Value, left: &mut Vec<String>) {
+fn add_public_access(bucket: &mut Bucket, document: &Value, skipped: &mut Vec<String>) {
     let mut notes = BTreeSet::new();
     let added = match policy::rules(document, Subject::Anonymous, &mut notes) {
         Ok(rules) => {
@@ -291,11 +291,11 @@ fn add_public_access(bucket: &mut Bucket, document: &Value, left: &mut Vec<Strin
         Err(error) => Err(error.to_string()),
     };
     notes.extend(added.err().map(|error| format!("it is left out: {error}")));
-    left.extend(notes.iter().map(|note| format!("bucket {}: policy: {note}", bucket.name)));
+    skipped.extend(notes.iter().map(|note| format!("bucket {}: policy: {note}", bucket.name)));
 }
 
-/// A document without an element that only MinIO has, and that says nothing.
-fn without(xml: &str, element: &str) -> String {
+/// Removes an XML element. Used for MinIO-specific elements that do not affect the setting.
+fn remove_element(xml: &str, element: &str) -> String {
     let (begin, end) = (format!("<{element}>"), format!("</{element}>"));
     match (xml.find(&begin), xml.find(&end)) {
         (Some(from), Some(to)) if from < to => format!("{}{}", &xml[..from], &xml[to + end.len()..]),
@@ -304,9 +304,9 @@ fn without(xml: &str, element: &str) -> String {
 }
 
 /// The buckets whose directories lie beside `iam-assets`, or below `buckets`.
-fn buckets(dir: &Path, left: &mut Vec<String>) -> anyhow::Result<Vec<Bucket>> {
-    let below = dir.join("buckets");
-    let dir = if below.is_dir() { &below } else { dir };
+fn buckets(dir: &Path, skipped: &mut Vec<String>) -> anyhow::Result<Vec<Bucket>> {
+    let nested = dir.join("buckets");
+    let dir = if nested.is_dir() { &nested } else { dir };
     let mut out = Vec::new();
     for entry in std::fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
         let entry = entry?;
@@ -319,16 +319,16 @@ fn buckets(dir: &Path, left: &mut Vec<String>) -> anyhow::Result<Vec<Bucket>> {
         let size = quota.map_or(0, |quota| quota.quota.max(quota.size));
         bucket.quotas = Quotas { max_size: (size > 0).then_some(size), max_objects: None };
         if let Some(document) = read::<Option<Value>>(&path.join("policy.json"))? {
-            add_public_access(&mut bucket, &document, left);
+            add_public_access(&mut bucket, &document, skipped);
         }
         for (file, setting) in SETTINGS {
             if let Some(text) = read_text(&path.join(file))? {
-                bucket.settings.insert(setting.into(), without(&text, "ExpiryUpdatedAt").into());
+                bucket.settings.insert(setting.into(), remove_element(&text, "ExpiryUpdatedAt").into());
             }
         }
         for (file, element, what) in UNSUPPORTED {
             if read_text(&path.join(file))?.is_some_and(|text| text.contains(element)) {
-                left.push(format!("bucket {name}: {what} ({file})"));
+                skipped.push(format!("bucket {name}: {what} ({file})"));
             }
         }
         out.push(bucket);
@@ -344,7 +344,7 @@ mod tests {
     #[test]
     fn what_only_minio_writes_is_left_out() {
         let date = "<a><ExpiryUpdatedAt>2026-01-01</ExpiryUpdatedAt><b/></a>";
-        assert_eq!(without(date, "ExpiryUpdatedAt"), "<a><b/></a>");
-        assert_eq!(without("<a/>", "ExpiryUpdatedAt"), "<a/>");
+        assert_eq!(remove_element(date, "ExpiryUpdatedAt"), "<a><b/></a>");
+        assert_eq!(remove_element("<a/>", "ExpiryUpdatedAt"), "<a/>");
     }
 }

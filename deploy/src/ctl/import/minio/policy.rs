@@ -117,7 +117,7 @@ impl Rule {
     }
 }
 
-/// Whom a policy is read for.
+/// The caller that a policy is translated for.
 #[derive(Clone, Copy)]
 pub(super) enum Subject<'a> {
     User(&'a str),
