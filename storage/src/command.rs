@@ -116,7 +116,7 @@ fn check(config: &StorageConfig, file: &Path) -> anyhow::Result<()> {
 
 async fn rebuild_index(config: &StorageConfig, env: &Env) -> anyhow::Result<()> {
     println!("Scanning all data disks. This reads every packed block and can take a long time.");
-    let mut progress = |so_far: &Rebuilt| println!("  {} blocks, {} bytes", so_far.blocks, so_far.bytes);
+    let mut progress = |rebuilt: &Rebuilt| println!("  {} blocks, {} bytes", rebuilt.blocks, rebuilt.bytes);
     let found = daemon::rebuild_index(config, env, &mut progress).await?;
     println!("Found {} blocks, {} bytes.", found.blocks, found.bytes);
     println!("{} blocks were duplicates (deleted or moved, but not yet compacted).", found.duplicates);
@@ -166,13 +166,13 @@ async fn force_new_cluster(config: &StorageConfig, env: &Env, yes: bool) -> anyh
 }
 
 fn accept_disk(config: &StorageConfig, path: &Path) -> anyhow::Result<()> {
-    let path_shown = path.display();
+    let display_path = path.display();
     match daemon::accept_disk(config, path)? {
         Accepted::Forgotten(was) => println!(
-            "{path_shown} is no longer known as disk {was}. If it is empty, the next start initializes it as a new disk."
+            "{display_path} is no longer known as disk {was}. If it is empty, the next start initializes it as a new disk."
         ),
         Accepted::Adopted(was) => println!(
-            "{path_shown} belonged to node {was} and now belongs to this node. The next start indexes its blocks."
+            "{display_path} belonged to node {was} and now belongs to this node. The next start indexes its blocks."
         ),
     }
     Ok(())

@@ -155,7 +155,7 @@ pub async fn start_wrapped(
     let mut recovery = write_ahead::recover(&*engine, &blocks, &layout)?;
 
     let incarnation = next_incarnation(&*engine, env.clock.wall_micros() as u16)?;
-    let mut late = std::mem::take(&mut recovery.late);
+    let mut pending = std::mem::take(&mut recovery.late);
     if let Some(reason) = snapshot::restored(&*engine)? {
         let is_date = reason.bytes().all(|b| b.is_ascii_digit());
         if is_date {
@@ -169,11 +169,11 @@ pub async fn start_wrapped(
              those are permanently lost, run `hayloft meta trust` to accept the local data as complete"
         );
         layout_store.handle_rollback(incarnation).await?;
-        write_ahead::delete_checkpoints(&*engine, late.drain(..).map(|checkpoint| checkpoint.disk))?;
+        write_ahead::delete_checkpoints(&*engine, pending.drain(..).map(|checkpoint| checkpoint.disk))?;
         snapshot::clear_restored(&*engine)?;
     }
 
-    let pending_replay = ArcSwapOption::new((!late.is_empty()).then(|| Arc::new(late)));
+    let pending_replay = ArcSwapOption::new((!pending.is_empty()).then(|| Arc::new(pending)));
 
     let member = Member::with_trust(trust.clone(), Role::Storage);
     let pool = Arc::new(Pool::new(env.clone(), secure.clone(), member.clone(), parts.rpc.clone()));
@@ -213,7 +213,7 @@ pub async fn start_wrapped(
         env: env.clone(),
         id,
         started: env.now(),
-        asked: LastUse::default(),
+        last_data_request: LastUse::default(),
         last_client_use: LastUse::default(),
         forbidden: 0.into(),
         control,
@@ -423,18 +423,18 @@ pub enum Accepted {
 /// Lets a stopped node use the data directory `path`, although it is not the disk recorded for that path or belongs to another node.
 pub fn accept_disk(config: &StorageConfig, path: &std::path::Path) -> anyhow::Result<Accepted> {
     let resolved = path.canonicalize().ok();
-    let is_meant =
+    let matches_path =
         |dir: &&DataDir| dir.path == path || resolved.is_some() && dir.path.canonicalize().ok() == resolved;
-    let dir = config.data_dir.iter().find(is_meant);
+    let dir = config.data_dir.iter().find(matches_path);
     let path = &dir
         .with_context(|| format!("{} is not listed in `data_dir` of the configuration", path.display()))?
         .path;
     let (engine, identity) = open_stopped(config)?;
-    if let Some(was) = blocks::adopt(&RealDisk::new(path), &identity)? {
-        return Ok(Accepted::Adopted(was));
+    if let Some(previous) = blocks::adopt(&RealDisk::new(path), &identity)? {
+        return Ok(Accepted::Adopted(previous));
     }
-    let was = data_disks::accept(&*engine, path)?;
-    was.map(Accepted::Forgotten).with_context(|| {
+    let previous = data_disks::accept(&*engine, path)?;
+    previous.map(Accepted::Forgotten).with_context(|| {
         format!("this node has no record of a disk at {}, and it belongs to no other node: start the node without this command", path.display())
     })
 }
@@ -446,8 +446,8 @@ pub async fn force_new_cluster(
     env: &Env,
     is_confirmed: bool,
 ) -> anyhow::Result<(ForcedLoss, Option<u64>)> {
-    let (engine, claim) = open_stopped(config)?;
-    let store = LayoutStore::open(env.clone(), engine, claim.node, empty_layout(1))?;
+    let (engine, owner) = open_stopped(config)?;
+    let store = LayoutStore::open(env.clone(), engine, owner.node, empty_layout(1))?;
     let loss = store.forced_loss().await;
     if !is_confirmed {
         return Ok((loss, None));
@@ -457,9 +457,9 @@ pub async fn force_new_cluster(
 
 /// Opens the metadata of a node that must not run meanwhile.
 fn open_stopped(config: &StorageConfig) -> anyhow::Result<(Arc<dyn Engine>, meta::Identity)> {
-    let claim = meta::Identity { cluster: cluster_id(config)?, node: identity(config)?.id() };
-    let engine = open_engine(config, &claim).context("cannot open the metadata; is the node stopped?")?;
-    Ok((Arc::new(engine), claim))
+    let owner = meta::Identity { cluster: cluster_id(config)?, node: identity(config)?.id() };
+    let engine = open_engine(config, &owner).context("cannot open the metadata; is the node stopped?")?;
+    Ok((Arc::new(engine), owner))
 }
 
 fn block_config(config: &StorageConfig) -> BlockConfig {
@@ -485,12 +485,12 @@ pub async fn run(
         (SavedRoster::load(&config.roster_path())?, RosterFile::new(env.clone(), config.roster_path()));
     let trust = Trust::new(key.signing_key(), config.rpc_secret().cloned(), saved, Some(store))?;
     trust.check_own_key()?;
-    let claim = meta::Identity { cluster: trust.cluster(), node: key.id() };
-    let engine = open_engine(config, &claim)?;
+    let owner = meta::Identity { cluster: trust.cluster(), node: key.id() };
+    let engine = open_engine(config, &owner)?;
     let is_new = meta::format::is_unused(&engine)?;
     preflight::at_start(config).into_iter().try_for_each(|problem| refuse_if_new(problem, is_new))?;
     let disks = disk_configs(config);
-    data_disks::follow_secret(&engine, &disks, &claim)?;
+    data_disks::follow_secret(&engine, &disks, &owner)?;
     let parts = Parts {
         secure: Arc::new(TlsSecure::new(&key)?),
         trust,

@@ -92,7 +92,7 @@ pub async fn open(
             rounds::request_at_start(&**engine, BLOCK_SCAN, env.wall_millis())?;
         }
     }
-    keep(&**engine, &store.stats().await?)?;
+    record_paths(&**engine, &store.stats().await?)?;
     engine.commit(Batch::of_put(Space::Node, RUNNING_KEY, "1"), true)?;
     if !store.is_counted() {
         // Count in the background: with millions of blocks, it would delay startup too long.
@@ -149,8 +149,8 @@ fn mark_indexed(engine: &dyn Engine, store: &BlockStore) -> Result<(), MetaError
     engine.commit(batch, true)
 }
 
-fn log_progress(so_far: &Rebuilt) {
-    tracing::info!(blocks = so_far.blocks, "rebuilding the block index");
+fn log_progress(rebuilt: &Rebuilt) {
+    tracing::info!(blocks = rebuilt.blocks, "rebuilding the block index");
 }
 
 /// Lets the empty disks of an unused node follow it to the cluster of a corrected secret (see [`format::claim`]). Runs at every
@@ -203,7 +203,7 @@ pub fn load_known_ids(engine: &dyn Engine, mut disks: Vec<DiskConfig>) -> Result
 }
 
 /// Records which disk is at which path. A recorded disk counts as indexed, so one that is offline is left out.
-pub(crate) fn keep(engine: &dyn Engine, disks: &[DiskStats]) -> Result<(), MetaError> {
+pub(crate) fn record_paths(engine: &dyn Engine, disks: &[DiskStats]) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     for disk in disks {
         let Some(id) = disk.id.filter(|_| disk.health.accepts_reads()) else { continue };
@@ -236,7 +236,7 @@ pub async fn rebuild_stopped(
     let disks = load_known_ids(&**engine, disks)?;
     let store = BlockStore::open(disks, identity, config, env.clone())?;
     let rebuilt = rebuild(engine, &store, env, progress)?;
-    keep(&**engine, &store.stats().await?)?;
+    record_paths(&**engine, &store.stats().await?)?;
     Ok(rebuilt)
 }
 

@@ -84,7 +84,7 @@ pub struct LayoutStore {
     env: Env,
     engine: Arc<dyn Engine>,
     me: NodeId,
-    kept: Mutex<Persisted>,
+    persisted: Mutex<Persisted>,
     /// The durable holdings, for lookups.
     holdings: ArcSwap<Holdings>,
     /// The epoch of the newest layout that this process has begun to store.
@@ -110,14 +110,14 @@ impl LayoutStore {
             me,
             holdings: ArcSwap::from_pointee(holdings.clone()),
             storing_epoch: AtomicU64::new(0),
-            kept: Mutex::new(Persisted { register, holdings, staged, rounds, forgotten_round: None }),
+            persisted: Mutex::new(Persisted { register, holdings, staged, rounds, forgotten_round: None }),
         })
     }
 
     /// The stored committed layout and staged changes.
     pub async fn kept(&self) -> (ActiveLayout, StagedChanges) {
-        let kept = self.kept.lock().await;
-        (kept.register.committed().clone(), kept.staged.clone())
+        let persisted = self.persisted.lock().await;
+        (persisted.register.committed().clone(), persisted.staged.clone())
     }
 
     /// What this node holds of `partition`. Only a member answers data requests.
@@ -135,8 +135,7 @@ impl LayoutStore {
         self.holdings.load().partitions_in(PartitionState::Leftover)
     }
 
-    /// The partitions whose rows are to be dropped at once and pulled again, from as many of the others as
-    /// `ActiveLayout::sources` says.
+    /// The partitions whose rows must be dropped and pulled again from the nodes that `ActiveLayout::sources` names.
     pub fn lost(&self) -> Vec<Partition> {
         self.holdings.load().partitions_in(PartitionState::Lost)
     }
@@ -151,7 +150,7 @@ impl LayoutStore {
         self.update_holdings(|holdings, active| holdings.dropped(self.me, active, partition)).await
     }
 
-    /// A lost partition has been dropped and pulled again, durably: this node is a member of it again.
+    /// Records that a lost partition was durably dropped and pulled again, so that this node serves it again.
     pub async fn refilled(&self, partition: Partition) -> Result<(), MetaError> {
         self.update_holdings(|holdings, _| holdings.refilled(partition)).await
     }
@@ -164,12 +163,12 @@ impl LayoutStore {
     /// Handles a rollback, in which peers know a later state of this node than its own. Atomically marks all its partitions as untrusted and sets its
     /// incarnation to `incarnation`.
     pub async fn handle_rollback(&self, incarnation: u64) -> Result<(), MetaError> {
-        let mut kept = self.kept.lock().await;
-        let mut holdings = kept.holdings.clone();
-        holdings.handle_rollback(self.me, kept.register.committed());
-        let mut rounds = kept.rounds.clone();
+        let mut persisted = self.persisted.lock().await;
+        let mut holdings = persisted.holdings.clone();
+        holdings.handle_rollback(self.me, persisted.register.committed());
+        let mut rounds = persisted.rounds.clone();
         let own = rounds.0.entry(self.me).or_default();
-        *own = kept.forgotten_round.unwrap_or(0).max(*own).saturating_add(SKIPPED_ROUNDS);
+        *own = persisted.forgotten_round.unwrap_or(0).max(*own).saturating_add(SKIPPED_ROUNDS);
         let mut batch = Batch::new();
         batch.put(Space::Node, ROUNDS_KEY, codec::encode(&rounds));
         batch.put(Space::Node, HOLDINGS_KEY, codec::encode(&holdings));
@@ -177,36 +176,40 @@ impl LayoutStore {
         // Publish before the write is durable, so that untrusted data stops being served immediately.
         self.holdings.store(Arc::new(holdings.clone()));
         self.write(batch).await?;
-        (kept.holdings, kept.rounds, kept.forgotten_round) = (holdings, rounds, None);
+        (persisted.holdings, persisted.rounds, persisted.forgotten_round) = (holdings, rounds, None);
         Ok(())
     }
 
     /// The latest known collection round of each of `nodes`.
     pub async fn rounds(&self, nodes: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, u64> {
-        let kept = self.kept.lock().await;
-        nodes.into_iter().map(|node| (node, kept.rounds.0.get(&node).copied().unwrap_or(0))).collect()
+        let persisted = self.persisted.lock().await;
+        nodes.into_iter().map(|node| (node, persisted.rounds.0.get(&node).copied().unwrap_or(0))).collect()
     }
 
-    /// Durably records the rounds that a peer knows, and with `advance` begins the next one of this node. False if this node has forgotten
-    /// a round, and must be [outlived](Self::handle_rollback).
-    pub async fn merge_rounds(&self, told: &BTreeMap<NodeId, u64>, advance: bool) -> Result<bool, MetaError> {
-        let mut kept = self.kept.lock().await;
-        let own = kept.rounds.0.get(&self.me).copied().unwrap_or(0);
-        kept.forgotten_round =
-            kept.forgotten_round.max(told.get(&self.me).copied().filter(|round| *round > own));
-        if kept.forgotten_round.is_some() {
+    /// Durably records the rounds that a peer knows, and with `advance` begins this node's next round. Returns false if a peer knows a
+    /// later round of this node than the stored one. The node was then rolled back, and [`Self::handle_rollback`] must run.
+    pub async fn merge_rounds(
+        &self,
+        peer_rounds: &BTreeMap<NodeId, u64>,
+        advance: bool,
+    ) -> Result<bool, MetaError> {
+        let mut persisted = self.persisted.lock().await;
+        let own = persisted.rounds.0.get(&self.me).copied().unwrap_or(0);
+        persisted.forgotten_round =
+            persisted.forgotten_round.max(peer_rounds.get(&self.me).copied().filter(|round| *round > own));
+        if persisted.forgotten_round.is_some() {
             return Ok(false);
         }
-        let mut rounds = kept.rounds.clone();
+        let mut rounds = persisted.rounds.clone();
         let next = (self.me, own.saturating_add(advance.into()));
-        for (node, round) in told.iter().map(|(node, round)| (*node, *round)).chain([next]) {
+        for (node, round) in peer_rounds.iter().map(|(node, round)| (*node, *round)).chain([next]) {
             if round > rounds.0.get(&node).copied().unwrap_or(0) {
                 rounds.0.insert(node, round);
             }
         }
-        if rounds != kept.rounds {
+        if rounds != persisted.rounds {
             self.write(Batch::of_put(Space::Node, ROUNDS_KEY, codec::encode(&rounds))).await?;
-            kept.rounds = rounds;
+            persisted.rounds = rounds;
         }
         Ok(true)
     }
@@ -216,15 +219,15 @@ impl LayoutStore {
         &self,
         step: impl FnOnce(&mut Holdings, &ActiveLayout) -> T,
     ) -> Result<T, MetaError> {
-        let mut kept = self.kept.lock().await;
-        let mut holdings = kept.holdings.clone();
-        let answer = step(&mut holdings, kept.register.committed());
-        if holdings != kept.holdings {
+        let mut persisted = self.persisted.lock().await;
+        let mut holdings = persisted.holdings.clone();
+        let result = step(&mut holdings, persisted.register.committed());
+        if holdings != persisted.holdings {
             self.write(Batch::of_put(Space::Node, HOLDINGS_KEY, codec::encode(&holdings))).await?;
             self.holdings.store(Arc::new(holdings.clone()));
-            kept.holdings = holdings;
+            persisted.holdings = holdings;
         }
-        Ok(answer)
+        Ok(result)
     }
 
     /// Layout consensus, phase 1 (prepare).
@@ -237,16 +240,16 @@ impl LayoutStore {
         self.change(|register| register.accept(ballot, layout)).await
     }
 
-    /// Changes what is promised and accepted, makes it durable if it changed, and returns the answer.
+    /// Applies `step` to the consensus register, and stores the register durably if it changed.
     async fn change<T>(&self, step: impl FnOnce(&mut LayoutRegister) -> T) -> Result<T, MetaError> {
-        let mut kept = self.kept.lock().await;
-        let mut register = kept.register.clone();
-        let answer = step(&mut register);
-        if register != kept.register {
+        let mut persisted = self.persisted.lock().await;
+        let mut register = persisted.register.clone();
+        let result = step(&mut register);
+        if register != persisted.register {
             self.write(Batch::of_put(Space::Node, REGISTER_KEY, codec::encode(&register))).await?;
-            kept.register = register;
+            persisted.register = register;
         }
-        Ok(answer)
+        Ok(result)
     }
 
     /// Whether a layout after `epoch` may be durable already. It takes effect only once it is.
@@ -256,12 +259,12 @@ impl LayoutStore {
 
     /// Adopts a layout that was agreed on, with what this node holds under it.
     async fn learn(&self, layout: &ActiveLayout) -> Result<Result<(), LearnError>, MetaError> {
-        let mut kept = self.kept.lock().await;
-        let (mut register, mut holdings) = (kept.register.clone(), kept.holdings.clone());
+        let mut persisted = self.persisted.lock().await;
+        let (mut register, mut holdings) = (persisted.register.clone(), persisted.holdings.clone());
         // A node votes on the first layout that includes it, so it always has a promise unless it lost its state.
-        let remembers = kept.register.promised() != Ballot::ZERO;
+        let has_promised = persisted.register.promised() != Ballot::ZERO;
         match register.learn(layout) {
-            Ok(true) => holdings.learn(self.me, kept.register.committed(), layout, remembers),
+            Ok(true) => holdings.learn(self.me, persisted.register.committed(), layout, has_promised),
             Ok(false) => return Ok(Ok(())),
             Err(error) => return Ok(Err(error)),
         }
@@ -271,7 +274,7 @@ impl LayoutStore {
         self.storing_epoch.fetch_max(layout.epoch, Ordering::SeqCst);
         self.write(batch).await?;
         let lost = holdings.partitions_in(PartitionState::Lost).len();
-        if lost > kept.holdings.partitions_in(PartitionState::Lost).len() {
+        if lost > persisted.holdings.partitions_in(PartitionState::Lost).len() {
             tracing::error!(
                 partitions = lost,
                 "this node has no record of partitions that the layout assigns to it (was its metadata lost?); it fetches them from \
@@ -279,8 +282,8 @@ impl LayoutStore {
             );
         }
         self.holdings.store(Arc::new(holdings.clone()));
-        kept.register = register;
-        kept.holdings = holdings;
+        persisted.register = register;
+        persisted.holdings = holdings;
         Ok(Ok(()))
     }
 
@@ -314,7 +317,7 @@ impl LayoutStore {
         let next = compute(Some(&before.current), &roles, &parameters, before.current.bits);
         let next = next.map_err(|e| invalid(&e))?.0;
         // The epoch must exceed any that the other nodes may have reached without this one.
-        let rest = ActiveLayout {
+        let base = ActiveLayout {
             epoch: forced_epoch(before.epoch, self.env.random_u64()),
             phase: Phase::Stable,
             old: None,
@@ -322,7 +325,7 @@ impl LayoutStore {
             skipped: [].into(),
             ..before
         };
-        let moving = rest.introduce(next).map_err(|e| invalid(&e))?;
+        let moving = base.introduce(next).map_err(|e| invalid(&e))?;
         let synced = moving.synced().map_err(|e| invalid(&e))?;
         let alone = synced.finish().map_err(|e| invalid(&e))?;
         if !planted.has(PlantedBug::NoScanAfterForce) {
@@ -333,7 +336,7 @@ impl LayoutStore {
                 rounds::request_at_start(&*self.engine, rounds::VERIFY, 0)?;
             }
         }
-        for step in [&rest, &moving, &synced, &alone] {
+        for step in [&base, &moving, &synced, &alone] {
             self.learn(step).await?.map_err(|e| invalid(&e))?;
         }
         for partition in self.lost() {
@@ -345,14 +348,14 @@ impl LayoutStore {
 
     /// Merges staged changes, durably, and returns all of them.
     pub async fn stage(&self, changes: &StagedChanges) -> Result<StagedChanges, MetaError> {
-        let mut kept = self.kept.lock().await;
-        let mut staged = kept.staged.clone();
+        let mut persisted = self.persisted.lock().await;
+        let mut staged = persisted.staged.clone();
         staged.merge(changes);
-        if staged != kept.staged {
+        if staged != persisted.staged {
             self.write(Batch::of_put(Space::Node, STAGED_KEY, codec::encode(&staged))).await?;
-            kept.staged = staged;
+            persisted.staged = staged;
         }
-        Ok(kept.staged.clone())
+        Ok(persisted.staged.clone())
     }
 
     async fn write(&self, batch: Batch) -> Result<(), MetaError> {

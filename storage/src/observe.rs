@@ -38,9 +38,9 @@ const MAX_CONNECTIONS: usize = 64;
 /// Serves until the node's tasks end.
 pub async fn serve(observer: Arc<Observer>, listener: Box<dyn hayloft_common::env::Listener>) {
     let env = observer.background.node.env.clone();
-    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let connection_limit = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
-        let Ok(place) = places.clone().acquire_owned().await else { return };
+        let Ok(permit) = connection_limit.clone().acquire_owned().await else { return };
         let stream = match listener.accept().await {
             Ok(accepted) => accepted.stream,
             Err(error) => {
@@ -51,10 +51,10 @@ pub async fn serve(observer: Arc<Observer>, listener: Box<dyn hayloft_common::en
         };
         let observer = observer.clone();
         env.spawn("admin connection", async move {
-            let _place = place;
+            let _permit = permit;
             let service = hyper::service::service_fn(move |request| {
                 let observer = observer.clone();
-                async move { Ok::<_, Infallible>(observer.answer(&request).await) }
+                async move { Ok::<_, Infallible>(observer.respond(&request).await) }
             });
             let mut http = hyper::server::conn::http1::Builder::new();
             http.timer(hyper_util::rt::TokioTimer::new())
@@ -88,7 +88,7 @@ impl Observer {
         })
     }
 
-    async fn answer(&self, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+    async fn respond(&self, request: &Request<Incoming>) -> Response<Full<Bytes>> {
         if request.method() != Method::GET {
             return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported\n".into());
         }

@@ -48,7 +48,7 @@ pub(crate) fn round_key(name: &str) -> Vec<u8> {
 }
 
 impl Round {
-    /// Asks for a round, not before `from_ms`.
+    /// Requests a round that starts no earlier than `from_ms`.
     pub fn ask(&mut self, from_ms: u64) {
         self.wanted = Some(self.wanted.map_or(from_ms, |before| before.min(from_ms)));
     }
@@ -79,8 +79,8 @@ impl Round {
 
 /// Requests a round before the node has started.
 pub fn request_at_start(engine: &dyn Engine, name: &str, from_ms: u64) -> Result<(), MetaError> {
-    let kept = engine.get(Space::Node, &round_key(name))?;
-    let mut round: Round = kept.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default();
+    let stored = engine.get(Space::Node, &round_key(name))?;
+    let mut round: Round = stored.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default();
     round.ask(from_ms);
     engine.commit(Batch::of_put(Space::Node, round_key(name), codec::encode(&round)), true)
 }

@@ -52,13 +52,13 @@ pub struct Snapshots {
     /// The node's key and roster, copied along.
     key: PathBuf,
     roster: PathBuf,
-    turn: tokio::sync::Mutex<()>,
+    in_progress: tokio::sync::Mutex<()>,
 }
 
 impl Snapshots {
     /// Snapshots in `dir` (made when the first is taken), with a copy of the node's key and roster.
     pub fn new(dir: PathBuf, key: PathBuf, roster: PathBuf) -> Arc<Self> {
-        Arc::new(Self { dir, key, roster, turn: tokio::sync::Mutex::new(()) })
+        Arc::new(Self { dir, key, roster, in_progress: tokio::sync::Mutex::new(()) })
     }
 
     /// Takes one now. Its name is the wall clock's date in milliseconds, or later than the last one's if the clock is behind.
@@ -67,7 +67,7 @@ impl Snapshots {
         env: &Env,
         engine: &Arc<dyn Engine>,
     ) -> Result<SnapshotTaken, SnapshotError> {
-        let _turn = self.turn.try_lock().map_err(|_| SnapshotError::Busy)?;
+        let _guard = self.in_progress.try_lock().map_err(|_| SnapshotError::Busy)?;
         let (this, engine, now) = (self.clone(), engine.clone(), env.wall_millis());
         let taken = env.run_blocking(move || {
             let last = this.complete()?.last().map_or(0, |(date, _)| *date);
@@ -164,7 +164,7 @@ impl Snapshots {
 }
 
 /// Why `engine` may lack acknowledged writes, if it may. For a restored snapshot, this is its time in milliseconds. For other reasons, see
-/// [`crate::meta::format::doubt`].
+/// [`crate::meta::format::mark_untrusted`].
 pub fn restored(engine: &dyn Engine) -> Result<Option<String>, MetaError> {
     Ok(engine.get(Space::Node, UNTRUSTED_KEY)?.map(|why| String::from_utf8_lossy(&why).into_owned()))
 }

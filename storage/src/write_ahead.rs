@@ -16,7 +16,7 @@
 
 use crate::blocks::{BlockStore, DiskId, Location, StoredRedo};
 use crate::commit::Job;
-use crate::meta::format::doubt;
+use crate::meta::format::mark_untrusted;
 use crate::meta::{Batch, Engine, KeyRange, MetaError, Space};
 use hayloft_common::codec::{self, Format};
 use hayloft_common::env::Env;
@@ -128,9 +128,9 @@ impl Checkpoints {
     }
 
     /// Records whether the checkpoint update became durable. If it did not, the next update repeats it.
-    pub(crate) fn finish_update(&self, update: CheckpointUpdate, moved: bool) {
+    pub(crate) fn finish_update(&self, update: CheckpointUpdate, is_durable: bool) {
         let mut disks = self.disks.lock();
-        if moved {
+        if is_durable {
             disks.retain(|disk, _| !update.remove.contains(disk));
         } else {
             for disk in update.advance {
@@ -236,7 +236,7 @@ pub struct Recovery {
 /// Reads the records that the engine may have lost when the node last stopped. Blocks the calling thread.
 ///
 /// If `layout` has other storage nodes, the records of a missing disk are left to be replayed when it appears. Records that are unreadable
-/// or outdated mark the metadata as untrusted ([`doubt`]), so that it is refilled from those nodes. A single node has no other source,
+/// or outdated mark the metadata as untrusted ([`mark_untrusted`]), so that it is refilled from those nodes. A single node has no other source,
 /// so it only logs an error and keeps the checkpoint.
 pub fn recover(
     engine: &dyn Engine,
@@ -246,14 +246,14 @@ pub fn recover(
     let has_peers = layout.storage_nodes().len() > 1;
     let mut recovery = Recovery::default();
     for checkpoint in read_checkpoints(engine, has_peers)? {
-        let late_key = [MISSING_PREFIX, &checkpoint.disk.0.to_be_bytes()].concat();
-        let was_late = engine.get(Space::Node, &late_key)?.is_some();
+        let missing_key = [MISSING_PREFIX, &checkpoint.disk.0.to_be_bytes()].concat();
+        let was_missing = engine.get(Space::Node, &missing_key)?.is_some();
         let read = blocks
             .redo_records_from(&checkpoint)
             .map_err(|error| error.to_string())
             .and_then(|records| records.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string()));
         let read = read.and_then(|records| {
-            if was_late && has_peers && are_outdated(&records, layout.epoch) {
+            if was_missing && has_peers && are_outdated(&records, layout.epoch) {
                 return Err("the layout has changed since they were written".to_owned());
             }
             Ok(records)
@@ -269,13 +269,13 @@ pub fn recover(
                     "cannot replay the write-ahead records on disk {disk}, so recently acknowledged writes may be missing: {error}"
                 );
                 if has_peers && blocks.is_absent(disk) {
-                    engine.commit(Batch::of_put(Space::Node, late_key, Vec::new()), true)?;
+                    engine.commit(Batch::of_put(Space::Node, missing_key, Vec::new()), true)?;
                     tracing::error!(
                         "{text}; this node serves no partitions until the disk is back or other nodes can resynchronize it"
                     );
                     recovery.late.push(checkpoint);
                 } else if has_peers {
-                    doubt(engine, &text)?;
+                    mark_untrusted(engine, &text)?;
                     delete_checkpoints(engine, [disk])?;
                 } else {
                     tracing::error!("{text}; reconnect the disk and restart this node");
@@ -308,7 +308,7 @@ fn read_checkpoints(engine: &dyn Engine, has_peers: bool) -> Result<Vec<Location
     })?;
     if has_peers && !corrupt.is_empty() {
         // In this order, so that a crash in between cannot erase the evidence.
-        doubt(engine, "a write-ahead checkpoint is corrupt")?;
+        mark_untrusted(engine, "a write-ahead checkpoint is corrupt")?;
         engine.commit(corrupt, true)?;
     }
     Ok(intact)

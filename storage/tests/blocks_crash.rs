@@ -1,5 +1,4 @@
-//! A crash at every step of a workload loses no acknowledged block, serves no torn one, and leaves a
-//! disk that opens, scans and goes on.
+//! A crash at any step of a workload loses no acknowledged block and exposes no torn one. The disk stays usable.
 use crate::blocks_support::*;
 use hayloft_common::hash::Hash;
 use hayloft_storage::blocks::{BlockIndex, BlockStore, DiskConfig, MemoryIndex};
@@ -43,7 +42,7 @@ async fn check(store: &BlockStore, index: &MemoryIndex, live: &BTreeMap<Hash, (u
         let location = rebuilt.get(hash).expect("a scan finds every acknowledged block");
         assert_eq!(store.get(hash, &location).await.unwrap(), block(*seed, *len).1);
     }
-    // What a scan finds beyond them is whole, too.
+    // Unacknowledged blocks that the scan finds are intact too.
     for (hash, location) in rebuilt.entries() {
         store.get(&hash, &location).await.unwrap();
     }
@@ -59,7 +58,7 @@ async fn crash_at(step: u64, seed: u64, rounds: u64, is_slow: bool) -> bool {
     }
     let crashed = disk.has_crashed();
     disk.crash(seed);
-    // Recovery leaves a state from which recovery works, and so does a crash during it.
+    // Recovery must be repeatable, even after a crash during it.
     for again in 1..=rounds {
         let store = open(&[&disk], &index);
         check(&store, &index, &live).await;
@@ -77,7 +76,7 @@ async fn crash_at(step: u64, seed: u64, rounds: u64, is_slow: bool) -> bool {
 
 #[tokio::test]
 async fn no_acknowledged_block_is_lost_at_any_step() {
-    // The first hundreds of steps create the directories of the disk: not each of them, here.
+    // The first 500 steps only create directories, so they are sampled.
     for is_slow in [false, true] {
         let mut step = 0;
         while crash_at(step, step * 31, 0, is_slow).await {
@@ -91,7 +90,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
     #[test]
-    fn nor_by_any_way_the_rest_is_torn(step in 0_u64..1100, seed: u32, is_slow: bool) {
+    fn no_acknowledged_block_is_lost_with_random_torn_writes(step in 0_u64..1100, seed: u32, is_slow: bool) {
         crate::support::block_on(crash_at(step, u64::from(seed), 3, is_slow));
     }
 }
@@ -117,7 +116,7 @@ async fn what_a_scan_finds_after_a_kill_stays_found() {
     }
 }
 
-/// There are 256 of them, and a sync may take seconds.
+/// There are 256 block directories, and a sync may take seconds.
 #[tokio::test]
 async fn a_scan_syncs_no_empty_directory() {
     let disk = MemoryDisk::new("a");

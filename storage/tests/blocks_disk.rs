@@ -1,4 +1,4 @@
-//! The disk seam: both versions keep the same promises; the one in memory does what its fault model says.
+//! `RealDisk` and `MemoryDisk` meet the same contract, and `MemoryDisk` follows its fault model.
 use hayloft_storage::disk::{Access, Disk, Entry, MemoryDisk, RealDisk};
 use std::io::ErrorKind;
 

@@ -7,7 +7,7 @@ use parking_lot::{Condvar, Mutex};
 use std::io;
 use std::sync::Arc;
 
-/// How many threads hang, and whether they have to.
+/// Whether the disk hangs, and how many threads it has blocked.
 #[derive(Default)]
 struct Hang {
     state: Mutex<(bool, usize)>,

@@ -1,5 +1,4 @@
-//! Blocks that a node passes on to others arrive there with their references; the one who will be asked for them keeps
-//! them at hand.
+//! Relayed blocks reach every replica with their references. Only the expected reader keeps them in its page cache.
 
 use crate::support::{TestCluster, keys, owner, reference, row_bytes, rows, version};
 use bytes::Bytes;
@@ -26,7 +25,7 @@ async fn put_blocks(relay: &Relay, count: u8, len: usize) {
 }
 
 #[tokio::test]
-async fn every_replica_gets_a_block_that_left_its_sender_twice() {
+async fn every_replica_gets_a_relayed_block() {
     let cluster = TestCluster::start(Settings::default()).await;
     let client = cluster.client().clone();
     let relay = Relay::new(client, BlockRelay::Always, Arc::new(Stragglers::new(1 << 20)));

@@ -1,4 +1,4 @@
-//! Nodes that lose blocks, disks or their index get them back by themselves, and let go what nothing refers to.
+//! Nodes restore lost blocks, disks and indexes automatically, and release unreferenced blocks.
 use crate::blocks_support::on_node::*;
 use crate::blocks_support::{IDENTITY, block, inline_env, put, small};
 use crate::support::{Machine, join, start_all};
@@ -57,7 +57,7 @@ async fn a_deleted_directory_is_made_anew_and_its_blocks_are_fetched_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_blocks_are_fetched_in_the_order_in_which_they_lie() {
+async fn many_blocks_are_fetched_in_disk_order() {
     let mut machines = [Machine::in_memory(&disks(&["a"])), Machine::in_memory(&disks(&["b"]))];
     machines[0].settings.resync_parallel = 1;
     let running = start_all(&machines).await;
@@ -76,15 +76,15 @@ async fn many_blocks_are_fetched_in_the_order_in_which_they_lie() {
     }
     running[0].background.check_blocks(&hashes).await.unwrap();
     until_has_all(node, &hashes).await;
-    let mut came = Vec::new();
+    let mut arrivals = Vec::new();
     for hash in hashes {
-        came.push((packed_at(node, hash).await, packed_at(source, hash).await.0));
+        arrivals.push((packed_at(node, hash).await, packed_at(source, hash).await.0));
     }
-    came.sort_unstable();
-    // The newest segment first, but for the 64 blocks that are under way together.
-    for (n, (_, segment)) in came.iter().enumerate() {
-        let overtaken = came[n..].iter().filter(|(_, other)| other > segment).count();
-        assert!(overtaken < 64, "{came:?}");
+    arrivals.sort_unstable();
+    // The newest segment comes first, apart from reordering among the 64 concurrent fetches.
+    for (n, (_, segment)) in arrivals.iter().enumerate() {
+        let overtaken = arrivals[n..].iter().filter(|(_, other)| other > segment).count();
+        assert!(overtaken < 64, "{arrivals:?}");
     }
 }
 
@@ -108,7 +108,7 @@ async fn bad_copies_found_by_a_scrub_are_replaced_and_unneeded_files_removed() {
     let running = start_all(&machines).await;
     let hashes = put_some(&running, 30).await;
     let node = &running[0].node;
-    // One packed and two large ones, of which one is gone entirely; and a file that nobody needs.
+    // Add an unindexed file, corrupt one block file, and remove another.
     let (_, envelope) = block(1000, 5000);
     let stray = node.blocks.store.put(block(1000, 5000).0, envelope).await.unwrap();
     assert_eq!(stray.place, DiskAddress::Plain);
@@ -173,21 +173,21 @@ async fn a_drained_disk_ends_up_empty_and_a_new_one_gets_its_share() {
     let (a, b) = (stats_id(node, "a").await, stats_id(node, "b").await);
     let share = hashes.iter().filter(|hash| node.blocks.store.preferred(hash) == Some(b)).count();
     assert!((21..60).contains(&share), "{share}");
-    // All of it: here a node's workers outlive its stop, and would write beside the next.
-    until("the new disk has its share", async || lying_on(node, b, &hashes).await == share).await;
-    assert_eq!(lying_on(node, a, &hashes).await, 80 - share);
+    // Wait for the whole rebalance: in tests, workers outlive their node, and would write concurrently with the restarted one.
+    until("the new disk has its share", async || count_on_disk(node, b, &hashes).await == share).await;
+    assert_eq!(count_on_disk(node, a, &hashes).await, 80 - share);
     until_has_all(node, &hashes).await;
     running.into_iter().next().unwrap().stop().await;
     machine.metadata.crash(0);
     machine.disks[0].read_only = true;
     let running = start_all(std::slice::from_ref(&machine)).await;
     let node = &running[0].node;
-    until("the old disk is empty", async || lying_on(node, b, &hashes).await == 80).await;
+    until("the old disk is empty", async || count_on_disk(node, b, &hashes).await == 80).await;
     until_has_all(node, &hashes).await;
 }
 
 /// How many of the blocks lie on a disk.
-async fn lying_on(node: &Arc<Node>, disk: DiskId, hashes: &[Hash]) -> usize {
+async fn count_on_disk(node: &Arc<Node>, disk: DiskId, hashes: &[Hash]) -> usize {
     locations(node, hashes).await.iter().filter(|location| location.disk == disk).count()
 }
 
@@ -209,7 +209,7 @@ async fn a_node_that_lost_its_metadata_finds_its_blocks_again_and_keeps_those_th
         assert!(has(&again.node, hash).await);
     }
     assert!(again.node.rows.engine.get(Space::Node, b"block index").unwrap().is_some());
-    // Once it has everything that its place in the layout gives it, it knows that nothing refers to them but this.
+    // Once the node is synced, it knows that only this block is referenced.
     join(std::slice::from_ref(&again), false).await;
     put_on_all(std::slice::from_ref(&again), 0, 3000).await;
     until("one block is left", async || locations(&again.node, &hashes).await.len() == 1).await;

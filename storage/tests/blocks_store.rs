@@ -1,4 +1,4 @@
-//! The block store in normal use, and its answers to damage, full disks and mixed-up directories.
+//! The block store in normal use, and with corruption, full disks and mixed-up directories.
 use crate::blocks_support::*;
 use bytes::Bytes;
 use hayloft_common::block;
@@ -62,9 +62,9 @@ async fn what_changes_while_blocks_are_counted_counts_once() {
     for seed in 0..40 {
         hashes.push(put(&store, &index, seed, if seed % 2 == 0 { 200 } else { 2000 }).await);
     }
-    let then = MemoryIndex::default();
+    let index_at_open = MemoryIndex::default();
     for (hash, location) in index.entries() {
-        then.insert(hash, location);
+        index_at_open.insert(hash, location);
     }
     let store = BlockStore::open(vec![memory(&disk)], IDENTITY, small(), inline_env()).unwrap();
     for hash in &hashes[..25] {
@@ -73,7 +73,7 @@ async fn what_changes_while_blocks_are_counted_counts_once() {
     for seed in 100..110 {
         put(&store, &index, seed, 200).await;
     }
-    store.count(&then);
+    store.count(&index_at_open);
     let counts = async || {
         let stats = store.stats().await.unwrap();
         (stats[0].blocks, stats[0].live_bytes, stats[0].dead_bytes)
@@ -130,7 +130,7 @@ async fn every_kind_of_damage_is_an_error_and_never_other_bytes() {
     for path in &files {
         let len = disk.open(path, Access::Read).unwrap().len().unwrap();
         let hash = &hashes[usize::from(path.starts_with("blocks"))];
-        // Behind the segment header, which is checked once, when the segment is opened, and padding.
+        // Skip the segment header and the padding, which a read does not check.
         let from = if path.starts_with("segments") { 64 } else { 0 };
         let to = if path.starts_with("segments") { 64 + 64 + 701 } else { len };
         for bit in (from * 8..to * 8).step_by(13) {
@@ -160,7 +160,7 @@ async fn every_kind_of_damage_is_an_error_and_never_other_bytes() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_passed_over_until_there_is_room() {
+async fn a_full_disk_is_skipped_until_it_has_free_space() {
     let (a, b, index) = (MemoryDisk::new("a"), MemoryDisk::new("b"), MemoryIndex::default());
     let store = open(&[&a, &b], &index);
     a.set_capacity(20_000);
@@ -267,14 +267,14 @@ async fn read_only_and_failing_disks_are_quarantined_not_fatal() {
     let error = store.get(&hash, &location).await.unwrap_err();
     assert!(matches!(error, BlockError::DiskFailed { .. }), "{error}");
     assert!(!store.is_readable(&location));
-    // It does not even open: the store does, and says so.
+    // The store still opens with an unreadable disk, and reports that disk as failed.
     let store = open(&[&a, &b], &index);
     let stats = store.stats().await.unwrap();
     let failed = stats.iter().find(|disk| disk.path == "a").unwrap();
     assert!(failed.health.to_string().contains("read error"), "{}", failed.health);
 }
 
-/// Who brings the block again has the bytes that may be the only ones left.
+/// A repeated put must not be deduplicated, because it may carry the last intact copy.
 #[tokio::test]
 async fn a_block_that_could_not_be_read_is_not_taken_for_stored_the_next_time() {
     let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
@@ -313,7 +313,7 @@ async fn foreign_and_mixed_up_directories_are_refused_by_name() {
     let newer = ours.replace("\"format\": 1", "\"format\": 2").replace("\"crc\": ", "\"crc\": 1");
     marker.write_at(newer.as_bytes(), 0).unwrap();
     assert!(refused(&disk, IDENTITY).contains("format 2, but this release supports formats up to 1"));
-    // With the checksum of the first format it is that one, with a flipped bit: the disk is taken offline, or its marker is rewritten if the disk is known.
+    // A checksum that matches format 1 means a flipped bit. The disk is taken offline, or its marker is rewritten if the disk is known.
     let flipped = format!("{} ", ours.replace("\"format\": 1", "\"format\": 3"));
     marker.write_at(flipped.as_bytes(), 0).unwrap();
     let id = store.stats().await.unwrap()[0].id;
@@ -348,7 +348,7 @@ async fn an_unmounted_disk_is_not_taken_for_a_new_one() {
     assert_eq!(store.stats().await.unwrap()[0].id, id);
 }
 
-/// A store with the usual sizes, whose batches are what [`put_together`] brings.
+/// A store with default sizes, in which each [`put_together`] forms one batch.
 fn open_in_turn(disk: &MemoryDisk) -> BlockStore {
     open_store(vec![memory(disk)], IDENTITY, without_reserve(), in_turn_env(), &MemoryIndex::default())
         .unwrap()
@@ -422,15 +422,15 @@ async fn without_fsync_nothing_is_synced() {
 async fn a_directory_of_a_lost_node_is_taken_over_with_its_blocks() {
     let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
     let hash = put(&open(&[&disk], &index), &index, 1, 100).await;
-    let heir = Identity { node: NodeId([9; 32]), ..IDENTITY };
+    let new_owner = Identity { node: NodeId([9; 32]), ..IDENTITY };
     let open_as =
         |identity| open_store(vec![memory(&disk)], identity, small(), inline_env(), &MemoryIndex::default());
-    assert!(matches!(open_as(heir), Err(OpenError::ForeignNode { .. })));
-    let stranger = Identity { cluster: ClusterId([7; 16]), ..heir };
-    assert!(matches!(adopt(&disk, &stranger), Err(OpenError::ForeignCluster { .. })));
-    assert_eq!(adopt(&disk, &heir).unwrap(), Some(IDENTITY.node));
-    assert_eq!(adopt(&disk, &heir).unwrap(), None);
-    let store = open_as(heir).unwrap();
+    assert!(matches!(open_as(new_owner), Err(OpenError::ForeignNode { .. })));
+    let foreign = Identity { cluster: ClusterId([7; 16]), ..new_owner };
+    assert!(matches!(adopt(&disk, &foreign), Err(OpenError::ForeignCluster { .. })));
+    assert_eq!(adopt(&disk, &new_owner).unwrap(), Some(IDENTITY.node));
+    assert_eq!(adopt(&disk, &new_owner).unwrap(), None);
+    let store = open_as(new_owner).unwrap();
     let (found, damaged) = rebuild(&store);
     assert_eq!((get(&store, &found, &hash).await, damaged), (block(1, 100).1, 0));
     assert!(matches!(open_as(IDENTITY), Err(OpenError::ForeignNode { .. })));
@@ -453,7 +453,7 @@ async fn long_packed_blocks_give_their_space_back_and_leave_their_neighbours_who
         assert!(!store.is_present(hash, &location).unwrap());
     }
     assert!(before - taken() > 1_800_000, "{before} bytes, then {}", taken());
-    // Nothing goes at a place where another block lies.
+    // Deleting at another block's location removes nothing.
     store.delete(&hashes[1], &index.get(&hashes[6]).unwrap()).await.unwrap();
     let (found, damaged) = rebuild(&store);
     assert_eq!(damaged, 0);

@@ -145,9 +145,9 @@ async fn other_references_void_a_confirmation_and_a_trim() {
     let (hash, _) = put_coded(&running, 1).await;
     let (node, other) = (&running[0].node, running[1].node.id);
     let before = digest(node, hash);
-    let ask = ShowShares { blocks: vec![(hash, before), (hash, Hash::default())] };
-    let (shown, _) = node.control.cluster.call(other, &ask, Body::empty(), DEADLINE).await.unwrap();
-    assert_eq!(shown.confirmed, [true, false]);
+    let request = ShowShares { blocks: vec![(hash, before), (hash, Hash::default())] };
+    let (response, _) = node.control.cluster.call(other, &request, Body::empty(), DEADLINE).await.unwrap();
+    assert_eq!(response.confirmed, [true, false]);
 
     merge(node, reference_of(hash, 2, StorageClass::Coded, false)).await;
     let entry: Bytes = node.blocks.locate(hash).await.unwrap().unwrap().encode().into();

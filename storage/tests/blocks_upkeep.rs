@@ -1,5 +1,4 @@
-//! Compaction, rebalance, release and scrub under crashes and readers: no block that is referred to is ever lost or
-//! unreadable, and what is not needed goes.
+//! Compaction, rebalance, release and scrub with crashes and concurrent readers: referenced blocks stay readable, and the others are freed.
 use crate::blocks_support::on_node::*;
 use crate::blocks_support::{block, inline_env, memory};
 use crate::support::{Machine, join, keys};
@@ -21,10 +20,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Time as tokio's paused clock has it: it jumps when nobody has anything to do.
-struct Jumping(tokio::time::Instant);
+/// Follows tokio's paused clock, which advances when all tasks are idle.
+struct PausedClock(tokio::time::Instant);
 
-impl Clock for Jumping {
+impl Clock for PausedClock {
     fn wall_micros(&self) -> u64 {
         1_700_000_000_000_000 + self.0.elapsed().as_micros() as u64
     }
@@ -47,13 +46,13 @@ impl Entropy for Seeded {
 }
 
 /// A node alone, holding everything, whose process can be killed.
-struct Alone {
+struct SingleNode {
     machine: Machine,
     env: Env,
     disks: Vec<MemoryDisk>,
 }
 
-impl Alone {
+impl SingleNode {
     async fn start(disks: &[MemoryDisk], used: usize) -> Self {
         Self::start_seeded(disks, used, 0).await
     }
@@ -61,10 +60,10 @@ impl Alone {
     async fn start_seeded(disks: &[MemoryDisk], used: usize, seed: u64) -> Self {
         let entropy = Arc::new(Seeded(AtomicU64::new(seed << 32)));
         let machine = Machine::in_memory(&disks[..used]);
-        let env = Env { clock: Arc::new(Jumping(tokio::time::Instant::now())), entropy, ..inline_env() };
-        let mut alone = Self { machine, env, disks: disks.to_vec() };
-        alone.restart().await;
-        alone
+        let env = Env { clock: Arc::new(PausedClock(tokio::time::Instant::now())), entropy, ..inline_env() };
+        let mut single = Self { machine, env, disks: disks.to_vec() };
+        single.restart().await;
+        single
     }
 
     async fn restart(&mut self) {
@@ -125,8 +124,8 @@ async fn read(node: &Arc<Node>, seed: u64) -> bool {
 }
 
 /// Everything happens at once: a new disk gets its share, blocks are released, segments compacted, new blocks come.
-async fn upheaval(alone: &mut Alone, live: &mut BTreeSet<u64>) {
-    let (node, background) = (alone.node().clone(), alone.background().clone());
+async fn run_maintenance(single: &mut SingleNode, live: &mut BTreeSet<u64>) {
+    let (node, background) = (single.node().clone(), single.background().clone());
     for seed in (0..60).filter(|seed| seed % 5 != 0) {
         live.remove(&seed);
         let (hash, _) = block(seed, len_of(seed));
@@ -149,21 +148,21 @@ async fn all_readable(node: &Arc<Node>, live: &BTreeSet<u64>) {
     }
 }
 
-/// Crashes the disks after `step` operations of the upheaval.
+/// Crashes the disks after `step` operations of [`run_maintenance`].
 async fn crash_at(step: u64, seed: u64) -> bool {
     let disks = [MemoryDisk::new("a"), MemoryDisk::new("b")];
-    let mut alone = Alone::start_seeded(&disks, 1, seed).await;
-    let mut live = alone.fill_and_add_disks(seed).await;
+    let mut single = SingleNode::start_seeded(&disks, 1, seed).await;
+    let mut live = single.fill_and_add_disks(seed).await;
     for disk in &disks {
         disk.crash_after(step);
     }
-    upheaval(&mut alone, &mut live).await;
+    run_maintenance(&mut single, &mut live).await;
     let crashed = disks.iter().any(MemoryDisk::has_crashed);
-    alone.crash(seed + 1).await;
-    let node = alone.node().clone();
+    single.crash(seed + 1).await;
+    let node = single.node().clone();
     all_readable(&node, &live).await;
     tokio::time::sleep(Duration::from_mins(3)).await;
-    let background = alone.background();
+    let background = single.background();
     compaction::start(background).await.unwrap();
     scrub::start(background).await.unwrap();
     tokio::time::sleep(Duration::from_mins(11)).await;
@@ -195,34 +194,34 @@ async fn no_crash_at_any_step_loses_a_block_that_is_referred_to() {
 #[tokio::test(start_paused = true)]
 async fn a_block_written_over_unindexed_bytes_is_counted_once() {
     let disks = [MemoryDisk::new("a"), MemoryDisk::new("b")];
-    let mut alone = Alone::start(&disks, 2).await;
+    let mut single = SingleNode::start(&disks, 2).await;
     for seed in 0..12 {
         let (hash, envelope) = block(seed, len_of(seed));
-        let store = &alone.node().blocks.store;
+        let store = &single.node().blocks.store;
         for disk in store.disks() {
             store.put_to(disk.disk, Purpose::Keep, hash, envelope.clone()).await.unwrap();
         }
     }
-    alone.crash(0).await;
+    single.crash(0).await;
     // Written by clients, and then by a rebalance, which moves the second disk's blocks onto leftovers on the first.
     for seed in 0..12 {
-        assert!(put(alone.node(), seed).await);
+        assert!(put(single.node(), seed).await);
     }
     let counted = async |node: &Node| -> Vec<u64> {
         node.blocks.store.stats().await.unwrap().iter().map(|disk| disk.blocks).collect()
     };
-    assert_eq!(counted(alone.node()).await.iter().sum::<u64>(), 12);
-    alone.machine.disks[1].read_only = true;
-    alone.crash(1).await;
+    assert_eq!(counted(single.node()).await.iter().sum::<u64>(), 12);
+    single.machine.disks[1].read_only = true;
+    single.crash(1).await;
     tokio::time::sleep(Duration::from_mins(1)).await;
-    assert_eq!(counted(alone.node()).await.iter().max(), Some(&12));
+    assert_eq!(counted(single.node()).await.iter().max(), Some(&12));
 }
 
 /// The bytes of a put that is cancelled or refused get no index entry, and of two concurrent puts one replaces the other's.
 #[tokio::test(start_paused = true)]
 async fn only_indexed_bytes_count_as_live() {
-    let alone = Alone::start(&[MemoryDisk::new("a")], 1).await;
-    let (store, commit) = (&alone.node().blocks.store, &alone.node().rows.plane().unwrap().commit);
+    let single = SingleNode::start(&[MemoryDisk::new("a")], 1).await;
+    let (store, commit) = (&single.node().blocks.store, &single.node().rows.plane().unwrap().commit);
     // One packed block, and one with a file of its own.
     for seed in [0, 2] {
         let (hash, envelope) = block(seed, len_of(seed));
@@ -242,22 +241,22 @@ async fn only_indexed_bytes_count_as_live() {
 #[tokio::test(start_paused = true)]
 async fn a_requested_scrub_also_reads_what_the_periodic_one_has_passed() {
     let disks = [MemoryDisk::new("a")];
-    let mut alone = Alone::start(&disks, 1).await;
+    let mut single = SingleNode::start(&disks, 1).await;
     for seed in (0..90).step_by(3) {
-        assert!(put(alone.node(), seed).await);
+        assert!(put(single.node(), seed).await);
     }
     // The next periodic round begins with these blocks on the disk. It reads the first segment, and then pauses.
     tokio::time::sleep(Duration::from_mins(1)).await;
-    scrub::cancel(alone.background()).await.unwrap();
-    alone.machine.settings.scrub_interval = Duration::from_hours(1);
-    alone.crash(0).await;
-    let variable = async |name: &str| scrub::variables(alone.background()).await.unwrap()[name].clone();
+    scrub::cancel(single.background()).await.unwrap();
+    single.machine.settings.scrub_interval = Duration::from_hours(1);
+    single.crash(0).await;
+    let variable = async |name: &str| scrub::variables(single.background()).await.unwrap()[name].clone();
     while variable("scrub-began").await == "never" {
         tokio::time::sleep(Duration::from_secs(10)).await;
     }
     tokio::time::sleep(Duration::from_mins(1)).await;
-    corrupt_record(alone.node(), &disks[0], block(0, len_of(0)).0, 100).await;
-    scrub::start(alone.background()).await.unwrap();
+    corrupt_record(single.node(), &disks[0], block(0, len_of(0)).0, 100).await;
+    scrub::start(single.background()).await.unwrap();
     tokio::time::sleep(Duration::from_mins(1)).await;
     assert_eq!(variable("scrub-bad-copies").await, "1");
 }
@@ -265,11 +264,11 @@ async fn a_requested_scrub_also_reads_what_the_periodic_one_has_passed() {
 #[tokio::test(start_paused = true)]
 async fn readers_do_not_notice_that_blocks_are_moved() {
     let disks = [MemoryDisk::new("a"), MemoryDisk::new("b")];
-    let mut alone = Alone::start(&disks, 1).await;
-    let mut live = alone.fill_and_add_disks(1).await;
-    let node = alone.node().clone();
+    let mut single = SingleNode::start(&disks, 1).await;
+    let mut live = single.fill_and_add_disks(1).await;
+    let node = single.node().clone();
     let (done, reader) = tokio::sync::oneshot::channel();
-    alone.node().env.spawn("reader", async move {
+    single.node().env.spawn("reader", async move {
         let mut reads = 0;
         for _ in 0..4000 {
             for seed in (0..60).step_by(5) {
@@ -280,9 +279,9 @@ async fn readers_do_not_notice_that_blocks_are_moved() {
         }
         done.send(reads).unwrap();
     });
-    upheaval(&mut alone, &mut live).await;
+    run_maintenance(&mut single, &mut live).await;
     assert_eq!(reader.await.unwrap(), 48_000);
-    let moved = alone.node().blocks.store.stats().await.unwrap();
+    let moved = single.node().blocks.store.stats().await.unwrap();
     assert!(moved.iter().all(|disk| disk.blocks > 0), "{moved:?}");
 }
 
@@ -308,14 +307,14 @@ impl Worker<Background> for Busy {
 }
 
 #[tokio::test(start_paused = true)]
-async fn background_work_rests_while_the_node_is_in_use() {
-    let alone = Alone::start(&[MemoryDisk::new("a")], 1).await;
+async fn background_work_is_throttled_while_the_node_is_in_use() {
+    let single = SingleNode::start(&[MemoryDisk::new("a")], 1).await;
     let steps = Arc::new(AtomicU64::new(0));
-    workers::start(alone.background(), Busy(steps.clone()));
+    workers::start(single.background(), Busy(steps.clone()));
     tokio::time::sleep(Duration::from_secs(100)).await;
     assert!(steps.swap(0, Ordering::Relaxed) > 90, "nobody waits");
     for seed in 0..100 {
-        assert!(put(alone.node(), seed).await);
+        assert!(put(single.node(), seed).await);
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     let in_use = steps.swap(0, Ordering::Relaxed);
@@ -323,11 +322,11 @@ async fn background_work_rests_while_the_node_is_in_use() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reading_ahead_gives_way_to_clients_but_not_to_who_fetches() {
-    let mut alone = Alone::start(&[MemoryDisk::new("a")], 1).await;
-    (alone.machine.blocks.pack_below, alone.machine.blocks.segment_size) = (4 << 20, 64 << 20);
-    alone.crash(0).await;
-    let node = alone.node();
+async fn read_ahead_is_throttled_by_clients_but_not_by_resync() {
+    let mut single = SingleNode::start(&[MemoryDisk::new("a")], 1).await;
+    (single.machine.blocks.pack_below, single.machine.blocks.segment_size) = (4 << 20, 64 << 20);
+    single.crash(0).await;
+    let node = single.node();
     tokio::time::sleep(Duration::from_secs(1)).await;
     for (hash, envelope) in (1..=6).map(|seed| block(seed, 1 << 20)) {
         put_on(node, hash, envelope).await;

@@ -1,5 +1,4 @@
-//! Conditional writes on three real nodes: one winner of a race, counters that count what was acknowledged, plain writes and
-//! power cuts in between; promises that are kept through a crash, given back, taken over and forgotten.
+//! Conditional writes on three real nodes: races, counters, interleaved plain writes, power cuts, and the life cycle of promises.
 
 use crate::support::{
     TestCluster, deleted, keys, object_of, read_request, row_bytes, short_delays, until, version,
@@ -26,7 +25,7 @@ fn clock() -> HybridClock {
     HybridClock::new(Env::real())
 }
 
-fn ask() -> ReadRow {
+fn row_key() -> ReadRow {
     read_request(&deleted(KEY, 0))
 }
 
@@ -44,19 +43,19 @@ fn value(row: Option<&CasRow>) -> Option<u64> {
 }
 
 fn operation(cluster: &Arc<Cluster>, wanted: Wanted) -> Operation {
-    Operation::new(cluster, &clock(), ask(), wanted, None)
+    Operation::new(cluster, &clock(), row_key(), wanted, None)
 }
 
 async fn create(cluster: &Arc<Cluster>, n: u64) -> cas::Outcome {
-    let judge = |row: Option<&CasRow>| match value(row) {
+    let evaluate = |row: Option<&CasRow>| match value(row) {
         None => Condition::Holds,
         Some(_) => Condition::Fails,
     };
     let operation = operation(cluster, Wanted::Nothing);
-    cas::compare_and_set(operation, judge, |stamp| number(n, stamp)).await.unwrap()
+    cas::compare_and_set(operation, evaluate, |stamp| number(n, stamp)).await.unwrap()
 }
 
-/// What is there, linearizably.
+/// A linearizable read.
 async fn read(cluster: &Arc<Cluster>) -> Option<u64> {
     let never = |_: Option<&CasRow>| Condition::Fails;
     let done = cas::compare_and_set(operation(cluster, Wanted::Never), never, |_| vec![]).await.unwrap();
@@ -64,7 +63,7 @@ async fn read(cluster: &Arc<Cluster>) -> Option<u64> {
     value(done.row.as_ref())
 }
 
-/// A plain write, done again above what it is told, as a gateway does.
+/// A plain write that is retried with a higher stamp when it is outdated, as a gateway does.
 async fn put(cluster: &Arc<Cluster>, n: Option<u64>, clock: &HybridClock) {
     let rows = |stamp| match n {
         Some(n) => number(n, stamp),
@@ -78,7 +77,7 @@ async fn put(cluster: &Arc<Cluster>, n: Option<u64>, clock: &HybridClock) {
             Put::Done(_) => return,
             Put::Outdated { newest, tried: None } => floor = newest,
             Put::Outdated { newest, tried } => {
-                let mut operation = Operation::new(cluster, clock, ask(), Wanted::Anything, tried);
+                let mut operation = Operation::new(cluster, clock, row_key(), Wanted::Anything, tried);
                 operation.above(newest);
                 let done = cas::compare_and_set(operation, |_| Condition::Holds, rows).await.unwrap();
                 assert!(matches!(done.end, End::Written(_)), "{:?}", done.end);
@@ -97,15 +96,15 @@ async fn one_of_many_creators_wins_and_the_others_see_its_row() {
     let cluster = TestCluster::start(short_delays()).await;
     let nodes: Vec<Arc<Cluster>> = cluster.up().map(|node| node.control.cluster.clone()).collect();
     for round in 0..5 {
-        let tries = (0..12).map(async |i: usize| (i as u64, create(&nodes[i % 3], i as u64).await));
-        let ends = futures::future::join_all(tries).await;
+        let attempts = (0..12).map(async |i: usize| (i as u64, create(&nodes[i % 3], i as u64).await));
+        let ends = futures::future::join_all(attempts).await;
         let won: Vec<u64> =
             ends.iter().filter(|(_, o)| matches!(o.end, End::Written(_))).map(|(i, _)| *i).collect();
         assert_eq!(won.len(), 1, "round {round}: {ends:?}");
         for (_, outcome) in ends.iter().filter(|(i, _)| *i != won[0]) {
             assert_eq!(value(outcome.row.as_ref()), Some(won[0]));
         }
-        // Who sent a try to a node that answers late can't know whether it took effect before.
+        // A proposer whose attempt reached a slow node cannot know whether it took effect.
         let count = |end| ends.iter().filter(|(_, outcome)| outcome.end == end).count();
         assert_eq!(count(End::Failed) + count(End::Unknown), 11, "round {round}: {ends:?}");
         assert!(count(End::Unknown) <= 3, "round {round}: {ends:?}");
@@ -125,29 +124,29 @@ async fn a_counter_counts_what_was_acknowledged_through_power_cuts() {
         let adders = (0..6).map(|i| {
             let node = nodes[i % nodes.len()].clone();
             async move {
-                // Of some it can't be found out: those may count.
+                // Writes with an unknown outcome may have been counted.
                 let (mut added, mut unknown) = (0, 0);
                 while added < 4 {
                     let before = read(&node).await.unwrap();
                     let wanted = Wanted::Etag(before.to_string());
-                    let judge = |row: Option<&CasRow>| {
+                    let evaluate = |row: Option<&CasRow>| {
                         if value(row) == Some(before) { Condition::Holds } else { Condition::Fails }
                     };
                     let operation = operation(&node, wanted);
                     let make = |stamp| number(before + 1, stamp);
-                    let done = cas::compare_and_set(operation, judge, make).await.unwrap();
+                    let done = cas::compare_and_set(operation, evaluate, make).await.unwrap();
                     added += u64::from(matches!(done.end, End::Written(_)));
                     unknown += u64::from(done.end == End::Unknown);
                 }
                 (added, unknown)
             }
         });
-        let told: Vec<(u64, u64)> = futures::future::join_all(adders).await;
-        let least = total + told.iter().map(|(added, _)| added).sum::<u64>();
-        let most = least + told.iter().map(|(_, unknown)| unknown).sum::<u64>();
+        let result: Vec<(u64, u64)> = futures::future::join_all(adders).await;
+        let min = total + result.iter().map(|(added, _)| added).sum::<u64>();
+        let max = min + result.iter().map(|(_, unknown)| unknown).sum::<u64>();
         let other = cluster.up().last().unwrap().control.cluster.clone();
         total = read(&other).await.unwrap();
-        assert!((least..=most).contains(&total), "{total} is not between {least} and {most}");
+        assert!((min..=max).contains(&total), "{total} is not between {min} and {max}");
         // One node is cut off in each round, and is back in the next.
         let victim = 1 + round % 2;
         cluster.crash(victim);
@@ -165,7 +164,7 @@ async fn a_plain_write_between_the_phases_is_not_lost() {
     let mut creation = operation(&node, Wanted::Nothing);
     assert_eq!(creation.prepare().await.unwrap(), StepOutcome::Row);
     assert!(creation.row().is_none());
-    // A clock that is behind the promise: told so, and written above it.
+    // A write below the promise is refused as outdated, and then retried above it.
     let place = Hash::of(&deleted(KEY, 0).partition_key());
     let low = Stamp { micros: 5, writer: 2 };
     until("all nodes have promised", || promises(&cluster) == [1, 1, 1]).await;
@@ -175,7 +174,7 @@ async fn a_plain_write_between_the_phases_is_not_lost() {
         match cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap() {
             Put::Outdated { newest, tried: None } => break newest,
             Put::Outdated { .. } if attempts < 20 => attempts += 1,
-            told => panic!("{told:?}"),
+            result => panic!("{result:?}"),
         }
     };
     assert_eq!(newest, creation.stamp());
@@ -189,7 +188,7 @@ async fn a_plain_write_between_the_phases_is_not_lost() {
 }
 
 #[tokio::test]
-async fn promises_survive_a_power_cut_and_are_given_back_by_who_gives_up() {
+async fn promises_survive_a_power_cut_and_are_released_on_cancellation() {
     let mut cluster = TestCluster::start(short_delays()).await;
     let node = cluster.client().clone();
     let mut given_up = operation(&node, Wanted::Nothing);
@@ -203,21 +202,21 @@ async fn promises_survive_a_power_cut_and_are_given_back_by_who_gives_up() {
     cluster.until_connected().await;
     let place = Hash::of(&deleted(KEY, 0).partition_key());
     let low = Stamp { micros: 5, writer: 2 };
-    let told = cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap();
-    assert!(matches!(told, Put::Outdated { newest, .. } if newest == promised), "{told:?}");
+    let result = cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap();
+    assert!(matches!(result, Put::Outdated { newest, .. } if newest == promised), "{result:?}");
     drop(given_up);
     until("the promises are given back", || promises(&cluster) == [0, 0, 0]).await;
     assert!(matches!(cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap(), Put::Done(_)));
 }
 
 #[tokio::test]
-async fn a_condition_that_fails_on_a_row_that_stands_writes_nothing() {
+async fn a_failed_condition_on_a_settled_row_writes_nothing() {
     let cluster = TestCluster::start(short_delays()).await;
     let node = cluster.client().clone();
     assert!(matches!(create(&node, 1).await.end, End::Written(_)));
     let row = |node: &Arc<hayloft_storage::node::Node>| {
         let tables = node.rows.plane().unwrap().tables;
-        tables.row::<ObjectRow>(&*node.rows.engine, &ask().partition_key, &ask().sort_key).unwrap()
+        tables.row::<ObjectRow>(&*node.rows.engine, &row_key().partition_key, &row_key().sort_key).unwrap()
     };
     until("all have it", || cluster.up().all(|node| row(node).is_some())).await;
     let before: Vec<_> = cluster.up().map(row).collect();
@@ -243,8 +242,8 @@ async fn promises_are_forgotten_and_unused_ones_settled() {
     assert_eq!(read(&node).await, Some(1));
     let place = Hash::of(&deleted(KEY, 0).partition_key());
     let below = Stamp { micros: promised.micros, writer: 0 };
-    let told = cas::put(&node, place, below, number(7, below), Vec::new()).await.unwrap();
-    assert!(matches!(told, Put::Outdated { tried: None, .. }), "{told:?}");
+    let result = cas::put(&node, place, below, number(7, below), Vec::new()).await.unwrap();
+    assert!(matches!(result, Put::Outdated { tried: None, .. }), "{result:?}");
 }
 
 #[tokio::test]
@@ -255,7 +254,7 @@ async fn a_node_takes_over_what_another_has_promised() {
     open.prepare().await.unwrap();
     until("the promises are there", || promises(&cluster) == [1, 1, 1]).await;
     let members: Vec<_> = cluster.up().cloned().collect();
-    let partition = node.layout().partition_of_key(&ask().partition_key);
+    let partition = node.layout().partition_of_key(&row_key().partition_key);
     // As when a partition is dropped and filled again.
     let forget = hayloft_storage::commit::Job::forget(partition.0, 100);
     members[2].rows.plane().unwrap().commit.submit(forget).await.unwrap();

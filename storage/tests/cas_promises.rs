@@ -1,5 +1,5 @@
-//! What one node promises to conditional writes: durable before it answers, kept against plain writes and not against copies,
-//! given back, forgotten; all or nothing of an accept.
+//! Promises on one node: they are durable before the reply, refuse plain writes but not copies, and can be released and collected. An
+//! accept is atomic.
 
 use crate::support::{deleted, read_request, row_bytes, stamp_at, upload_row};
 use bytes::Bytes;
@@ -33,7 +33,7 @@ impl Node {
     }
 
     /// Cuts the power and starts again.
-    fn cut(self) -> Self {
+    fn power_cycle(self) -> Self {
         let Self { disk, engine, commit } = self;
         disk.crash(3);
         drop((engine, commit));
@@ -45,8 +45,8 @@ impl Node {
     }
 
     async fn prepare(&self, micros: u64, wanted: Wanted) -> PrepareRowReply {
-        let ask = PrepareRow { row: ask(), ballot: stamp_at(micros), wanted };
-        self.job(Job::prepare(ask)).await.prepared.unwrap()
+        let request = PrepareRow { row: row_key(), ballot: stamp_at(micros), wanted };
+        self.job(Job::prepare(request)).await.prepared.unwrap()
     }
 
     async fn accept(&self, micros: u64, base: RowStamp, others: Vec<RowBytes>) -> AcceptReply {
@@ -61,7 +61,7 @@ impl Node {
 
     fn row(&self) -> Option<u64> {
         let row: Option<ObjectRow> =
-            Tables::new(4).row(&*self.engine, &ask().partition_key, &ask().sort_key).unwrap();
+            Tables::new(4).row(&*self.engine, &row_key().partition_key, &row_key().sort_key).unwrap();
         row.map(|row| row.stamp.micros)
     }
 
@@ -75,7 +75,7 @@ impl Node {
         promise::entries(&*self.engine, &KeyRange::all(), 100).unwrap().0
     }
 
-    /// Forgets all that may be.
+    /// Deletes the promises that are no longer needed.
     async fn forget(&self) -> Vec<bool> {
         self.job(Job::forget_promises(self.promises())).await.done
     }
@@ -85,7 +85,7 @@ fn object(micros: u64) -> RowBytes {
     row_bytes(&deleted("k", micros))
 }
 
-fn ask() -> ReadRow {
+fn row_key() -> ReadRow {
     read_request(&deleted("k", 0))
 }
 
@@ -102,15 +102,15 @@ fn upload() -> UploadRow {
 async fn a_promise_that_was_answered_survives_a_power_cut() {
     let node = Node::start(MemoryDisk::new());
     assert_eq!(node.prepare(9, Wanted::Nothing).await.reply, Prepared::Promised { settled: true });
-    let node = node.cut();
+    let node = node.power_cycle();
     assert_eq!(node.write(WriteMode::Put, 5).await, RowOutcome::Outdated(stamp_at(9)));
     assert_eq!(node.prepare(8, Wanted::Anything).await.reply, Prepared::Refused { above: stamp_at(9) });
     assert_eq!(node.accept(9, NOTHING, vec![]).await, AcceptReply::Accepted);
-    let node = node.cut();
+    let node = node.power_cycle();
     assert_eq!(node.row(), Some(9));
-    let told = node.prepare(20, Wanted::Anything).await;
-    assert_eq!(told.reply, Prepared::Promised { settled: true });
-    assert_ne!(told.lineage, Lineage::default(), "what became of it is known");
+    let result = node.prepare(20, Wanted::Anything).await;
+    assert_eq!(result.reply, Prepared::Promised { settled: true });
+    assert_ne!(result.lineage, Lineage::default(), "what became of it is known");
 }
 
 #[tokio::test]
@@ -121,7 +121,7 @@ async fn plain_writes_keep_to_promises_and_copies_do_not_settle_anything() {
     assert_eq!(node.write(WriteMode::Merge, 8).await, RowOutcome::Written);
     assert_eq!(node.prepare(10, Wanted::Anything).await.reply, Prepared::Promised { settled: false });
     assert_eq!(node.prepare(11, Wanted::Never).await.reply, Prepared::Declined { settled: false });
-    // Judged before the copy came.
+    // The condition was evaluated before the copy arrived.
     assert_eq!(node.accept(10, NOTHING, vec![]).await, AcceptReply::Refused { above: stamp_at(10) });
     assert_eq!(node.write(WriteMode::Put, 12).await, RowOutcome::Written);
     assert_eq!(node.prepare(13, Wanted::Never).await.reply, Prepared::Declined { settled: true });
@@ -144,17 +144,17 @@ async fn an_accept_is_done_as_a_whole_or_not_at_all() {
         let error = node.commit.submit(accept_job(20, NOTHING, wrong)).await.unwrap_err();
         assert!(matches!(error, CommitError::Tables(_)), "{error}");
     }
-    let late = Job::prepare(PrepareRow { row: ask(), ballot: stamp_at(30), wanted: Wanted::Anything });
+    let late = Job::prepare(PrepareRow { row: row_key(), ballot: stamp_at(30), wanted: Wanted::Anything });
     let error = node.commit.submit(late.at_epoch(6)).await.unwrap_err();
     assert!(matches!(error, CommitError::StaleEpoch), "{error}");
     assert_eq!(node.prepare(21, Wanted::Anything).await.reply, Prepared::Promised { settled: true });
 }
 
 #[tokio::test]
-async fn promises_are_given_back_and_forgotten_when_what_is_stored_says_as_much() {
+async fn promises_are_released_and_collected_once_redundant() {
     let node = Node::start(MemoryDisk::new());
     node.prepare(9, Wanted::Anything).await;
-    let release = ReleasePromises { row: ask(), ballots: vec![stamp_at(9)] };
+    let release = ReleasePromises { row: row_key(), ballots: vec![stamp_at(9)] };
     node.job(Job::release_promises(release)).await;
     assert!(node.promises().is_empty());
     // Without a row the floor takes over.
@@ -162,14 +162,14 @@ async fn promises_are_given_back_and_forgotten_when_what_is_stored_says_as_much(
     assert_eq!(node.forget().await, [true]);
     assert!(node.promises().is_empty());
     assert_eq!(node.write(WriteMode::Put, 9).await, RowOutcome::Outdated(stamp_at(9)));
-    let floor = FloorRow { of: TableId::Object, partition_key: ask().partition_key, stamp: stamp_at(9) };
+    let floor = FloorRow { of: TableId::Object, partition_key: row_key().partition_key, stamp: stamp_at(9) };
     assert!(node.has(&floor));
-    // Not into the future: all keys beside it would suffer.
+    // The floor is not raised into the future, which would affect all keys of the shard.
     let future = Stamp { micros: u64::MAX >> 2, writer: 1 };
-    let ahead = PrepareRow { row: ask(), ballot: future, wanted: Wanted::Anything };
+    let ahead = PrepareRow { row: row_key(), ballot: future, wanted: Wanted::Anything };
     node.job(Job::prepare(ahead)).await;
     assert_eq!(node.forget().await, [false]);
-    let release = ReleasePromises { row: ask(), ballots: vec![future] };
+    let release = ReleasePromises { row: row_key(), ballots: vec![future] };
     node.job(Job::release_promises(release)).await;
     // A promise above the row stays until something is written above it.
     assert_eq!(node.write(WriteMode::Put, 10).await, RowOutcome::Written);
@@ -179,10 +179,10 @@ async fn promises_are_given_back_and_forgotten_when_what_is_stored_says_as_much(
     let unsettled = |(key, value): &(Bytes, Bytes)| {
         conditional::unsettled(Tables::new(4), &*node.engine, key, value).unwrap()
     };
-    assert_eq!(unsettled(&entry[0]), Some(ask()));
+    assert_eq!(unsettled(&entry[0]), Some(row_key()));
     assert_eq!(node.write(WriteMode::Put, 12).await, RowOutcome::Written);
     assert_eq!(unsettled(&entry[0]), None);
-    // Nor is an entry forgotten that is not the one that was looked at.
+    // An entry that has changed since it was read is not deleted.
     node.prepare(13, Wanted::Never).await;
     node.accept(13, RowStamp::Row(stamp_at(12)), vec![]).await;
     assert_eq!(node.job(Job::forget_promises(entry)).await.done, [false]);
@@ -202,10 +202,10 @@ async fn promises_are_handed_over_by_partition_in_pages() {
     let entries = page.entries.into_iter().map(|(k, v)| (k.into_vec().into(), v.into_vec().into()));
     other.job(Job::adopt_promises(entries.collect())).await;
     assert_eq!(other.write(WriteMode::Put, 8).await, RowOutcome::Outdated(stamp_at(9)));
-    // It is not this one's to be given back.
-    other.job(Job::release_promises(ReleasePromises { row: ask(), ballots: vec![stamp_at(9)] })).await;
+    // An adopted promise cannot be released.
+    other.job(Job::release_promises(ReleasePromises { row: row_key(), ballots: vec![stamp_at(9)] })).await;
     assert_eq!(other.write(WriteMode::Put, 8).await, RowOutcome::Outdated(stamp_at(9)));
-    // Who drops the partition drops them too.
+    // Dropping the partition drops its promises.
     other.job(Job::forget(partition, 100)).await;
     assert!(other.promises().is_empty());
     assert_eq!(Space::Promise.name(), "promise");

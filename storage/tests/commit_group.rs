@@ -1,4 +1,4 @@
-//! Group commit: one sync for all who wait, answers only for what is durable, no hang after a failure.
+//! Group commit: waiting jobs share one sync, only durable writes are acknowledged, and no job hangs after a failure.
 
 use crate::support::{block_on, row_bytes};
 use hayloft_common::crdt::Lww;
@@ -100,7 +100,7 @@ async fn after_a_failed_sync_every_writer_gets_a_typed_error_and_none_hangs() {
     }
     let again = queue.submit(put(&[alias("late", 1)])).await;
     assert!(matches!(again, Err(CommitError::Engine(MetaError::Poisoned))), "{again:?}");
-    // Not even "you have it already" is answered: nobody knows what the disk still holds.
+    // Even a repeated write fails, because the state of the disk is unknown.
     let known = queue.submit(put(&[alias("kept", 1)])).await;
     assert!(matches!(known, Err(CommitError::Engine(MetaError::Poisoned))), "{known:?}");
     assert_eq!(queue.stats().failed, 22);

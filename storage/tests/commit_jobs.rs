@@ -1,4 +1,4 @@
-//! Jobs with conditions: judged in the same step as the write, also against the jobs before them in one batch.
+//! A job's conditions are evaluated atomically with its write, and see the earlier jobs of the same batch.
 
 use crate::support::{block_on, block_ref, deleted, row_bytes};
 use bytes::Bytes;
@@ -96,7 +96,7 @@ async fn a_job_of_an_epoch_that_is_over_writes_nothing() {
 }
 
 #[tokio::test]
-async fn finished_work_goes_unless_it_was_queued_again() {
+async fn finished_work_is_dequeued_unless_it_was_queued_again() {
     let queue = Queue::start();
     queue.commit.submit(merge(vec![reference(block(1), 1, false)])).await.unwrap();
     let read = queue.queued(Kind::CheckRef);
@@ -107,7 +107,7 @@ async fn finished_work_goes_unless_it_was_queued_again() {
     let again = queue.queued(Kind::CheckRef);
     assert_eq!((again.len(), again[0].1.queued_ms), (1, 2000));
     assert_eq!(queue.commit.submit(Job::done(read.clone())).await.unwrap().done, [false]);
-    // Nor may an older date hide that it came again.
+    // Redating must not hide a renewal either.
     let dated = |entries: &[(Bytes, Entry)], at| {
         Job::redate(entries.iter().map(|(key, entry)| (key.clone(), entry.clone(), at)).collect())
     };
@@ -118,7 +118,7 @@ async fn finished_work_goes_unless_it_was_queued_again() {
     assert_eq!((again.len(), again[0].1.queued_ms), (1, 1500));
     assert_eq!(queue.commit.submit(Job::done(again)).await.unwrap().done, [true]);
     assert!(queue.queued(Kind::CheckRef).is_empty());
-    // One that is deleted is not looked at any more, whatever arrives.
+    // A deleted reference is never queued for a check again.
     queue.commit.submit(merge(vec![reference(block(1), 1, true)])).await.unwrap();
     queue.commit.submit(merge(vec![reference(block(1), 1, false)])).await.unwrap();
     assert!(queue.queued(Kind::CheckRef).is_empty());
@@ -161,7 +161,7 @@ async fn an_index_entry_moves_only_from_where_it_is() {
 }
 
 #[tokio::test]
-async fn only_the_very_tombstone_goes_and_what_is_below_it_stays_out() {
+async fn only_an_unchanged_tombstone_is_collected_and_it_raises_the_floor() {
     let queue = Queue::start();
     let row = deleted("a", 5);
     queue.commit.submit(merge(vec![row_bytes(&row), row_bytes(&deleted("b", 9))])).await.unwrap();
@@ -215,7 +215,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
-    /// Whatever else is in the batch: an index entry goes exactly if no live reference is left.
+    /// An index entry is removed if and only if no live reference remains, whatever else is in the batch.
     #[test]
     fn a_block_is_released_exactly_if_nothing_refers_to_it(
         steps in proptest::collection::vec(step(), 1..20),

@@ -31,9 +31,9 @@ async fn a_row_with_the_data_of_another_version_is_replaced_by_a_copy() {
     victim.rows.engine.commit(Batch::of_put(Space::Detail, key, of_old), true).unwrap();
 
     let client = cluster.node(0).control.cluster.clone();
-    let ask = read_request(&new);
+    let request = read_request(&new);
     let read =
-        || client.call_at(client.layout().epoch, victim.id, &ask, Body::empty(), Duration::from_secs(9));
+        || client.call_at(client.layout().epoch, victim.id, &request, Body::empty(), Duration::from_secs(9));
     let first = read().await.map(|(reply, _)| reply);
     assert!(matches!(first, Err(RpcError::Remote { code: RemoteCode::Corrupt, .. })), "{first:?}");
     loop {

@@ -37,9 +37,9 @@ fn of(engine: &FjallEngine, space: Space) -> (u64, u64) {
     (stats.removals, stats.bytes)
 }
 
-/// Where all that was written is removed again, nothing newer than a journal stands in a table, and the engine would keep it.
+/// If every write is deleted again, no table is newer than the journal, so fjall alone would keep the journal.
 #[test]
-fn journals_go_though_nothing_is_left_of_what_they_hold() {
+fn journals_of_emptied_keyspaces_are_deleted() {
     let (_dir, engine) = create();
     for round in 0..40 {
         commit(&engine, 2000, |batch, n| {
@@ -109,7 +109,7 @@ fn bytes_of_files(path: &std::path::Path) -> u64 {
     std::fs::read_dir(path).unwrap().map(|entry| bytes_of_files(&entry.unwrap().path())).sum()
 }
 
-/// Else they would stay until much more is written, and be deleted under the engine's lock.
+/// Otherwise the files would stay until much more is written, and be deleted under the engine's lock.
 #[test]
 fn the_files_that_a_compaction_replaces_are_gone_when_it_ends() {
     let (dir, engine) = create();
@@ -135,7 +135,7 @@ fn put_details(engine: &FjallEngine, numbers: std::ops::Range<u64>, step: u64, r
 
 /// Else the engine would delete them, under its lock.
 #[test]
-fn files_that_a_reader_kept_go_with_the_next_tidying() {
+fn files_held_by_a_reader_are_deleted_by_the_next_tidy() {
     let (dir, engine) = create();
     let taken = || bytes_of_files(&dir.path().join("keyspaces")) / 1_000_000;
     put_details(&engine, 0..250, 1, 0);
@@ -151,7 +151,7 @@ fn files_that_a_reader_kept_go_with_the_next_tidying() {
 
 /// The engine rewrites no file of which less than a quarter is dead.
 #[test]
-fn what_a_compaction_leaves_asks_for_no_other() {
+fn dead_bytes_left_by_a_compaction_do_not_trigger_another() {
     let (_dir, engine) = create();
     put_details(&engine, 0..250, 1, 0);
     engine.compact(Space::Detail).unwrap();
@@ -168,7 +168,7 @@ fn what_a_compaction_leaves_asks_for_no_other() {
     assert!((0..3000).any(is_noticed));
 }
 
-/// How long small synced commits take while something else is done: the middle, the 999th of 1,000, the longest.
+/// The latency of small synced commits during `work`: median, 99.9th percentile and maximum.
 fn waits(engine: &Arc<FjallEngine>, work: impl FnOnce()) -> [Duration; 3] {
     let (stop, committing) = (Arc::new(AtomicBool::new(false)), engine.clone());
     let stopped = stop.clone();
@@ -245,7 +245,7 @@ fn writes_while_a_million_removed_rows_are_compacted() {
             batch.delete(Space::Detail, key(n));
         });
     });
-    // What was written without syncs reaches the disk: a node has none of it.
+    // Flush the unsynced writes, which a real node would not have.
     rustix::fs::sync();
     let before = of(&engine, ROWS);
     let began = now();
@@ -272,7 +272,7 @@ fn space_of_data_that_were_overwritten_three_times() {
             engine.tidy().unwrap();
         }
         let before = ratio();
-        // As a node does it, which would not let so much come together.
+        // Compact as a node does, although a node would not let this much accumulate.
         let pauses = waits(&engine, || {
             if should_compact(&details(&engine), false) {
                 engine.compact(Space::Detail).unwrap();

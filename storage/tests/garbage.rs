@@ -1,5 +1,5 @@
-//! Three nodes collect their garbage: what replaced versions, abandoned uploads and closed multipart uploads held goes,
-//! then the tombstones; what is wanted stays, whatever node was away meanwhile.
+//! Garbage collection on three nodes: the blocks of replaced versions, abandoned uploads and closed multipart uploads are freed, and then
+//! the tombstones. Live data survives, whichever node was down.
 
 use crate::support::{
     BUCKET, TestCluster, block_on, deleted, isolated, keys, object, object_of, owner, part_version,
@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Whether a node holds rows and blocks of nothing, and has nothing more to do. Floors stay.
+/// Whether a node has no rows, blocks or queued work. Floors are never removed.
 fn is_empty(node: &Arc<Node>) -> bool {
     let tables = TableId::ALL.into_iter().filter(|table| *table != TableId::Floor);
     tables.map(|table| rows(node, table).0).sum::<usize>() == 0
@@ -41,9 +41,9 @@ fn is_settled(node: &Node, count: usize) -> bool {
 }
 
 async fn read(cluster: &TestCluster, key: &str) -> Option<ObjectRow> {
-    let ask = read_request(&deleted(key, 0));
-    let place = Hash::of(&ask.partition_key);
-    let replies = quorum::read(cluster.client(), place, ask).await.unwrap();
+    let request = read_request(&deleted(key, 0));
+    let place = Hash::of(&request.partition_key);
+    let replies = quorum::read(cluster.client(), place, request).await.unwrap();
     let mut merged: Option<ObjectRow> = None;
     for bytes in replies.into_iter().filter_map(|(_, reply)| reply.row) {
         let row: ObjectRow = hayloft_common::codec::decode(&bytes).unwrap();
@@ -56,7 +56,7 @@ async fn read(cluster: &TestCluster, key: &str) -> Option<ObjectRow> {
 }
 
 #[tokio::test]
-async fn what_a_replaced_version_held_goes_and_after_the_deletion_nothing_is_left() {
+async fn replaced_and_deleted_versions_are_collected_completely() {
     let cluster = TestCluster::start(short_delays()).await;
     let first = cluster.put_blocks(version(1), &owner("k"), &[b"one", b"shared"]).await;
     cluster.put(&[object("k", 10, version(1), first)]).await;
@@ -67,7 +67,7 @@ async fn what_a_replaced_version_held_goes_and_after_the_deletion_nothing_is_lef
     assert_eq!(read(&cluster, "k").await.unwrap().live().unwrap().id, version(2));
     cluster.put(&[deleted("k", 30)]).await;
     cluster.until_all("all is gone", is_empty).await;
-    // A gateway whose clock is behind: its write is called outdated until it is above what was deleted.
+    // A write from a gateway with a slow clock is outdated until its stamp exceeds the collected tombstone's.
     let late = WriteRows::new(WriteMode::Put, vec![row_bytes(&deleted("other", 29))]);
     for node in cluster.up() {
         let reply = cluster.client().call(node.id, &late, Body::empty(), Duration::from_secs(5)).await;
@@ -107,10 +107,10 @@ async fn a_version_that_only_one_node_has_keeps_its_references() {
     }
 }
 
-/// Somebody has looked at a version and is about to change it, while one node alone was told that it is deleted, by a write that
-/// failed. Either the change is refused, or the version has its blocks.
+/// A writer has read a version and is about to change it, while a failed deletion has reached one node. Either the change is refused, or
+/// the version keeps its blocks.
 #[tokio::test]
-async fn a_kept_version_is_not_given_up_under_who_changes_it() {
+async fn a_retained_version_is_not_collected_during_a_change() {
     let cluster = TestCluster::start(isolated()).await;
     let id = VersionId::kept(stamp_at(10));
     let blocks = cluster.put_blocks(id, &owner("k"), &[b"one"]).await;
@@ -153,7 +153,7 @@ async fn put_part(cluster: &TestCluster, number: u16, id: u8, micros: u64) {
 }
 
 #[tokio::test]
-async fn parts_of_a_closed_upload_go_also_those_that_come_late() {
+async fn parts_of_a_closed_upload_are_collected_even_if_late() {
     let cluster = TestCluster::start(short_delays()).await;
     cluster.put(&[upload_row(9, false)]).await;
     put_part(&cluster, 1, 1, 10).await;
@@ -167,7 +167,7 @@ async fn parts_of_a_closed_upload_go_also_those_that_come_late() {
 }
 
 #[tokio::test]
-async fn block_lists_in_rows_of_their_own_go_with_their_version() {
+async fn manifest_rows_are_collected_with_their_version() {
     let cluster = TestCluster::start(short_delays()).await;
     let plain: Vec<Vec<u8>> = (0..70u8).map(|i| vec![i; 10]).collect();
     let plain: Vec<&[u8]> = plain.iter().map(Vec::as_slice).collect();
@@ -182,7 +182,7 @@ async fn block_lists_in_rows_of_their_own_go_with_their_version() {
         };
         cluster.put(&chunks.map(row).collect::<Vec<_>>()).await;
     };
-    // The object first: nobody renews these references, and on a busy machine so many take longer than they last.
+    // Write the object first: these references are not renewed, and on a busy machine they could expire before the last put.
     let entry = |plain: &&[u8]| BlockEntry { hash: Hash::of(plain), len: plain.len() as u32, key: None };
     let blocks: Vec<_> = plain.iter().map(entry).collect();
     let chunk_offsets = (0..10).map(|chunk| chunk * 70).collect();

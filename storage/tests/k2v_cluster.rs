@@ -1,5 +1,4 @@
-//! K2V on three real nodes: inserts reach quorums, concurrent values are kept, ranges and listings page exactly, and polls
-//! are woken, by what one node missed too.
+//! K2V on three real nodes: quorum inserts, concurrent values, pagination, and polls, including changes that one node missed.
 
 use crate::support::{BUCKET, TestCluster, rows, short_delays, until};
 use bytes::Bytes;
@@ -58,7 +57,7 @@ fn assert_send<T: Send>(value: T) -> T {
 }
 
 #[tokio::test]
-async fn values_that_were_not_seen_stay_beside_a_write_and_seen_ones_go() {
+async fn a_write_replaces_seen_values_and_keeps_concurrent_ones() {
     let cluster = TestCluster::start(short_delays()).await;
     let k2v = clients(&cluster).await;
     assert!(read(&k2v[0], "p", "s").await.is_none());
@@ -75,7 +74,7 @@ async fn values_that_were_not_seen_stay_beside_a_write_and_seen_ones_go() {
     let gone = read(&k2v[1], "p", "s").await.unwrap();
     assert!(gone.is_tombstone());
     assert_eq!(texts(&gone), [None]);
-    // Empty keys are keys, and other buckets are others.
+    // Empty keys are valid, and buckets are independent.
     k2v[0].insert(BUCKET, vec![fresh("", "", "empty")]).await.unwrap();
     assert_eq!(texts(&read(&k2v[1], "", "").await.unwrap()), [text("empty")]);
     let other = k2v[0].read(BucketId([9; 16]), "", &[String::new()], false).await.unwrap();
@@ -99,7 +98,7 @@ async fn a_write_survives_the_node_that_took_it_and_one_that_was_down_gets_it() 
     for k2v in &k2v {
         assert_eq!(texts(&read(k2v, "p", "s").await.unwrap()), [text("b")]);
     }
-    // What the restarted node makes now is another writer's, and supersedes what it has seen.
+    // The restarted node writes under a new writer id, and supersedes the values that it has seen.
     let item = read(&k2v[0], "p", "s").await.unwrap();
     k2v[0].insert(BUCKET, vec![insert_of("p", "s", item.context(), value("d"))]).await.unwrap();
     let item = read(&k2v[1], "p", "s").await.unwrap();
@@ -116,8 +115,9 @@ async fn a_gateway_of_the_release_before_writes_through_one_node() {
     let seen = read(&k2v[0], "p", "s").await.unwrap().context();
     let items = vec![insert_of("p", "s", seen, value("b")), fresh("p", "t", "c")];
     let (client, node) = (cluster.client(), cluster.node(1).id);
-    let ask = InsertK2v { bucket: BUCKET, items };
-    let (reply, _) = client.call_at(client.layout().epoch, node, &ask, Body::empty(), LONG).await.unwrap();
+    let request = InsertK2v { bucket: BUCKET, items };
+    let (reply, _) =
+        client.call_at(client.layout().epoch, node, &request, Body::empty(), LONG).await.unwrap();
     assert_eq!(reply.refused, []);
     assert_eq!(texts(&read(&k2v[2], "p", "s").await.unwrap()), [text("b")]);
     assert_eq!(texts(&read(&k2v[2], "p", "t").await.unwrap()), [text("c")]);
@@ -209,8 +209,8 @@ async fn reads_of_many_large_items_end_early() {
             let mut range = KeyRange::new(None, None, None, reverse).unwrap();
             let mut found = Vec::new();
             loop {
-                let ask = RangeQuery { range: range.clone(), conflicts_only: true, ..query("p", None) };
-                let page = k2v.range(BUCKET, &ask, false).await.unwrap();
+                let request = RangeQuery { range: range.clone(), conflicts_only: true, ..query("p", None) };
+                let page = k2v.range(BUCKET, &request, false).await.unwrap();
                 found.extend(page.items.into_iter().map(|(key, _)| key));
                 let Some(next) = page.next else { break };
                 range = range.resume_from(next.as_bytes());
@@ -221,7 +221,7 @@ async fn reads_of_many_large_items_end_early() {
 }
 
 #[tokio::test]
-async fn what_is_too_large_together_is_refused_until_it_is_merged() {
+async fn an_oversized_item_is_refused_until_its_values_are_merged() {
     let cluster = TestCluster::start(short_delays()).await;
     let k2v = clients(&cluster).await.remove(0);
     let large = |n: u8| Some(Bytes::from(vec![n; MAX_K2V_VALUE]));
@@ -242,7 +242,7 @@ async fn what_is_too_large_together_is_refused_until_it_is_merged() {
     assert!(matches!(k2v.insert(BUCKET, vec![over]).await, Err(K2vError::Unavailable(_))));
 }
 
-/// At all nodes that are up.
+/// The number of watches on all running nodes.
 fn watches(cluster: &TestCluster) -> usize {
     cluster.up().map(|node| node.rows.plane().unwrap().commit.k2v().hub.size().1).sum()
 }
@@ -304,7 +304,7 @@ async fn polls_of_a_range_give_each_change_with_a_marker_that_outlives_crashes()
     let (news, ()) = tokio::join!(biased; poll(&k2v[0], &first.marker, LONG), woken);
     let (marker, items) = news.unwrap();
     assert_eq!(items, [("a2".to_owned(), vec![text("2")])]);
-    // Replicas that get it later are no news.
+    // Late replication of the same change does not wake the poll.
     assert!(poll(&k2v[1], &marker, Duration::from_millis(500)).await.is_none());
     // Changes while the poller is away, with nodes going down and coming back.
     drop(k2v);
@@ -313,7 +313,7 @@ async fn polls_of_a_range_give_each_change_with_a_marker_that_outlives_crashes()
     let seen = read(&k2v[0], "p", "a1").await.unwrap().context();
     k2v[0].insert(BUCKET, vec![insert_of("p", "a1", seen, None)]).await.unwrap();
     let (marker, mut items) = poll(&k2v[1], &marker, LONG).await.unwrap();
-    // What the node that is left had got late may be told once more.
+    // A change that reached the remaining node late may be reported again.
     items.retain(|item| *item != ("a2".to_owned(), vec![text("2")]));
     assert_eq!(items, [("a1".to_owned(), vec![None])]);
     k2v[1].insert(BUCKET, vec![fresh("p", "a3", "3")]).await.unwrap();
@@ -359,7 +359,7 @@ async fn deleted_items_are_forgotten_once_everywhere_and_a_late_write_of_the_key
     let first = k2v[0].poll_range(BUCKET, "p", KeyRange::all(), None, LONG, false).await.unwrap().unwrap();
     let seen = read(&k2v[0], "p", "s").await.unwrap().context();
     k2v[1].insert(BUCKET, vec![insert_of("p", "s", seen.clone(), None)]).await.unwrap();
-    // Counters are those of the node that has most.
+    // Totals come from the node with the highest count.
     cluster.until_all("all have the deletion", |node| rows(node, TableId::K2vItem).1 == 0).await;
     assert_eq!(k2v[0].totals(BUCKET).await.unwrap().entries, 0);
     let none = k2v[0].index(BUCKET, &IndexQuery { range: KeyRange::all(), limit: 9 }).await.unwrap();

@@ -1,5 +1,4 @@
-//! Items on one node: through the commit queue and on real files; what is counted, listed and logged beside them follows
-//! from the rows, whatever was written in which order, and goes with them.
+//! K2V items on one node: counters, index and change log match the rows for any order of writes, and are removed with them.
 
 use crate::support::{BUCKET, block_on, open_fjall, scan_all, stored_rows};
 use bytes::Bytes;
@@ -31,7 +30,7 @@ fn insert(partition_key: &str, sort_key: &str, seen: Context, value: Option<&[u8
 }
 
 fn range(engine: &Arc<dyn Engine>, queue: &CommitQueue, partition_key: &str) -> ReadK2vRangeReply {
-    let ask = ReadK2vRange {
+    let request = ReadK2vRange {
         bucket: BUCKET,
         partition_key: partition_key.into(),
         range: Keys::all(),
@@ -40,7 +39,7 @@ fn range(engine: &Arc<dyn Engine>, queue: &CommitQueue, partition_key: &str) -> 
         marker: None,
     };
     let at = queue.k2v().at(&**engine).unwrap();
-    TABLES().read_k2v_range(&*engine.snapshot(), &ask, at).unwrap()
+    TABLES().read_k2v_range(&*engine.snapshot(), &request, at).unwrap()
 }
 
 #[test]
@@ -118,8 +117,8 @@ fn check(engine: &Arc<dyn Engine>) {
         *entries += 1;
         *values += row.item.values().iter().flatten().count() as u64;
     }
-    let ask = ReadK2vIndex { bucket: BUCKET, range: Keys::all(), limit: 100 };
-    let (index, next) = TABLES().read_k2v_index(&*view, &ask, &|_| true).unwrap();
+    let request = ReadK2vIndex { bucket: BUCKET, range: Keys::all(), limit: 100 };
+    let (index, next) = TABLES().read_k2v_index(&*view, &request, &|_| true).unwrap();
     let listed: BTreeMap<_, _> = index.into_iter().map(|(key, c)| (key, (c.entries, c.values))).collect();
     assert_eq!((listed, next), (live.clone(), None));
     // One position and one place in the log for each row, and the index.
@@ -133,7 +132,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn what_is_kept_beside_items_follows_from_them_and_goes_with_them(
+    fn derived_entries_match_the_items_and_are_removed_with_them(
         writes in proptest::collection::vec(write(), 0..20),
         more in proptest::collection::vec(write(), 0..5),
     ) {
@@ -142,7 +141,7 @@ proptest! {
             let queue = queue(&engine);
             run(&engine, &queue, &writes).await;
             check(&engine);
-            // Somebody lost the index and the counters.
+            // Delete the index and the counters.
             let mut lost = Batch::new();
             for space in [Space::K2v, Space::Counters] {
                 for (key, _) in scan_all(&*engine, space) {

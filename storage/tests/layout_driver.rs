@@ -1,4 +1,4 @@
-//! Changes of layout go on by themselves, also without some of the nodes: that which drives first among them.
+//! Layout changes advance automatically while some nodes are down, including the first driver.
 
 use crate::support::{TestCluster, retry, rows_of};
 use hayloft_common::layout::PartitionState;
@@ -8,17 +8,17 @@ async fn queued_changes_go_on_without_the_node_that_drives_first_and_it_catches_
     let mut nodes = TestCluster::with_three_members(4, 3).await;
     nodes.until_stable(1).await;
     nodes.write(0, 0..20).await;
-    // Whoever comes first in order of id would propose at once.
+    // The node with the lowest id would propose first.
     let first = (0..3).min_by_key(|i| nodes.machines[*i].id()).unwrap();
     let rest: Vec<usize> = (0..3).filter(|i| *i != first).collect();
     nodes.take_down(first).await;
-    // Away from it and back to it, while it sleeps. The second is applied while the first is under way.
+    // Move the data off that node and back while it is down. The second change is queued behind the first.
     nodes.apply(&[rest[0], rest[1], 3], 3).await;
     nodes.apply(&[rest[0], rest[1], first], 3).await;
     nodes.write(rest[0], 20..40).await;
     nodes.until_stable(3).await;
     let late = nodes.node(rest[0]).control.membership.progress();
-    assert!(late.get(&nodes.machines[first].id()).is_none_or(|said| said.synced < 3));
+    assert!(late.get(&nodes.machines[first].id()).is_none_or(|progress| progress.synced < 3));
 
     nodes.restart(first).await;
     retry("the node that slept has everything", async || {
@@ -30,7 +30,7 @@ async fn queued_changes_go_on_without_the_node_that_drives_first_and_it_catches_
     assert!(holdings.partitions_in(PartitionState::Lost).is_empty());
     nodes.until_converged().await;
     nodes.check_holders_have(0..40);
-    // Now that all have everything, the node that was only passed through forgets.
+    // Once all replicas are complete, the intermediate node drops its partitions.
     retry("leftovers are gone", async || nodes.node(3).control.layout_store.leftovers().is_empty()).await;
     assert_eq!(rows_of(nodes.node(3)), 0);
 }
@@ -52,7 +52,7 @@ async fn move_without_the_last_copy() -> TestCluster {
     nodes
 }
 
-/// A write that was never acknowledged may leave that, too: a reference everywhere, the block on one node.
+/// An unacknowledged write can also leave a reference on all nodes and its block on only one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_ends_though_the_last_copy_of_a_block_was_on_a_node_that_is_gone_for_good() {
     move_without_the_last_copy().await;

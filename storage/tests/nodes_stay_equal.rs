@@ -1,5 +1,4 @@
-//! Real nodes: what one missed comes by itself, a change of layout moves everything while writes go on, and a node that
-//! lost its metadata gets it back before it serves.
+//! Replicas converge after an outage, after a layout change with concurrent writes, and after the loss of a node's metadata.
 
 use crate::support::{BITS, TestCluster, retry, rows_of};
 use hayloft_common::layout::PartitionState;
@@ -61,7 +60,7 @@ async fn data_moves_to_a_new_node_while_writes_go_on_and_the_one_that_leaves_for
     tokio::join!(biased; writing, moving);
     let written = next.load(Ordering::Relaxed);
     assert!(written > 101, "nothing was written while data moved");
-    // The new node has what was acknowledged as soon as it counts; the others within a comparison.
+    // The new node has all acknowledged writes once it serves reads. The others have them after one anti-entropy round.
     nodes.until_converged().await;
     nodes.check_holders_have(0..written);
     let left = nodes.node(0);

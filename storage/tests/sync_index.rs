@@ -29,7 +29,7 @@ const NO_INDEX: u64 = u64::MAX;
 struct Pulled {
     rows: Vec<Vec<u8>>,
     requests: usize,
-    asker_reads: AtomicUsize,
+    requester_reads: AtomicUsize,
     source_reads: AtomicUsize,
     found_stale: bool,
 }
@@ -37,7 +37,7 @@ struct Pulled {
 impl Pulled {
     /// The reads of the side that read more.
     fn reads(&self) -> usize {
-        self.asker_reads.load(Ordering::Relaxed).max(self.source_reads.load(Ordering::Relaxed))
+        self.requester_reads.load(Ordering::Relaxed).max(self.source_reads.load(Ordering::Relaxed))
     }
 }
 
@@ -129,14 +129,14 @@ impl Replica {
         let walk = Walk::plan(self.tables.leaf_index(), TABLE, PARTITION, &leaves(self), &leaves(source));
         let Some(mut walk) = walk else { return pulled };
         loop {
-            let ours = Counting { view: self.engine.snapshot(), reads: &pulled.asker_reads };
+            let ours = Counting { view: self.engine.snapshot(), reads: &pulled.requester_reads };
             let theirs = Counting { view: source.engine.snapshot(), reads: &pulled.source_reads };
-            let request = walk.ask(&ours).unwrap();
+            let request = walk.next_request(&ours).unwrap();
             let answered = compare::answer(source.tables.leaf_index(), &theirs, &request).unwrap();
             pulled.requests += 1;
             pulled.found_stale |= answered.is_index_stale || walk.is_index_stale();
             pulled.rows.extend(answered.reply.rows.iter().map(|row| row[..].to_owned()));
-            if !walk.answered(&answered.reply).unwrap() {
+            if !walk.advance(&answered.reply).unwrap() {
                 break;
             }
         }
@@ -160,47 +160,47 @@ fn objects(prefix: &str, count: usize, micros: u64, inline: usize) -> Vec<RowByt
 }
 
 /// Writes ten rows on `source`, and checks that pulling them reads about ten leaves of a [`LARGE`] table on each side.
-fn assert_pull_is_proportional(asker: &Replica, source: &Replica, prefix: &str) {
+fn assert_pull_is_proportional(requester: &Replica, source: &Replica, prefix: &str) {
     source.write(&objects(prefix, 10, 7, 1));
-    let pulled = asker.pull(source);
+    let pulled = requester.pull(source);
     assert_eq!((pulled.rows.len(), pulled.requests, pulled.found_stale), (10, 1, false), "{prefix}");
     assert!(pulled.reads() < 2 * 10 * LARGE / LEAVES, "{prefix}: {} reads", pulled.reads());
-    assert_eq!(asker.fetch(source).requests, 0, "{prefix}: nothing differs any more");
+    assert_eq!(requester.fetch(source).requests, 0, "{prefix}: nothing differs any more");
 }
 
 /// `open` opens the engine of replica 0 or 1 again.
 fn check_reads<E: Engine>(open: impl Fn(usize) -> E) {
     let start = || [0, 1].map(|n| Replica::new(open(n), DEFAULT_LEAF_INDEX_ROWS));
-    let [asker, source] = start();
+    let [requester, source] = start();
     let rows = objects("key", LARGE, 7, 1);
-    asker.write(&rows);
+    requester.write(&rows);
     source.write(&rows);
     source.write(&objects("first", 10, 7, 1));
-    let pulled = asker.pull(&source);
+    let pulled = requester.pull(&source);
     assert!(pulled.found_stale && pulled.reads() >= LARGE, "the first rows of each leaf are not indexed yet");
     assert_eq!(pulled.rows.len(), 10);
-    for replica in [&asker, &source] {
+    for replica in [&requester, &source] {
         assert!(replica.is_stale() && replica.rebuild() > 0 && !replica.is_stale());
     }
-    assert_pull_is_proportional(&asker, &source, "rebuilt");
+    assert_pull_is_proportional(&requester, &source, "rebuilt");
 
-    for replica in [asker, source] {
+    for replica in [requester, source] {
         replica.engine.sync().unwrap();
     }
-    let [asker, source] = start();
-    assert_pull_is_proportional(&asker, &source, "restarted");
+    let [requester, source] = start();
+    assert_pull_is_proportional(&requester, &source, "restarted");
 
-    for replica in [&asker, &source] {
+    for replica in [&requester, &source] {
         replica.write(&objects("key", 1000, 8, 0));
         replica.collect_tombstones();
     }
-    assert_pull_is_proportional(&asker, &source, "collected");
+    assert_pull_is_proportional(&requester, &source, "collected");
 
-    asker.drop_partition();
-    assert!(asker.index_entries().is_empty());
-    assert_eq!(asker.pull(&source).rows.len(), LARGE - 1000 + 40);
-    asker.rebuild();
-    assert_pull_is_proportional(&asker, &source, "refilled");
+    requester.drop_partition();
+    assert!(requester.index_entries().is_empty());
+    assert_eq!(requester.pull(&source).rows.len(), LARGE - 1000 + 40);
+    requester.rebuild();
+    assert_pull_is_proportional(&requester, &source, "refilled");
 }
 
 #[test]
@@ -217,11 +217,11 @@ fn reads_follow_the_difference_on_fjall() {
 
 #[test]
 fn a_small_table_has_no_index() {
-    let (asker, source) = (Replica::in_memory(NO_INDEX), Replica::in_memory(DEFAULT_LEAF_INDEX_ROWS));
+    let (requester, source) = (Replica::in_memory(NO_INDEX), Replica::in_memory(DEFAULT_LEAF_INDEX_ROWS));
     source.write(&objects("key", 3000, 7, 1));
     assert!(source.index_entries().is_empty() && !source.is_stale());
     assert_eq!(source.rebuild(), 0);
-    let pulled = asker.fetch(&source);
+    let pulled = requester.fetch(&source);
     assert_eq!((pulled.rows.len(), pulled.found_stale), (3000, false));
 }
 
@@ -229,18 +229,18 @@ fn a_small_table_has_no_index() {
 fn many_leaves_are_asked_in_groups_unless_the_source_scans() {
     // More rows than one page of a scan visits.
     const ROWS: usize = 60_000;
-    let (asker, mut source) = (Replica::in_memory(1), Replica::in_memory(1));
+    let (requester, mut source) = (Replica::in_memory(1), Replica::in_memory(1));
     let rows = objects("key", ROWS, 7, 1);
-    asker.write(&rows);
+    requester.write(&rows);
     source.write(&rows);
     // These fall into about 395 leaves, which hold about 23,000 rows.
     source.write(&objects("more", 500, 7, 1));
-    let indexed = asker.fetch(&source);
+    let indexed = requester.fetch(&source);
     assert_eq!((indexed.rows.len(), indexed.requests), (500, 2));
     assert!(indexed.reads() < ROWS / 2, "{} reads", indexed.reads());
 
     source.set_index_rows(NO_INDEX);
-    let scanned = asker.fetch(&source);
+    let scanned = requester.fetch(&source);
     assert_eq!(scanned.rows, indexed.rows);
     assert!(
         scanned.reads() < 2 * ROWS,
@@ -251,11 +251,11 @@ fn many_leaves_are_asked_in_groups_unless_the_source_scans() {
 
 #[test]
 fn an_indexed_page_ends_after_its_bytes() {
-    let (asker, source) = (Replica::in_memory(1), Replica::in_memory(1));
+    let (requester, source) = (Replica::in_memory(1), Replica::in_memory(1));
     source.write(&objects("key", 60, 7, 100 << 10));
-    let pulled = asker.pull(&source);
+    let pulled = requester.pull(&source);
     assert_eq!((pulled.rows.len(), pulled.requests, pulled.found_stale), (60, 6, false));
-    assert_eq!(dump(&*asker.engine.snapshot()), dump(&*source.engine.snapshot()));
+    assert_eq!(dump(&*requester.engine.snapshot()), dump(&*source.engine.snapshot()));
 }
 
 #[test]
@@ -349,24 +349,24 @@ proptest! {
 
     #[test]
     fn a_pull_brings_the_same_rows_as_a_scan(both in any_rows(), ours in any_events(), theirs in any_events()) {
-        let (mut asker, mut source) = (Replica::in_memory(1), Replica::in_memory(1));
-        for (replica, events) in [(&mut asker, &ours), (&mut source, &theirs)] {
+        let (mut requester, mut source) = (Replica::in_memory(1), Replica::in_memory(1));
+        for (replica, events) in [(&mut requester, &ours), (&mut source, &theirs)] {
             replica.write(&both);
             for event in events {
                 event.apply(replica);
             }
             replica.set_index_rows(1);
         }
-        let as_found = asker.fetch(&source);
-        for replica in [&asker, &source] {
+        let as_found = requester.fetch(&source);
+        for replica in [&requester, &source] {
             replica.rebuild();
             prop_assert!(!replica.is_stale());
         }
-        let rebuilt = asker.fetch(&source);
+        let rebuilt = requester.fetch(&source);
         prop_assert!(!rebuilt.found_stale);
-        asker.set_index_rows(NO_INDEX);
+        requester.set_index_rows(NO_INDEX);
         source.set_index_rows(NO_INDEX);
-        let scanned = asker.fetch(&source);
+        let scanned = requester.fetch(&source);
         prop_assert_eq!(&as_found.rows, &scanned.rows);
         prop_assert_eq!(&rebuilt.rows, &scanned.rows);
     }

@@ -1,5 +1,5 @@
-//! Replicas that pull from one another end equal, over several pages and questions, and little more than the difference
-//! travels. Without a network: what one side asks is given to the other.
+//! Replicas that pull from each other converge, and transfer little more than the difference. Requests are passed directly, without a
+//! network.
 
 use crate::support::{
     Dump, ETAG, block_ref, dump_spaces, inline_object, open_fjall, row_bytes, stored_rows, transact,
@@ -48,9 +48,9 @@ fn with(rows: &[RowBytes]) -> Box<dyn Engine> {
     Box::new(engine)
 }
 
-/// What a pull took.
+/// The cost of a pull.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Taken {
+struct PullStats {
     rows: usize,
     pages: usize,
     /// Encoded, in both directions.
@@ -64,44 +64,44 @@ fn pull_table(
     table: TableId,
     partition: Partition,
     store: &mut dyn FnMut(Vec<RowBytes>),
-) -> Taken {
+) -> PullStats {
     let leaves = LeavesReply { leaves: compare::leaves(from, table, partition).unwrap() };
     let wanted = compare::wanted(&compare::leaves(to, table, partition).unwrap(), &leaves.leaves);
-    let mut taken = Taken { bytes: message::encode(&leaves).len(), ..Taken::default() };
+    let mut stats = PullStats { bytes: message::encode(&leaves).len(), ..PullStats::default() };
     if wanted.is_empty() {
-        return taken;
+        return stats;
     }
     let mut walk = Walk::new(table, partition, wanted);
     loop {
-        let question = walk.ask(&*to.snapshot()).unwrap();
-        let answer = compare::page(&*from.snapshot(), &question).unwrap();
-        taken.bytes += message::encode(&question).len() + message::encode(&answer).len();
-        taken.rows += answer.rows.len();
-        taken.pages += 1;
-        let has_more = walk.answered(&answer).unwrap();
-        store(answer.rows.into_iter().map(|row| RowBytes { table, bytes: row.into_vec() }).collect());
+        let request = walk.next_request(&*to.snapshot()).unwrap();
+        let response = compare::page(&*from.snapshot(), &request).unwrap();
+        stats.bytes += message::encode(&request).len() + message::encode(&response).len();
+        stats.rows += response.rows.len();
+        stats.pages += 1;
+        let has_more = walk.advance(&response).unwrap();
+        store(response.rows.into_iter().map(|row| RowBytes { table, bytes: row.into_vec() }).collect());
         if !has_more {
-            return taken;
+            return stats;
         }
     }
 }
 
-fn pull(to: &dyn Engine, from: &dyn Engine) -> Taken {
-    let mut all = Taken::default();
+fn pull(to: &dyn Engine, from: &dyn Engine) -> PullStats {
+    let mut all = PullStats::default();
     for partition in (0..1 << BITS).map(Partition) {
         let theirs = compare::totals(from, partition).unwrap();
         let ours = compare::totals(to, partition).unwrap();
         for (table, _) in theirs.into_iter().filter(|total| !ours.contains(total)) {
-            let taken = pull_table(to, from, table, partition, &mut |rows| apply(to, &rows));
-            all.rows += taken.rows;
-            all.pages += taken.pages;
-            all.bytes += taken.bytes;
+            let stats = pull_table(to, from, table, partition, &mut |rows| apply(to, &rows));
+            all.rows += stats.rows;
+            all.pages += stats.pages;
+            all.bytes += stats.bytes;
         }
     }
     all
 }
 
-/// All that follows from rows alone. The leaf index does not: before a rebuild it depends on their order.
+/// All entries that depend only on the rows. That excludes the leaf index, which depends on their order until it is rebuilt.
 pub(crate) fn dump(view: &dyn View) -> Dump {
     let mut dump = dump_spaces(view, Space::ALL.into_iter().filter(|space| *space != Space::Queue));
     dump.retain(|(space, key), _| *space != Space::Fingerprint.name() || !key.starts_with(&[0xff]));
@@ -132,7 +132,7 @@ proptest! {
         prop_assert_eq!(dump(&*one), dump(&*all), "the first has everything after its pull alone");
         pull(&*other, &*one);
         prop_assert_eq!(dump(&*other), dump(&*all));
-        prop_assert_eq!(pull(&*one, &*other), Taken::default());
+        prop_assert_eq!(pull(&*one, &*other), PullStats::default());
     }
 }
 
@@ -140,35 +140,35 @@ proptest! {
 fn a_page_ends_after_its_bytes_and_the_next_goes_on_there() {
     let rows: Vec<_> = (0..60).map(|i| object(1, &format!("key{i:02}"), 7, 100 << 10)).collect();
     let (empty, full) = (with(&[]), with(&rows));
-    let taken = pull(&*empty, &*full);
+    let stats = pull(&*empty, &*full);
     // 60 rows of 100 KiB: eleven to a page of 1 MiB.
-    assert_eq!((taken.rows, taken.pages), (60, 6));
+    assert_eq!((stats.rows, stats.pages), (60, 6));
     assert_eq!(dump(&*empty), dump(&*full));
 }
 
 #[test]
-fn many_rows_are_named_in_several_questions() {
+fn many_rows_take_several_requests() {
     let rows: Vec<_> = (0..20_000).map(|i| object(1, &format!("key{i:05}"), 7, 1)).collect();
     let more: Vec<_> = (0..3000).map(|i| object(1, &format!("key{:05}x", i * 6), 7, 1)).collect();
     let (one, other) = (with(&rows), with(&rows));
     apply(&*other, &more);
-    let taken = pull(&*one, &*other);
-    assert_eq!(taken.rows, more.len(), "only what differs");
-    assert!(taken.pages >= 2, "{taken:?}");
+    let stats = pull(&*one, &*other);
+    assert_eq!(stats.rows, more.len(), "only what differs");
+    assert!(stats.pages >= 2, "{stats:?}");
     assert_eq!(dump(&*one), dump(&*other));
 }
 
 #[test]
-fn what_travels_is_near_the_difference() {
+fn the_traffic_is_close_to_the_difference() {
     let rows: Vec<_> = (0..10_000).map(|i| object(1, &format!("key{i:05}"), 7, 50)).collect();
     let more: Vec<_> = (0..10).map(|i| object(1, &format!("more{i}"), 7, 50)).collect();
     let (one, other) = (with(&rows), with(&[&rows[..], &more[..]].concat()));
     let all: usize = rows.iter().map(|row| row.bytes.len()).sum();
     let lacking: usize = more.iter().map(|row| row.bytes.len()).sum();
-    let taken = pull(&*one, &*other);
-    assert_eq!(taken.rows, 10);
+    let stats = pull(&*one, &*other);
+    assert_eq!(stats.rows, 10);
     // 1,024 leaves of 30 bytes, some ten rows to a leaf that differs at 9 bytes each, and the rows.
-    assert!(taken.bytes < 40_000 + 1500 + lacking + 1000, "{taken:?} of {all}");
+    assert!(stats.bytes < 40_000 + 1500 + lacking + 1000, "{stats:?} of {all}");
 }
 
 #[test]
@@ -216,7 +216,7 @@ async fn rows_and_bytes_for_a_thousand_of_a_hundred_thousand() {
         Partition(tables().partition(&hayloft_common::schema::index_partition_key(&BucketId([1; 16]), 0)));
     let begin = env.now();
     let mut pages = Vec::new();
-    let taken =
+    let stats =
         pull_table(&*engines[0], &*engines[1], TableId::Object, partition, &mut |rows| pages.push(rows));
     let asked = env.now();
     for rows in pages.concat().chunks(256) {
@@ -225,10 +225,10 @@ async fn rows_and_bytes_for_a_thousand_of_a_hundred_thousand() {
     }
     let done = env.now();
     println!(
-        "{taken:?}; rows themselves {} bytes; finding {:?}, merging {:?}: {:.0} rows/s",
+        "{stats:?}; rows themselves {} bytes; finding {:?}, merging {:?}: {:.0} rows/s",
         differing.iter().map(|row| row.bytes.len()).sum::<usize>(),
         asked.saturating_sub(begin),
         done.saturating_sub(asked),
-        taken.rows as f64 / done.saturating_sub(begin).as_secs_f64()
+        stats.rows as f64 / done.saturating_sub(begin).as_secs_f64()
     );
 }

@@ -34,7 +34,7 @@ fn short(row: &ObjectRow) -> Vec<u8> {
     codec::encode(&row)
 }
 
-fn ask(prefix: &str, delimiter: Option<&str>, from: Vec<u8>, limit: u32) -> ListKeys {
+fn request(prefix: &str, delimiter: Option<&str>, from: Vec<u8>, limit: u32) -> ListKeys {
     let partition_key = row("x", Slot::Null, true).partition_key();
     let (prefix, delimiter) = (prefix.to_owned(), delimiter.map(str::to_owned));
     let table = TableId::Object;
@@ -94,7 +94,7 @@ proptest! {
         limit in 1u32..6,
         tombstones in any::<bool>(),
     ) {
-        let ask = |from, limit| ListKeys { tombstones, ..ask(&prefix, delimiter, from, limit) };
+        let request = |from, limit| ListKeys { tombstones, ..request(&prefix, delimiter, from, limit) };
         let rows: Vec<_> = rows.iter().map(|(key, slot, live)| row(key, *slot, *live)).collect();
         let (tables, engine) = store(&rows);
         // Later rows of the same key and stamp merge; take what is stored.
@@ -109,14 +109,14 @@ proptest! {
             Some((key, false)) => sort_key::after_prefix(&sort_key::prefix(key.as_bytes())).unwrap(),
         };
         let expected = naive(&model, &prefix, delimiter, &start, tombstones);
-        let all = tables.list_keys(&engine, &ask(start.clone(), 1000)).unwrap();
+        let all = tables.list_keys(&engine, &request(start.clone(), 1000)).unwrap();
         prop_assert_eq!(&all.entries, &expected);
         prop_assert_eq!(all.next, None);
 
         let mut paged = Vec::new();
         let mut next = start;
         loop {
-            let page = tables.list_keys(&engine, &ask(next.clone(), limit)).unwrap();
+            let page = tables.list_keys(&engine, &request(next.clone(), limit)).unwrap();
             prop_assert!(page.entries.len() <= limit as usize);
             paged.extend(page.entries);
             let Some(ahead) = page.next else { break };
@@ -142,7 +142,7 @@ proptest! {
             .map(short)
             .collect();
         for direction in [Direction::Forward, Direction::Reverse] {
-            let mut ask = ReadRange {
+            let mut request = ReadRange {
                 table: TableId::Object,
                 partition_key: row("x", Slot::Null, true).partition_key(),
                 from: from.clone(),
@@ -152,13 +152,13 @@ omit: 0,
             };
             let mut seen = Vec::new();
             loop {
-                let page = tables.range(&engine, &ask, direction).unwrap();
+                let page = tables.range(&engine, &request, direction).unwrap();
                 prop_assert!(page.rows.len() <= limit as usize);
                 seen.extend(page.rows.into_iter().map(serde_bytes::ByteBuf::into_vec));
                 match (page.next, direction) {
                     (None, _) => break,
-                    (Some(next), Direction::Forward) => ask.from = next.into_vec(),
-                    (next, Direction::Reverse) => ask.to = next,
+                    (Some(next), Direction::Forward) => request.from = next.into_vec(),
+                    (next, Direction::Reverse) => request.to = next,
                 }
             }
             prop_assert_eq!(&seen, &expected);
@@ -176,7 +176,7 @@ fn a_folder_costs_one_row_however_many_it_holds() {
     rows.push(row("folder2", Slot::Null, true));
     let (tables, engine) = store(&rows);
     let view = Counting { view: Arc::new(engine), reads: &AtomicUsize::new(0) };
-    let page = tables.list_keys(&view, &ask("", Some("/"), Vec::new(), 100)).unwrap();
+    let page = tables.list_keys(&view, &request("", Some("/"), Vec::new(), 100)).unwrap();
     assert_eq!((page.entries.len(), page.next), (6, None));
     assert_eq!(view.reads.load(Ordering::Relaxed), 6);
 }
@@ -186,10 +186,10 @@ fn a_folder_of_tombstones_ends_the_page_early_and_is_left_out() {
     let mut rows: Vec<_> = (0..12_000).map(|i| row(&format!("dead/{i:05}"), Slot::Null, false)).collect();
     rows.push(row("live", Slot::Null, true));
     let (tables, engine) = store(&rows);
-    let first = tables.list_keys(&engine, &ask("", Some("/"), Vec::new(), 10)).unwrap();
+    let first = tables.list_keys(&engine, &request("", Some("/"), Vec::new(), 10)).unwrap();
     assert!(first.entries.is_empty());
     let next = first.next.unwrap().into_vec();
-    let second = tables.list_keys(&engine, &ask("", Some("/"), next, 10)).unwrap();
+    let second = tables.list_keys(&engine, &request("", Some("/"), next, 10)).unwrap();
     assert_eq!((second.entries.len(), second.next), (1, None));
     assert_eq!(scan_all(&engine, Space::Table(TableId::Object)).len(), 12_001);
 }

@@ -84,7 +84,7 @@ fn apply(tables: Tables, groups: &[Vec<RowBytes>], per_batch: usize) -> MemoryEn
     engine
 }
 
-/// Every entry but the queue's: what was superseded on the way depends on the way.
+/// Every entry except the queue's, which depend on the order of the writes.
 fn dump(engine: &dyn Engine) -> Dump {
     dump_spaces(engine, Space::ALL.into_iter().filter(|space| *space != Space::Queue))
 }
@@ -162,8 +162,8 @@ proptest! {
 
         let model = merged(&rows);
         for ((table, pk, sk), bytes) in &model {
-            let ask = ReadRow { table: *table, partition_key: pk.clone(), sort_key: sk.clone() };
-            let stored = tables.read_row(&one, &ask).unwrap();
+            let request = ReadRow { table: *table, partition_key: pk.clone(), sort_key: sk.clone() };
+            let stored = tables.read_row(&one, &request).unwrap();
             prop_assert_eq!(stored.as_ref(), Some(bytes));
         }
         for (bucket, shard) in SHARDS {

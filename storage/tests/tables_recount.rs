@@ -36,18 +36,18 @@ proptest! {
 
     /// Entries are replaced by those of other rows, or removed.
     #[test]
-    fn what_is_wrong_is_put_right_whatever_changes_meanwhile(
+    fn a_correction_stays_valid_while_rows_change(
         (before, other, after) in (rows(), rows(), rows()),
         remove in any::<prop::sample::Index>(),
     ) {
         let engine = MemoryDisk::new().open().unwrap();
         apply(&engine, &before);
         prop_assert!(recount(&engine, 0).unwrap().is_empty(), "nothing is wrong");
-        let stranger = MemoryDisk::new().open().unwrap();
-        apply(&stranger, &other);
+        let other_engine = MemoryDisk::new().open().unwrap();
+        apply(&other_engine, &other);
         let mut damage = Batch::new();
         for space in [Space::Fingerprint, Space::Counters] {
-            for (key, value) in scan_all(&stranger, space) {
+            for (key, value) in scan_all(&other_engine, space) {
                 damage.put(space, key, value);
             }
         }
@@ -59,9 +59,9 @@ proptest! {
         prop_assert!(!correction.is_empty());
         apply(&engine, &after);
         correct(&engine, &correction);
-        let right = MemoryDisk::new().open().unwrap();
-        apply(&right, &[before, after].concat());
-        prop_assert_eq!(sums(&engine), sums(&right));
+        let expected = MemoryDisk::new().open().unwrap();
+        apply(&expected, &[before, after].concat());
+        prop_assert_eq!(sums(&engine), sums(&expected));
         prop_assert!(recount(&engine, 0).unwrap().is_empty());
     }
 }
@@ -71,9 +71,9 @@ fn entries_that_cannot_be_read_are_replaced() {
     let engine = MemoryDisk::new().open().unwrap();
     let rows = [object("a", 1, 10), object("b", 1, 20)];
     apply(&engine, &rows);
-    let right = sums(&engine);
+    let expected = sums(&engine);
     let mut damage = Batch::new();
-    for (space, key) in right.keys() {
+    for (space, key) in expected.keys() {
         let space = if *space == "counters" { Space::Counters } else { Space::Fingerprint };
         damage.put(space, key.clone(), "?");
     }
@@ -82,7 +82,7 @@ fn entries_that_cannot_be_read_are_replaced() {
     let mut overlay = Overlay::new(&*snapshot);
     assert!(TABLES().apply(&mut overlay, WriteMode::Merge, &[object("a", 2, 5)], 1).is_err());
     let correction = recount(&engine, 0).unwrap();
-    assert_eq!(correction.len(), right.len());
+    assert_eq!(correction.len(), expected.len());
     correct(&engine, &correction);
-    assert_eq!(sums(&engine), right);
+    assert_eq!(sums(&engine), expected);
 }

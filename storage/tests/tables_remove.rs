@@ -1,5 +1,4 @@
-//! Removing rows, tombstones that all hold and partitions that go elsewhere, leaves sums and counts as a recount gives
-//! them, and leaves nothing else behind.
+//! Collecting tombstones and dropping partitions keeps fingerprints and counters exact, and leaves no entries behind.
 
 use crate::support::{
     inline_object, part_version, row_bytes, scan_all, stamp_at, stored_rows, transact, upload_row,
@@ -104,8 +103,8 @@ fn check(engine: &MemoryEngine) {
         }
     }
     for bucket in BUCKETS {
-        let ask = ReadCounters { partition_key: index_partition_key(&BucketId([bucket; 16]), 0) };
-        assert_eq!(tables().read_counters(engine, &ask).unwrap(), recount(engine, bucket));
+        let request = ReadCounters { partition_key: index_partition_key(&BucketId([bucket; 16]), 0) };
+        assert_eq!(tables().read_counters(engine, &request).unwrap(), recount(engine, bucket));
     }
     let details = stored(engine).iter().filter(|(_, _, stored)| stored.has_detail).count();
     assert_eq!(scan_all(engine, Space::Detail).len(), details, "details without rows");

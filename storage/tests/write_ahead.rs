@@ -1,4 +1,4 @@
-//! What is stored with a block needs one sync, and no crash takes it.
+//! Rows that are stored with a block need one sync, and survive any crash.
 use crate::blocks_support::block;
 use crate::blocks_support::on_node::*;
 use crate::support::{Machine, deleted, live_state, read_request, row_bytes, scan_range, start_all, version};
@@ -40,8 +40,8 @@ async fn put(node: &Arc<Node>, n: u64, micros: u64, len: usize) -> (Hash, RowOut
 }
 
 async fn stored(node: &Arc<Node>, n: u64) -> Option<ObjectRow> {
-    let ask = read_request(&ObjectRow { bucket: BucketId::default(), ..deleted(&key(n), 0) });
-    let reply = call(node, &ask, Body::empty()).await.unwrap().0;
+    let request = read_request(&ObjectRow { bucket: BucketId::default(), ..deleted(&key(n), 0) });
+    let reply = call(node, &request, Body::empty()).await.unwrap().0;
     reply.row.map(|row| codec::decode(&row).unwrap())
 }
 
@@ -71,7 +71,7 @@ fn an_object_of_one_block_costs_one_sync() {
             put(&running[0].node, n, 1, if n % 2 == 0 { 300 } else { 9000 }).await;
         }
         assert_eq!(disk.syncs() - before, 150);
-        // What the node does by itself after its start needs a dozen.
+        // The node's own startup work needs about a dozen syncs.
         assert!(machine.metadata.counts().1 - metadata < 50);
     });
 }
@@ -79,7 +79,7 @@ fn an_object_of_one_block_costs_one_sync() {
 /// Shows that the redo records are needed: without their replay, rows are lost.
 #[test]
 fn the_engine_alone_would_lose_some() {
-    // What a node does by itself after its start syncs too, and may come behind the last put.
+    // The node's startup work also syncs, possibly after the last put.
     assert!((0..20).any(|_| loses_the_last_put_without_replay()));
 }
 
@@ -135,7 +135,7 @@ fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
             hashes
         });
         crash();
-        // The second time the redo records are out of date, or just as good.
+        // At the second restart, the redo records are outdated or their replay changes nothing.
         for _ in 0..2 {
             run(async {
                 let running = machine.start().await;
@@ -144,8 +144,8 @@ fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
                     let row = stored(node, n).await.expect("acknowledged");
                     assert_eq!(row.live().is_some(), n != 3, "seed {seed}, object {n}");
                     if n != 3 {
-                        let ask = GetBlock { block: *hash };
-                        let body = call(node, &ask, Body::empty()).await.unwrap().1;
+                        let request = GetBlock { block: *hash };
+                        let body = call(node, &request, Body::empty()).await.unwrap().1;
                         assert_eq!(body.collect(1 << 20).await.unwrap(), block(n, len_of(n)).1);
                     }
                 }

@@ -52,7 +52,7 @@ pub struct BlockConfig {
     pub punch_from: usize,
     /// A segment takes no more records once it is this long.
     pub segment_size: u64,
-    /// Off: nothing is synced; a crash may lose acknowledged blocks.
+    /// If false, nothing is synced, and a crash may lose acknowledged blocks.
     pub data_fsync: bool,
     /// Whether `put` verifies the hash of the uncompressed block. Lengths and checksums are handled in either case.
     pub verify_on_put: bool,

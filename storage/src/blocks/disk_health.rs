@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn one_odd_write_costs_no_disk_and_many_in_a_row_do() {
+    fn only_repeated_unexplained_write_errors_make_a_disk_read_only() {
         let too_many_files = io::Error::from_raw_os_error(rustix::io::Errno::MFILE.raw_os_error());
         let broken = io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error());
         let mut monitor = Monitor::new(false);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hanging_disk_is_what_it_was_once_it_answers() {
+    fn a_hung_disk_regains_its_state_when_it_responds() {
         let mut monitor = Monitor::new(true);
         assert_eq!(monitor.apply(Event::Hung), Some(Health::Hanging));
         assert_eq!(monitor.apply(Event::Hung), None);

@@ -109,10 +109,10 @@ impl Location {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, LocationError> {
-        let (&form, body) = bytes.split_first().ok_or(LocationError::Length(0))?;
+        let (&tag, body) = bytes.split_first().ok_or(LocationError::Length(0))?;
         let (words, rest) = body.as_chunks::<4>();
         let words: Vec<u32> = words.iter().map(|word| u32::from_le_bytes(*word)).collect();
-        match (form, words.as_slice(), rest) {
+        match (tag, words.as_slice(), rest) {
             (PACKED, &[disk, segment, offset, len], []) => {
                 let place = DiskAddress::Packed { segment, offset };
                 Ok(Self { disk: DiskId(disk), place, len, fragment: None })
@@ -123,7 +123,7 @@ impl Location {
             }
             (PLAIN, &[disk, len], []) => Ok(Self::of_file(DiskId(disk), len)),
             (PACKED | PLAIN | FRAGMENT, ..) => Err(LocationError::Length(bytes.len())),
-            (form, ..) => Err(LocationError::UnknownEncoding(form)),
+            (tag, ..) => Err(LocationError::UnknownEncoding(tag)),
         }
     }
 

@@ -148,8 +148,8 @@ fn holds_blocks(disk: &dyn Disk) -> io::Result<bool> {
 pub fn adopt(disk: &dyn Disk, identity: &Identity) -> Result<Option<NodeId>, OpenError> {
     let failed = |error: MarkerFault| error.for_operator(disk);
     let Some(marker) = load(disk).map_err(failed)? else { return Ok(None) };
-    let was = Identity { cluster: identity.cluster, node: marker.node };
-    let id = marker.check(&disk.name(), &was).map_err(failed)?;
+    let previous_owner = Identity { cluster: identity.cluster, node: marker.node };
+    let id = marker.check(&disk.name(), &previous_owner).map_err(failed)?;
     if marker.node == identity.node {
         return Ok(None);
     }
@@ -167,8 +167,8 @@ fn load(disk: &dyn Disk) -> Result<Option<Marker>, MarkerFault> {
     let MarkerFormat { format } = serde_json::from_slice(&bytes[..len]).map_err(damaged)?;
     if format != u16::from(FORMAT) {
         // Use the checksum to tell a corrupt format number from a newer format.
-        let as_ours = serde_json::from_slice::<Marker>(&bytes[..len]);
-        if as_ours.is_ok_and(|marker| {
+        let as_current_format = serde_json::from_slice::<Marker>(&bytes[..len]);
+        if as_current_format.is_ok_and(|marker| {
             let marker = Marker { format: u16::from(FORMAT), ..marker };
             marker.crc == marker.checksum()
         }) {
@@ -205,18 +205,18 @@ pub(super) fn write(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result<
 
 /// Makes sure the directories for blocks are there, durably.
 pub(super) fn make_dirs(disk: &dyn Disk) -> io::Result<()> {
-    let mut new_below = false;
-    let mut new = false;
+    let mut created_subdir = false;
+    let mut created_dir = false;
     for dir in [SEGMENTS, BLOCKS, TMP] {
-        new |= disk.create_dir(dir)?;
+        created_dir |= disk.create_dir(dir)?;
     }
     for first in 0..=u8::MAX {
-        new_below |= disk.create_dir(&format!("{BLOCKS}/{first:02x}"))?;
+        created_subdir |= disk.create_dir(&format!("{BLOCKS}/{first:02x}"))?;
     }
-    if new_below {
+    if created_subdir {
         disk.sync_dir(BLOCKS)?;
     }
-    if new {
+    if created_dir {
         disk.sync_dir("")?;
     }
     Ok(())

@@ -430,10 +430,10 @@ impl BlockStore {
             return self.put_packed(volume, purpose, (hash, envelope, redo), queue_space).await;
         }
         let permit = volume.writes.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
-        let on = volume.clone();
+        let target = volume.clone();
         self.blocking(move || {
             let (_queue_space, _permit) = (queue_space, permit);
-            on.write_plain(purpose, hash, &envelope)
+            target.write_plain(purpose, hash, &envelope)
         })
         .await
     }
@@ -445,15 +445,15 @@ impl BlockStore {
         (hash, payload, redo): (Hash, Bytes, Bytes),
         queue_space: OwnedSemaphorePermit,
     ) -> Result<Location, BlockError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let ticket = Ticket { reply, queue_space, purpose };
         let pending = Pending { hash, payload, redo, cached: purpose == Purpose::Read, ticket };
-        let lead = volume.queue.lock().push(pending);
-        if lead {
+        let needs_leader = volume.queue.lock().push(pending);
+        if needs_leader {
             let leader = Leader { volume: volume.clone(), finished: false };
             self.0.env.tasks.run_blocking(Box::new(move || leader.run()));
         }
-        answer.await.map_err(|_| BlockError::Stopping)?
+        response.await.map_err(|_| BlockError::Stopping)?
     }
 }
 

@@ -61,7 +61,7 @@ const SPARE: &str = "tmp/segment";
 const SMALL_BATCH: usize = 1200 << 10;
 /// Nothing is preallocated for this many small batches after a large one. The first put of a burst gets a batch to itself, so a small
 /// batch alone does not indicate a light load.
-const AFTER_LARGE: u8 = 2;
+const MIN_SMALL_BATCHES: u8 = 2;
 
 impl<T> Default for PackQueue<T> {
     fn default() -> Self {
@@ -110,19 +110,19 @@ pub(super) struct PackWriter {
     segment_size: u64,
     /// The number of the next new segment.
     next: u32,
-    current: Option<Current>,
+    current: Option<OpenSegment>,
     /// The file at [`SPARE`], and its length.
     spare: Option<(Arc<dyn DiskFile>, u64)>,
     /// The number of consecutive small batches.
-    small: u8,
+    small_batches: u8,
 }
 
-struct Current {
+struct OpenSegment {
     segment: u32,
     file: Arc<dyn DiskFile>,
     tail: u64,
     /// The offset up to which the file has been written, with batches or preallocated zeros.
-    filled: u64,
+    written_end: u64,
     /// Whether the file's directory entry is known to be durable.
     is_dir_synced: bool,
 }
@@ -138,7 +138,7 @@ impl PackWriter {
     /// A writer that starts with a new segment, numbered above all in `segments`.
     pub(super) fn new(node: NodeId, disk: DiskId, segment_size: u64, segments: &[u32]) -> Self {
         let next = segments.iter().max().map_or(1, |last| last.saturating_add(1));
-        Self { node, disk, segment_size, next, current: None, spare: None, small: AFTER_LARGE }
+        Self { node, disk, segment_size, next, current: None, spare: None, small_batches: MIN_SMALL_BATCHES }
     }
 
     /// Resumes the last segment if it is not full and its header names this node and disk.
@@ -157,8 +157,8 @@ impl PackWriter {
             disk.sync_dir(SEGMENTS)?;
         }
         let tail = aligned(file.len()?);
-        if tail < self.segment_size && read_header(&*file, self.node, self.disk, segment)? {
-            self.current = Some(Current { segment, file, tail, filled: tail, is_dir_synced: fsync });
+        if tail < self.segment_size && has_segment_header(&*file, self.node, self.disk, segment)? {
+            self.current = Some(OpenSegment { segment, file, tail, written_end: tail, is_dir_synced: fsync });
         }
         Ok(())
     }
@@ -182,28 +182,32 @@ impl PackWriter {
     pub(super) fn preallocate(&mut self, disk: &dyn Disk, max_bytes: u64) -> Result<bool, WriteError> {
         let mut current = self.take_or_roll(disk).map_err(WriteError::Write)?;
         let end = current.tail + max_bytes.min(self.segment_size);
-        let len = end.min(self.segment_size).saturating_sub(current.filled).min(PREALLOCATION_STEP);
-        let made = if len > 0 {
-            let (zeros, at) = (vec![0; len as usize], current.filled);
-            current.file.write_at(&zeros, at).map_err(WriteError::Write).and_then(|()| current.sync(disk))
+        let len = end.min(self.segment_size).saturating_sub(current.written_end).min(PREALLOCATION_STEP);
+        let zeroed = if len > 0 {
+            let (zeros, file_offset) = (vec![0; len as usize], current.written_end);
+            current
+                .file
+                .write_at(&zeros, file_offset)
+                .map_err(WriteError::Write)
+                .and_then(|()| current.sync(disk))
         } else {
             Ok(())
         };
-        if made.is_ok() {
-            current.filled += len;
+        if zeroed.is_ok() {
+            current.written_end += len;
         }
         self.current = Some(current);
-        made?;
-        Ok(len > 0 || self.make_spare(disk, end.saturating_sub(self.segment_size))?)
+        zeroed?;
+        Ok(len > 0 || self.grow_spare(disk, end.saturating_sub(self.segment_size))?)
     }
 
     /// Preallocates one more step of the spare file, up to `len` bytes. Returns whether the file grew.
-    fn make_spare(&mut self, disk: &dyn Disk, len: u64) -> Result<bool, WriteError> {
+    fn grow_spare(&mut self, disk: &dyn Disk, len: u64) -> Result<bool, WriteError> {
         let step = PREALLOCATION_STEP.min(self.segment_size / 2);
-        if self.spare.as_ref().map_or(0, |(_, filled)| *filled) + step > len {
+        if self.spare.as_ref().map_or(0, |(_, written_end)| *written_end) + step > len {
             return Ok(false);
         }
-        let (file, filled) = match &mut self.spare {
+        let (file, written_end) = match &mut self.spare {
             Some(spare) => spare,
             none => {
                 // A spare file whose rename failed may still exist.
@@ -211,19 +215,19 @@ impl PackWriter {
                 none.insert((disk.create(SPARE).map_err(WriteError::Write)?, 0))
             }
         };
-        file.write_at(&vec![0; step as usize], *filled).map_err(WriteError::Write)?;
+        file.write_at(&vec![0; step as usize], *written_end).map_err(WriteError::Write)?;
         file.sync().map_err(WriteError::Sync)?;
-        *filled += step;
+        *written_end += step;
         Ok(true)
     }
 
-    /// Frees the preallocated space.
-    pub(super) fn cut(&mut self, disk: &dyn Disk) -> io::Result<()> {
+    /// Removes the spare file, and truncates the zeros after the open segment's last record.
+    pub(super) fn free_preallocated(&mut self, disk: &dyn Disk) -> io::Result<()> {
         if self.spare.take().is_some() {
             disk.remove(SPARE)?;
         }
         match self.current.take() {
-            Some(current) if current.filled > current.tail => current.file.truncate(current.tail),
+            Some(current) if current.written_end > current.tail => current.file.truncate(current.tail),
             _ => Ok(()),
         }
     }
@@ -243,17 +247,25 @@ impl PackWriter {
         let mut current = self.take_or_roll(disk).map_err(WriteError::Write)?;
         let size: usize = batch.iter().map(Pending::size).sum();
         let end = current.tail + size as u64;
-        self.small = if size <= SMALL_BATCH { self.small.saturating_add(1) } else { 0 };
-        let ahead = if fsync && self.small > AFTER_LARGE && end > current.filled && disk.wants_preallocation()
+        self.small_batches = if size <= SMALL_BATCH { self.small_batches.saturating_add(1) } else { 0 };
+        let zero_len = if fsync
+            && self.small_batches > MIN_SMALL_BATCHES
+            && end > current.written_end
+            && disk.wants_preallocation()
         {
             self.segment_size.saturating_sub(end).min(end.clamp(PREALLOCATION_STEP, MAX_PREALLOCATION_STEP))
                 as usize
         } else {
             0
         };
-        let written = current.write(self.disk, batch, ahead).map_err(WriteError::Write);
-        let written = written.and_then(|at| if fsync { current.sync(disk).map(|()| at) } else { Ok(at) });
-        current.filled = current.filled.max(end + ahead as u64);
+        let written = current.write(self.disk, batch, zero_len).map_err(WriteError::Write);
+        let written = written.and_then(|locations| {
+            if fsync {
+                current.sync(disk)?;
+            }
+            Ok(locations)
+        });
+        current.written_end = current.written_end.max(end + zero_len as u64);
         if written.is_ok() {
             for pending in batch {
                 let record = current.tail..current.tail + pending.size() as u64;
@@ -269,7 +281,7 @@ impl PackWriter {
     }
 
     /// Takes the open segment, or creates the next one if there is none or it is full. The caller puts it back.
-    fn take_or_roll(&mut self, disk: &dyn Disk) -> io::Result<Current> {
+    fn take_or_roll(&mut self, disk: &dyn Disk) -> io::Result<OpenSegment> {
         if let Some(current) = self.current.take().filter(|current| current.tail < self.segment_size) {
             return Ok(current);
         }
@@ -278,7 +290,7 @@ impl PackWriter {
         let path = segment_path(segment);
         // The spare file may have been deleted by an external cleanup of temporary files.
         let spare = self.spare.take().map(|spare| disk.rename(SPARE, &path).map(|()| spare));
-        let (file, filled) = match spare {
+        let (file, written_end) = match spare {
             Some(Ok(spare)) => spare,
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => (disk.create(&path)?, 0),
@@ -290,29 +302,32 @@ impl PackWriter {
             return Err(error);
         }
         let tail = HEADER as u64;
-        Ok(Current { segment, file, tail, filled: filled.max(tail), is_dir_synced: false })
+        Ok(OpenSegment { segment, file, tail, written_end: written_end.max(tail), is_dir_synced: false })
     }
 }
 
-impl Current {
-    /// Writes a batch at the tail, followed by `ahead` zeros. Returns the locations of its blocks.
-    fn write<T>(&self, disk: DiskId, batch: &[Pending<T>], ahead: usize) -> io::Result<Vec<Location>> {
-        let short: usize = batch.iter().map(Pending::size).filter(|size| *size < LONG_RECORD).sum();
-        let mut records =
-            Records { file: &*self.file, at: self.tail, buffer: Vec::with_capacity(short + ahead) };
+impl OpenSegment {
+    /// Writes a batch at the tail, followed by `zero_len` zeros. Returns the locations of its blocks.
+    fn write<T>(&self, disk: DiskId, batch: &[Pending<T>], zero_len: usize) -> io::Result<Vec<Location>> {
+        let buffered_len: usize = batch.iter().map(Pending::size).filter(|size| *size < LONG_RECORD).sum();
+        let mut records = RecordWriter {
+            file: &*self.file,
+            file_offset: self.tail,
+            buffer: Vec::with_capacity(buffered_len + zero_len),
+        };
         // Fits in 32 bits: see the relations in limits.rs.
-        let place = |offset: u64| DiskAddress::Packed { segment: self.segment, offset: offset as u32 };
+        let address_at = |offset: u64| DiskAddress::Packed { segment: self.segment, offset: offset as u32 };
         let mut locations = Vec::with_capacity(batch.len());
         for Pending { hash, payload, redo, .. } in batch {
-            let of_block = place(records.end());
-            let header = RecordHeader::new(*hash, disk, of_block, payload);
-            locations.push(Location { disk, place: of_block, len: header.len, fragment: header.fragment });
+            let address = address_at(records.end());
+            let header = RecordHeader::new(*hash, disk, address, payload);
+            locations.push(Location { disk, place: address, len: header.len, fragment: header.fragment });
             records.add(&header, payload)?;
             if !redo.is_empty() {
-                records.add(&RecordHeader::for_redo(*hash, disk, place(records.end()), redo), redo)?;
+                records.add(&RecordHeader::for_redo(*hash, disk, address_at(records.end()), redo), redo)?;
             }
         }
-        records.buffer.resize(records.buffer.len() + ahead, 0);
+        records.buffer.resize(records.buffer.len() + zero_len, 0);
         records.flush()?;
         Ok(locations)
     }
@@ -328,16 +343,16 @@ impl Current {
 }
 
 /// Writes records to a file. Short records are buffered, and long ones are written directly from their payload to avoid a copy.
-struct Records<'a> {
+struct RecordWriter<'a> {
     file: &'a dyn DiskFile,
     /// The file offset of the start of the buffer.
-    at: u64,
+    file_offset: u64,
     buffer: Vec<u8>,
 }
 
-impl Records<'_> {
+impl RecordWriter<'_> {
     fn end(&self) -> u64 {
-        self.at + self.buffer.len() as u64
+        self.file_offset + self.buffer.len() as u64
     }
 
     fn add(&mut self, header: &RecordHeader, mut payload: &[u8]) -> io::Result<()> {
@@ -347,23 +362,23 @@ impl Records<'_> {
             let (first, rest) =
                 payload.split_at((self.end().next_multiple_of(PAGE as u64) - self.end()) as usize);
             let (pages, last) = rest.split_at(rest.len() - rest.len() % PAGE);
-            let from = self.at;
+            let writeback_start = self.file_offset;
             self.buffer.extend_from_slice(first);
             self.flush()?;
-            self.file.write_at(pages, self.at)?;
-            self.at += pages.len() as u64;
+            self.file.write_at(pages, self.file_offset)?;
+            self.file_offset += pages.len() as u64;
             // Start writeback now, so that the disk works while the next record is copied.
-            self.file.write_out(from..self.at);
+            self.file.write_out(writeback_start..self.file_offset);
             payload = last;
         }
         self.buffer.extend_from_slice(payload);
-        self.buffer.resize((aligned(self.end()) - self.at) as usize, 0);
+        self.buffer.resize((aligned(self.end()) - self.file_offset) as usize, 0);
         Ok(())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.file.write_at(&self.buffer, self.at)?;
-        self.at = self.end();
+        self.file.write_at(&self.buffer, self.file_offset)?;
+        self.file_offset = self.end();
         self.buffer.clear();
         Ok(())
     }
@@ -373,15 +388,17 @@ impl Records<'_> {
 /// preallocated zeros.
 pub(super) fn punch(disk: &dyn Disk, hash: &Hash, location: &Location) -> io::Result<()> {
     let DiskAddress::Packed { segment, offset } = location.place else { return Ok(()) };
-    let (file, at) = (disk.open(&segment_path(segment), Access::Write)?, u64::from(offset));
-    match RecordHeader::decode(&file.read_range(at, HEADER)?, location.disk, location.place) {
-        Ok(header) if header.hash == *hash => file.punch_hole(at..at + record_size(header.len as usize)),
+    let (file, file_offset) = (disk.open(&segment_path(segment), Access::Write)?, u64::from(offset));
+    match RecordHeader::decode(&file.read_range(file_offset, HEADER)?, location.disk, location.place) {
+        Ok(header) if header.hash == *hash => {
+            file.punch_hole(file_offset..file_offset + record_size(header.len as usize))
+        }
         _ => Ok(()),
     }
 }
 
 /// Whether the file starts with the header of this segment.
-fn read_header(file: &dyn DiskFile, node: NodeId, disk: DiskId, segment: u32) -> io::Result<bool> {
+fn has_segment_header(file: &dyn DiskFile, node: NodeId, disk: DiskId, segment: u32) -> io::Result<bool> {
     let mut bytes = [0; HEADER];
     let len = file.read_at(&mut bytes, 0)?;
     Ok(SegmentHeader::decode(&bytes[..len]) == Ok(SegmentHeader { node, disk, segment }))

@@ -23,7 +23,7 @@ pub(super) enum WriteError {
 /// How a block is written.
 #[derive(Clone, Copy)]
 pub(super) struct WriteOptions {
-    /// Off: a crash may lose it.
+    /// If false, a crash may lose the block.
     pub(super) fsync: bool,
     /// Its bytes stay in the page cache.
     pub(super) cached: bool,
@@ -44,22 +44,22 @@ impl PlainWriter {
         id: DiskId,
         hash: Hash,
         payload: &[u8],
-        how: WriteOptions,
+        options: WriteOptions,
     ) -> Result<Location, WriteError> {
         let tmp = format!("{TMP}/{}", self.next_tmp.fetch_add(1, Ordering::Relaxed));
         let (dir, path) = plain_path(&hash);
         let header = RecordHeader::new(hash, id, DiskAddress::Plain, payload).encode();
         let written = disk
-            .create_filled(&tmp, &[&header, payload], how.cached)
+            .create_filled(&tmp, &[&header, payload], options.cached)
             .map_err(WriteError::Write)
-            .and_then(|file| if how.fsync { file.sync().map_err(WriteError::Sync) } else { Ok(()) })
+            .and_then(|file| if options.fsync { file.sync().map_err(WriteError::Sync) } else { Ok(()) })
             .and_then(|()| disk.rename(&tmp, &path).map_err(WriteError::Write));
         if let Err(error) = written {
             // A leftover temporary file is removed the next time the disk is opened.
             let _ = disk.remove(&tmp);
             return Err(error);
         }
-        if how.fsync {
+        if options.fsync {
             self.dirs.sync(disk, &dir).map_err(WriteError::Sync)?;
         }
         Ok(Location::of_file(id, payload.len() as u32))
@@ -113,14 +113,14 @@ impl DirSync {
                 continue;
             }
             round.syncing = true;
-            let serves = round.last_ticket;
+            let last_covered = round.last_ticket;
             drop(rounds);
             let result = disk.sync_dir(dir);
             rounds = self.rounds.lock();
             let round = rounds.entry(dir.to_owned()).or_default();
             round.syncing = false;
             match result {
-                Ok(()) => round.done = serves,
+                Ok(()) => round.done = last_covered,
                 Err(error) => round.failed = Some((error.kind(), error.to_string())),
             }
             self.finished.notify_all();

@@ -76,8 +76,8 @@ impl Iterator for RedoRecords {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some(noted) = self.0.redo_records.as_mut().and_then(VecDeque::pop_front) {
-                return Some(Ok(noted));
+            if let Some(stored_redo) = self.0.redo_records.as_mut().and_then(VecDeque::pop_front) {
+                return Some(Ok(stored_redo));
             }
             if let Some(error) = self.0.failed.take() {
                 self.0.work.clear();
@@ -126,7 +126,7 @@ struct SegmentScan {
     /// Where the damage being skipped began, and why.
     damage: Option<(u64, String)>,
     /// The block that ends at the offset.
-    before: Option<(Hash, Location)>,
+    previous_block: Option<(Hash, Location)>,
 }
 
 /// A record that passed verification.
@@ -204,7 +204,8 @@ impl Scan {
             other => other?,
         };
         let window = Window { len: file.len()?.min(range.end), file, start: 0, bytes: Vec::new() };
-        let scan = SegmentScan { path, segment, window, offset: range.start, damage: None, before: None };
+        let scan =
+            SegmentScan { path, segment, window, offset: range.start, damage: None, previous_block: None };
         self.work.push_front(Work::Segment(volume, scan));
         Ok(())
     }
@@ -218,10 +219,10 @@ impl Scan {
                     let RecordHeader { kind, hash, place, len, fragment, .. } = header;
                     self.ready.extend(scan.end_damage(disk));
                     scan.offset = next;
-                    let before = scan.before.take();
+                    let previous_block = scan.previous_block.take();
                     if kind == RecordKind::Redo {
                         if let (Some(redo_records), Some((block, location))) =
-                            (&mut self.redo_records, before)
+                            (&mut self.redo_records, previous_block)
                             && block == hash
                         {
                             redo_records.push_back(StoredRedo { block, location, redo });
@@ -229,18 +230,18 @@ impl Scan {
                         continue;
                     }
                     let location = Location { disk, place, len, fragment };
-                    scan.before = Some((hash, location));
+                    scan.previous_block = Some((hash, location));
                     self.ready.push_back(ScanItem::Block { hash, location });
                     self.work.push_front(Work::Segment(volume, scan));
                     return Ok(());
                 }
                 // Preallocated or never written.
                 Err(FormatError::Unwritten) if scan.damage.is_none() => {
-                    scan.before = None;
+                    scan.previous_block = None;
                     scan.offset += HEADER as u64;
                 }
                 Err(reason) => {
-                    scan.before = None;
+                    scan.previous_block = None;
                     scan.damage.get_or_insert((scan.offset, reason.to_string()));
                     scan.offset += HEADER as u64;
                 }
@@ -389,8 +390,8 @@ impl Window {
     /// The bytes at `offset`, fewer than `len` only at the end of the file.
     fn get(&mut self, offset: u64, len: usize) -> io::Result<&[u8]> {
         let end = offset + len as u64;
-        let have = self.start..self.start + self.bytes.len() as u64;
-        if !(have.contains(&offset) && end <= have.end) {
+        let buffered = self.start..self.start + self.bytes.len() as u64;
+        if !(buffered.contains(&offset) && end <= buffered.end) {
             self.bytes.resize(len.max(STEP), 0);
             let read = self.file.read_at(&mut self.bytes, offset)?;
             self.bytes.truncate(read);

@@ -34,8 +34,8 @@ pub struct DiskStats {
 
 pub(super) fn volume_stats(volume: &Volume) -> DiskStats {
     // Do not query a hung disk.
-    let asked = if volume.health() == Health::Hanging { None } else { volume.refresh() };
-    let (space, available) = asked.unwrap_or_default();
+    let refreshed = if volume.health() == Health::Hanging { None } else { volume.refresh() };
+    let (space, available) = refreshed.unwrap_or_default();
     let usage = volume.usage.lock().clone();
     DiskStats {
         id: Some(volume.id),

@@ -1,6 +1,6 @@
 //! One data directory in use: its state, its writers, its open files, its limits.
 //!
-//! Everything here blocks, except where noted; the store above calls it from blocking threads.
+//! Unless noted, every function does blocking I/O, so `BlockStore` calls it on a blocking thread.
 
 use super::disk_health::{Event, Health, Monitor};
 use super::error::BlockError;
@@ -67,7 +67,7 @@ pub(super) struct Volume {
     packer: Mutex<PackWriter>,
     /// Batches packed, and how many there were at the last preallocation.
     batches: AtomicU64,
-    seen: AtomicU64,
+    batches_at_last_preallocation: AtomicU64,
     /// Whether a preallocation is running.
     pub(super) is_preallocating: AtomicBool,
     plain: PlainWriter,
@@ -133,7 +133,7 @@ impl Volume {
             queue: Mutex::default(),
             packer: Mutex::new(packer),
             batches: AtomicU64::new(0),
-            seen: AtomicU64::new(u64::MAX),
+            batches_at_last_preallocation: AtomicU64::new(u64::MAX),
             is_preallocating: AtomicBool::new(false),
             plain: PlainWriter::default(),
             corrupt: AtomicU64::new(0),
@@ -274,8 +274,8 @@ impl Volume {
     ) -> Result<Location, BlockError> {
         self.refresh();
         self.ensure_writable(purpose)?;
-        let how = WriteOptions { fsync: self.config.data_fsync, cached: purpose == Purpose::Read };
-        let written = self.plain.write(&*self.disk, self.id, hash, payload, how);
+        let options = WriteOptions { fsync: self.config.data_fsync, cached: purpose == Purpose::Read };
+        let written = self.plain.write(&*self.disk, self.id, hash, payload, options);
         let location = written.map_err(|error| self.write_failed(&error))?;
         self.event(Event::WriteSucceeded);
         // If another writer's sync failed meanwhile, this write may not be durable either.
@@ -364,7 +364,7 @@ impl Volume {
         hash: &Hash,
         location: &Location,
     ) -> Result<Option<(String, u64, RecordHeader)>, BlockError> {
-        let (path, at) = match location.place {
+        let (path, record_offset) = match location.place {
             DiskAddress::Plain => (plain_path(hash).1, 0),
             DiskAddress::Packed { segment, offset } => (segment_path(segment), u64::from(offset)),
         };
@@ -374,10 +374,10 @@ impl Volume {
             DiskAddress::Packed { segment, .. } => self.segment(segment),
         };
         let mut header = [0; HEADER];
-        let read = file.and_then(|file| file.read_at(&mut header, at));
+        let read = file.and_then(|file| file.read_at(&mut header, record_offset));
         let read = read.map_err(|error| BlockError::io(&self.name, "read", &error))?;
         match RecordHeader::decode(&header[..read], self.id, location.place) {
-            Ok(header) if header.hash == *hash => Ok(Some((name, at + HEADER as u64, header))),
+            Ok(header) if header.hash == *hash => Ok(Some((name, record_offset + HEADER as u64, header))),
             // The caller falls back to a normal read, which reports the cause and triggers a repair.
             _ => Ok(None),
         }
@@ -405,8 +405,8 @@ impl Volume {
     fn read_plain(&self, hash: &Hash) -> io::Result<Vec<u8>> {
         let file = self.disk.open(&plain_path(hash).1, Access::Read)?;
         // A longer file is corrupt, and the truncated read fails verification.
-        let longest = (HEADER + self.config.max_stored) as u64;
-        file.read_range(0, file.len()?.min(longest) as usize)
+        let max_len = (HEADER + self.config.max_stored) as u64;
+        file.read_range(0, file.len()?.min(max_len) as usize)
     }
 
     fn read_packed(&self, location: &Location, segment: u32, offset: u32) -> io::Result<Vec<u8>> {
@@ -453,9 +453,9 @@ impl Volume {
     /// Preallocates space for the next blocks while the disk is idle, if the disk benefits from it.
     pub(super) fn preallocate(&self) {
         let batches = self.batches.load(Ordering::Relaxed);
-        let is_idle = self.seen.swap(batches, Ordering::Relaxed) == batches;
-        let least = self.config.segment_size.saturating_mul(PREALLOCATION_MIN_FREE_SEGMENTS);
-        let has_space = || self.refresh().is_some_and(|(_, available)| available >= least);
+        let is_idle = self.batches_at_last_preallocation.swap(batches, Ordering::Relaxed) == batches;
+        let min_free = self.config.segment_size.saturating_mul(PREALLOCATION_MIN_FREE_SEGMENTS);
+        let has_space = || self.refresh().is_some_and(|(_, available)| available >= min_free);
         if !is_idle || !self.config.data_fsync || !self.disk.wants_preallocation() {
             return;
         }
@@ -477,7 +477,7 @@ impl Volume {
     /// Truncates unused preallocated space at shutdown.
     pub(super) fn close(&self) {
         if self.health().accepts_deletions()
-            && let Err(error) = self.packer.lock().cut(&*self.disk)
+            && let Err(error) = self.packer.lock().free_preallocated(&*self.disk)
         {
             tracing::debug!(disk = self.name, %error, "cannot truncate the preallocated space of the last segment");
         }

@@ -42,9 +42,9 @@ impl BlockStore {
     /// most `CHECK_TIMEOUT`.
     pub async fn refresh(&self) -> Result<(), BlockError> {
         let volumes: Vec<Arc<Volume>> = self.0.disks.read().volumes.values().cloned().collect();
-        let looks = join_all(volumes.into_iter().map(|volume| self.check_health(volume)));
-        match tokio::time::timeout(CHECK_TIMEOUT, looks).await {
-            Ok(looks) => looks.into_iter().collect(),
+        let checks = join_all(volumes.into_iter().map(|volume| self.check_health(volume)));
+        match tokio::time::timeout(CHECK_TIMEOUT, checks).await {
+            Ok(checks) => checks.into_iter().collect(),
             Err(_) => Ok(()),
         }
     }

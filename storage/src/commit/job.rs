@@ -220,8 +220,8 @@ impl Job {
     }
 
     /// First phase of a conditional write; [`Outcome::prepared`].
-    pub fn prepare(ask: PrepareRow) -> Self {
-        Self::step(Step::Prepare(Box::new(ask)))
+    pub fn prepare(request: PrepareRow) -> Self {
+        Self::step(Step::Prepare(Box::new(request)))
     }
 
     /// Second phase of a conditional write; [`Outcome::accepted`]. Nothing is written if it is refused.
@@ -230,8 +230,8 @@ impl Job {
     }
 
     /// Releases promises whose ballots will not be used.
-    pub fn release_promises(ask: ReleasePromises) -> Self {
-        Self::step(Step::ReleasePromises(Box::new(ask)))
+    pub fn release_promises(request: ReleasePromises) -> Self {
+        Self::step(Step::ReleasePromises(Box::new(request)))
     }
 
     /// Adopts another replica's promises (stored key, encoded acceptor).

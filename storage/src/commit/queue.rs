@@ -110,8 +110,8 @@ impl CommitQueue {
         // A job larger than the whole budget takes all of it, so that it runs alone instead of waiting forever.
         let bytes = job.bytes().clamp(1, self.max_bytes) as u32;
         let permit = self.bytes.clone().acquire_many_owned(bytes).await.map_err(|_| CommitError::Stopped)?;
-        let (answer, outcome) = oneshot::channel();
-        let waiting = Waiting { job, answer, permit };
+        let (result_sender, outcome) = oneshot::channel();
+        let waiting = Waiting { job, result_sender, permit };
         self.jobs.send(waiting).await.map_err(|_| CommitError::Stopped)?;
         outcome.await.map_err(|_| CommitError::Stopped)?
     }

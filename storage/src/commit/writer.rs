@@ -21,7 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 /// A queued job and the channel for its result.
 pub(super) struct Waiting {
     pub(super) job: Job,
-    pub(super) answer: oneshot::Sender<Result<Outcome, CommitError>>,
+    pub(super) result_sender: oneshot::Sender<Result<Outcome, CommitError>>,
     /// The job's share of the queue's memory budget.
     pub(super) permit: OwnedSemaphorePermit,
 }
@@ -58,9 +58,9 @@ impl Writer {
         let mut overlay = Overlay::new(&*snapshot);
         let mut results = Vec::with_capacity(group.len());
         let mut callers = Vec::with_capacity(group.len());
-        for Waiting { job, answer, permit } in group {
+        for Waiting { job, result_sender, permit } in group {
             results.push(self.apply(&mut overlay, job));
-            callers.push((answer, permit));
+            callers.push((result_sender, permit));
         }
         let written = self.k2v.number(&*self.engine, &mut overlay).and_then(|numbered| {
             let batch = overlay.into_batch();
@@ -80,7 +80,7 @@ impl Writer {
         stats.jobs += callers.len() as u64;
         stats.largest = stats.largest.max(callers.len() as u64);
         drop(stats);
-        for (result, (answer, permit)) in results.into_iter().zip(callers) {
+        for (result, (result_sender, permit)) in results.into_iter().zip(callers) {
             // A job that failed on its own wrote nothing, so it keeps its error even if the batch failed too.
             let result = match (result, &written) {
                 (Ok(_), Err(e)) => Err(CommitError::Engine(e.clone())),
@@ -90,7 +90,7 @@ impl Writer {
                 self.stats.lock().failed += 1;
             }
             // The write stands even if the caller is no longer waiting.
-            let _ = answer.send(result);
+            let _ = result_sender.send(result);
             drop(permit);
         }
     }
@@ -189,23 +189,23 @@ impl Writer {
             Step::Reindex { table, keys } => self.tables.leaf_index().repair(overlay, table, &keys)?,
             Step::Done(finished) => {
                 for (key, entry) in finished {
-                    let same = is_queued(overlay, &key, &entry)?;
-                    if same {
+                    let is_unchanged = is_queued(overlay, &key, &entry)?;
+                    if is_unchanged {
                         overlay.delete(Space::Queue, key);
                     }
-                    outcome.done.push(same);
+                    outcome.done.push(is_unchanged);
                 }
             }
             Step::Redate(entries) => {
                 for (key, entry, queued_ms) in entries {
-                    let same = is_queued(overlay, &key, &entry)?;
-                    if same {
+                    let is_unchanged = is_queued(overlay, &key, &entry)?;
+                    if is_unchanged {
                         overlay.put(Space::Queue, key, codec::encode(&Entry { queued_ms, ..entry }));
                     }
-                    outcome.done.push(same);
+                    outcome.done.push(is_unchanged);
                 }
             }
-            Step::Prepare(ask) => outcome.prepared = Some(self.tables.prepare(overlay, &ask)?),
+            Step::Prepare(request) => outcome.prepared = Some(self.tables.prepare(overlay, &request)?),
             Step::Accept(accept) => {
                 let reply = self.tables.accept(overlay, &accept, self.now_ms)?;
                 if reply != AcceptReply::Accepted {
@@ -213,7 +213,7 @@ impl Writer {
                 }
                 outcome.accepted = Some(reply);
             }
-            Step::ReleasePromises(ask) => self.tables.release(overlay, &ask)?,
+            Step::ReleasePromises(request) => self.tables.release(overlay, &request)?,
             Step::Adopt(entries) => self.tables.adopt(overlay, &entries)?,
             Step::ForgetPromises(entries) => {
                 for (key, value) in entries {
@@ -256,14 +256,14 @@ fn relocate(
     from: &[u8],
     to: Option<Bytes>,
 ) -> Result<bool, TablesError> {
-    let is_there = overlay.get(Space::BlockIndex, block.as_bytes())?.is_some_and(|at| at == from);
-    if is_there {
+    let is_unchanged = overlay.get(Space::BlockIndex, block.as_bytes())?.is_some_and(|at| at == from);
+    if is_unchanged {
         match to {
             Some(to) => overlay.put(Space::BlockIndex, block.as_bytes().to_vec(), to),
             None => overlay.delete(Space::BlockIndex, block.as_bytes().to_vec()),
         }
     }
-    Ok(is_there)
+    Ok(is_unchanged)
 }
 
 /// Whether a work queue entry is unchanged since it was read.

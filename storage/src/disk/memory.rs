@@ -17,7 +17,7 @@
 //! Out of scope: misdirected writes, synced data that silently vanishes, slowness (the simulator's
 //! blocking pool models time).
 //!
-//! Everything random is drawn from seeds given by the caller.
+//! All randomness comes from the caller's seeds.
 
 mod model;
 
@@ -64,10 +64,10 @@ impl MemoryDisk {
     /// Crashes the machine now and starts it again: unsynced changes survive as `seed` decides, handles
     /// opened before are dead. Other faults stay as they are.
     pub fn crash(&self, seed: u64) {
-        let mut dice = SplitMix(seed);
+        let mut rng = SplitMix(seed);
         // Half of the crashes are mixed; a quarter lose all that was not synced, a quarter nothing.
-        let mode = dice.below(4);
-        self.state.lock().crash(mode, &mut dice);
+        let mode = rng.below(4);
+        self.state.lock().crash(mode, &mut rng);
     }
 
     /// A crash that loses all that was not synced.
@@ -204,7 +204,7 @@ impl MemoryDisk {
         inode.current.truncate(len as usize);
         inode.durable.truncate(len as usize);
         inode.pending.clear();
-        inode.doomed = 0;
+        inode.lost_by_failed_sync = 0;
         true
     }
 
@@ -213,20 +213,20 @@ impl MemoryDisk {
         self.corrupt_among(seed, &|_| true)
     }
 
-    /// As [`MemoryDisk::rot`], among the files whose path `may` allows.
-    pub fn corrupt_among(&self, seed: u64, may: &dyn Fn(&str) -> bool) -> Option<String> {
-        let mut dice = SplitMix(seed);
+    /// As [`MemoryDisk::rot`], among the files whose path `is_eligible` allows.
+    pub fn corrupt_among(&self, seed: u64, is_eligible: &dyn Fn(&str) -> bool) -> Option<String> {
+        let mut rng = SplitMix(seed);
         let files: Vec<(String, usize)> = {
             let mut state = self.state.lock();
-            let paths: Vec<String> = state.current.keys().filter(|path| may(path)).cloned().collect();
+            let paths: Vec<String> = state.current.keys().filter(|path| is_eligible(path)).cloned().collect();
             paths
                 .into_iter()
                 .filter_map(|path| state.file(&path).map(|inode| inode.current.len()).map(|len| (path, len)))
                 .filter(|(_, len)| *len > 0)
                 .collect()
         };
-        let (path, len) = files.get(dice.below(files.len()))?;
-        self.flip_bit(path, dice.below(len * 8) as u64);
+        let (path, len) = files.get(rng.below(files.len()))?;
+        self.flip_bit(path, rng.below(len * 8) as u64);
         Some(path.clone())
     }
 }
@@ -414,12 +414,12 @@ impl DiskFile for MemoryFile {
         let mut state = self.state.lock();
         state.change()?;
         // Computing usage is slow, so a disk with the default capacity is treated as never full.
-        let room =
+        let free_space =
             if state.capacity < UNBOUNDED { state.capacity.saturating_sub(state.used()) } else { UNBOUNDED };
         let inode = self.inode(&mut state)?;
         let offset = offset as usize;
         let grows = (offset + bytes.len()).saturating_sub(inode.current.len()) as u64;
-        let fits = bytes.len().saturating_sub(grows.saturating_sub(room) as usize);
+        let fits = bytes.len().saturating_sub(grows.saturating_sub(free_space) as usize);
         Inode::write(&mut inode.current, offset, &bytes[..fits]);
         inode.pending.push(Change::Write { offset, bytes: bytes[..fits].to_vec() });
         if fits < bytes.len() { Err(fault(ErrorKind::StorageFull, "no space left")) } else { Ok(()) }
@@ -448,7 +448,7 @@ impl DiskFile for MemoryFile {
         }
         let inode = self.inode(&mut state)?;
         if fails {
-            inode.doomed = inode.pending.len();
+            inode.lost_by_failed_sync = inode.pending.len();
             return Err(fault(ErrorKind::Other, "sync failed"));
         }
         inode.sync();

@@ -66,11 +66,11 @@ impl SyncTime {
         let done = sync();
         let took = u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX);
         // Concurrent updates may lose a sample, which is harmless.
-        let usual = match self.0.load(Ordering::Relaxed) {
+        let average = match self.0.load(Ordering::Relaxed) {
             0 => took,
-            usual => usual - usual / 8 + took / 8,
+            average => average - average / 8 + took / 8,
         };
-        self.0.store(usual, Ordering::Relaxed);
+        self.0.store(average, Ordering::Relaxed);
         done
     }
 }
@@ -102,7 +102,7 @@ impl RealDisk {
     #[cfg(target_os = "linux")]
     fn create_direct(&self, path: &str, parts: &[&[u8]]) -> io::Result<Option<Arc<dyn DiskFile>>> {
         use std::os::unix::fs::OpenOptionsExt as _;
-        let path = self.at(path);
+        let path = self.full_path(path);
         let flags = rustix::fs::OFlags::DIRECT.bits().cast_signed();
         let opened =
             OpenOptions::new().read(true).write(true).create_new(true).custom_flags(flags).open(&path);
@@ -141,7 +141,7 @@ impl RealDisk {
         }
     }
 
-    fn at(&self, path: &str) -> PathBuf {
+    fn full_path(&self, path: &str) -> PathBuf {
         if path.is_empty() { self.root.clone() } else { self.root.join(path) }
     }
 }
@@ -165,12 +165,12 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, path: &str, access: Access) -> io::Result<Arc<dyn DiskFile>> {
-        let file = OpenOptions::new().read(true).write(access == Access::Write).open(self.at(path))?;
+        let file = OpenOptions::new().read(true).write(access == Access::Write).open(self.full_path(path))?;
         Ok(self.file(file))
     }
 
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let file = OpenOptions::new().read(true).write(true).create_new(true).open(self.at(path))?;
+        let file = OpenOptions::new().read(true).write(true).create_new(true).open(self.full_path(path))?;
         Ok(self.file(file))
     }
 
@@ -189,24 +189,24 @@ impl Disk for RealDisk {
         if path.is_empty() {
             return create_root(&self.root);
         }
-        match fs::create_dir(self.at(path)) {
+        match fs::create_dir(self.full_path(path)) {
             Ok(()) => Ok(true),
-            Err(e) if e.kind() == io::ErrorKind::AlreadyExists && self.at(path).is_dir() => Ok(false),
+            Err(e) if e.kind() == io::ErrorKind::AlreadyExists && self.full_path(path).is_dir() => Ok(false),
             Err(e) => Err(e),
         }
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.at(from), self.at(to))
+        fs::rename(self.full_path(from), self.full_path(to))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        fs::remove_file(self.at(path))
+        fs::remove_file(self.full_path(path))
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
-        for entry in fs::read_dir(self.at(dir))? {
+        for entry in fs::read_dir(self.full_path(dir))? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             entries.push(Entry { name, is_dir: entry.file_type()?.is_dir() });
@@ -216,25 +216,25 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        let dir = open_dir(&self.at(dir))?;
+        let dir = open_dir(&self.full_path(dir))?;
         self.syncs.measure(|| dir.sync_all())
     }
 
     fn exists(&self, path: &str) -> io::Result<bool> {
-        self.at(path).try_exists()
+        self.full_path(path).try_exists()
     }
 
     fn space(&self) -> io::Result<Space> {
         let stat = rustix::fs::statvfs(&self.root)?;
         // A file system without free inodes counts as full. (Some file systems report no inode count.)
-        let has_names = stat.f_files == 0 || stat.f_favail > 0;
-        let available = if has_names { stat.f_bavail.saturating_mul(stat.f_frsize) } else { 0 };
+        let has_free_inodes = stat.f_files == 0 || stat.f_favail > 0;
+        let available = if has_free_inodes { stat.f_bavail.saturating_mul(stat.f_frsize) } else { 0 };
         Ok(Space { total: stat.f_blocks.saturating_mul(stat.f_frsize), available })
     }
 
     fn file_name(&self, path: &str) -> Option<String> {
         // A path that is not valid UTF-8 cannot be returned.
-        std::path::absolute(self.at(path)).ok()?.into_os_string().into_string().ok()
+        std::path::absolute(self.full_path(path)).ok()?.into_os_string().into_string().ok()
     }
 
     fn examine_device(&self) {

@@ -61,7 +61,7 @@ struct Session {
 struct State {
     sessions: BTreeMap<u64, Session>,
     /// Session and number of the watches of a partition key.
-    of_base: BTreeMap<Vec<u8>, BTreeSet<(u64, u64)>>,
+    by_partition_key: BTreeMap<Vec<u8>, BTreeSet<(u64, u64)>>,
     bytes: usize,
 }
 
@@ -80,10 +80,10 @@ impl State {
     fn remove(&mut self, session: u64, id: u64) {
         let Some(watch) = self.sessions.get_mut(&session).and_then(|s| s.watches.remove(&id)) else { return };
         self.bytes -= watch.bytes;
-        if let Some(watches) = self.of_base.get_mut(&watch.base) {
+        if let Some(watches) = self.by_partition_key.get_mut(&watch.base) {
             watches.remove(&(session, id));
             if watches.is_empty() {
-                self.of_base.remove(&watch.base);
+                self.by_partition_key.remove(&watch.base);
             }
         }
     }
@@ -153,9 +153,9 @@ impl Hub {
                 (WatchTarget::Item { sort_key: sort_key.into_bytes(), seen }, bytes)
             }
             K2vWatched::Range { range, marker } => {
-                let of = |(key, seen): (&Vec<u8>, &Context)| key.len() + 64 + 16 * seen.len();
+                let entry_size = |(key, seen): (&Vec<u8>, &Context)| key.len() + 64 + 16 * seen.len();
                 let seen: BTreeMap<_, _> = marker.seen.into_iter().map(|s| (s.sort_key, s.context)).collect();
-                let bytes = range.from.len() + seen.iter().map(of).sum::<usize>();
+                let bytes = range.from.len() + seen.iter().map(entry_size).sum::<usize>();
                 (WatchTarget::Range { range, seen }, bytes)
             }
         };
@@ -167,7 +167,7 @@ impl Hub {
         state.session(session, epoch)?;
         state.remove(session, id);
         state.bytes += bytes;
-        state.of_base.entry(base.clone()).or_default().insert((session, id));
+        state.by_partition_key.entry(base.clone()).or_default().insert((session, id));
         state.session(session, epoch)?.watches.insert(id, Watch { base, what, bytes });
         Ok(())
     }
@@ -210,11 +210,11 @@ impl Hub {
     /// Fires the watches that match these committed changes.
     pub(crate) fn notify(&self, changed: &[Changed]) {
         let mut state = self.0.lock();
-        if state.of_base.is_empty() {
+        if state.by_partition_key.is_empty() {
             return;
         }
         for change in changed {
-            let Some(watches) = state.of_base.get(&change.base) else { continue };
+            let Some(watches) = state.by_partition_key.get(&change.base) else { continue };
             let row = change.row().and_then(|short| codec::decode::<K2vItemRow>(&short).ok());
             let is_new = |seen: &Context| row.as_ref().is_none_or(|row| row.item.is_newer_than(seen));
             let fires = |(session, id): &&(u64, u64)| {

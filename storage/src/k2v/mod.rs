@@ -87,7 +87,7 @@ impl K2v {
 
     /// The log's id and committed position. Any later read sees all changes up to that position. Blocks its thread.
     pub fn at(&self, engine: &dyn Engine) -> Result<LogPosition, MetaError> {
-        let log = self.opened(engine, |log| log.id)?;
+        let log = self.with_log(engine, |log| log.id)?;
         Ok(LogPosition { log, position: self.committed.load(Ordering::Acquire) })
     }
 
@@ -101,14 +101,14 @@ impl K2v {
         Ok(())
     }
 
-    fn opened<T>(&self, engine: &dyn Engine, work: impl FnOnce(&mut Log) -> T) -> Result<T, MetaError> {
+    fn with_log<T>(&self, engine: &dyn Engine, work: impl FnOnce(&mut Log) -> T) -> Result<T, MetaError> {
         let mut log = self.log.lock();
         if log.is_none() {
-            let kept = engine.get(Space::Node, LOG_KEY)?;
-            let kept = kept.map(|bytes| codec::decode::<Record>(&bytes)).transpose();
-            let kept = kept.map_err(|e| MetaError::corrupt("the record of the K2V log", e))?;
+            let stored = engine.get(Space::Node, LOG_KEY)?;
+            let stored = stored.map(|bytes| codec::decode::<Record>(&bytes)).transpose();
+            let stored = stored.map_err(|e| MetaError::corrupt("the record of the K2V log", e))?;
             let Record { id, ceiling } =
-                kept.unwrap_or_else(|| Record { id: LogId(self.env.random_u64()), ceiling: 0 });
+                stored.unwrap_or_else(|| Record { id: LogId(self.env.random_u64()), ceiling: 0 });
             let opened = self.begin(engine, id, ceiling)?;
             self.committed.store(opened.last, Ordering::Release);
             *log = Some(opened);
@@ -135,7 +135,7 @@ impl K2v {
         if !overlay.has_items() {
             return Ok(Numbered::default());
         }
-        let (changed, up_to) = self.opened(engine, |log| {
+        let (changed, up_to) = self.with_log(engine, |log| {
             let next = &mut || {
                 log.last += 1;
                 log.last
@@ -194,7 +194,7 @@ mod tests {
         // With a clock before 1970, positions cannot rely on the time.
         let env = || Env::real_with_clock_offset(-3_000_000_000_000);
         let next = |k2v: &K2v| {
-            k2v.opened(&engine, |log| {
+            k2v.with_log(&engine, |log| {
                 log.last += 1;
                 log.last
             })

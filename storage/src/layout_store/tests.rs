@@ -38,7 +38,7 @@ async fn started(engine: &Arc<dyn Engine>) -> (LayoutStore, ActiveLayout) {
 }
 
 #[tokio::test]
-async fn a_node_goes_on_alone_whatever_the_others_do() {
+async fn a_forced_cluster_overrides_a_layout_change_in_progress() {
     let engine = engine();
     let (store, first) = started(&engine).await;
     let role = |zone: &str| Role { zone: zone.into(), capacity: 1 << 30, tags: vec![], witness: false };
@@ -101,7 +101,7 @@ async fn a_node_that_went_back_in_time_is_lost_and_takes_a_higher_incarnation() 
 }
 
 #[tokio::test]
-async fn what_was_kept_before_states_were_is_complete() {
+async fn a_layout_stored_without_partition_states_counts_as_complete() {
     let engine = engine();
     let first = on(&empty(), ME);
     let batch = Batch::of_put(Space::Node, REGISTER_KEY, codec::encode(&LayoutRegister::new(first)));

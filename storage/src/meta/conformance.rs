@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Opens the same directory again and again.
+/// Reopens the same directory on each call.
 pub(super) type Reopen = Box<dyn Fn() -> Box<dyn Engine>>;
 
 /// Runs the suite; `fresh` makes an empty directory each time.

@@ -116,7 +116,7 @@ pub struct FjallEngine {
     /// Each keyspace's blob sizes at its last compaction.
     examined: Vec<Mutex<Blobs>>,
     /// Keyspaces that were not there when the directory was opened.
-    made: Vec<Space>,
+    created: Vec<Space>,
     /// The corruption found when the directory was opened, if any.
     damage: Option<String>,
     /// The configured journal limit. Above twice this size, `tidy` forces flushes to release journals.
@@ -131,27 +131,27 @@ pub struct FjallEngine {
     /// The state before the batch that is being written.
     before: RwLock<Option<Snapshot>>,
     /// The directory lock, held from before the engine opens. Released last.
-    _held: Option<File>,
+    _directory_lock: Option<File>,
 }
 
 impl FjallEngine {
     /// Opens or creates the directory and checks its owner (see [`format::claim`]). Marks the metadata as untrusted if it may be incomplete
-    /// ([`format::doubt`]).
+    /// ([`format::mark_untrusted`]).
     pub fn open(config: &Config, identity: &Identity) -> Result<Self, MetaError> {
         let engine = Self::open_unclaimed(config)?;
         format::claim(&engine, identity)?;
-        for space in format::vanished(&engine, &engine.made)? {
-            format::doubt(&engine, &format!("the tables of `{}` are missing", space.name()))?;
+        for space in format::vanished(&engine, &engine.created)? {
+            format::mark_untrusted(&engine, &format!("the tables of `{}` are missing", space.name()))?;
             if space == Space::BlockIndex {
                 engine.commit(Batch::of_delete(Space::Node, format::INDEX_KEY), true)?;
             }
         }
         if let Some(damage) = &engine.damage {
-            format::doubt(&engine, damage)?;
+            format::mark_untrusted(&engine, damage)?;
         }
         let failed = io_error("checking for an earlier write failure");
         if engine.failure_flag.try_exists().map_err(&failed)? {
-            format::doubt(&engine, "a write failed before the last start")?;
+            format::mark_untrusted(&engine, "a write failed before the last start")?;
             std::fs::remove_file(&engine.failure_flag).map_err(&failed)?;
         }
         Ok(engine)
@@ -159,7 +159,7 @@ impl FjallEngine {
 
     /// Opens or creates the directory without checking its owner.
     pub(crate) fn open_unclaimed(config: &Config) -> Result<Self, MetaError> {
-        let held = lock_directory(&config.path)?;
+        let directory_lock = lock_directory(&config.path)?;
         let damage = journals::repair(&config.path).map_err(|error| error.in_directory(&config.path))?;
         let failed = |e| open_error(&config.path, e);
         spin::prevent();
@@ -169,10 +169,10 @@ impl FjallEngine {
             .worker_threads(config.workers.max(1))
             .open()
             .map_err(failed)?;
-        let (mut spaces, mut made) = (Vec::with_capacity(Space::COUNT), Vec::new());
+        let (mut spaces, mut created) = (Vec::with_capacity(Space::COUNT), Vec::new());
         for space in Space::ALL {
             if !db.keyspace_exists(space.name()) {
-                made.push(space);
+                created.push(space);
             }
             let options = || {
                 let options = KeyspaceCreateOptions::default().max_memtable_size(config.memtable_of(space));
@@ -191,7 +191,7 @@ impl FjallEngine {
             spaces: Arc::new(spaces),
             files: HeldFiles::default(),
             examined,
-            made,
+            created,
             damage,
             journal_bytes: config.journal_bytes.max(MIN_JOURNAL),
             failure_flag: config.path.with_extension("failed"),
@@ -199,7 +199,7 @@ impl FjallEngine {
             unsynced: AtomicBool::new(false),
             writing: Mutex::default(),
             before: RwLock::default(),
-            _held: held,
+            _directory_lock: directory_lock,
         })
     }
 
@@ -211,8 +211,9 @@ impl FjallEngine {
     /// that never reached the disk, even to the next process. (A full disk fails before that point, and the data of a failed flush is still in the
     /// journal.)
     fn poison(&self, doing: &'static str, error: fjall::Error) -> MetaError {
-        let says_no = [ErrorKind::StorageFull, ErrorKind::QuotaExceeded, ErrorKind::ReadOnlyFilesystem];
-        let is_in_doubt = matches!(&error, fjall::Error::Io(e) if !says_no.contains(&e.kind()));
+        let clean_failures =
+            [ErrorKind::StorageFull, ErrorKind::QuotaExceeded, ErrorKind::ReadOnlyFilesystem];
+        let is_in_doubt = matches!(&error, fjall::Error::Io(e) if !clean_failures.contains(&e.kind()));
         if !self.poisoned.swap(true, Ordering::AcqRel)
             && is_in_doubt
             && let Err(error) = std::fs::write(&self.failure_flag, doing)
@@ -232,8 +233,8 @@ impl FjallEngine {
         self.files.hold_blobs(self.space(Space::Detail));
         // The engine releases unused tree versions whenever it starts a flush of any keyspace.
         self.files.release(&self.db, &self.spaces, || {
-            self.commit(upkeep::marks(&[Space::Node]), false)?;
-            upkeep::write_out(std::slice::from_ref(self.space(Space::Node)))
+            self.commit(upkeep::no_op_deletes(&[Space::Node]), false)?;
+            upkeep::flush_memtables(std::slice::from_ref(self.space(Space::Node)))
         })
     }
 
@@ -273,7 +274,7 @@ impl Engine for FjallEngine {
                 None => write.remove(self.space(space), key),
             }
         }
-        let _alone = self.writing.lock();
+        let _guard = self.writing.lock();
         *self.before.write() = Some(self.db.snapshot());
         let written = write.commit();
         *self.before.write() = None;
@@ -282,7 +283,7 @@ impl Engine for FjallEngine {
     }
 
     fn sync(&self) -> Result<(), MetaError> {
-        let _alone = self.writing.lock();
+        let _guard = self.writing.lock();
         self.check_writable()?;
         if !self.unsynced.swap(false, Ordering::AcqRel) {
             return Ok(());
@@ -313,8 +314,8 @@ impl Engine for FjallEngine {
         if self.journal_bytes() <= 2 * self.journal_bytes {
             return Ok(());
         }
-        self.commit(upkeep::marks(&Space::ALL), false)?;
-        upkeep::write_out(&self.spaces)
+        self.commit(upkeep::no_op_deletes(&Space::ALL), false)?;
+        upkeep::flush_memtables(&self.spaces)
     }
 
     fn stats(&self) -> Stats {
@@ -485,20 +486,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let config = small(&dir.path().join("db"));
         let open = || FjallEngine::open(&config, &OURS).unwrap();
-        let doubt = |engine: &FjallEngine| engine.get(Space::Node, format::UNTRUSTED_KEY).unwrap();
+        let untrusted_reason = |engine: &FjallEngine| engine.get(Space::Node, format::UNTRUSTED_KEY).unwrap();
         let engine = open();
         let tables = engine.space(Space::Detail).path().to_owned();
-        assert_eq!(doubt(&engine), None);
+        assert_eq!(untrusted_reason(&engine), None);
         engine.poison("a test", fjall::Error::Io(std::io::Error::other("a test")));
         drop(engine);
         let engine = open();
-        assert!(doubt(&engine).is_some());
+        assert!(untrusted_reason(&engine).is_some());
         engine.commit(Batch::of_delete(Space::Node, format::UNTRUSTED_KEY), true).unwrap();
         drop(engine);
-        assert_eq!(doubt(&open()), None);
+        assert_eq!(untrusted_reason(&open()), None);
         std::fs::remove_file(tables.join("current")).unwrap();
         let engine = open();
-        assert!(String::from_utf8_lossy(&doubt(&engine).unwrap()).contains("detail"));
+        assert!(String::from_utf8_lossy(&untrusted_reason(&engine).unwrap()).contains("detail"));
     }
 
     #[test]

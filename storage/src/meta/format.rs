@@ -98,9 +98,9 @@ pub const INDEX_KEY: &[u8] = b"block index";
 /// The names of all keyspaces that were ever made here.
 const SPACES_KEY: &[u8] = b"keyspaces";
 
-/// Returns the keyspaces in `made` that had existed before, which happens when the engine drops one with corrupt files. Also records all current
+/// Returns the keyspaces in `created` that had existed before, which happens when the engine drops one with corrupt files. Also records all current
 /// keyspaces.
-pub fn vanished(engine: &dyn Engine, made: &[Space]) -> Result<Vec<Space>, MetaError> {
+pub fn vanished(engine: &dyn Engine, created: &[Space]) -> Result<Vec<Space>, MetaError> {
     let known = engine.get(Space::Node, SPACES_KEY)?.unwrap_or_default();
     let is_known =
         |space: &Space| known.split(|byte| *byte == b' ').any(|name| name == space.name().as_bytes());
@@ -108,11 +108,11 @@ pub fn vanished(engine: &dyn Engine, made: &[Space]) -> Result<Vec<Space>, MetaE
         let batch = Batch::of_put(Space::Node, SPACES_KEY, Space::ALL.map(Space::name).join(" "));
         engine.commit(batch, true)?;
     }
-    Ok(made.iter().copied().filter(is_known).collect())
+    Ok(created.iter().copied().filter(is_known).collect())
 }
 
 /// Marks the metadata as untrusted for `reason`, unless it is marked already.
-pub fn doubt(engine: &dyn Engine, reason: &str) -> Result<(), MetaError> {
+pub fn mark_untrusted(engine: &dyn Engine, reason: &str) -> Result<(), MetaError> {
     if engine.get(Space::Node, UNTRUSTED_KEY)?.is_some() {
         return Ok(());
     }

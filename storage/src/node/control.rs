@@ -51,9 +51,9 @@ impl Control {
     }
 
     /// Refuses partitions that are assigned to other nodes or are not currently served: leftovers, and those that may lack acknowledged writes.
-    pub(crate) fn check_placement(&self, place: &Hash) -> Result<(), RpcError> {
+    pub(crate) fn check_placement(&self, placement: &Hash) -> Result<(), RpcError> {
         let layout = self.cluster.layout();
-        let partition = layout.partition_of(place);
+        let partition = layout.partition_of(placement);
         let text = if !layout.holds(self.id, partition) {
             "this node does not hold that partition"
         } else if self.layout_store.state(partition) != PartitionState::Member {

@@ -32,7 +32,7 @@ pub struct Node {
     /// When it was started, by its monotonic clock.
     pub started: Duration,
     /// The time of the last data request from any source, and from a client.
-    pub asked: LastUse,
+    pub last_data_request: LastUse,
     pub last_client_use: LastUse,
     /// Requests that were refused because their sender's role does not allow them. Honest members never cause one.
     pub forbidden: AtomicU64,
@@ -52,20 +52,20 @@ const RECOVERY_GRACE: Duration = Duration::from_secs(10);
 pub struct LastUse(AtomicU64);
 
 impl LastUse {
-    pub(crate) fn note(&self, now: Duration) {
+    pub(crate) fn record(&self, now: Duration) {
         self.0.store(now.as_millis() as u64, Ordering::Relaxed);
     }
 
     pub(crate) fn is_recent(&self, now: Duration) -> bool {
-        let asked = Duration::from_millis(self.0.load(Ordering::Relaxed));
-        !asked.is_zero() && now.saturating_sub(asked) < IN_USE
+        let last_use = Duration::from_millis(self.0.load(Ordering::Relaxed));
+        !last_use.is_zero() && now.saturating_sub(last_use) < IN_USE
     }
 }
 
 impl Node {
     /// Whether a client, or a node that lacks blocks, has recently requested data.
     pub fn is_in_use(&self) -> bool {
-        self.asked.is_recent(self.env.now())
+        self.last_data_request.is_recent(self.env.now())
     }
 
     /// Whether background work should wait for staged rows. They are usually decided within seconds, and a comparison of tables that

@@ -86,15 +86,15 @@ impl Service {
         let until = self.node.env.now() + left;
         let pool = self.node.control.cluster.pool();
         let keeps_up = others.iter().all(|node| pool.upload_backlog(*node, 0) < MAX_RELAY_BACKLOG);
-        let room =
+        let permit =
             self.relay_budget.clone().try_acquire_many_owned(envelope.len() as u32).ok().filter(|_| keeps_up);
-        let passes = room.is_some();
-        if let Some(room) = room {
+        let passes = permit.is_some();
+        if let Some(permit) = permit {
             // Only gateways may send a client's rows.
             let put = PutBlock { write: None, ..put.clone() };
             let (cluster, envelope) = (self.node.control.cluster.clone(), envelope.clone());
             self.node.env.spawn("block passed on", async move {
-                let _room = room;
+                let _permit = permit;
                 let send = |node| relay_to(&cluster, epoch, node, &put, &envelope, until);
                 futures::future::join_all(others.into_iter().map(send)).await;
             });
@@ -241,12 +241,12 @@ impl Service {
         refuse_deleted(&done.refused)?;
         // The references are now live, so none of these blocks can be released.
         let layout = self.node.control.cluster.layout();
-        let (mut answer, mut wanted) = (ReferBlocksReply::default(), Vec::new());
+        let (mut response, mut wanted) = (ReferBlocksReply::default(), Vec::new());
         for BlockRefRow { block, class, .. } in references {
             let held = self.node.blocks.held(self.node.blocks.locate(block).await?);
             match held {
-                Share::Nothing => answer.missing.push(block),
-                Share::Fragment(index) => answer.fragments.push((block, index)),
+                Share::Nothing => response.missing.push(block),
+                Share::Fragment(index) => response.fragments.push((block, index)),
                 Share::Whole => {}
             }
             let partition = layout.partition_of(&place_of_block(&block));
@@ -256,7 +256,7 @@ impl Service {
         }
         // A node that holds a reference must also hold its share of the block.
         self.background.check_blocks(&wanted).await?;
-        reply(&answer)
+        reply(&response)
     }
 
     pub(super) async fn get_block(&self, Request { message, .. }: Request<GetBlock>) -> Answer {
@@ -361,11 +361,11 @@ async fn relay_to(
     envelope: &Bytes,
     until: Duration,
 ) {
-    for tries in 1.. {
+    for attempt in 1.. {
         let body = Body::from(envelope.clone());
         let Err(error) = cluster.call_at(epoch, node, put, body, CALL_DEADLINE).await else { return };
         let left = until.saturating_sub(cluster.env().now());
-        let pause = RELAY_BACKOFF.wait(tries);
+        let pause = RELAY_BACKOFF.wait(attempt);
         if !error.is_transient() || left <= pause {
             tracing::debug!(block = %put.block, node = %node.short(), %error, "cannot relay a block");
             return;

@@ -23,11 +23,11 @@ use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode, WriteRows};
 use serde_bytes::ByteBuf;
 use std::time::Duration;
 
-pub(super) fn check_count(count: usize, most: usize, what: &str) -> Result<(), RpcError> {
-    if count <= most {
+pub(super) fn check_count(count: usize, max: usize, what: &str) -> Result<(), RpcError> {
+    if count <= max {
         return Ok(());
     }
-    Err(RpcError::bad_request(format!("{count} {what} exceed the limit of {most}")))
+    Err(RpcError::bad_request(format!("{count} {what} exceed the limit of {max}")))
 }
 
 /// The placement hash of a tombstone sent by a peer. Fails if the row is invalid or live.
@@ -37,8 +37,9 @@ fn tombstone_placement(table: TableId, bytes: &[u8]) -> Result<Hash, RpcError> {
         row.validate()?;
         Ok((!row.is_live()).then(|| Hash::of(&row.partition_key())))
     }
-    let place = with_row!(table, R => check::<R>(bytes)).map_err(|e| RpcError::bad_request(e.to_string()))?;
-    place.ok_or_else(|| RpcError::bad_request("a row sent as a tombstone is live"))
+    let placement =
+        with_row!(table, R => check::<R>(bytes)).map_err(|e| RpcError::bad_request(e.to_string()))?;
+    placement.ok_or_else(|| RpcError::bad_request("a row sent as a tombstone is live"))
 }
 
 impl Service {
@@ -49,11 +50,11 @@ impl Service {
         check_count(rows.len(), MAX_TOMBSTONES, "tombstones")?;
         let layout = self.node.control.cluster.layout();
         for bytes in &rows {
-            let place = tombstone_placement(table, bytes)?;
-            if layout.partition_of(&place) != partition {
+            let placement = tombstone_placement(table, bytes)?;
+            if layout.partition_of(&placement) != partition {
                 return Err(RpcError::bad_request("a tombstone belongs to another partition"));
             }
-            self.node.control.check_placement(&place)?;
+            self.node.control.check_placement(&placement)?;
         }
         if self.node.control.staged.has_partition(partition) {
             return Err(undecided::refusal());
@@ -108,7 +109,7 @@ impl Service {
             for key in message.keys {
                 let Some(value) = view.get(Space::Queue, &key)? else { continue };
                 let Ok(entry) = codec::decode::<Entry>(&value) else { continue };
-                let least = match entry.work.kind() {
+                let min_age = match entry.work.kind() {
                     // A deleted version never returns.
                     Kind::DropVersion => Duration::ZERO,
                     // There may be a new part, or a renewal, that the sender did not see.
@@ -118,7 +119,7 @@ impl Service {
                     Kind::CheckBlock | Kind::Collect | Kind::DropEvents | Kind::TrimBlock => continue,
                 };
                 let age = now_ms.checked_sub(entry.queued_ms).map(Duration::from_millis);
-                if age.is_some_and(|age| age >= least) {
+                if age.is_some_and(|age| age >= min_age) {
                     finished.push((Bytes::from(key.into_vec()), entry));
                 }
             }
@@ -137,11 +138,11 @@ impl Service {
         self.undecided(message.table, &message.partition_key, wanted).await?.check()?;
         let rows = self.node.rows.read_tables(move |tables, view| {
             let ReadHeads { table, partition_key, sort_keys } = message;
-            let mut ask = ReadRow { table, partition_key, sort_key: Vec::new() };
+            let mut read = ReadRow { table, partition_key, sort_key: Vec::new() };
             let mut rows = Vec::with_capacity(sort_keys.len());
             for sort_key in sort_keys {
-                ask.sort_key = sort_key.into_vec();
-                let row = tables.read_short(view, &ask)?;
+                read.sort_key = sort_key.into_vec();
+                let row = tables.read_short(view, &read)?;
                 rows.push(row.map(ByteBuf::from));
             }
             Ok(rows)

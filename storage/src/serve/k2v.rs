@@ -29,7 +29,7 @@ const POLL_TIME: Duration = Duration::from_secs(30);
 /// Reads of up to this many items may run inline instead of on a blocking thread.
 const MAX_INLINE_ITEMS: usize = 4;
 
-fn place(bucket: &BucketId, partition_key: &str) -> Hash {
+fn placement_of(bucket: &BucketId, partition_key: &str) -> Hash {
     place_of(&K2vItemRow::partition_key_of(bucket, partition_key))
 }
 
@@ -58,7 +58,7 @@ impl Service {
     async fn insert_and_replicate(&self, request: Request<InsertK2v>) -> Answer {
         let Request { epoch, message: InsertK2v { bucket, items }, .. } = request;
         check_count(items.len(), MAX_K2V_INSERTS, "items")?;
-        let mut places = Vec::with_capacity(items.len());
+        let mut placements = Vec::with_capacity(items.len());
         for item in &items {
             check_key(&item.partition_key)?;
             check_key(&item.sort_key)?;
@@ -67,15 +67,15 @@ impl Service {
                     "a K2V value exceeds the limit of {MAX_K2V_VALUE} bytes"
                 )));
             }
-            places.push(place(&bucket, &item.partition_key));
+            placements.push(placement_of(&bucket, &item.partition_key));
         }
-        for place in places.iter().collect::<BTreeSet<_>>() {
+        for place in placements.iter().collect::<BTreeSet<_>>() {
             self.node.control.check_placement(place)?;
         }
         self.node.rows.metadata_space.check()?;
         let done = self.node.rows.submit_at(epoch, Job::insert_k2v(bucket, items)).await?;
-        let (mut rows, mut refused) = (Vec::with_capacity(places.len()), Vec::new());
-        for ((index, place), inserted) in (0..).zip(places).zip(done.inserted) {
+        let (mut rows, mut refused) = (Vec::with_capacity(placements.len()), Vec::new());
+        for ((index, place), inserted) in (0..).zip(placements).zip(done.inserted) {
             match inserted {
                 Ok(bytes) => rows.push(SpreadRow { place, row: RowBytes { table: TableId::K2vItem, bytes } }),
                 Err(why) => refused.push((index, why)),
@@ -94,7 +94,7 @@ impl Service {
 
     pub(super) async fn read_k2v_items(&self, Request { message, .. }: Request<ReadK2vItems>) -> Answer {
         check_at_most(message.sort_keys.len(), MAX_K2V_INSERTS, "items")?;
-        self.node.control.check_placement(&place(&message.bucket, &message.partition_key))?;
+        self.node.control.check_placement(&placement_of(&message.bucket, &message.partition_key))?;
         let tables = self.node.rows.plane()?.tables;
         let is_brief = message.sort_keys.len() <= MAX_INLINE_ITEMS;
         let read = move |rows: &Rows| Ok(tables.read_k2v_items(&*rows.engine.snapshot(), &message)?);
@@ -103,7 +103,7 @@ impl Service {
     }
 
     pub(super) async fn read_k2v_range(&self, Request { message, .. }: Request<ReadK2vRange>) -> Answer {
-        self.node.control.check_placement(&place(&message.bucket, &message.partition_key))?;
+        self.node.control.check_placement(&placement_of(&message.bucket, &message.partition_key))?;
         let plane = self.node.rows.plane()?;
         let (tables, k2v) = (plane.tables, plane.commit.k2v().clone());
         let read = move |rows: &Rows| {
@@ -166,18 +166,18 @@ impl Service {
             watches.push(watch);
         }
         let hub = k2v.clone();
-        let look = move |rows: &Rows| {
+        let find_changed = move |rows: &Rows| {
             let at = k2v.at(&*rows.engine)?;
             let view = rows.engine.snapshot();
-            let mut news = Vec::new();
+            let mut changed = Vec::new();
             for watch in watches {
                 if tables.has_unseen_change(&*view, &watch, at.log)? {
-                    news.push(watch.id);
+                    changed.push(watch.id);
                 }
             }
-            Ok(news)
+            Ok(changed)
         };
-        for id in self.node.rows.blocking(look).await? {
+        for id in self.node.rows.blocking(find_changed).await? {
             hub.hub.fire(session, id);
         }
         // Fail if the epoch has changed meanwhile, because watches added under the old one are no longer active.

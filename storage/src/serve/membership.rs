@@ -20,10 +20,10 @@ use std::collections::BTreeSet;
 impl Service {
     pub(super) async fn exchange(&self, Request { message, peer, .. }: Request<Exchange>) -> Answer {
         let membership = &self.node.control.membership;
-        let answer = membership.answer(&message);
+        let response = membership.answer(&message);
         membership.record_inbound(peer);
         membership.check_for_clone(peer, &message);
-        reply(&answer)
+        reply(&response)
     }
 
     pub(super) async fn stage_changes(&self, Request { message, .. }: Request<StageChanges>) -> Answer {

@@ -82,13 +82,13 @@ macro_rules! answers {
         impl Service {
             async fn dispatch(&self, call: Incoming) -> Answer {
                 // Each handler's future is boxed separately. Otherwise every call would move a future as large as the largest one.
-                let answer: futures::future::BoxFuture<'_, Answer> = match call.method {
+                let response: futures::future::BoxFuture<'_, Answer> = match call.method {
                     $($(message::$module::$message::METHOD => Box::pin(self.$function(self.admit(call)?)),)*)*
                     other => {
                         return Err(RpcError::remote(RemoteCode::Unsupported, format!("unknown message type {other}")));
                     }
                 };
-                answer.await
+                response.await
             }
         }
 
@@ -229,10 +229,10 @@ impl Service {
             let is_for_client = call.peer_role == Role::Gateway || M::METHOD == PutBlock::METHOD;
             let now = self.node.env.now();
             if is_for_client {
-                self.node.last_client_use.note(now);
+                self.node.last_client_use.record(now);
             }
             if is_for_client || M::METHOD == GetBlock::METHOD {
-                self.node.asked.note(now);
+                self.node.last_data_request.record(now);
             }
         }
         Ok(Request { epoch, peer: call.peer, message, body: call.body, left: call.deadline })

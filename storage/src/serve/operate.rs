@@ -75,7 +75,7 @@ impl Service {
         let block = message.block;
         let read = self.node.rows.read_tables(move |tables, view| {
             let location = indexed_location(view, &block)?;
-            let ask = ReadRange {
+            let request = ReadRange {
                 table: TableId::BlockRef,
                 partition_key: block.0.to_vec(),
                 from: Vec::new(),
@@ -83,7 +83,7 @@ impl Service {
                 limit: MAX_REFERENCES,
                 omit: 0,
             };
-            Ok((location, tables.read_range(view, &ask)?.rows))
+            Ok((location, tables.read_range(view, &request)?.rows))
         });
         let (location, references) = read.await?;
         let disks = self.node.blocks.store.stats().await.map_err(|e| RpcError::internal(e.to_string()))?;

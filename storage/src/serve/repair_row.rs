@@ -16,7 +16,7 @@ pub(super) fn is_damaged<T>(read: &Result<T, RpcError>) -> bool {
 impl Service {
     /// Replaces a corrupt row in the background. Does nothing if a repair is already running; the next read of the row tries again.
     pub(super) fn repair_row(&self, row: ReadRow) {
-        let Ok(alone) = self.repairing_row.clone().try_acquire_owned() else { return };
+        let Ok(permit) = self.repairing_row.clone().try_acquire_owned() else { return };
         let node = self.node.clone();
         self.node.env.spawn("repair a row", async move {
             match replace(&node, &row).await {
@@ -31,7 +31,7 @@ impl Service {
                 ),
                 Err(error) => tracing::warn!(%error, "cannot replace a corrupt row yet"),
             }
-            drop(alone);
+            drop(permit);
         });
     }
 }

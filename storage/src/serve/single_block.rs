@@ -47,9 +47,9 @@ impl Service {
     fn may_stage(&self, peer: NodeId, block: &Hash, write: &WriteRows) -> bool {
         let cluster = &self.node.control.cluster;
         let layout = cluster.layout();
-        let nodes_of = |place: Hash| {
+        let nodes_of = |placement: Hash| {
             let [mut nodes] =
-                <[_; 1]>::try_from(layout.write_sets(layout.partition_of(&place)).ok()?).ok()?;
+                <[_; 1]>::try_from(layout.write_sets(layout.partition_of(&placement)).ok()?).ok()?;
             nodes.sort_unstable();
             Some(nodes)
         };

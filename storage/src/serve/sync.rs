@@ -23,13 +23,13 @@ impl Service {
             return Err(undecided::refusal());
         }
         self.barrier().await?;
-        let (given, refused): (Vec<Partition>, _) =
+        let (served, refused): (Vec<Partition>, _) =
             message.partitions.into_iter().partition(|partition| self.node.control.is_member(*partition));
         let cluster = self.node.control.cluster.clone();
         let totals = self.node.rows.blocking(move |rows| {
             let view = rows.engine.snapshot();
             let mut sums = Vec::new();
-            for partition in given {
+            for partition in served {
                 let totals = compare::totals(&*view, partition)?;
                 let known = totals.into_iter().filter(|(table, _)| cluster.all_support(*table));
                 sums.extend(known.map(|(table, sum)| (table, partition, sum)));
@@ -55,11 +55,11 @@ impl Service {
         let (table, partition) = (message.table, message.partition);
         let read =
             move |rows: &Rows| Ok(compare::answer(rows.leaf_index(), &*rows.engine.snapshot(), &message)?);
-        let answered = self.node.rows.blocking(read).await?;
-        if answered.is_index_stale {
+        let response = self.node.rows.blocking(read).await?;
+        if response.is_index_stale {
             self.background.rebuild_leaf_index(partition, table);
         }
-        reply(&answered.reply)
+        reply(&response.reply)
     }
 
     async fn barrier(&self) -> Result<(), RpcError> {

@@ -40,8 +40,8 @@ impl Service {
 
     /// The time against which the expiry of object locks is checked. Both a majority of the nodes and this one must have reached it.
     pub(super) fn request_ms(&self) -> Option<u64> {
-        let judges = !self.node.control.planted.has(PlantedBug::NodeIgnoresLocks);
-        judges.then(|| {
+        let enforces_locks = !self.node.control.planted.has(PlantedBug::NodeIgnoresLocks);
+        enforces_locks.then(|| {
             self.node.control.membership.confirmed_time_ms().unwrap_or(0).min(self.node.env.wall_millis())
         })
     }
@@ -96,13 +96,13 @@ impl Service {
 
     pub(super) async fn stored_row(&self, request: ReadRow) -> Result<ReadRowReply, RpcError> {
         let tables = self.node.rows.plane()?.tables;
-        let asked = request.clone();
+        let row_key = request.clone();
         let read = if self.node.control.planted.has(PlantedBug::TrustDetails) {
             Tables::read_row_unchecked
         } else {
             Tables::read_row
         };
-        let read_row = move |rows: &Rows| Ok(read(&tables, &*rows.engine.snapshot(), &asked)?);
+        let read_row = move |rows: &Rows| Ok(read(&tables, &*rows.engine.snapshot(), &row_key)?);
         let row = self.node.rows.read_inline(read_row).await;
         if is_damaged(&row) {
             self.repair_row(request);

@@ -93,20 +93,20 @@ impl Tables {
     pub(super) fn apply_row<R: React>(
         self,
         overlay: &mut Overlay<'_>,
-        how: WriteKind,
+        kind: WriteKind,
         bytes: &[u8],
         now_ms: u64,
     ) -> Result<RowResult, TablesError> {
         if bytes.len() > R::MAX_SIZE {
             return Err(TablesError::TooLarge { table: R::TABLE, len: bytes.len(), max: R::MAX_SIZE });
         }
-        self.apply_decoded::<R>(overlay, how, codec::decode(bytes).map_err(RowError::from)?, now_ms)
+        self.apply_decoded::<R>(overlay, kind, codec::decode(bytes).map_err(RowError::from)?, now_ms)
     }
 
     fn apply_decoded<R: React>(
         self,
         overlay: &mut Overlay<'_>,
-        how: WriteKind,
+        kind: WriteKind,
         new: R,
         now_ms: u64,
     ) -> Result<RowResult, TablesError> {
@@ -118,16 +118,16 @@ impl Tables {
         }
         let key = self.key(&partition_key, &sort_key);
         let old = stored::load_old::<R>(overlay, key.as_bytes())?;
-        let came_live = new.is_live();
+        let arrived_live = new.is_live();
         let arrival = new.work_on_arrival();
-        if let (WriteKind::Put, Some(stamp)) = (how, new.stamp())
+        if let (WriteKind::Put, Some(stamp)) = (kind, new.stamp())
             && let Err(above) = promise::admits(overlay, R::TABLE, key.as_bytes(), stamp)?
         {
             return Ok(RowResult { outcome: RowOutcome::Outdated(above), live: None, partition_key });
         }
         let merged = match &old {
             None => {
-                if let (WriteKind::Put, Some(stamp)) = (how, new.stamp())
+                if let (WriteKind::Put, Some(stamp)) = (kind, new.stamp())
                     && let Some(floor) =
                         self.floor(overlay, R::TABLE, &partition_key)?.filter(|f| *f >= stamp)
                 {
@@ -136,7 +136,7 @@ impl Tables {
                 new
             }
             Some(Old { row: old, is_damaged, .. }) => {
-                if let (WriteKind::Put, Some(ours), Some(theirs)) = (how, old.stamp(), new.stamp())
+                if let (WriteKind::Put, Some(ours), Some(theirs)) = (kind, old.stamp(), new.stamp())
                     && (ours > theirs || old.companion_source().is_none() && new.displaces(old))
                 {
                     return Ok(RowResult { outcome: RowOutcome::Outdated(ours), live: None, partition_key });
@@ -149,23 +149,23 @@ impl Tables {
                 }
                 if merged == *old {
                     // The row is already known, or it lost the tie-break between two contents with equal stamps, which no correct writer produces.
-                    let outcome = match (how, old.stamp()) {
+                    let outcome = match (kind, old.stamp()) {
                         (WriteKind::Put, Some(ours)) if new != *old => RowOutcome::Outdated(ours),
                         _ => RowOutcome::Written,
                     };
                     if let Some(work) = arrival.filter(|_| old.is_live()) {
                         queue::add(overlay, key.partition(), work, now_ms);
                     }
-                    let live = came_live.then(|| old.is_live());
+                    let live = arrived_live.then(|| old.is_live());
                     return Ok(RowResult { outcome, live, partition_key });
                 }
-                if how == WriteKind::Put && merged.is_full() {
+                if kind == WriteKind::Put && merged.is_full() {
                     return Ok(RowResult { outcome: RowOutcome::TooLarge, live: None, partition_key });
                 }
                 merged
             }
         };
-        if let (Some(old), Some(now_ms), true) = (&old, overlay.request_ms(), how != WriteKind::Merge) {
+        if let (Some(old), Some(now_ms), true) = (&old, overlay.request_ms(), kind != WriteKind::Merge) {
             let read = |sort_key: &[u8]| {
                 let key = self.key(&partition_key, sort_key);
                 Ok(stored::load::<R>(&*overlay, key.as_bytes())?.map(|(row, _)| row))
@@ -181,12 +181,12 @@ impl Tables {
         {
             queue::add(overlay, key.partition(), work, now_ms);
         }
-        let live = came_live.then(|| merged.is_live());
+        let live = arrived_live.then(|| merged.is_live());
         let companion = merged.companion();
-        store(overlay, self.leaf_index(), &key, old, merged, how != WriteKind::Merge, now_ms)?;
+        store(overlay, self.leaf_index(), &key, old, merged, kind != WriteKind::Merge, now_ms)?;
         if let Some(companion) = companion {
-            let how = if how == WriteKind::Merge { WriteKind::Merge } else { WriteKind::Accept };
-            self.apply_decoded(overlay, how, companion, now_ms)?;
+            let kind = if kind == WriteKind::Merge { WriteKind::Merge } else { WriteKind::Accept };
+            self.apply_decoded(overlay, kind, companion, now_ms)?;
         }
         Ok(RowResult { outcome: RowOutcome::Written, live, partition_key })
     }

@@ -26,8 +26,8 @@ use std::collections::BTreeMap;
 
 /// The maximum number of rows examined for one page: about 50 ms.
 const PAGE_VISITS: usize = 50_000;
-/// Rows that [`held`] looks at, at most.
-const HELD_VISITS: usize = 200_000;
+/// The maximum number of rows that [`local_rows`] examines.
+const LOCAL_VISITS: usize = 200_000;
 /// Rows collected before their details are read.
 const DETAIL_BATCH: usize = 64;
 
@@ -61,7 +61,7 @@ pub fn wanted(ours: &[(u16, RowSum)], theirs: &[(u16, RowSum)]) -> Vec<u16> {
     theirs.iter().filter(differs).map(|(leaf, _)| *leaf).collect()
 }
 
-/// Which leaves are asked for.
+/// The requested leaves, as a bit set.
 struct LeafSet([u64; LEAVES / 64]);
 
 impl LeafSet {
@@ -100,14 +100,14 @@ fn keys_between(partition: Partition, from: Option<&[u8]>, to: Option<&[u8]>) ->
 }
 
 /// Rows held in a range of keys.
-struct Held {
+struct LocalRows {
     /// The short hashes of all rows of the leaves asked for.
     have: Vec<u64>,
     /// The exclusive end of the range, or `None` for the end of the partition.
     to: Option<Vec<u8>>,
 }
 
-impl Held {
+impl LocalRows {
     /// As many of these entries, which are in key order, as one request may name.
     fn of(entries: &[Entry]) -> Self {
         Self {
@@ -118,23 +118,23 @@ impl Held {
 }
 
 /// A bounded batch of the local rows in the given leaves, starting at `from`, and the end of the range that it covers.
-fn held(
+fn local_rows(
     view: &dyn View,
     table: TableId,
     partition: Partition,
     leaves: &[u16],
     from: Option<&[u8]>,
-) -> Result<Held, TablesError> {
+) -> Result<LocalRows, TablesError> {
     let leaves = LeafSet::new(leaves);
-    let mut found = Held { have: Vec::new(), to: None };
+    let mut found = LocalRows { have: Vec::new(), to: None };
     let mut visited = 0;
     let keys = keys_between(partition, from, None);
     try_scan(view, Space::Table(table), &keys, Direction::Forward, |key, value| {
         visited += 1;
-        if !leaves.contains(key) && visited <= HELD_VISITS {
+        if !leaves.contains(key) && visited <= LOCAL_VISITS {
             return Ok(Step::Next);
         }
-        if found.have.len() >= MAX_HAVE || visited > HELD_VISITS {
+        if found.have.len() >= MAX_HAVE || visited > LOCAL_VISITS {
             found.to = Some(key.to_vec());
             return Ok(Step::Stop);
         }
@@ -212,22 +212,22 @@ impl Walk {
         }
     }
 
-    fn next_held(&mut self, view: &dyn View) -> Result<Held, TablesError> {
+    fn next_local_rows(&mut self, view: &dyn View) -> Result<LocalRows, TablesError> {
         if let Some(index) = self.index {
             let keys = keys_between(self.partition, self.from.as_deref(), None);
             match index.lookup(view, self.table, self.partition.0, &self.leaves, &keys)? {
-                Lookup::Found(entries) => return Ok(Held::of(&entries)),
+                Lookup::Found(entries) => return Ok(LocalRows::of(&entries)),
                 Lookup::Stale => self.is_index_stale = true,
                 Lookup::NotIndexed => {}
             }
             self.switch_to_scan();
         }
-        held(view, self.table, self.partition, &self.leaves, self.from.as_deref())
+        local_rows(view, self.table, self.partition, &self.leaves, self.from.as_deref())
     }
 
     /// Builds the next request from the local rows.
-    pub fn ask(&mut self, view: &dyn View) -> Result<SyncRows, TablesError> {
-        let Held { have, to } = self.next_held(view)?;
+    pub fn next_request(&mut self, view: &dyn View) -> Result<SyncRows, TablesError> {
+        let LocalRows { have, to } = self.next_local_rows(view)?;
         self.to = to;
         Ok(SyncRows {
             table: self.table,
@@ -240,7 +240,7 @@ impl Walk {
     }
 
     /// Advances past a reply. Returns whether more remains, or `None` if the reply moves backwards, which a correct node's never does.
-    pub fn answered(&mut self, reply: &SyncRowsReply) -> Option<bool> {
+    pub fn advance(&mut self, reply: &SyncRowsReply) -> Option<bool> {
         // Only a source that scans its rows ends a page before it is full.
         let bytes: usize = reply.rows.iter().map(|row| row.len()).sum();
         if reply.next.is_some() && bytes < PAGE_BYTES && !self.later.is_empty() {
@@ -273,27 +273,28 @@ pub struct SyncResponse {
 }
 
 /// The rows that the requester lacks, as many as fit in one reply: by the index if possible, otherwise by [`page`].
-pub fn answer(index: LeafIndex, view: &dyn View, ask: &SyncRows) -> Result<SyncResponse, TablesError> {
-    let (from, to) = (ask.from.as_deref().map(Vec::as_slice), ask.to.as_deref().map(Vec::as_slice));
-    let keys = keys_between(ask.partition, from, to);
-    let is_index_stale = match index.lookup(view, ask.table, ask.partition.0, &ask.leaves, &keys)? {
-        Lookup::Found(entries) => match page_of_entries(view, ask, entries)? {
-            Some(reply) => return Ok(SyncResponse { reply, is_index_stale: false }),
-            None => true,
-        },
-        Lookup::Stale => true,
-        Lookup::NotIndexed => false,
-    };
-    Ok(SyncResponse { reply: page(view, ask)?, is_index_stale })
+pub fn answer(index: LeafIndex, view: &dyn View, request: &SyncRows) -> Result<SyncResponse, TablesError> {
+    let (from, to) = (request.from.as_deref().map(Vec::as_slice), request.to.as_deref().map(Vec::as_slice));
+    let keys = keys_between(request.partition, from, to);
+    let is_index_stale =
+        match index.lookup(view, request.table, request.partition.0, &request.leaves, &keys)? {
+            Lookup::Found(entries) => match page_of_entries(view, request, entries)? {
+                Some(reply) => return Ok(SyncResponse { reply, is_index_stale: false }),
+                None => true,
+            },
+            Lookup::Stale => true,
+            Lookup::NotIndexed => false,
+        };
+    Ok(SyncResponse { reply: page(view, request)?, is_index_stale })
 }
 
 /// The rows of those entries that the requester lacks. `None` if an entry does not match its row.
 fn page_of_entries(
     view: &dyn View,
-    ask: &SyncRows,
+    request: &SyncRows,
     entries: Vec<Entry>,
 ) -> Result<Option<SyncRowsReply>, TablesError> {
-    let mut have = ask.have.clone();
+    let mut have = request.have.clone();
     have.sort_unstable();
     let mut reply = SyncRowsReply { rows: Vec::new(), next: None };
     let mut bytes = 0;
@@ -305,11 +306,11 @@ fn page_of_entries(
             reply.next = Some(ByteBuf::from(key.to_vec()));
             break;
         }
-        let Some(value) = view.get(Space::Table(ask.table), &key)? else { return Ok(None) };
-        if Stored::parse(ask.table, &key, &value)?.hash != hash {
+        let Some(value) = view.get(Space::Table(request.table), &key)? else { return Ok(None) };
+        if Stored::parse(request.table, &key, &value)?.hash != hash {
             return Ok(None);
         }
-        bytes += add_row(view, ask.table, &key, &mut reply)?;
+        bytes += add_row(view, request.table, &key, &mut reply)?;
     }
     Ok(Some(reply))
 }
@@ -337,25 +338,25 @@ fn add_row(
 }
 
 /// The rows that the requester lacks, as many as fit in one reply, by scanning the partition.
-pub fn page(view: &dyn View, ask: &SyncRows) -> Result<SyncRowsReply, TablesError> {
-    let mut have = ask.have.clone();
+pub fn page(view: &dyn View, request: &SyncRows) -> Result<SyncRowsReply, TablesError> {
+    let mut have = request.have.clone();
     have.sort_unstable();
-    let leaves = LeafSet::new(&ask.leaves);
-    let end = ask.to.as_deref().map(Vec::as_slice);
-    let mut keys = keys_between(ask.partition, ask.from.as_deref().map(Vec::as_slice), end);
+    let leaves = LeafSet::new(&request.leaves);
+    let end = request.to.as_deref().map(Vec::as_slice);
+    let mut keys = keys_between(request.partition, request.from.as_deref().map(Vec::as_slice), end);
     let mut reply = SyncRowsReply { rows: Vec::new(), next: None };
     let (mut bytes, mut visited) = (0, 0);
     while !keys.is_empty() {
         let mut found: Vec<Bytes> = Vec::with_capacity(DETAIL_BATCH);
         let mut next = None;
-        try_scan(view, Space::Table(ask.table), &keys, Direction::Forward, |key, value| {
+        try_scan(view, Space::Table(request.table), &keys, Direction::Forward, |key, value| {
             if found.len() >= DETAIL_BATCH || visited >= PAGE_VISITS {
                 next = Some(key.to_vec());
                 return Ok(Step::Stop);
             }
             visited += 1;
             if leaves.contains(key) {
-                let stored = Stored::parse(ask.table, key, value)?;
+                let stored = Stored::parse(request.table, key, value)?;
                 if have.binary_search(&short_hash(stored.hash)).is_err() {
                     found.push(key.clone());
                 }
@@ -367,7 +368,7 @@ pub fn page(view: &dyn View, ask: &SyncRows) -> Result<SyncRowsReply, TablesErro
                 next = Some(key.to_vec());
                 break;
             }
-            bytes += add_row(view, ask.table, &key, &mut reply)?;
+            bytes += add_row(view, request.table, &key, &mut reply)?;
         }
         match next {
             Some(next) if bytes >= PAGE_BYTES || visited >= PAGE_VISITS => {

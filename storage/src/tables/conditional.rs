@@ -20,14 +20,14 @@ use hayloft_proto::message::table::{ReadRow, RowBytes};
 use serde_bytes::ByteBuf;
 
 /// The state of a row on this replica.
-struct Held {
+struct LocalRow {
     row: Option<CasRow>,
     row_stamp: RowStamp,
     direct: bool,
 }
 
 impl Tables {
-    fn held(self, overlay: &Overlay<'_>, ask: &ReadRow) -> Result<(RowKey, Held), TablesError> {
+    fn local_row(self, overlay: &Overlay<'_>, request: &ReadRow) -> Result<(RowKey, LocalRow), TablesError> {
         fn row<R: React>(
             overlay: &Overlay<'_>,
             key: &RowKey,
@@ -35,33 +35,33 @@ impl Tables {
         ) -> Result<Option<(CasRow, Stored)>, TablesError> {
             Ok(stored::load::<R>(overlay, key.as_bytes())?.map(|(row, stored)| (wrap(row), stored)))
         }
-        let key = self.key(&ask.partition_key, &ask.sort_key);
-        let found = match ask.table {
+        let key = self.key(&request.partition_key, &request.sort_key);
+        let found = match request.table {
             TableId::Object => row::<ObjectRow>(overlay, &key, CasRow::Object)?,
             TableId::Alias => row::<AliasRow>(overlay, &key, CasRow::Alias)?,
             other => return Err(TablesError::NotCasTable(other)),
         };
-        let held = if let Some((row, stored)) = found {
-            Held { row_stamp: RowStamp::Row(row.stamp()), direct: stored.direct, row: Some(row) }
+        let local_row = if let Some((row, stored)) = found {
+            LocalRow { row_stamp: RowStamp::Row(row.stamp()), direct: stored.direct, row: Some(row) }
         } else {
-            let floor = self.floor(overlay, ask.table, &ask.partition_key)?.unwrap_or(Stamp::ZERO);
-            Held { row: None, row_stamp: RowStamp::Absent { floor }, direct: false }
+            let floor = self.floor(overlay, request.table, &request.partition_key)?.unwrap_or(Stamp::ZERO);
+            LocalRow { row: None, row_stamp: RowStamp::Absent { floor }, direct: false }
         };
-        Ok((key, held))
+        Ok((key, local_row))
     }
 
     /// Handles prepare (phase 1): returns the stored row and records the promise, unless the replica declines or refuses.
     pub fn prepare(
         &self,
         overlay: &mut Overlay<'_>,
-        ask: &PrepareRow,
+        request: &PrepareRow,
     ) -> Result<PrepareRowReply, TablesError> {
-        let (key, held) = self.held(overlay, &ask.row)?;
-        let key = promise_key(ask.row.table, key.as_bytes());
+        let (key, local_row) = self.local_row(overlay, &request.row)?;
+        let key = promise_key(request.row.table, key.as_bytes());
         let mut acceptor = load(overlay, &key)?;
-        let fails = !ask.wanted.is_met(held.row.as_ref());
-        let reply = acceptor.prepare(ask.ballot, held.row_stamp, held.direct, fails);
-        let floor = match held.row_stamp {
+        let fails = !request.wanted.is_met(local_row.row.as_ref());
+        let reply = acceptor.prepare(request.ballot, local_row.row_stamp, local_row.direct, fails);
+        let floor = match local_row.row_stamp {
             RowStamp::Absent { floor } => floor,
             RowStamp::Row(_) => Stamp::ZERO,
         };
@@ -73,13 +73,13 @@ impl Tables {
             save(overlay, key, &acceptor);
         }
         let mut companion_rows = Vec::new();
-        for sort_key in acceptor.companion_keys(held.row_stamp.stamp()) {
-            let key = self.key(&ask.row.partition_key, sort_key);
+        for sort_key in acceptor.companion_keys(local_row.row_stamp.stamp()) {
+            let key = self.key(&request.row.partition_key, sort_key);
             let row = stored::load::<ObjectRow>(&*overlay, key.as_bytes())?;
             companion_rows
                 .extend(row.map(|(row, _)| RowBytes { table: TableId::Object, bytes: codec::encode(&row) }));
         }
-        let row = held.row.map(|row| ByteBuf::from(row.encode()));
+        let row = local_row.row.map(|row| ByteBuf::from(row.encode()));
         Ok(PrepareRowReply { reply, row, floor, lineage: acceptor.lineage().clone(), companion_rows })
     }
 
@@ -98,11 +98,11 @@ impl Tables {
             return Err(TablesError::NotOfBallot);
         }
         let (partition_key, sort_key) = row.keys();
-        let ask = ReadRow { table: first.table, partition_key, sort_key };
-        let (key, held) = self.held(overlay, &ask)?;
+        let request = ReadRow { table: first.table, partition_key, sort_key };
+        let (key, local_row) = self.local_row(overlay, &request)?;
         let key = promise_key(first.table, key.as_bytes());
         let mut acceptor = load(overlay, &key)?;
-        let reply = acceptor.accept(*ballot, *base, lineage, held.row_stamp);
+        let reply = acceptor.accept(*ballot, *base, lineage, local_row.row_stamp);
         if reply != AcceptReply::Accepted {
             return Ok(reply);
         }
@@ -111,7 +111,7 @@ impl Tables {
             companion_rows.extend(self.apply_companion(overlay, other, *ballot, now_ms)?);
         }
         acceptor.record_companions(*ballot, companion_rows);
-        if held.row_stamp != RowStamp::Row(*ballot) {
+        if local_row.row_stamp != RowStamp::Row(*ballot) {
             with_row!(first.table, R => self.apply_row::<R>(overlay, WriteKind::Accept, &first.bytes, now_ms))?;
         }
         save(overlay, key, &acceptor);
@@ -131,8 +131,8 @@ impl Tables {
         let object = (row.table == TableId::Object).then(|| codec::decode::<ObjectRow>(&row.bytes));
         let object = object.transpose().map_err(RowError::from)?;
         let is_earlier = object.as_ref().is_some_and(|object| object.stamp != ballot);
-        let how = if is_earlier { WriteKind::Merge } else { WriteKind::Accept };
-        with_row!(row.table, R => self.apply_row::<R>(overlay, how, &row.bytes, now_ms))?;
+        let kind = if is_earlier { WriteKind::Merge } else { WriteKind::Accept };
+        with_row!(row.table, R => self.apply_row::<R>(overlay, kind, &row.bytes, now_ms))?;
         Ok(object.map(|object| object.sort_key()))
     }
 
@@ -161,11 +161,11 @@ impl Tables {
     }
 
     /// Releases the promises for ballots that their proposer will never use.
-    pub fn release(&self, overlay: &mut Overlay<'_>, ask: &ReleasePromises) -> Result<(), TablesError> {
-        let row_key = self.key(&ask.row.partition_key, &ask.row.sort_key);
-        let key = promise_key(ask.row.table, row_key.as_bytes());
+    pub fn release(&self, overlay: &mut Overlay<'_>, request: &ReleasePromises) -> Result<(), TablesError> {
+        let row_key = self.key(&request.row.partition_key, &request.row.sort_key);
+        let key = promise_key(request.row.table, row_key.as_bytes());
         let mut acceptor = load(overlay, &key)?;
-        if acceptor.release(&ask.ballots) {
+        if acceptor.release(&request.ballots) {
             save(overlay, key, &acceptor);
         }
         Ok(())
@@ -192,14 +192,14 @@ impl Tables {
         now_ms: u64,
     ) -> Result<bool, TablesError> {
         let Some(stored) = overlay.get(Space::Promise, key)? else { return Ok(true) };
-        let Some(ask) = row_of(key).filter(|_| stored == value) else { return Ok(false) };
-        let (_, held) = self.held(overlay, &ask)?;
-        match read(&stored)?.forget(held.row_stamp) {
+        let Some(request) = row_of(key).filter(|_| stored == value) else { return Ok(false) };
+        let (_, local_row) = self.local_row(overlay, &request)?;
+        match read(&stored)?.forget(local_row.row_stamp) {
             Forget::Keep => return Ok(false),
             // A floor in the future would force the plain writes of all rows to use stamps above it.
             Forget::WithFloor(stamp) if stamp.micros / 1000 > now_ms => return Ok(false),
             Forget::WithFloor(stamp) => {
-                let floor = FloorRow { of: ask.table, partition_key: ask.partition_key, stamp };
+                let floor = FloorRow { of: request.table, partition_key: request.partition_key, stamp };
                 self.raise_floor(overlay, &floor, now_ms)?;
             }
             Forget::Now => {}
@@ -217,8 +217,8 @@ pub fn unsettled(
     key: &[u8],
     value: &[u8],
 ) -> Result<Option<ReadRow>, TablesError> {
-    let Some(ask) = row_of(key) else { return Ok(None) };
+    let Some(request) = row_of(key) else { return Ok(None) };
     let overlay = Overlay::new(view);
-    let (_, held) = tables.held(&overlay, &ask)?;
-    Ok((read(value)?.forget(held.row_stamp) == Forget::Keep).then_some(ask))
+    let (_, local_row) = tables.local_row(&overlay, &request)?;
+    Ok((read(value)?.forget(local_row.row_stamp) == Forget::Keep).then_some(request))
 }

@@ -25,13 +25,13 @@ fn decode(value: Option<Bytes>) -> Result<Counts, TablesError> {
 }
 
 /// Adds to the counters of the partition key whose rows begin with `base`.
-pub(crate) fn change(overlay: &mut Overlay<'_>, base: &[u8], by: Counts) -> Result<(), TablesError> {
-    if by == Counts::default() {
+pub(crate) fn change(overlay: &mut Overlay<'_>, base: &[u8], delta: Counts) -> Result<(), TablesError> {
+    if delta == Counts::default() {
         return Ok(());
     }
     let old = decode(overlay.get(Space::Counters, base)?)?;
     // Sizes are checked when rows come in (at most 5 TiB each): a sum that wraps would take 1.8 million such rows.
-    let new = old + by;
+    let new = old + delta;
     // All-zero counters are stored as no entry, so that the stored state does not depend on the order in which rows arrived.
     if new == Counts::default() {
         overlay.delete(Space::Counters, base.to_vec());
@@ -46,7 +46,7 @@ pub(crate) fn change(overlay: &mut Overlay<'_>, base: &[u8], by: Counts) -> Resu
 pub(crate) struct CountersCorrection {
     pub(super) base: Vec<u8>,
     /// To be added.
-    by: Counts,
+    delta: Counts,
     /// The recounted values, used if the stored counters are unreadable. In that case they cannot have changed since.
     counted: Counts,
 }
@@ -67,9 +67,9 @@ pub(crate) fn corrections(
     }
     let mut wrong = Vec::new();
     for (base, counted) in counted {
-        let is = stored.get(&base).copied().unwrap_or_else(|| Some(Counts::default()));
-        if is != Some(counted) {
-            wrong.push(CountersCorrection { base, by: counted - is.unwrap_or(counted), counted });
+        let actual = stored.get(&base).copied().unwrap_or_else(|| Some(Counts::default()));
+        if actual != Some(counted) {
+            wrong.push(CountersCorrection { base, delta: counted - actual.unwrap_or(counted), counted });
         }
     }
     Ok(wrong)
@@ -77,12 +77,12 @@ pub(crate) fn corrections(
 
 /// Applies a correction. It is a delta, so it stays valid if rows have changed since the recount.
 pub(crate) fn correct(overlay: &mut Overlay<'_>, correction: &CountersCorrection) -> Result<(), TablesError> {
-    let CountersCorrection { base, by, counted } = correction;
+    let CountersCorrection { base, delta, counted } = correction;
     let damaged = decode(overlay.get(Space::Counters, base)?).is_err();
     if damaged {
         overlay.delete(Space::Counters, base.clone());
     }
-    change(overlay, base, if damaged { *counted } else { *by })
+    change(overlay, base, if damaged { *counted } else { *delta })
 }
 
 /// The number of K2V items under a key prefix, including uncommitted writes.

@@ -126,7 +126,7 @@ pub(crate) fn remove(
 pub(crate) struct LeafCorrection {
     leaf: u16,
     /// To be added, wrapping.
-    by: Fingerprint,
+    delta: Fingerprint,
     /// The recounted value, used if the stored leaf is unreadable. In that case none of its rows can have changed since.
     counted: Fingerprint,
 }
@@ -146,15 +146,15 @@ pub(crate) fn corrections(
     let all: std::collections::BTreeSet<u16> = stored.keys().chain(counted.keys()).copied().collect();
     let mut wrong = Vec::new();
     for leaf in all {
-        let is = stored.get(&leaf).copied().unwrap_or_else(|| Some(Fingerprint::default()));
+        let actual = stored.get(&leaf).copied().unwrap_or_else(|| Some(Fingerprint::default()));
         let counted = counted.get(&leaf).copied().unwrap_or_default();
-        if is != Some(counted) {
-            let is = is.unwrap_or(counted);
-            let by = Fingerprint {
-                sum: counted.sum.wrapping_sub(is.sum),
-                rows: counted.rows.wrapping_sub(is.rows),
+        if actual != Some(counted) {
+            let actual = actual.unwrap_or(counted);
+            let delta = Fingerprint {
+                sum: counted.sum.wrapping_sub(actual.sum),
+                rows: counted.rows.wrapping_sub(actual.rows),
             };
-            wrong.push(LeafCorrection { leaf, by, counted });
+            wrong.push(LeafCorrection { leaf, delta, counted });
         }
     }
     Ok(wrong)
@@ -169,12 +169,12 @@ pub(crate) fn correct(
 ) -> Result<(), TablesError> {
     let key = leaf_key(table, partition, correction.leaf);
     let stored = overlay.get(Space::Fingerprint, &key)?;
-    let right = match stored.as_ref().map(Fingerprint::decode) {
-        None => Fingerprint::default().add(correction.by),
-        Some(Ok(stored)) => stored.add(correction.by),
+    let corrected = match stored.as_ref().map(Fingerprint::decode) {
+        None => Fingerprint::default().add(correction.delta),
+        Some(Ok(stored)) => stored.add(correction.delta),
         Some(Err(_)) => correction.counted,
     };
-    write_leaf(overlay, key, right);
+    write_leaf(overlay, key, corrected);
     Ok(())
 }
 

@@ -82,7 +82,7 @@ impl Lister<'_> {
 
     fn visit(&mut self, key: &Bytes, value: &Bytes) -> Result<Step, TablesError> {
         let stored = Stored::parse(self.table, key, value)?;
-        let (plain, slot) = sort_key::split(&key[self.base.len()..]).ok_or_else(|| {
+        let (object_key, slot) = sort_key::split(&key[self.base.len()..]).ok_or_else(|| {
             TablesError::damaged(self.table, key, "its sort key does not start with an object key")
         })?;
         if self.table == TableId::Object && slot != OBJECT {
@@ -91,15 +91,15 @@ impl Lister<'_> {
                 Some(omitter) => omitter.count_seek(),
                 None => self.visits_left -= 1,
             }
-            let behind = range::after_prefix(&[self.base, &sort_key::whole(&plain)].concat());
-            return Ok(behind.map_or(Step::Stop, Step::Seek));
+            let next_object = range::after_prefix(&[self.base, &sort_key::whole(&object_key)].concat());
+            return Ok(next_object.map_or(Step::Stop, Step::Seek));
         }
         if let Some(omitter) = self.omitter.as_mut().filter(|_| !stored.live) {
             omitter.omit(key.slice(self.base.len()..), stored.hash);
             return Ok(Step::Next);
         }
         self.visits_left -= 1;
-        let Some(end) = self.end_of_common_prefix(&plain) else {
+        let Some(end) = self.end_of_common_prefix(&object_key) else {
             self.bytes += stored.short.len();
             self.entries.push(ListEntry::Row(stored.short.to_vec()));
             return Ok(Step::Next);
@@ -111,7 +111,7 @@ impl Lister<'_> {
             }
             return Ok(Step::Next);
         }
-        let common = &plain[..end];
+        let common = &object_key[..end];
         let prefix = std::str::from_utf8(common).map_err(|e| TablesError::damaged(self.table, key, e))?;
         self.bytes += stored.short.len() + prefix.len();
         self.entries.push(ListEntry::Prefix { prefix: prefix.to_owned(), witness: stored.short.to_vec() });
@@ -121,9 +121,9 @@ impl Lister<'_> {
     }
 
     /// The end of the first delimiter after the requested prefix.
-    fn end_of_common_prefix(&self, plain: &[u8]) -> Option<usize> {
+    fn end_of_common_prefix(&self, object_key: &[u8]) -> Option<usize> {
         let delimiter = self.delimiter?;
-        let rest = plain.get(self.prefix.len()..)?;
+        let rest = object_key.get(self.prefix.len()..)?;
         let at = rest.windows(delimiter.len()).position(|window| window == delimiter)?;
         Some(self.prefix.len() + at + delimiter.len())
     }

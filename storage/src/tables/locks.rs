@@ -29,7 +29,7 @@ pub(super) fn check(
     if lock == Lock::default() {
         return Ok(());
     }
-    let goes_on = |row: &ObjectRow| {
+    let preserves_version = |row: &ObjectRow| {
         row.live().is_some_and(|other| {
             // Sealing hides the ETag, and the stored row may not be sealed yet.
             let is_same = other.etag == version.etag || other.generation() != version.generation();
@@ -41,7 +41,8 @@ pub(super) fn check(
         Some(_) => Some("its retention period can only be extended".to_owned()),
         // The version `null` moves to a row of its own when it is replaced.
         None if old.is_current()
-            && read(&ObjectRow::sort_key_of(&old.key, Slot::KEPT_NULL))?.is_some_and(|row| goes_on(&row)) =>
+            && read(&ObjectRow::sort_key_of(&old.key, Slot::KEPT_NULL))?
+                .is_some_and(|row| preserves_version(&row)) =>
         {
             None
         }
@@ -99,7 +100,7 @@ mod tests {
         let id = VersionId::kept(at(7));
         let slot = id.slot().unwrap();
         let held = Lock { legal_hold: Some(true), retention: None };
-        let may = |old: Lock, new: Option<Lock>, now_ms| {
+        let is_allowed = |old: Lock, new: Option<Lock>, now_ms| {
             check(&row(slot, id, Some(old)), &row(slot, id, new), now_ms, &|_| Ok(None)).is_ok()
         };
         for (old, new, now_ms, wanted) in [
@@ -114,7 +115,7 @@ mod tests {
             (retained(Compliance, 10), Some(retained(Compliance, 9)), 1, false),
             (retained(Compliance, 10), Some(retained(Compliance, 11)), 1, true),
         ] {
-            assert_eq!(may(old, new, now_ms), wanted, "{old:?} {new:?} {now_ms}");
+            assert_eq!(is_allowed(old, new, now_ms), wanted, "{old:?} {new:?} {now_ms}");
         }
     }
 

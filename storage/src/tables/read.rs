@@ -18,23 +18,27 @@ pub const PAGE_BYTES: usize = 1 << 20;
 
 impl Tables {
     /// The encoded row with its detail; `None` if there never was one.
-    pub fn read_row(&self, view: &dyn View, ask: &ReadRow) -> Result<Option<Vec<u8>>, TablesError> {
-        let key = self.key(&ask.partition_key, &ask.sort_key);
-        with_row!(ask.table, R => {
+    pub fn read_row(&self, view: &dyn View, request: &ReadRow) -> Result<Option<Vec<u8>>, TablesError> {
+        let key = self.key(&request.partition_key, &request.sort_key);
+        with_row!(request.table, R => {
             let found = stored::load::<R>(view, key.as_bytes())?;
             Ok(found.map(|(row, _)| codec::encode(&row)))
         })
     }
 
     /// As [`Tables::read_row`], without checking that the detail belongs to the row. A planted bug for the simulator.
-    pub fn read_row_unchecked(&self, view: &dyn View, ask: &ReadRow) -> Result<Option<Vec<u8>>, TablesError> {
-        let key = self.key(&ask.partition_key, &ask.sort_key);
-        let found = self.read_short(view, ask)?.zip(view.get(Space::Detail, &key.detail(ask.table))?);
+    pub fn read_row_unchecked(
+        &self,
+        view: &dyn View,
+        request: &ReadRow,
+    ) -> Result<Option<Vec<u8>>, TablesError> {
+        let key = self.key(&request.partition_key, &request.sort_key);
+        let found = self.read_short(view, request)?.zip(view.get(Space::Detail, &key.detail(request.table))?);
         let joined = found.and_then(|(short, detail)| {
             let mut row = codec::decode::<ObjectRow>(&short).ok()?;
             row.attach(&detail).ok().map(|()| codec::encode(&row))
         });
-        joined.map_or_else(|| self.read_row(view, ask), |row| Ok(Some(row)))
+        joined.map_or_else(|| self.read_row(view, request), |row| Ok(Some(row)))
     }
 
     /// As [`Tables::read_row`], decoded.
@@ -49,30 +53,34 @@ impl Tables {
     }
 
     /// The encoded row without its detail; `None` if there never was one.
-    pub fn read_short(&self, view: &dyn View, ask: &ReadRow) -> Result<Option<Vec<u8>>, TablesError> {
-        let key = self.key(&ask.partition_key, &ask.sort_key);
-        let Some(value) = view.get(Space::Table(ask.table), key.as_bytes())? else { return Ok(None) };
-        Ok(Some(Stored::parse(ask.table, key.as_bytes(), &value)?.short.to_vec()))
+    pub fn read_short(&self, view: &dyn View, request: &ReadRow) -> Result<Option<Vec<u8>>, TablesError> {
+        let key = self.key(&request.partition_key, &request.sort_key);
+        let Some(value) = view.get(Space::Table(request.table), key.as_bytes())? else { return Ok(None) };
+        Ok(Some(Stored::parse(request.table, key.as_bytes(), &value)?.short.to_vec()))
     }
 
     /// Rows of a partition key in order, without details.
-    pub fn read_range(&self, view: &dyn View, ask: &ReadRange) -> Result<ReadRangeReply, TablesError> {
-        self.range(view, ask, Direction::Forward)
+    pub fn read_range(&self, view: &dyn View, request: &ReadRange) -> Result<ReadRangeReply, TablesError> {
+        self.range(view, request, Direction::Forward)
     }
 
     /// As [`Tables::read_range`], in either direction. In reverse, `next` is the `to` of the next request.
     pub fn range(
         &self,
         view: &dyn View,
-        ask: &ReadRange,
+        request: &ReadRange,
         direction: Direction,
     ) -> Result<ReadRangeReply, TablesError> {
-        let base = self.key(&ask.partition_key, &[]).base().to_vec();
-        let range = self.rows_between(&ask.partition_key, &ask.from, ask.to.as_deref().map(Vec::as_slice));
-        let omitter = Omitter::new(ask.omit).filter(|_| direction == Direction::Forward);
-        let mut page = Page::new(ask.table, ask.limit, omitter);
+        let base = self.key(&request.partition_key, &[]).base().to_vec();
+        let range = self.rows_between(
+            &request.partition_key,
+            &request.from,
+            request.to.as_deref().map(Vec::as_slice),
+        );
+        let omitter = Omitter::new(request.omit).filter(|_| direction == Direction::Forward);
+        let mut page = Page::new(request.table, request.limit, omitter);
         let mut last = None;
-        try_scan(view, Space::Table(ask.table), &range, direction, |key, value| {
+        try_scan(view, Space::Table(request.table), &range, direction, |key, value| {
             let sort_key = &key[base.len()..];
             if page.is_full() {
                 // A reverse scan continues with the last returned row as its exclusive end.
@@ -85,7 +93,7 @@ impl Tables {
             if direction == Direction::Reverse {
                 last = Some(sort_key.to_vec());
             }
-            page.take(key, base.len(), Stored::parse(ask.table, key, value)?);
+            page.take(key, base.len(), Stored::parse(request.table, key, value)?);
             Ok(Step::Next)
         })?;
         let omitted = page.omitter.map(Omitter::finish).unwrap_or_default();
@@ -93,8 +101,12 @@ impl Tables {
     }
 
     /// The counters of an index shard.
-    pub fn read_counters(&self, view: &dyn View, ask: &ReadCounters) -> Result<IndexCounters, TablesError> {
-        counters::read(view, self.key(&ask.partition_key, &[]).base())
+    pub fn read_counters(
+        &self,
+        view: &dyn View,
+        request: &ReadCounters,
+    ) -> Result<IndexCounters, TablesError> {
+        counters::read(view, self.key(&request.partition_key, &[]).base())
     }
 
     /// The stored keys of a partition key with sort keys from `from` up to `to`.

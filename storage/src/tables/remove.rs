@@ -96,16 +96,16 @@ impl Tables {
             ranges.push((Space::Detail, KeyRange::prefix(&[u8::from(table), high, low])));
             ranges.push((Space::Table(table), prefix.clone()));
         }
-        let mut doomed: Vec<(Space, Bytes)> = Vec::new();
+        let mut to_delete: Vec<(Space, Bytes)> = Vec::new();
         for (space, range) in ranges {
-            let remaining = limit.max(1) - doomed.len();
+            let remaining = limit.max(1) - to_delete.len();
             overlay
                 .view()
-                .scan_page(space, &range, remaining, &mut |key, _| doomed.push((space, key.clone())))?;
+                .scan_page(space, &range, remaining, &mut |key, _| to_delete.push((space, key.clone())))?;
         }
         // What earlier jobs of the same batch wrote is not in the view: the caller's next call sees it.
-        let more = !doomed.is_empty();
-        for (space, key) in doomed {
+        let more = !to_delete.is_empty();
+        for (space, key) in to_delete {
             if space == Space::Table(TableId::BlockRef)
                 && let Some(block) = key::referenced_block(&key)
             {
@@ -121,8 +121,8 @@ impl Tables {
         Ok(more)
     }
 
-    /// The hash of the stored row that equals `row`, if there is one: whether this node holds just this row, and nothing that would
-    /// bring back what it replaced.
+    /// The stored row's hash, if that row equals `row`. `None` also for a tombstone whose row another stored row would recreate as its
+    /// companion.
     pub fn hash_if_equal<R: React>(
         &self,
         overlay: &Overlay<'_>,
@@ -132,8 +132,8 @@ impl Tables {
         if let Some(sort_key) = row.companion_source() {
             let other = self.key(&row.partition_key(), &sort_key);
             let other = super::stored::load::<R>(overlay, other.as_bytes())?;
-            let brings = |other: &R| other.companion().is_some_and(|c| c.sort_key() == row.sort_key());
-            if other.is_some_and(|(other, _)| !row.is_live() && brings(&other)) {
+            let would_restore = |other: &R| other.companion().is_some_and(|c| c.sort_key() == row.sort_key());
+            if other.is_some_and(|(other, _)| !row.is_live() && would_restore(&other)) {
                 return Ok(None);
             }
         }

@@ -108,7 +108,7 @@ pub(crate) async fn get(store: &BlockStore, index: &MemoryIndex, hash: &Hash) ->
     store.get(hash, &index.get(hash).unwrap()).await.unwrap()
 }
 
-/// What a scan finds, the last find of a block counting, and how often it met damage.
+/// The index that a scan rebuilds (the last copy of a block wins), and the number of corrupt regions.
 pub(crate) fn rebuild(store: &BlockStore) -> (MemoryIndex, usize) {
     let index = MemoryIndex::default();
     let mut damaged = 0;

@@ -32,7 +32,7 @@ pub(super) struct Inode {
     /// Changes since the last sync, oldest first.
     pub(super) pending: Vec<Change>,
     /// Pending writes before this one were there when a sync failed: no sync makes them durable.
-    pub(super) doomed: usize,
+    pub(super) lost_by_failed_sync: usize,
     /// Shared with each handle: a removed file lives as long as it is open.
     pub(super) open: Arc<()>,
 }
@@ -165,21 +165,21 @@ impl State {
     /// Frees inodes that have no directory entry and no open handle.
     pub(super) fn collect(&mut self) {
         let entries = self.current.values().chain(self.durable.values());
-        let named: BTreeSet<u64> = entries.copied().filter_map(Node::inode).collect();
-        self.inodes.retain(|id, inode| named.contains(id) || Arc::strong_count(&inode.open) > 1);
+        let linked: BTreeSet<u64> = entries.copied().filter_map(Node::inode).collect();
+        self.inodes.retain(|id, inode| linked.contains(id) || Arc::strong_count(&inode.open) > 1);
     }
 
-    pub(super) fn crash(&mut self, mode: usize, dice: &mut SplitMix) {
-        let keep = |dice: &mut SplitMix| match mode {
+    pub(super) fn crash(&mut self, mode: usize, rng: &mut SplitMix) {
+        let keep = |rng: &mut SplitMix| match mode {
             0 => false,
             1 => true,
-            _ => dice.below(2) == 0,
+            _ => rng.below(2) == 0,
         };
         let paths: BTreeSet<String> = self.current.keys().chain(self.durable.keys()).cloned().collect();
         for path in paths {
             let (old, new) = (self.durable.get(&path).copied(), self.current.get(&path).copied());
             if old != new {
-                match if keep(dice) { new } else { old } {
+                match if keep(rng) { new } else { old } {
                     Some(node) => drop(self.durable.insert(path, node)),
                     None => drop(self.durable.remove(&path)),
                 }
@@ -192,7 +192,7 @@ impl State {
         self.current = self.durable.clone();
         self.collect();
         for inode in self.inodes.values_mut() {
-            inode.crash(&keep, dice);
+            inode.crash(&keep, rng);
         }
         self.run += 1;
         self.crashed = false;
@@ -210,50 +210,50 @@ impl Inode {
     }
 
     pub(super) fn sync(&mut self) {
-        let kept = self.pending.drain(..).skip(self.doomed);
-        for change in kept {
+        let synced = self.pending.drain(..).skip(self.lost_by_failed_sync);
+        for change in synced {
             match change {
                 Change::Write { offset, bytes } => Self::write(&mut self.durable, offset, &bytes),
                 Change::Truncate(len) => self.durable.resize(len, 0),
             }
         }
-        self.doomed = 0;
+        self.lost_by_failed_sync = 0;
     }
 
-    pub(super) fn crash(&mut self, keep: &dyn Fn(&mut SplitMix) -> bool, dice: &mut SplitMix) {
+    pub(super) fn crash(&mut self, keep: &dyn Fn(&mut SplitMix) -> bool, rng: &mut SplitMix) {
         for change in self.pending.drain(..) {
             match change {
                 Change::Truncate(len) => {
-                    if keep(dice) {
+                    if keep(rng) {
                         self.durable.resize(len, 0);
                     }
                 }
                 Change::Write { offset, bytes } => {
-                    if dice.below(4) == 0 && self.durable.len() < offset + bytes.len() && keep(dice) {
+                    if rng.below(4) == 0 && self.durable.len() < offset + bytes.len() && keep(rng) {
                         self.durable.resize(offset + bytes.len(), 0);
                     }
                     let mut at = 0;
                     let mut last = None;
                     while at < bytes.len() {
                         let len = (PAGE - (offset + at) % PAGE).min(bytes.len() - at);
-                        if keep(dice) {
+                        if keep(rng) {
                             last = Some((at, len));
                             Self::write(&mut self.durable, offset + at, &bytes[at..at + len]);
                         }
                         at += len;
                     }
-                    if let Some((at, len)) = last.filter(|_| dice.below(3) == 0) {
+                    if let Some((at, len)) = last.filter(|_| rng.below(3) == 0) {
                         // Torn write: the end of the last surviving page is lost.
-                        let cut = offset + at + dice.below(len);
-                        self.durable[cut..offset + at + len].fill(0);
+                        let torn_at = offset + at + rng.below(len);
+                        self.durable[torn_at..offset + at + len].fill(0);
                         if self.durable.len() == offset + at + len {
-                            self.durable.truncate(cut);
+                            self.durable.truncate(torn_at);
                         }
                     }
                 }
             }
         }
-        self.doomed = 0;
+        self.lost_by_failed_sync = 0;
         self.current = self.durable.clone();
     }
 }

@@ -42,12 +42,12 @@ impl HeldFiles {
         self.0.lock().entry(path.to_owned()).or_insert_with(|| Box::new(handle.clone()));
     }
 
-    /// Deletes the files that no keyspace uses any more. `move_on` makes the engine release unused tree versions.
+    /// Deletes the files that no keyspace uses any more. `release_versions` makes the engine release unused tree versions.
     pub(super) fn release(
         &self,
         db: &Database,
         spaces: &[Keyspace],
-        move_on: impl Fn() -> Result<(), MetaError>,
+        release_versions: impl Fn() -> Result<(), MetaError>,
     ) -> Result<(), MetaError> {
         let replaced = self.replaced(spaces);
         if replaced.is_empty() {
@@ -56,7 +56,7 @@ impl HeldFiles {
         let snapshots = &db.supervisor.snapshot_tracker;
         let now = snapshots.get();
         for _ in 0..READERS.0 {
-            move_on()?;
+            release_versions()?;
             if snapshots.get_seqno_safe_to_gc() >= now {
                 for path in replaced {
                     let handle = self.0.lock().remove(&path);

@@ -3,7 +3,7 @@
 //! fjall treats the first unreadable record as the end of a journal and discards the rest. If only the record's contents are corrupt, it refuses to
 //! open. Such a record is expected at the unsynced tail after a power cut. In the middle of a journal it is corruption, and acknowledged rows and
 //! promises are lost. This module keeps the intact records, removes the corrupt one and informs the caller, which marks the metadata as untrusted
-//! ([`crate::meta::format::doubt`]).
+//! ([`crate::meta::format::mark_untrusted`]).
 //!
 //! A newer format looks like damage to this parser. So nothing is changed until the directory's version and all its journals are
 //! known to be in the format that it reads.
@@ -56,8 +56,8 @@ pub(super) fn repair(dir: &Path) -> Result<Option<String>, RepairError> {
     match std::fs::read(dir.join("version")) {
         Ok(version) if version == VERSION => {}
         Ok(version) => {
-            let shown = version[..version.len().min(16)].escape_ascii();
-            return Err(RepairError::UnknownFormat(format!("its `version` file contains \"{shown}\"")));
+            let escaped = version[..version.len().min(16)].escape_ascii();
+            return Err(RepairError::UnknownFormat(format!("its `version` file contains \"{escaped}\"")));
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             reset_interrupted(dir)?;
@@ -76,32 +76,32 @@ pub(super) fn repair(dir: &Path) -> Result<Option<String>, RepairError> {
     let mut repairs = Vec::new();
     for (number, path) in &journals {
         let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
-        let mut whole = 0;
+        let mut intact_len = 0;
         while let Some(length) = read_record(&mut file)? {
-            whole += length;
+            intact_len += length;
         }
-        file.seek(SeekFrom::Start(whole))?;
+        file.seek(SeekFrom::Start(intact_len))?;
         if is_zero(&mut file)? {
             continue;
         }
-        file.seek(SeekFrom::Start(whole))?;
+        file.seek(SeekFrom::Start(intact_len))?;
         let mut rest = Vec::new();
         file.read_to_end(&mut rest)?;
         let rest = written(&rest);
         if is_unknown_record(rest) {
             return Err(RepairError::UnknownFormat(format!(
-                "{number}.jnl has a record of an unknown kind at byte {whole}"
+                "{number}.jnl has a record of an unknown kind at byte {intact_len}"
             )));
         }
-        let behind = records_behind_damage(rest)?;
+        let later_records = records_after_damage(rest)?;
         // All journals but the last were synced to their ends.
-        if number != last || !behind.is_empty() || !is_torn(rest, whole) {
-            damage = Some(format!("{} is corrupt at byte {whole}", path.display()));
+        if number != last || !later_records.is_empty() || !is_torn(rest, intact_len) {
+            damage = Some(format!("{} is corrupt at byte {intact_len}", path.display()));
         }
-        repairs.push((path, whole, behind.concat()));
+        repairs.push((path, intact_len, later_records.concat()));
     }
-    for (path, whole, records) in repairs {
-        rewrite(path, whole, &records)?;
+    for (path, intact_len, records) in repairs {
+        rewrite(path, intact_len, &records)?;
     }
     Ok(damage)
 }
@@ -187,8 +187,8 @@ fn try_record(from: &mut impl Read) -> io::Result<Option<u64>> {
         };
     }
     let (tag, expected, trailer): ([u8; 1], [u8; 8], [u8; 4]) = (take(from)?, take(from)?, take(from)?);
-    let is_whole = tag == [END] && trailer == TRAILER && sum.digest() == u64::from_le_bytes(expected);
-    Ok(is_whole.then_some(length + 1 + 8 + 4))
+    let is_intact = tag == [END] && trailer == TRAILER && sum.digest() == u64::from_le_bytes(expected);
+    Ok(is_intact.then_some(length + 1 + 8 + 4))
 }
 
 fn is_zero(from: &mut impl Read) -> io::Result<bool> {
@@ -212,7 +212,7 @@ fn written(mut bytes: &[u8]) -> &[u8] {
 }
 
 /// Finds the intact records after a corrupt one. Each starts right after a trailer.
-fn records_behind_damage(rest: &[u8]) -> io::Result<Vec<&[u8]>> {
+fn records_after_damage(rest: &[u8]) -> io::Result<Vec<&[u8]>> {
     let (mut found, mut at) = (Vec::new(), 0);
     while let Some(next) = memchr::memmem::find(&rest[at..], TRAILER) {
         at += next + TRAILER.len();
@@ -244,17 +244,17 @@ fn is_torn(rest: &[u8], at: u64) -> bool {
     !rest.ends_with(TRAILER) || sectors.into_iter().any(|sector| sector.iter().all(|byte| *byte == 0))
 }
 
-/// Keeps the first `whole` bytes of a journal, and these records.
-fn rewrite(path: &Path, whole: u64, records: &[u8]) -> io::Result<()> {
+/// Keeps the first `intact_len` bytes of a journal, and these records.
+fn rewrite(path: &Path, intact_len: u64, records: &[u8]) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     if records.is_empty() {
-        file.set_len(whole)?;
+        file.set_len(intact_len)?;
         return file.sync_all();
     }
     // Write a separate file, so that the old journal stays intact until the new one is complete.
     let new = path.with_extension("new");
     let mut out = File::create(&new)?;
-    io::copy(&mut File::open(path)?.take(whole), &mut out)?;
+    io::copy(&mut File::open(path)?.take(intact_len), &mut out)?;
     out.write_all(records)?;
     out.sync_all()?;
     std::fs::rename(&new, path)?;

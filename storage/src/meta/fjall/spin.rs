@@ -40,7 +40,7 @@ mod tests {
     use std::sync::{Arc, Barrier};
 
     static STALLS: AtomicBool = AtomicBool::new(true);
-    static MEET: Barrier = Barrier::new(2);
+    static RENDEZVOUS: Barrier = Barrier::new(2);
 
     /// Stalls the first compaction between two rendezvous with the test.
     struct Stall;
@@ -58,8 +58,8 @@ mod tests {
     impl CompactionFilter for Stall {
         fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
             if STALLS.swap(false, Ordering::Relaxed) {
-                MEET.wait();
-                MEET.wait();
+                RENDEZVOUS.wait();
+                RENDEZVOUS.wait();
             }
             Ok(Verdict::Keep)
         }
@@ -106,11 +106,11 @@ mod tests {
         flush();
         std::thread::scope(|scope| {
             scope.spawn(|| keyspace.major_compact().unwrap());
-            MEET.wait();
+            RENDEZVOUS.wait();
             flush();
             flush();
             // Engines that other tests opened at the same moment may be counted too, until these end.
-            let rests = (0..100).any(|_| {
+            let is_idle = (0..100).any(|_| {
                 let before = ticks(&ours);
                 std::thread::sleep(Duration::from_millis(500));
                 ticks(&ours) < before + 5
@@ -120,8 +120,8 @@ mod tests {
                 std::thread::sleep(Duration::from_millis(200));
                 wakeups(&ours) > before + 5
             });
-            MEET.wait();
-            assert!(rests);
+            RENDEZVOUS.wait();
+            assert!(is_idle);
             assert!(polls, "fjall's first thread no longer polls its queue: this module can be removed");
         });
     }

@@ -24,7 +24,7 @@ const MAX_TABLES: u64 = 1024;
 const PADDING_KEY: usize = 32 << 10;
 const PADDING_BATCH: usize = 4 << 20;
 
-/// The values that a keyspace keeps apart from its tree, in bytes.
+/// The bytes in a keyspace's blob files.
 #[derive(Clone, Copy)]
 pub(super) struct Blobs {
     pub(super) all: u64,
@@ -48,7 +48,7 @@ impl Blobs {
 ///
 /// fjall keeps a journal until each keyspace that it touches has a table with a write at least as new. Where everything was
 /// removed again, compaction leaves no such table: journals would be kept, and read at each start, until something is written.
-pub(super) fn marks(spaces: &[Space]) -> Batch {
+pub(super) fn no_op_deletes(spaces: &[Space]) -> Batch {
     let mut batch = Batch::new();
     for space in spaces {
         batch.delete(*space, UNUSED_KEY);
@@ -57,7 +57,7 @@ pub(super) fn marks(spaces: &[Space]) -> Batch {
 }
 
 /// Starts flushing all memtables.
-pub(super) fn write_out(spaces: &[Keyspace]) -> Result<(), MetaError> {
+pub(super) fn flush_memtables(spaces: &[Keyspace]) -> Result<(), MetaError> {
     for keyspace in spaces {
         keyspace.rotate_memtable().map_err(|e| engine_error("a flush", e))?;
     }
@@ -71,7 +71,7 @@ pub(super) fn replace_journal(
     commit: impl Fn(Batch) -> Result<(), MetaError>,
 ) -> Result<(), MetaError> {
     let flush = || {
-        write_out(spaces)?;
+        flush_memtables(spaces)?;
         wait(|| spaces.iter().all(|keyspace| keyspace.sealed_memtable_count() == 0));
         Ok::<_, MetaError>(())
     };
@@ -84,7 +84,7 @@ pub(super) fn replace_journal(
         commit(batch)?;
         flush()?;
     }
-    commit(marks(&Space::ALL))?;
+    commit(no_op_deletes(&Space::ALL))?;
     flush()
 }
 
@@ -96,7 +96,7 @@ pub(super) fn compact(
     release: impl Fn() -> Result<(), MetaError>,
 ) -> Result<(), MetaError> {
     // Removals that are only in memory would outlive a compaction of the tables.
-    write_out(std::slice::from_ref(keyspace))?;
+    flush_memtables(std::slice::from_ref(keyspace))?;
     wait(|| keyspace.sealed_memtable_count() == 0);
     for round in 0..MAX_ROUNDS {
         wait(|| keyspace.l0_table_count() < FEW_TABLES);

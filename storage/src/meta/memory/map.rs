@@ -27,7 +27,7 @@ impl Map {
     }
 
     /// The place of the first entry whose key is not below `key`, or the end.
-    fn place(&self, key: &[u8]) -> Position {
+    fn position(&self, key: &[u8]) -> Position {
         let chunk = self.chunks.partition_point(|chunk| chunk.last().is_some_and(|(last, _)| **last < *key));
         let index = self.chunks.get(chunk).map_or(0, |chunk| chunk.partition_point(|(k, _)| **k < *key));
         (chunk, index)
@@ -38,14 +38,14 @@ impl Map {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Bytes> {
-        self.at(self.place(key)).filter(|(k, _)| **k == *key).map(|(_, value)| value)
+        self.at(self.position(key)).filter(|(k, _)| **k == *key).map(|(_, value)| value)
     }
 
     pub(super) fn insert(&mut self, key: Bytes, value: Bytes) {
         if self.chunks.is_empty() {
             self.chunks.push(Arc::default());
         }
-        let (mut chunk, mut index) = self.place(&key);
+        let (mut chunk, mut index) = self.position(&key);
         if chunk == self.chunks.len() {
             chunk -= 1;
             index = self.chunks[chunk].len();
@@ -64,15 +64,15 @@ impl Map {
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
-        let place = self.place(key);
-        if self.at(place).is_none_or(|(k, _)| **k != *key) {
+        let position = self.position(key);
+        if self.at(position).is_none_or(|(k, _)| **k != *key) {
             return;
         }
-        let entries = Arc::make_mut(&mut self.chunks[place.0]);
-        entries.remove(place.1);
+        let entries = Arc::make_mut(&mut self.chunks[position.0]);
+        entries.remove(position.1);
         self.len -= 1;
         if entries.is_empty() {
-            self.chunks.remove(place.0);
+            self.chunks.remove(position.0);
         }
     }
 
@@ -82,7 +82,7 @@ impl Map {
         from: &[u8],
         to: Option<&[u8]>,
     ) -> impl DoubleEndedIterator<Item = &'a Entry> + use<'a> {
-        let (first, last) = (self.place(from), to.map_or((self.chunks.len(), 0), |to| self.place(to)));
+        let (first, last) = (self.position(from), to.map_or((self.chunks.len(), 0), |to| self.position(to)));
         let chunks = if first <= last { first.0..(last.0 + 1).min(self.chunks.len()) } else { 0..0 };
         chunks.flat_map(move |number| {
             let chunk = &self.chunks[number][..];
@@ -134,12 +134,12 @@ mod tests {
                 prop_assert!(map.iter().map(|(k, v)| (k, v)).eq(model.iter()));
                 let (from, to) = (bytes(from), to.map(bytes));
                 let inside = |k: &&Bytes| **k >= from && to.as_ref().is_none_or(|to| *k < to);
-                let right: Vec<_> = model.keys().filter(inside).collect();
+                let expected: Vec<_> = model.keys().filter(inside).collect();
                 let forward: Vec<_> = map.range(&from, to.as_deref()).map(|(k, _)| k).collect();
-                prop_assert_eq!(&forward, &right);
+                prop_assert_eq!(&forward, &expected);
                 let mut back: Vec<_> = map.range(&from, to.as_deref()).rev().map(|(k, _)| k).collect();
                 back.reverse();
-                prop_assert_eq!(&back, &right);
+                prop_assert_eq!(&back, &expected);
             }
         }
     }

@@ -33,14 +33,14 @@ pub(crate) fn totals_base(partition: u16, bucket: &BucketId) -> Vec<u8> {
     [&partition.to_be_bytes(), &TOTALS, &bucket.0[..]].concat()
 }
 
-/// The totals' base for a base of item rows. `None` for a base of totals, and of anything that is not K2V's.
+/// Maps the key prefix of item rows to that of their bucket's totals. `None` if `base` is already that of totals, or is not a K2V prefix.
 pub(super) fn totals_of(base: &[u8]) -> Option<Vec<u8>> {
     let (partition, rest) = base.split_first_chunk::<2>()?;
     let bucket = rest.get(2..2 + BucketId::LEN).filter(|_| rest[..2] != TOTALS)?;
     Some([partition, &TOTALS, bucket].concat())
 }
 
-/// The other ranges of a partition in [`Space::K2v`]; the index of partition keys goes with the counters.
+/// A partition's key ranges in [`Space::K2v`], except for the index of partition keys, which is removed together with the counters.
 pub(crate) fn of_partition(partition: u16) -> impl Iterator<Item = KeyRange> {
     let [high, low] = partition.to_be_bytes();
     [POSITION, LOG, COLLECTED].into_iter().map(move |kind| KeyRange::prefix(&[kind, high, low]))

@@ -47,12 +47,12 @@ pub(crate) fn number(
         // A later job in the batch may have removed the row.
         let Some(stored) = overlay.get(Space::Table(TableId::K2vItem), &key)? else { continue };
         let Some((base, sort_key)) = base_of(&key) else { continue };
-        let at = entry(POSITION, &[&key]);
-        if let Some(old) = overlay.get(Space::K2v, &at)? {
+        let position_key = entry(POSITION, &[&key]);
+        if let Some(old) = overlay.get(Space::K2v, &position_key)? {
             overlay.delete(Space::K2v, entry(LOG, &[base, &old]));
         }
         let new = next().to_be_bytes();
-        overlay.put(Space::K2v, at, new.to_vec());
+        overlay.put(Space::K2v, position_key, new.to_vec());
         overlay.put(Space::K2v, entry(LOG, &[base, &new]), sort_key.to_vec());
         changed.push(Changed { base: base.to_vec(), sort_key: sort_key.to_vec(), stored });
     }
@@ -61,10 +61,12 @@ pub(crate) fn number(
 
 /// Removes a collected tombstone from the log, and records the highest position removed this way.
 pub(crate) fn collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), TablesError> {
-    let at = entry(POSITION, &[key]);
-    let (Some(old), Some((base, _))) = (overlay.get(Space::K2v, &at)?, base_of(key)) else { return Ok(()) };
+    let position_key = entry(POSITION, &[key]);
+    let (Some(old), Some((base, _))) = (overlay.get(Space::K2v, &position_key)?, base_of(key)) else {
+        return Ok(());
+    };
     overlay.delete(Space::K2v, entry(LOG, &[base, &old]));
-    overlay.delete(Space::K2v, at);
+    overlay.delete(Space::K2v, position_key);
     let forgotten = entry(COLLECTED, &[base]);
     let before = overlay.get(Space::K2v, &forgotten)?;
     if before.is_none_or(|before| before < old) {

@@ -20,12 +20,12 @@ use crate::meta::{Space, View};
 use keys::totals_of;
 use std::collections::BTreeMap;
 
-/// Updates the bucket's totals and the index after the counters of `base` changed by `by`.
-pub(crate) fn counted(overlay: &mut Overlay<'_>, base: &[u8], by: Counts) -> Result<(), TablesError> {
+/// Updates the bucket's totals and the index after the counters of `base` changed by `delta`.
+pub(crate) fn counted(overlay: &mut Overlay<'_>, base: &[u8], delta: Counts) -> Result<(), TablesError> {
     if let Some(totals) = totals_of(base) {
-        counters::change(overlay, &totals, by)?;
+        counters::change(overlay, &totals, delta)?;
     }
-    if by.items == 0 { Ok(()) } else { index(overlay, base) }
+    if delta.items == 0 { Ok(()) } else { index(overlay, base) }
 }
 
 /// Updates the index entry of `base` to match its item count.

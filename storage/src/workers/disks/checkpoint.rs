@@ -41,9 +41,9 @@ pub async fn advance(node: &Node, remove_all: bool) -> Result<(), RpcError> {
     if update.advance.is_empty() && update.remove.is_empty() {
         return Ok(());
     }
-    let moved = commit_update(node, &update).await;
-    node.blocks.checkpoints.finish_update(update, moved.is_ok());
-    moved
+    let committed = commit_update(node, &update).await;
+    node.blocks.checkpoints.finish_update(update, committed.is_ok());
+    committed
 }
 
 async fn commit_update(node: &Node, update: &CheckpointUpdate) -> Result<(), RpcError> {
@@ -77,8 +77,8 @@ pub(crate) async fn replay_all(node: &Arc<Node>, records: Vec<StoredRedo>) -> Re
     if !records.is_empty() {
         tracing::info!(records = records.len(), "replaying write-ahead records");
     }
-    let mut carried = stream::iter(records).map(|stored| replay_one(node, stored)).buffer_unordered(PARALLEL);
-    while let Some(done) = carried.next().await {
+    let mut replays = stream::iter(records).map(|stored| replay_one(node, stored)).buffer_unordered(PARALLEL);
+    while let Some(done) = replays.next().await {
         done?;
     }
     staged_rows::recover(node).await
@@ -92,7 +92,7 @@ async fn replay_one(node: &Node, StoredRedo { block, location, redo }: StoredRed
             return Ok(());
         }
     };
-    let _alone = node.blocks.locks.of(&block).write().await;
+    let _guard = node.blocks.locks.of(&block).write().await;
     let known = node.blocks.locate(block).await?.is_some_and(|at| node.blocks.store.is_readable(&at));
     let mut entries = if known { Batch::new() } else { index_entry(block, &location) };
     if let Some(staged) = staged {

@@ -49,7 +49,7 @@ pub struct Compaction {
     /// Segments that could not be compacted, and until when they are skipped.
     skipped: Mutex<BTreeMap<(DiskId, u32), Duration>>,
     /// The segment in progress. Each step copies one batch; a restart starts it over.
-    begun: Mutex<Option<SegmentProgress>>,
+    in_progress: Mutex<Option<SegmentProgress>>,
 }
 
 /// Requests a round over every segment with dead bytes, however few.
@@ -92,8 +92,8 @@ impl Worker<Background> for Compaction {
         if node.rows.plane().is_err() || !node.blocks.store.is_counted() {
             return Ok(Next::After(IDLE_INTERVAL));
         }
-        let begun = self.begun.lock().take();
-        if let Some(chosen) = begun {
+        let in_progress = self.in_progress.lock().take();
+        if let Some(chosen) = in_progress {
             return self.advance(background, chosen, report).await;
         }
         let now_ms = node.env.wall_millis();
@@ -101,9 +101,9 @@ impl Worker<Background> for Compaction {
         if round.began_ms.is_none() && round.is_due(now_ms) {
             round = background.block_work.begin_round(node, NAME, now_ms, |_| {}).await?;
         }
-        let asked = round.began_ms.is_some();
-        let Some(chosen) = self.choose(background, asked).await else {
-            if asked {
+        let is_requested = round.began_ms.is_some();
+        let Some(chosen) = self.choose(background, is_requested).await else {
+            if is_requested {
                 let finish = |round: &mut Round| round.finish(now_ms);
                 background.block_work.advance_round(node, NAME, round.number, finish).await?;
             }
@@ -125,12 +125,12 @@ impl Compaction {
             // Skip this segment, so that it does not block the others.
             self.skipped.lock().insert(segment, background.node.env.now() + SKIP_TIME);
         })?;
-        *self.begun.lock() = rest;
+        *self.in_progress.lock() = rest;
         Ok(Next::Again)
     }
 
     /// The eligible segment with the highest percentage of dead bytes.
-    async fn choose(&self, background: &Arc<Background>, asked: bool) -> Option<SegmentProgress> {
+    async fn choose(&self, background: &Arc<Background>, is_requested: bool) -> Option<SegmentProgress> {
         let node = &background.node;
         let now = node.env.now();
         self.skipped.lock().retain(|_, until| *until > now);
@@ -140,7 +140,7 @@ impl Compaction {
             let Ok(Ok(appending)) = appending else { continue };
             disks.push(Candidates { disk, appending, segments: node.blocks.store.segments(disk.disk) });
         }
-        self.best(background, &disks, asked)?;
+        self.best(background, &disks, is_requested)?;
         // A record looks dead until its index entry is committed. So the file sizes from before this wait are compared with the live
         // counts from after it. If the wait fails, closing the segment reports that.
         let _ = wait_for_puts(node).await;
@@ -151,28 +151,35 @@ impl Compaction {
             };
             *segments = segments.iter().filter_map(update).collect();
         }
-        self.best(background, &disks, asked)
+        self.best(background, &disks, is_requested)
     }
 
-    fn best(&self, background: &Background, disks: &[Candidates], asked: bool) -> Option<SegmentProgress> {
-        let least = if asked { 0 } else { u64::from(background.settings.compact_dead_percent.max(1)) };
+    fn best(
+        &self,
+        background: &Background,
+        disks: &[Candidates],
+        is_requested: bool,
+    ) -> Option<SegmentProgress> {
+        let min_percent =
+            if is_requested { 0 } else { u64::from(background.settings.compact_dead_percent.max(1)) };
         let mut best: Option<(u64, DiskId, u32)> = None;
         for Candidates { disk, appending, segments } in disks {
-            let least = if disk.is_low_on_space { least.min(LOW_SPACE_PERCENT) } else { least };
+            let min_percent =
+                if disk.is_low_on_space { min_percent.min(LOW_SPACE_PERCENT) } else { min_percent };
             for (&segment, usage) in segments {
                 let dead = usage.dead_bytes();
-                let share = dead * 100 / usage.file_bytes.max(1);
+                let dead_percent = dead * 100 / usage.file_bytes.max(1);
                 let all_dead = usage.live_blocks == 0;
                 let open = *appending == Some(segment);
-                let worth = match (open, asked) {
+                let is_worthwhile = match (open, is_requested) {
                     (true, false) => dead >= MIN_DEAD_BYTES || (all_dead && dead > HEADER_BYTES),
                     (true, true) => dead > HEADER_BYTES,
                     (false, _) => dead > HEADER_BYTES || all_dead,
                 };
                 let skipped = self.skipped.lock().contains_key(&(disk.disk, segment));
-                let better = best.as_ref().is_none_or(|(most, ..)| share > *most);
-                if worth && share >= least && !skipped && better {
-                    best = Some((share, disk.disk, segment));
+                let better = best.as_ref().is_none_or(|(best_percent, ..)| dead_percent > *best_percent);
+                if is_worthwhile && dead_percent >= min_percent && !skipped && better {
+                    best = Some((dead_percent, disk.disk, segment));
                 }
             }
         }

@@ -52,7 +52,7 @@ async fn revive(background: &Background) {
     }
     let Ok(stats) = node.blocks.store.stats().await else { return };
     let engine = engine.clone();
-    if let Ok(Err(error)) = node.env.run_blocking(move || data_disks::keep(&*engine, &stats)).await {
+    if let Ok(Err(error)) = node.env.run_blocking(move || data_disks::record_paths(&*engine, &stats)).await {
         tracing::error!(%error, "cannot record the paths of the data disks");
     }
     background.workers.wake(BLOCK_SCAN);

@@ -44,8 +44,8 @@ impl Worker<Background> for MetadataCompaction {
         let waiting =
             |name| background.workers.get(name).and_then(|slot| slot.report.status().queue).unwrap_or(0);
         let is_removing = waiting(tombstones::NAME) + waiting(PARTITION_DROP) > 0;
-        let is_asked = background.compaction_requested.swap(false, Ordering::Relaxed);
-        if is_asked && node.control.cluster.key_state().is_encrypted() {
+        let is_requested = background.compaction_requested.swap(false, Ordering::Relaxed);
+        if is_requested && node.control.cluster.key_state().is_encrypted() {
             if !node.rows.metadata_space.has_free_space(2 * JOURNAL_PADDING) {
                 return Err(WorkerError::Other(
                     "metadata_dir has too little free space to replace its journal; free some space".into(),
@@ -54,11 +54,11 @@ impl Worker<Background> for MetadataCompaction {
             reading(node, move |node| Ok(node.rows.engine.replace_journal()?)).await?;
         }
         let spaces = node.rows.engine.stats().spaces;
-        for stats in spaces.into_iter().filter(|stats| is_asked || should_compact(stats, is_removing)) {
+        for stats in spaces.into_iter().filter(|stats| is_requested || should_compact(stats, is_removing)) {
             // The whole keyspace is rewritten before the old files are deleted.
             if !node.rows.metadata_space.has_free_space(stats.bytes) {
                 let known = SpaceStats { unexamined_bytes: stats.dead_bytes, ..stats };
-                if !is_asked && !should_compact(&known, is_removing) {
+                if !is_requested && !should_compact(&known, is_removing) {
                     // The keyspace may only have grown, so this is not an error.
                     continue;
                 }

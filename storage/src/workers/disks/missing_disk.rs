@@ -35,8 +35,8 @@ pub(crate) async fn mark_all_lost(node: &Arc<Node>, incarnation: u64) -> Result<
 
 /// Stops waiting for missing disks, because their records were replayed, the metadata is distrusted, or an operator accepted it.
 pub(crate) async fn stop_waiting(node: &Arc<Node>) -> Result<(), WorkerError> {
-    let Some(late) = node.control.pending_replay.load_full() else { return Ok(()) };
-    forget(node, late.iter().map(|checkpoint| checkpoint.disk).collect()).await?;
+    let Some(pending) = node.control.pending_replay.load_full() else { return Ok(()) };
+    forget(node, pending.iter().map(|checkpoint| checkpoint.disk).collect()).await?;
     node.control.pending_replay.store(None);
     Ok(())
 }
@@ -49,8 +49,8 @@ async fn forget(node: &Arc<Node>, disks: Vec<DiskId>) -> Result<(), WorkerError>
 pub(crate) async fn catch_up(background: &Background, returned: &[ReturnedDisk]) -> Result<(), WorkerError> {
     let node = &background.node;
     for disk in returned {
-        let Some(late) = node.control.pending_replay.load_full() else { return Ok(()) };
-        let Some(checkpoint) = late.iter().find(|checkpoint| checkpoint.disk == disk.id()).copied() else {
+        let Some(pending) = node.control.pending_replay.load_full() else { return Ok(()) };
+        let Some(checkpoint) = pending.iter().find(|checkpoint| checkpoint.disk == disk.id()).copied() else {
             continue;
         };
         let from = disk.clone();
@@ -70,7 +70,7 @@ pub(crate) async fn catch_up(background: &Background, returned: &[ReturnedDisk])
         if node.control.cluster.layout().epoch != epoch {
             return Err(CommitError::StaleEpoch.into());
         }
-        let others: Vec<_> = late.iter().filter(|other| other.disk != checkpoint.disk).copied().collect();
+        let others: Vec<_> = pending.iter().filter(|other| other.disk != checkpoint.disk).copied().collect();
         if others.is_empty() {
             stop_waiting(node).await?;
             tracing::info!(

@@ -216,20 +216,21 @@ async fn fence(node: &Node, row: &ObjectRow) -> bool {
         return false;
     }
     let request = PrepareRow { row: staged::read_of(row), ballot, wanted: Wanted::Anything };
-    let ask = |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), PEER_DEADLINE);
+    let query_peer =
+        |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), PEER_DEADLINE);
     let is_older =
         |stored: &[u8]| codec::decode::<ObjectRow>(stored).is_ok_and(|stored| stored.stamp < row.stamp);
-    futures::future::try_join_all(others.iter().map(ask)).await.is_ok_and(|answers| {
-        answers.iter().all(|(answer, _)| {
-            matches!(answer.reply, Prepared::Promised { .. })
-                && answer.row.as_ref().is_none_or(|stored| is_older(stored))
+    futures::future::try_join_all(others.iter().map(query_peer)).await.is_ok_and(|responses| {
+        responses.iter().all(|(response, _)| {
+            matches!(response.reply, Prepared::Promised { .. })
+                && response.row.as_ref().is_none_or(|stored| is_older(stored))
         })
     })
 }
 
-fn other_replicas(node: &Node, place: &Hash) -> Vec<NodeId> {
+fn other_replicas(node: &Node, placement: &Hash) -> Vec<NodeId> {
     let layout = node.control.cluster.layout();
-    let mut others = layout.write_sets(layout.partition_of(place)).unwrap_or_default().concat();
+    let mut others = layout.write_sets(layout.partition_of(placement)).unwrap_or_default().concat();
     others.retain(|other| *other != node.id);
     others
 }
@@ -304,9 +305,10 @@ async fn is_only_here(node: &Node, block: Hash) -> bool {
     let cluster = &node.control.cluster;
     let (layout, others) = (cluster.layout(), other_replicas(node, &place_of_block(&block)));
     let request = HaveBlocks { blocks: vec![block] };
-    let ask = |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), CALL_DEADLINE);
-    let answers = futures::future::try_join_all(others.iter().map(ask)).await.unwrap_or_default();
-    !answers.is_empty() && answers.iter().all(|(reply, _)| reply.shares() == [Share::Nothing])
+    let query_peer =
+        |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), CALL_DEADLINE);
+    let responses = futures::future::try_join_all(others.iter().map(query_peer)).await.unwrap_or_default();
+    !responses.is_empty() && responses.iter().all(|(reply, _)| reply.shares() == [Share::Nothing])
 }
 
 async fn own_copy(node: &Node, block: Hash, assume: Assume) -> Result<Option<Bytes>, RpcError> {

@@ -153,16 +153,16 @@ impl Pass {
         self.next = page.next;
         self.blocks += page.blocks;
         self.bytes += page.bytes;
-        let ask = |peer: NodeId, asked: Vec<&Candidate>| {
-            let message = HaveBlocks { blocks: asked.iter().map(|candidate| candidate.block).collect() };
+        let query_peer = |peer: NodeId, queried: Vec<&Candidate>| {
+            let message = HaveBlocks { blocks: queried.iter().map(|candidate| candidate.block).collect() };
             let needed: Vec<_> =
-                asked.iter().map(|candidate| layout.minimum_share(peer, candidate.partition)).collect();
+                queried.iter().map(|candidate| layout.minimum_share(peer, candidate.partition)).collect();
             async move {
                 let held = pull::ask(node, Source { peer, epoch: layout.epoch }, &message).await?.shares();
                 Ok(held.into_iter().zip(needed).map(|(held, needed)| held.covers(needed)).collect())
             }
         };
-        self.ready = self.agreed(node, layout, page.due, ask).await.into();
+        self.ready = self.confirmed_by_all(node, layout, page.due, query_peer).await.into();
         Ok(())
     }
 
@@ -182,15 +182,15 @@ impl Pass {
             bytes += u64::from(candidate.location.len);
             batch.push(candidate);
         }
-        let ask = |peer: NodeId, asked: Vec<&Candidate>| {
-            let blocks = asked.iter().map(|candidate| (candidate.block, candidate.references)).collect();
+        let query_peer = |peer: NodeId, queried: Vec<&Candidate>| {
+            let blocks = queried.iter().map(|candidate| (candidate.block, candidate.references)).collect();
             async move {
                 Ok(pull::ask(node, Source { peer, epoch: layout.epoch }, &ShowShares { blocks })
                     .await?
                     .confirmed)
             }
         };
-        let confirmed = self.agreed(node, layout, batch, ask).await;
+        let confirmed = self.confirmed_by_all(node, layout, batch, query_peer).await;
         let trims = stream::iter(confirmed).map(|candidate| async move {
             let Candidate { block, location, target, references, .. } = candidate;
             let trimmed =
@@ -217,33 +217,33 @@ impl Pass {
         pull::dequeue(node, finished).await
     }
 
-    /// The candidates that every other node of their partition confirms. `ask` returns one node's answers, in order.
-    async fn agreed<F: Future<Output = Result<Vec<bool>, WorkerError>>>(
+    /// The candidates that every other node of their partition confirms. `query_peer` returns one node's answers, in order.
+    async fn confirmed_by_all<F: Future<Output = Result<Vec<bool>, WorkerError>>>(
         &mut self,
         node: &Node,
         layout: &ActiveLayout,
         candidates: Vec<Candidate>,
-        ask: impl Fn(NodeId, Vec<&Candidate>) -> F,
+        query_peer: impl Fn(NodeId, Vec<&Candidate>) -> F,
     ) -> Vec<Candidate> {
-        let mut asked: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+        let mut queried: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
         for (at, candidate) in candidates.iter().enumerate() {
             let set = layout.current.nodes_of(candidate.partition).unwrap_or_default();
             for peer in set.into_iter().filter(|peer| *peer != node.id) {
-                asked.entry(peer).or_default().push(at);
+                queried.entry(peer).or_default().push(at);
             }
         }
-        let calls: Vec<F> = asked
+        let calls: Vec<F> = queried
             .iter()
-            .map(|(peer, which)| ask(*peer, which.iter().map(|at| &candidates[*at]).collect()))
+            .map(|(peer, indexes)| query_peer(*peer, indexes.iter().map(|at| &candidates[*at]).collect()))
             .collect();
         let mut refusals = vec![0; candidates.len()];
-        for ((peer, which), answers) in asked.into_iter().zip(join_all(calls).await) {
-            let answers = answers.unwrap_or_else(|error| {
+        for ((peer, indexes), responses) in queried.into_iter().zip(join_all(calls).await) {
+            let responses = responses.unwrap_or_else(|error| {
                 tracing::debug!(peer = %peer.short(), %error, "a node cannot confirm its shares");
                 Vec::new()
             });
-            for (position, at) in which.into_iter().enumerate() {
-                if answers.get(position) != Some(&true) {
+            for (position, at) in indexes.into_iter().enumerate() {
+                if responses.get(position) != Some(&true) {
                     refusals[at] += 1;
                     self.waits_for.insert(peer);
                 }

@@ -13,7 +13,7 @@
 //! "References of uncommitted versions".
 
 use super::drop_versions::record_error;
-use super::kept_versions::{fates, retained_key};
+use super::kept_versions::{liveness_of_all, retained_key};
 use super::queue_reader::{BatchLimits, QueueReader, Schedule};
 use super::references::{drop_manifests, drop_references, finish};
 use super::version_liveness::{Commit, Liveness, Subject, committed};
@@ -62,17 +62,17 @@ impl Worker<Background> for CheckRefs {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         let age = background.settings.uncommitted_age;
-        let turn = Schedule { delay: age, each: background.settings.takeover_delay };
+        let schedule = Schedule { delay: age, per_rank_delay: background.settings.takeover_delay };
         if node.control.cluster.layout().is_empty() {
-            return Ok(Next::After(turn.look()));
+            return Ok(Next::After(schedule.poll_interval()));
         }
         // Runs even while no timestamp can be trusted yet, so that future timestamps are corrected now, not `age` later.
         let mut reader = self.0.lock().await;
-        let eligible = reader.next(node, report, turn, STEP, |_| true).await?;
+        let eligible = reader.next(node, report, schedule, STEP, |_| true).await?;
         if background.clock_watch.time_since_jump(&node.env) >= age {
             check(background, report, eligible.entries).await?;
         }
-        Ok(if eligible.is_last { Next::After(turn.look()) } else { Next::Again })
+        Ok(if eligible.is_last { Next::After(schedule.poll_interval()) } else { Next::Again })
     }
 }
 
@@ -136,10 +136,10 @@ async fn fence(
     if doubtful.is_empty() {
         return Ok(());
     }
-    let (fates, failed) = fates(node, &doubtful).await?;
+    let (states, failed) = liveness_of_all(node, &doubtful).await?;
     record_error(node, report, failed);
-    for (subject, fate) in doubtful.into_iter().zip(fates) {
-        if fate != Liveness::Gone {
+    for (subject, liveness) in doubtful.into_iter().zip(states) {
+        if liveness != Liveness::Gone {
             commits.insert(subject, Commit::Unsettled);
         }
     }
@@ -189,23 +189,26 @@ async fn renewed(
     for group in groups.into_values() {
         for references in group.chunks(MAX_REFERENCES).map(<[_]>::to_vec) {
             calls.push(async move {
-                let place = place_of_block(&references[0].0);
-                let ask = ReadRenewals { references: references.clone() };
-                let replies = quorum::read(&node.control.cluster, place, ask).await;
+                let placement = place_of_block(&references[0].0);
+                let request = ReadRenewals { references: references.clone() };
+                let replies = quorum::read(&node.control.cluster, placement, request).await;
                 (references, replies.map_err(WorkerError::other))
             });
         }
     }
-    let answers: Vec<_> = stream::iter(calls).buffer_unordered(PARALLEL).collect().await;
-    let least = background.settings.uncommitted_age.as_millis();
-    let (mut young, mut unknown) = (BTreeMap::<VersionId, u64>::new(), BTreeSet::new());
-    for (references, replies) in answers {
+    let responses: Vec<_> = stream::iter(calls).buffer_unordered(PARALLEL).collect().await;
+    let min_age_ms = background.settings.uncommitted_age.as_millis();
+    let (mut recently_renewed, mut unknown) = (BTreeMap::<VersionId, u64>::new(), BTreeSet::new());
+    for (references, replies) in responses {
         match replies {
             Ok(replies) => {
                 for (index, (_, version)) in references.iter().enumerate() {
                     let ages = replies.iter().filter_map(|(_, reply)| *reply.ages_ms.get(index)?);
-                    if let Some(age) = ages.min().filter(|age| u128::from(*age) < least) {
-                        young.entry(*version).and_modify(|known| *known = age.min(*known)).or_insert(age);
+                    if let Some(age) = ages.min().filter(|age| u128::from(*age) < min_age_ms) {
+                        recently_renewed
+                            .entry(*version)
+                            .and_modify(|known| *known = age.min(*known))
+                            .or_insert(age);
                     }
                 }
             }
@@ -218,7 +221,7 @@ async fn renewed(
     let mut renewed = Vec::new();
     for reference in std::mem::take(abandoned) {
         let version = &reference.subject.version;
-        match young.get(version) {
+        match recently_renewed.get(version) {
             Some(age) => renewed.push((reference, *age)),
             None if unknown.contains(version) => {}
             None => abandoned.push(reference),

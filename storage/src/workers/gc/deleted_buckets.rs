@@ -31,9 +31,9 @@ pub(super) async fn sweep(node: &Arc<Node>, epoch: u64, key: Vec<u8>) -> Result<
     };
     let layout = node.control.cluster.layout();
     for shard in Shard::all(&bucket) {
-        let place = place_of(&shard.partition_key());
+        let placement = place_of(&shard.partition_key());
         // A late row may be on any one replica.
-        for replica in members(&layout, layout.partition_of(&place)) {
+        for replica in members(&layout, layout.partition_of(&placement)) {
             let mut next = Some(Vec::new());
             while let Some(from) = next {
                 let tombstones;
@@ -45,7 +45,7 @@ pub(super) async fn sweep(node: &Arc<Node>, epoch: u64, key: Vec<u8>) -> Result<
                     return Ok(false);
                 }
                 let count = tombstones.len();
-                write_merge(node, place, tombstones).await?;
+                write_merge(node, placement, tombstones).await?;
                 tracing::info!(bucket = %bucket.id, count, "deleted objects that arrived in a deleted bucket");
             }
         }

@@ -35,11 +35,12 @@ impl Worker<Background> for DropEvents {
 
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
-        let pause = Schedule { delay: background.settings.drop_delay, each: Duration::ZERO }.look();
+        let pause = Schedule { delay: background.settings.drop_delay, per_rank_delay: Duration::ZERO }
+            .poll_interval();
         if node.control.cluster.layout().is_empty() {
             return Ok(Next::After(pause));
         }
-        let at_once = Schedule { delay: Duration::ZERO, each: Duration::ZERO };
+        let at_once = Schedule { delay: Duration::ZERO, per_rank_delay: Duration::ZERO };
         let eligible = self.0.lock().await.next(node, report, at_once, ONE_FEED, |_| true).await?;
         for (key, entry) in eligible.entries {
             if let Work::DropEvents { partition_key, until } = &entry.work {

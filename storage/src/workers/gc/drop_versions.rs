@@ -5,7 +5,7 @@
 //! if it was completed, the object is on a write quorum. Every step is idempotent and can be interrupted. The safety argument is in
 //! `common/docs/garbage-collection.md`, "References of replaced versions".
 
-use super::kept_versions::fates;
+use super::kept_versions::liveness_of_all;
 use super::queue_reader::{BatchLimits, QueueReader, Schedule};
 use super::references::{drop_manifests, drop_references, finish, read_page};
 use super::replicas::{call_all, members};
@@ -70,10 +70,12 @@ impl Worker<Background> for DropVersions {
 
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
-        let turn =
-            Schedule { delay: background.settings.drop_delay, each: background.settings.takeover_delay };
+        let schedule = Schedule {
+            delay: background.settings.drop_delay,
+            per_rank_delay: background.settings.takeover_delay,
+        };
         if node.control.cluster.layout().is_empty() {
-            return Ok(Next::After(turn.look()));
+            return Ok(Next::After(schedule.poll_interval()));
         }
         let mut state = self.0.lock().await;
         // A running download reads the manifest as it goes, so it needs the same grace as the blocks.
@@ -81,18 +83,23 @@ impl Worker<Background> for DropVersions {
         let errors = report.status().errors;
         // Uploads first, because deleting their parts queues versions to drop.
         if !state.uploads_seen {
-            let eligible = state.uploads.next(node, &Report::default(), turn, STEP_UPLOADS, |_| true).await?;
+            let eligible =
+                state.uploads.next(node, &Report::default(), schedule, STEP_UPLOADS, |_| true).await?;
             state.uploads_seen = eligible.is_last;
             drop_uploads(node, report, eligible.entries).await?;
         }
-        let eligible = state.versions.next(node, report, turn, STEP, |_| true).await?;
+        let eligible = state.versions.next(node, report, schedule, STEP, |_| true).await?;
         drop_versions(node, report, eligible.entries).await?;
         state.failed |= report.status().errors > errors;
         if eligible.is_last && state.uploads_seen {
             state.uploads_seen = false;
             // Back off, because without a quorum an immediate retry would fail too.
             let failed = std::mem::take(&mut state.failed);
-            let wait = if failed { turn.delay.clamp(turn.look(), RETRY) } else { turn.look() };
+            let wait = if failed {
+                schedule.delay.clamp(schedule.poll_interval(), RETRY)
+            } else {
+                schedule.poll_interval()
+            };
             return Ok(Next::After(wait));
         }
         Ok(Next::Again)
@@ -125,11 +132,11 @@ async fn drop_versions(
         return Ok(());
     }
     let subjects: Vec<Subject> = queued.iter().map(|queued| queued.subject.clone()).collect();
-    let (fates, failed) = fates(node, &subjects).await?;
+    let (states, failed) = liveness_of_all(node, &subjects).await?;
     record_error(node, report, failed);
     let (mut gone, mut wanted) = (Vec::new(), Vec::new());
-    for (queued, fate) in queued.into_iter().zip(fates) {
-        match fate {
+    for (queued, liveness) in queued.into_iter().zip(states) {
+        match liveness {
             Liveness::Gone => gone.push(queued),
             // It is queued again when it is finally replaced.
             Liveness::Wanted => wanted.push((queued.key, queued.entry)),
@@ -210,10 +217,10 @@ impl Upload {
         if let Some(completed) = row.and_then(|row| row.completed) {
             self.replicate_object(node, completed).await?;
         }
-        let (place, to) = (Hash::of(&partition_key), sort_key::after_prefix(&sort_key));
+        let (placement, to) = (Hash::of(&partition_key), sort_key::after_prefix(&sort_key));
         let mut from = sort_key;
         loop {
-            let ask = ReadRange {
+            let request = ReadRange {
                 table: TableId::Part,
                 partition_key: partition_key.clone(),
                 from: from.clone(),
@@ -221,10 +228,10 @@ impl Upload {
                 limit: PART_PAGE,
                 omit: 0,
             };
-            let (rows, next) = read_page::<PartRow>(node, place, ask).await?;
+            let (rows, next) = read_page::<PartRow>(node, placement, request).await?;
             let deleted: Vec<RowBytes> = rows.iter().filter(|row| row.is_live()).map(tombstone).collect();
             if !deleted.is_empty() {
-                write_merge(node, place, deleted).await?;
+                write_merge(node, placement, deleted).await?;
             }
             match next {
                 Some(next) if next > from => from = next,
@@ -246,9 +253,9 @@ impl Upload {
         // The quorum lacks it: it is on another node, or was deleted and its tombstone collected. Ask all replicas.
         let layout = node.control.cluster.layout();
         let nodes = members(&layout, layout.partition_of_key(&partition_key));
-        let ask =
+        let request =
             ReadHeads { table: TableId::Object, partition_key, sort_keys: vec![ByteBuf::from(sort_key)] };
-        for reply in call_all(node, layout.epoch, &nodes, &ask).await? {
+        for reply in call_all(node, layout.epoch, &nodes, &request).await? {
             for bytes in reply.rows.iter().flatten() {
                 let row: ObjectRow = decode(bytes)?;
                 if row.stamp >= completed {

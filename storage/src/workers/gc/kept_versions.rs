@@ -23,28 +23,28 @@ const PARALLEL: usize = 16;
 /// After this many conflicts an object waits for the next pass, so that it cannot stall the collection of others.
 const MAX_ATTEMPTS: usize = 4;
 
-/// For versions that this node saw replaced or deleted: one fate each, in order, and the last error.
-pub(super) async fn fates(
+/// Returns the liveness of each replaced or deleted version, in order, and the last error.
+pub(super) async fn liveness_of_all(
     node: &Arc<Node>,
     subjects: &[Subject],
 ) -> Result<(Vec<Liveness>, Option<WorkerError>), WorkerError> {
     let plain: Vec<Subject> = subjects.iter().filter(|s| retained_key(s).is_none()).cloned().collect();
     let (plain, mut failed) = superseded(node, &plain).await?;
     let mut plain = plain.into_iter();
-    let mut fates = vec![Liveness::Unknown; subjects.len()];
+    let mut states = vec![Liveness::Unknown; subjects.len()];
     let mut objects: BTreeMap<(Vec<u8>, String), Vec<usize>> = BTreeMap::new();
     for (index, subject) in subjects.iter().enumerate() {
         match retained_key(subject) {
             Some(key) => objects.entry((subject.owner.partition_key(), key.into())).or_default().push(index),
-            None => fates[index] = plain.next().unwrap_or(Liveness::Unknown),
+            None => states[index] = plain.next().unwrap_or(Liveness::Unknown),
         }
     }
     // The versions of one object take turns, because concurrent writes of its row would only preempt each other.
     let objects = objects.into_iter().map(|((_, key), indexes)| async move {
         let mut decided = Vec::new();
         for index in indexes {
-            match fate(node, &subjects[index], &key).await {
-                Ok(fate) => decided.push((index, fate)),
+            match liveness(node, &subjects[index], &key).await {
+                Ok(liveness) => decided.push((index, liveness)),
                 Err(error) => return (decided, Some(error)),
             }
         }
@@ -52,24 +52,24 @@ pub(super) async fn fates(
     });
     let mut objects = stream::iter(objects.collect::<Vec<_>>()).buffer_unordered(PARALLEL);
     while let Some((decided, error)) = objects.next().await {
-        for (index, fate) in decided {
-            fates[index] = fate;
+        for (index, liveness) in decided {
+            states[index] = liveness;
         }
         failed = error.or(failed);
     }
-    Ok((fates, failed))
+    Ok((states, failed))
 }
 
 /// The object key, if the subject is a retained version.
 pub(super) fn retained_key(subject: &Subject) -> Option<&str> {
-    let is_kept = subject.owner.version(subject.version).slot().is_some();
+    let is_retained = subject.owner.version(subject.version).slot().is_some();
     match &subject.owner {
-        BlockOwner::Object { key, .. } | BlockOwner::Converted { key, .. } if is_kept => Some(key),
+        BlockOwner::Object { key, .. } | BlockOwner::Converted { key, .. } if is_retained => Some(key),
         _ => None,
     }
 }
 
-async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Liveness, WorkerError> {
+async fn liveness(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Liveness, WorkerError> {
     let (partition_key, (_, sort_key)) = (subject.owner.partition_key(), subject.owner.row(subject.version));
     let head = ReadRow { table: TableId::Object, partition_key, sort_key: ObjectRow::current_key(key) };
     let clock = HybridClock::new(node.env.clone());
@@ -79,26 +79,26 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Liveness
         if found != StepOutcome::Row {
             break;
         }
-        let kept = read_and_write_back(node, TableId::Object, &head.partition_key, &sort_key).await?;
-        let kept: Option<ObjectRow> =
-            kept.map(|row| codec::decode(&row)).transpose().map_err(WorkerError::other)?;
+        let version_row = read_and_write_back(node, TableId::Object, &head.partition_key, &sort_key).await?;
+        let version_row: Option<ObjectRow> =
+            version_row.map(|row| codec::decode(&row)).transpose().map_err(WorkerError::other)?;
         let current = match operation.row() {
             Some(CasRow::Object(row)) => Some(row.clone()),
             _ => None,
         };
-        let brought = current.as_ref().and_then(ObjectRow::kept).filter(|row| row.sort_key() == sort_key);
+        let derived_row = current.as_ref().and_then(ObjectRow::kept).filter(|row| row.sort_key() == sort_key);
         let id = |row: &ObjectRow| row.live().map(ObjectVersion::blocks_id);
-        let is_wanted = brought.as_ref().or(kept.as_ref()).and_then(id) == Some(subject.version);
-        let fate = if is_wanted { Liveness::Wanted } else { Liveness::Gone };
-        let Some(kept) = kept else {
+        let is_wanted = derived_row.as_ref().or(version_row.as_ref()).and_then(id) == Some(subject.version);
+        let liveness = if is_wanted { Liveness::Wanted } else { Liveness::Gone };
+        let Some(version_row) = version_row else {
             // The row's tombstone was collected, so every replica had it.
             operation.fail().await.map_err(WorkerError::other)?;
-            return Ok(fate);
+            return Ok(liveness);
         };
-        let is_settled = match (&brought, &current) {
-            (Some(row), _) => row.stamp == kept.stamp,
+        let is_settled = match (&derived_row, &current) {
+            (Some(row), _) => row.stamp == version_row.stamp,
             // The write that deleted the version is the object's newest.
-            (None, Some(row)) => is_wanted || row.stamp == kept.stamp,
+            (None, Some(row)) => is_wanted || row.stamp == version_row.stamp,
             (None, None) => is_wanted,
         };
         found = if is_settled {
@@ -106,14 +106,20 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Liveness
         } else {
             let stamp = operation.stamp();
             let state = current.map_or(ObjectState::Tombstone, |row| row.state);
-            let row = ObjectRow::current(kept.bucket, kept.shard, kept.key.clone(), stamp, state);
-            let along = brought.is_none().then_some(ObjectRow { stamp, ..kept });
+            let row = ObjectRow::current(
+                version_row.bucket,
+                version_row.shard,
+                version_row.key.clone(),
+                stamp,
+                state,
+            );
+            let companion = derived_row.is_none().then_some(ObjectRow { stamp, ..version_row });
             let bytes = |row: &ObjectRow| RowBytes { table: TableId::Object, bytes: codec::encode(row) };
-            let rows = std::iter::once(&row).chain(&along).map(bytes).collect();
+            let rows = std::iter::once(&row).chain(&companion).map(bytes).collect();
             operation.write(rows, Vec::new()).await.map_err(WorkerError::other)?
         };
         if let StepOutcome::Finished(_) = found {
-            return Ok(fate);
+            return Ok(liveness);
         }
     }
     Err(WorkerError::other("cannot garbage collect a version yet: its object is being written concurrently"))

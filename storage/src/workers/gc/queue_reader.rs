@@ -37,17 +37,17 @@ pub(super) struct Schedule {
     /// The delay on the first replica.
     pub(super) delay: Duration,
     /// The additional delay for each further replica.
-    pub(super) each: Duration,
+    pub(super) per_rank_delay: Duration,
 }
 
 impl Schedule {
     /// The delay on this node for work of `partition`; `None` if it is not a replica.
     fn of(self, layout: &ActiveLayout, me: NodeId, partition: Partition) -> Option<Duration> {
-        Some(self.delay + self.each * rank(layout, me, partition)?)
+        Some(self.delay + self.per_rank_delay * rank(layout, me, partition)?)
     }
 
     /// The poll interval of the queue.
-    pub(super) fn look(self) -> Duration {
+    pub(super) fn poll_interval(self) -> Duration {
         (self.delay / 8).clamp(POLL_INTERVAL_BOUNDS.0, POLL_INTERVAL_BOUNDS.1)
     }
 }
@@ -73,12 +73,12 @@ pub(super) struct BatchLimits {
     pub(super) bytes: usize,
 }
 
-fn look(
+fn read_page(
     view: &dyn View,
     kind: Kind,
     from: Option<Vec<u8>>,
     now_ms: u64,
-    ripe_after: &dyn Fn(Partition) -> Option<Duration>,
+    due_after: &dyn Fn(Partition) -> Option<Duration>,
     manifest_delay: Duration,
     limits: BatchLimits,
 ) -> Result<QueuePage, TablesError> {
@@ -101,7 +101,7 @@ fn look(
         let after = match known {
             Some((same, after)) if same == partition => after,
             _ => {
-                let after = ripe_after(Partition(partition));
+                let after = due_after(Partition(partition));
                 known = Some((partition, after));
                 after
             }
@@ -164,7 +164,7 @@ impl QueueReader {
         &mut self,
         node: &Arc<Node>,
         report: &Report,
-        turn: Schedule,
+        schedule: Schedule,
         limits: BatchLimits,
         choose: impl Fn(Partition) -> bool + Send + 'static,
     ) -> Result<DueEntries, WorkerError> {
@@ -174,9 +174,9 @@ impl QueueReader {
             let layout = node.control.cluster.layout();
             let after = |partition| {
                 let mine = node.control.is_member(partition) && choose(partition);
-                mine.then(|| turn.of(&layout, node.id, partition)).flatten()
+                mine.then(|| schedule.of(&layout, node.id, partition)).flatten()
             };
-            look(&*node.rows.engine.snapshot(), kind, from, now_ms, &after, manifest_delay, limits)
+            read_page(&*node.rows.engine.snapshot(), kind, from, now_ms, &after, manifest_delay, limits)
         })
         .await?;
         self.seen += seen.waiting + seen.eligible.len() as u64;
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_ripe_and_ours_is_read_and_a_pass_comes_to_its_end() {
+    fn a_pass_reads_only_due_entries_of_local_partitions() {
         let engine = MemoryDisk::new().open().unwrap();
         let far = 1_000_000_000;
         let batch = queued(&[(1, 1, 100), (1, 2, 900), (1, 3, far), (2, 4, 100), (3, 5, 100), (3, 6, 500)]);
@@ -249,7 +249,8 @@ mod tests {
         let (mut from, mut blocks, mut waiting, mut ahead, mut damaged) = (None, vec![], 0, 0, 0);
         for _ in 0..100 {
             let limits = BatchLimits { entries: 1, bytes: 1000 };
-            let seen = look(&engine, Kind::CheckBlock, from, 1000, &after, Duration::ZERO, limits).unwrap();
+            let seen =
+                read_page(&engine, Kind::CheckBlock, from, 1000, &after, Duration::ZERO, limits).unwrap();
             blocks.extend(seen.eligible.into_iter().map(|(_, entry)| entry.work));
             waiting += seen.waiting;
             ahead += seen.ahead.len();

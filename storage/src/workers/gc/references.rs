@@ -36,11 +36,11 @@ const MANIFEST_PAGE: u32 = 8;
 /// The timeout for notifying a replica of finished work.
 const NOTIFY_DEADLINE: Duration = Duration::from_secs(5);
 
-/// One write of references in one partition. `of` has the indexes of their versions in the caller's list.
+/// One write of references in one partition. `version_indexes` has the indexes of their versions in the caller's list.
 struct References {
-    place: Hash,
+    placement: Hash,
     rows: Vec<RowBytes>,
-    of: BTreeSet<usize>,
+    version_indexes: BTreeSet<usize>,
 }
 
 fn batches(partition_of: impl Fn(&Hash) -> u16, dropped: &[(Subject, Vec<Hash>)]) -> Vec<References> {
@@ -62,12 +62,12 @@ fn batches(partition_of: impl Fn(&Hash) -> u16, dropped: &[(Subject, Vec<Hash>)]
                 out.extend(batch.take().map(|(batch, _)| batch));
             }
             let empty = || {
-                let place = place_of_block(&block);
-                (References { place, rows: Vec::new(), of: BTreeSet::new() }, 0)
+                let placement = place_of_block(&block);
+                (References { placement, rows: Vec::new(), version_indexes: BTreeSet::new() }, 0)
             };
             let (batch, len) = batch.get_or_insert_with(empty);
             *len += bytes.len();
-            batch.of.insert(index);
+            batch.version_indexes.insert(index);
             batch.rows.push(RowBytes { table: TableId::BlockRef, bytes });
         }
         out.extend(batch.map(|(batch, _)| batch));
@@ -82,15 +82,15 @@ pub(super) async fn drop_references(
 ) -> Result<(Vec<bool>, Option<WorkerError>), WorkerError> {
     let tables = node.rows.plane()?.tables;
     let batches = batches(|block| tables.partition(block.as_bytes()), dropped);
-    let writes = batches.into_iter().map(|References { place, rows, of }| async move {
-        let done = write_merge(node, place, rows).await;
-        (of, done)
+    let writes = batches.into_iter().map(|References { placement, rows, version_indexes }| async move {
+        let done = write_merge(node, placement, rows).await;
+        (version_indexes, done)
     });
     let writes: Vec<_> = stream::iter(writes.collect::<Vec<_>>()).buffer_unordered(PARALLEL).collect().await;
     let (mut done, mut failed) = (vec![true; dropped.len()], None);
-    for (of, result) in writes {
+    for (version_indexes, result) in writes {
         if let Err(error) = result {
-            for index in of {
+            for index in version_indexes {
                 done[index] = false;
             }
             failed = Some(error);
@@ -102,10 +102,10 @@ pub(super) async fn drop_references(
 /// Deletes a version's manifest rows and the references to the blocks that they list.
 pub(super) async fn drop_manifests(node: &Arc<Node>, subject: &Subject) -> Result<(), WorkerError> {
     let partition_key = subject.version.as_bytes().to_vec();
-    let place = Hash::of(&partition_key);
+    let placement = Hash::of(&partition_key);
     let mut from = Vec::new();
     loop {
-        let ask = ReadRange {
+        let request = ReadRange {
             table: TableId::Manifest,
             partition_key: partition_key.clone(),
             from: from.clone(),
@@ -113,7 +113,7 @@ pub(super) async fn drop_manifests(node: &Arc<Node>, subject: &Subject) -> Resul
             limit: MANIFEST_PAGE,
             omit: 0,
         };
-        let (rows, next) = read_page::<ManifestRow>(node, place, ask).await?;
+        let (rows, next) = read_page::<ManifestRow>(node, placement, request).await?;
         let live: Vec<ManifestRow> = rows.into_iter().filter(Row::is_live).collect();
         let blocks: Vec<Hash> = live.iter().flat_map(|row| &row.blocks).map(|entry| entry.hash).collect();
         let (_, failed) = drop_references(node, &[(subject.clone(), blocks)]).await?;
@@ -125,7 +125,7 @@ pub(super) async fn drop_manifests(node: &Arc<Node>, subject: &Subject) -> Resul
                 let row = ManifestRow { blocks: Vec::new(), deleted: true, ..row.clone() };
                 RowBytes { table: TableId::Manifest, bytes: codec::encode(&row) }
             });
-            write_merge(node, place, deleted.collect()).await?;
+            write_merge(node, placement, deleted.collect()).await?;
         }
         match next {
             Some(next) if next > from => from = next,
@@ -137,10 +137,11 @@ pub(super) async fn drop_manifests(node: &Arc<Node>, subject: &Subject) -> Resul
 /// A page of rows merged from a read quorum, in order, and the start of the next page.
 pub(super) async fn read_page<R: Row>(
     node: &Arc<Node>,
-    place: Hash,
-    ask: ReadRange,
+    placement: Hash,
+    request: ReadRange,
 ) -> Result<(Vec<R>, Option<Vec<u8>>), WorkerError> {
-    let replies = quorum::read(&node.control.cluster, place, ask).await.map_err(WorkerError::other)?;
+    let replies =
+        quorum::read(&node.control.cluster, placement, request).await.map_err(WorkerError::other)?;
     let next = replies.iter().filter_map(|(_, reply)| reply.next.as_ref()).min().map(|next| next.to_vec());
     let mut rows: BTreeMap<Vec<u8>, R> = BTreeMap::new();
     for bytes in replies.iter().flat_map(|(_, reply)| &reply.rows) {
@@ -161,21 +162,21 @@ pub(super) async fn finish(node: &Arc<Node>, finished: Vec<(Bytes, Entry)>) -> R
         return Ok(());
     }
     let layout = node.control.cluster.layout();
-    let mut tell: BTreeMap<NodeId, Vec<ByteBuf>> = BTreeMap::new();
+    let mut keys_by_peer: BTreeMap<NodeId, Vec<ByteBuf>> = BTreeMap::new();
     for (key, _) in &finished {
         let Some(partition) = queue::partition_of(key) else { continue };
         for member in members(&layout, Partition(partition)).into_iter().filter(|id| *id != node.id) {
-            tell.entry(member).or_default().push(ByteBuf::from(key.to_vec()));
+            keys_by_peer.entry(member).or_default().push(ByteBuf::from(key.to_vec()));
         }
     }
     node.rows.plane()?.commit.submit(Job::done(finished)).await?;
-    for (member, keys) in tell {
+    for (member, keys) in keys_by_peer {
         let this = node.clone();
         node.env.spawn("work done", async move {
             for keys in keys.chunks(MAX_WORK_DONE) {
                 let done = WorkDone { keys: keys.to_vec() };
-                let told = this.control.cluster.call(member, &done, Body::empty(), NOTIFY_DEADLINE).await;
-                if let Err(error) = told {
+                let result = this.control.cluster.call(member, &done, Body::empty(), NOTIFY_DEADLINE).await;
+                if let Err(error) = result {
                     // The replica then only repeats the work.
                     tracing::debug!(node = %member.short(), %error, "cannot notify a replica of finished work");
                     return;
@@ -200,8 +201,8 @@ mod tests {
         let dropped: Vec<_> = (0..1500).map(|n| (subject(n), vec![block(1), block(2), block(1)])).collect();
         let batches = batches(|block| u16::from(block.0[0]), &dropped);
         assert_eq!(batches.iter().map(|b| b.rows.len()).collect::<Vec<_>>(), [1000, 500, 1000, 500]);
-        assert_eq!(batches[1].of, (1000..1500).collect());
-        assert_eq!(batches[2].place, place_of_block(&block(2)));
+        assert_eq!(batches[1].version_indexes, (1000..1500).collect());
+        assert_eq!(batches[2].placement, place_of_block(&block(2)));
         let row: BlockRefRow = codec::decode(&batches[0].rows[3].bytes).unwrap();
         assert_eq!((row.block, row.version, row.created_ms, row.deleted), (block(1), subject_id(3), 0, true));
     }

@@ -15,7 +15,7 @@ pub(super) fn rank(layout: &ActiveLayout, node: NodeId, partition: Partition) ->
     let current = layout.current.nodes_of(partition).unwrap_or_default();
     let old = layout.old.as_ref().and_then(|old| old.nodes_of(partition).ok()).unwrap_or_default();
     let leaving = old.iter().filter(|id| !current.contains(id));
-    current.iter().chain(leaving).position(|id| *id == node).map(|place| place as u32)
+    current.iter().chain(leaving).position(|id| *id == node).map(|index| index as u32)
 }
 
 /// Every node that takes writes of a partition, each once; empty without a layout.
@@ -40,8 +40,8 @@ pub(super) async fn call_all<M: Message>(
     });
     let mut replies = Vec::with_capacity(nodes.len());
     let mut failed = None;
-    for answer in join_all(calls).await {
-        match answer {
+    for response in join_all(calls).await {
+        match response {
             Ok(reply) => replies.push(reply),
             Err(error) => {
                 if let RpcError::StaleEpoch { layout } = &error {

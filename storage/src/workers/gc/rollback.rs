@@ -24,11 +24,15 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECTING_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Records what a peer knows. If that shows a rollback of this node, it stops serving, and the result is an error.
-pub(crate) async fn merge(node: &Node, told: &BTreeMap<NodeId, u64>, advance: bool) -> Result<(), RpcError> {
+pub(crate) async fn merge(
+    node: &Node,
+    peer_rounds: &BTreeMap<NodeId, u64>,
+    advance: bool,
+) -> Result<(), RpcError> {
     let layout = node.control.cluster.layout();
-    let members = told.iter().filter(|(id, _)| **id == node.id || layout.has_role(**id));
-    let told = members.map(|(id, round)| (*id, *round)).collect();
-    if node.control.layout_store.merge_rounds(&told, advance).await? {
+    let members = peer_rounds.iter().filter(|(id, _)| **id == node.id || layout.has_role(**id));
+    let peer_rounds = members.map(|(id, round)| (*id, *round)).collect();
+    if node.control.layout_store.merge_rounds(&peer_rounds, advance).await? {
         return Ok(());
     }
     node.control.membership.record_rollback();
@@ -38,13 +42,13 @@ pub(crate) async fn merge(node: &Node, told: &BTreeMap<NodeId, u64>, advance: bo
 async fn exchange(
     node: &Node,
     peer: NodeId,
-    about: &BTreeSet<NodeId>,
+    nodes: &BTreeSet<NodeId>,
     advance: bool,
 ) -> Result<(), RpcError> {
-    let rounds = node.control.layout_store.rounds(about.iter().copied()).await;
+    let rounds = node.control.layout_store.rounds(nodes.iter().copied()).await;
     let request = ExchangeRounds { rounds, advance };
     match node.control.cluster.call(peer, &request, Body::empty(), CALL_DEADLINE).await {
-        Ok((told, _)) => merge(node, &told, false).await,
+        Ok((peer_rounds, _)) => merge(node, &peer_rounds, false).await,
         // Release 0.3 keeps no rounds.
         Err(RpcError::Remote { code: RemoteCode::Unsupported, .. }) => Ok(()),
         Err(error) => Err(error),
@@ -65,14 +69,14 @@ pub(crate) async fn check_all_partitions(node: &Node) -> bool {
         .filter_map(|partition| layout.read_layout().nodes_of(partition).ok())
         .filter(|set| set.len() > 1)
         .collect();
-    let ask = |peer: NodeId| async move {
+    let query_peer = |peer: NodeId| async move {
         while check(node, peer).await.is_err() && control.membership.newer_incarnation().is_none() {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         peer
     };
     let peers: BTreeSet<NodeId> = unchecked.iter().flatten().copied().filter(|id| *id != node.id).collect();
-    let mut answers: FuturesUnordered<_> = peers.into_iter().map(ask).collect();
+    let mut responses: FuturesUnordered<_> = peers.into_iter().map(query_peer).collect();
     let (pool, began) = (control.cluster.pool(), node.env.now());
     let may_answer = |peer: &NodeId| {
         *peer != node.id && (pool.dial_error(*peer).is_none() || pool.peer_stats(*peer).connected)
@@ -85,7 +89,7 @@ pub(crate) async fn check_all_partitions(node: &Node) -> bool {
             return false;
         }
         let pause = UNREACHABLE_TIMEOUT.saturating_sub(waited).max(RETRY_INTERVAL);
-        if let Ok(Some(peer)) = tokio::time::timeout(pause, answers.next()).await {
+        if let Ok(Some(peer)) = tokio::time::timeout(pause, responses.next()).await {
             unchecked.retain(|set| !set.contains(&peer));
         }
     }

@@ -71,7 +71,7 @@ struct State {
     /// Partitions in backoff: until when, and their consecutive failures.
     backoff: BTreeMap<Partition, (Duration, u32)>,
     /// The unreachable nodes that blocked a partition.
-    missed: BTreeSet<NodeId>,
+    unreachable_nodes: BTreeSet<NodeId>,
 }
 
 impl State {
@@ -125,16 +125,17 @@ impl Worker<Background> for Tombstones {
         let node = &background.node;
         let (delay, settle) = (background.settings.tombstone_delay, background.settings.tombstone_settle);
         // Each later replica leaves the earlier ones time for both confirmations.
-        let turn = Schedule { delay, each: background.settings.takeover_delay + 2 * settle };
-        let look = turn.look().min(Schedule { delay: settle, each: settle }.look());
+        let schedule = Schedule { delay, per_rank_delay: background.settings.takeover_delay + 2 * settle };
+        let poll_interval =
+            schedule.poll_interval().min(Schedule { delay: settle, per_rank_delay: settle }.poll_interval());
         if node.control.cluster.layout().is_empty() {
-            return Ok(Next::After(look));
+            return Ok(Next::After(poll_interval));
         }
         self.confirm_again(node, report).await?;
         let mut reader = self.reader.lock().await;
         let is_last = if self.state.lock().known.len() < MAX_WAITING {
             let backoff = self.backoff(node.env.now());
-            let eligible = reader.next(node, report, turn, STEP, move |p| !backoff.contains(&p)).await?;
+            let eligible = reader.next(node, report, schedule, STEP, move |p| !backoff.contains(&p)).await?;
             self.confirm_first(background, report, eligible.entries).await?;
             eligible.is_last
         } else {
@@ -147,7 +148,7 @@ impl Worker<Background> for Tombstones {
         let due = self.state.lock().waiting.front().map(|batch| batch.due.saturating_sub(node.env.now()));
         match due {
             Some(due) if due.is_zero() => Ok(Next::Again),
-            due => Ok(Next::After(due.unwrap_or(look).min(look))),
+            due => Ok(Next::After(due.unwrap_or(poll_interval).min(poll_interval))),
         }
     }
 }
@@ -161,11 +162,13 @@ impl Tombstones {
 
     fn report_status(&self, report: &Report) {
         let mut state = self.state.lock();
-        let missed = std::mem::take(&mut state.missed);
-        if !missed.is_empty() {
-            let who: Vec<String> = missed.iter().map(NodeId::short).collect();
-            report
-                .notes(vec![format!("tombstone collection is waiting: no response from {}", who.join(", "))]);
+        let unreachable_nodes = std::mem::take(&mut state.unreachable_nodes);
+        if !unreachable_nodes.is_empty() {
+            let names: Vec<String> = unreachable_nodes.iter().map(NodeId::short).collect();
+            report.notes(vec![format!(
+                "tombstone collection is waiting: no response from {}",
+                names.join(", ")
+            )]);
         } else if state.backoff.is_empty() {
             report.notes(Vec::new());
         }
@@ -186,18 +189,18 @@ impl Tombstones {
         if new.is_empty() {
             return Ok(());
         }
-        let (found, idle) = look_up(background, new).await?;
-        pull::dequeue(node, idle).await?;
-        let asked = batches(found).into_iter().map(|(table, partition, tombstones)| async move {
+        let (found, obsolete) = look_up(background, new).await?;
+        pull::dequeue(node, obsolete).await?;
+        let confirmations = batches(found).into_iter().map(|(table, partition, tombstones)| async move {
             let epoch = node.control.cluster.layout().epoch;
             let batch = Batch { table, partition, epoch, due: Duration::ZERO, tombstones };
             self.held_by_all(node, report, batch).await
         });
-        let asked: Vec<_> =
-            stream::iter(asked.collect::<Vec<_>>()).buffer_unordered(PARALLEL).collect().await;
+        let confirmations: Vec<_> =
+            stream::iter(confirmations.collect::<Vec<_>>()).buffer_unordered(PARALLEL).collect().await;
         let due = node.env.now() + background.settings.tombstone_settle;
         let mut state = self.state.lock();
-        for batch in asked.into_iter().flatten() {
+        for batch in confirmations.into_iter().flatten() {
             let keys: Vec<Bytes> = batch.tombstones.iter().map(|t| t.queued.0.clone()).collect();
             state.known.extend(keys);
             state.waiting.push_back(Batch { due, ..batch });
@@ -221,8 +224,8 @@ impl Tombstones {
         // After an epoch change, the nodes that confirmed may no longer be the replicas.
         let layout = node.control.cluster.layout();
         let current = due.into_iter().filter(|batch| batch.epoch == layout.epoch);
-        let asked: Vec<_> = current.map(|batch| self.held_by_all(node, report, batch)).collect();
-        let held: Vec<Batch> = futures::future::join_all(asked).await.into_iter().flatten().collect();
+        let confirmations: Vec<_> = current.map(|batch| self.held_by_all(node, report, batch)).collect();
+        let held: Vec<Batch> = futures::future::join_all(confirmations).await.into_iter().flatten().collect();
         let replicas = held.iter().flat_map(|batch| members(&layout, batch.partition)).collect();
         if let Err(error) = rollback::advance(node, &replicas).await {
             for batch in &held {
@@ -244,12 +247,12 @@ impl Tombstones {
         let layout = node.control.cluster.layout();
         let nodes = members(&layout, batch.partition);
         let pool = node.control.cluster.pool();
-        let missed: Vec<NodeId> =
+        let unreachable_nodes: Vec<NodeId> =
             nodes.iter().copied().filter(|id| !pool.peer_stats(*id).connected).collect();
-        if layout.epoch != batch.epoch || nodes.is_empty() || !missed.is_empty() {
+        if layout.epoch != batch.epoch || nodes.is_empty() || !unreachable_nodes.is_empty() {
             let mut state = self.state.lock();
             state.backoff(batch.partition, now);
-            state.missed.extend(missed);
+            state.unreachable_nodes.extend(unreachable_nodes);
             return None;
         }
         let (table, partition) = (batch.table, batch.partition);
@@ -258,8 +261,8 @@ impl Tombstones {
         if rows.is_empty() {
             return None;
         }
-        let ask = HoldTombstones { table, partition, rows };
-        let replies = call_all(node, batch.epoch, &nodes, &ask).await;
+        let request = HoldTombstones { table, partition, rows };
+        let replies = call_all(node, batch.epoch, &nodes, &request).await;
         let mut state = self.state.lock();
         let replies = match replies {
             Ok(replies) => replies,
@@ -342,19 +345,19 @@ async fn look_up(
     let k2v_delay = background.settings.k2v_tombstone_delay.as_millis();
     pull::reading(node, move |node| {
         let view = node.rows.engine.snapshot();
-        let (mut found, mut idle) = (BTreeMap::<_, Vec<Tombstone>>::new(), Vec::new());
+        let (mut found, mut obsolete) = (BTreeMap::<_, Vec<Tombstone>>::new(), Vec::new());
         for queued in entries {
             let Work::Collect { table, key } = queued.1.work.clone() else { continue };
             let value = view.get(Space::Table(table), &key)?;
             let stored = value.map(|value| Stored::parse(table, &key, &value)).transpose()?;
             let partition = key.first_chunk::<2>().map(|p| Partition(u16::from_be_bytes(*p)));
             let (Some(stored), Some(partition)) = (stored.filter(|stored| !stored.live), partition) else {
-                idle.push(queued);
+                obsolete.push(queued);
                 continue;
             };
             let needs_sweep = table == TableId::Bucket && stored.direct;
             if is_permanent(table, node.control.cluster.key_state()) && !needs_sweep {
-                idle.push(queued);
+                obsolete.push(queued);
                 continue;
             }
             // A node that does not know this table cannot confirm, and may hold a newer row.
@@ -374,7 +377,7 @@ async fn look_up(
             let tombstone = Tombstone { queued, key, hash: stored.hash };
             found.entry((table, partition)).or_default().push(tombstone);
         }
-        Ok((found, idle))
+        Ok((found, obsolete))
     })
     .await
 }
@@ -383,18 +386,18 @@ async fn look_up(
 fn batches(
     found: BTreeMap<(TableId, Partition), Vec<Tombstone>>,
 ) -> Vec<(TableId, Partition, Vec<Tombstone>)> {
-    let cut = |((table, partition), tombstones): ((TableId, Partition), Vec<Tombstone>)| {
+    let split = |((table, partition), tombstones): ((TableId, Partition), Vec<Tombstone>)| {
         let chunks = tombstones.chunks(MAX_TOMBSTONES).map(<[_]>::to_vec).collect::<Vec<_>>();
         chunks.into_iter().map(move |chunk| (table, partition, chunk))
     };
-    found.into_iter().flat_map(cut).collect()
+    found.into_iter().flat_map(split).collect()
 }
 
 /// The stored rows of a batch that are unchanged and fit in one request.
 async fn rows_of(node: &Arc<Node>, batch: Batch) -> Result<(Batch, Vec<ByteBuf>), WorkerError> {
     pull::reading(node, move |node| {
         let view = node.rows.engine.snapshot();
-        let (mut kept, mut rows, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut unchanged, mut rows, mut bytes) = (Vec::new(), Vec::new(), 0);
         for tombstone in batch.tombstones {
             let Some(value) = view.get(Space::Table(batch.table), &tombstone.key)? else { continue };
             let stored = Stored::parse(batch.table, &tombstone.key, &value)?;
@@ -403,9 +406,9 @@ async fn rows_of(node: &Arc<Node>, batch: Batch) -> Result<(Batch, Vec<ByteBuf>)
             }
             bytes += stored.short.len();
             rows.push(ByteBuf::from(stored.short.to_vec()));
-            kept.push(tombstone);
+            unchanged.push(tombstone);
         }
-        Ok((Batch { tombstones: kept, ..batch }, rows))
+        Ok((Batch { tombstones: unchanged, ..batch }, rows))
     })
     .await
 }

@@ -146,10 +146,13 @@ pub(crate) fn merge_copies<R: Row>(copies: Vec<R>) -> Option<R> {
 type Heads = BTreeMap<RowAddress, Vec<Option<Vec<u8>>>>;
 
 /// Groups row addresses into [`ReadHeads`] requests.
-fn head_requests(places: impl IntoIterator<Item = RowAddress>) -> Vec<ReadHeads> {
+fn head_requests(addresses: impl IntoIterator<Item = RowAddress>) -> Vec<ReadHeads> {
     let mut groups: BTreeMap<(TableId, Vec<u8>), Vec<ByteBuf>> = BTreeMap::new();
-    for place in places {
-        groups.entry((place.table, place.partition_key)).or_default().push(ByteBuf::from(place.sort_key));
+    for address in addresses {
+        groups
+            .entry((address.table, address.partition_key))
+            .or_default()
+            .push(ByteBuf::from(address.sort_key));
     }
     let mut requests = Vec::new();
     for ((table, partition_key), keys) in groups {
@@ -162,34 +165,34 @@ fn head_requests(places: impl IntoIterator<Item = RowAddress>) -> Vec<ReadHeads>
 }
 
 /// Groups the replies to one request by row.
-fn by_row(asked: &ReadHeads, replies: Vec<Vec<Option<ByteBuf>>>) -> Heads {
+fn by_row(request: &ReadHeads, replies: Vec<Vec<Option<ByteBuf>>>) -> Heads {
     let mut heads = Heads::new();
-    for (index, sort_key) in asked.sort_keys.iter().enumerate() {
-        let place = RowAddress {
-            table: asked.table,
-            partition_key: asked.partition_key.clone(),
+    for (index, sort_key) in request.sort_keys.iter().enumerate() {
+        let address = RowAddress {
+            table: request.table,
+            partition_key: request.partition_key.clone(),
             sort_key: sort_key.to_vec(),
         };
         let row = |reply: &Vec<Option<ByteBuf>>| reply.get(index).cloned().flatten().map(ByteBuf::into_vec);
-        heads.insert(place, replies.iter().map(row).collect());
+        heads.insert(address, replies.iter().map(row).collect());
     }
     heads
 }
 
 /// Reads the rows from a read quorum. Rows without a quorum are left out; the last error is returned too.
-async fn quorum_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads, Option<WorkerError>) {
-    let asked = head_requests(places).into_iter().map(|question| async move {
-        let place = Hash::of(&question.partition_key);
-        let replies = quorum::read(&node.control.cluster, place, question.clone()).await;
-        (question, replies)
+async fn quorum_heads(node: &Arc<Node>, addresses: BTreeSet<RowAddress>) -> (Heads, Option<WorkerError>) {
+    let requests = head_requests(addresses).into_iter().map(|request| async move {
+        let placement = Hash::of(&request.partition_key);
+        let replies = quorum::read(&node.control.cluster, placement, request.clone()).await;
+        (request, replies)
     });
-    let answers: Vec<_> = stream::iter(asked.collect::<Vec<_>>()).buffered(PARALLEL).collect().await;
+    let responses: Vec<_> = stream::iter(requests.collect::<Vec<_>>()).buffered(PARALLEL).collect().await;
     let (mut heads, mut failed) = (Heads::new(), None);
-    for (question, replies) in answers {
+    for (request, replies) in responses {
         match replies {
             Ok(replies) => {
                 let rows = replies.into_iter().map(|(_, reply)| reply.rows).collect();
-                heads.extend(by_row(&question, rows));
+                heads.extend(by_row(&request, rows));
             }
             Err(error) => failed = Some(WorkerError::other(error)),
         }
@@ -198,22 +201,22 @@ async fn quorum_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads,
 }
 
 /// Reads the rows from every node that takes their writes. A row is left out if any of them did not answer.
-async fn all_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads, Option<WorkerError>) {
+async fn all_heads(node: &Arc<Node>, addresses: BTreeSet<RowAddress>) -> (Heads, Option<WorkerError>) {
     let layout = node.control.cluster.layout();
-    let asked = head_requests(places).into_iter().map(|question| {
+    let requests = head_requests(addresses).into_iter().map(|request| {
         let layout = layout.clone();
         async move {
-            let nodes = members(&layout, layout.partition_of_key(&question.partition_key));
-            let replies = call_all(node, layout.epoch, &nodes, &question).await;
-            (question, replies)
+            let nodes = members(&layout, layout.partition_of_key(&request.partition_key));
+            let replies = call_all(node, layout.epoch, &nodes, &request).await;
+            (request, replies)
         }
     });
-    let answers: Vec<_> = stream::iter(asked.collect::<Vec<_>>()).buffered(PARALLEL).collect().await;
+    let responses: Vec<_> = stream::iter(requests.collect::<Vec<_>>()).buffered(PARALLEL).collect().await;
     let (mut heads, mut failed) = (Heads::new(), None);
-    for (question, replies) in answers {
+    for (request, replies) in responses {
         match replies {
             Ok(replies) => {
-                heads.extend(by_row(&question, replies.into_iter().map(|reply| reply.rows).collect()));
+                heads.extend(by_row(&request, replies.into_iter().map(|reply| reply.rows).collect()));
             }
             Err(error) => failed = Some(error.into()),
         }
@@ -226,9 +229,9 @@ async fn with_own(node: &Arc<Node>, mut heads: Heads) -> Result<Heads, WorkerErr
     let tables = node.rows.plane()?.tables;
     pull::reading(node, move |node| {
         let (view, layout) = (node.rows.engine.snapshot(), node.control.cluster.layout());
-        for (place, rows) in &mut heads {
-            if node.control.is_member(layout.partition_of(&place.hash())) {
-                rows.push(tables.read_short(&*view, &place.read())?);
+        for (address, rows) in &mut heads {
+            if node.control.is_member(layout.partition_of(&address.hash())) {
+                rows.push(tables.read_short(&*view, &address.read())?);
             }
         }
         Ok(heads)
@@ -236,28 +239,28 @@ async fn with_own(node: &Arc<Node>, mut heads: Heads) -> Result<Heads, WorkerErr
     .await
 }
 
-/// For versions that this node saw replaced: one fate each, in order, and the last error.
+/// Returns the liveness of each version that this node saw replaced, in order, and the last error.
 pub(super) async fn superseded(
     node: &Arc<Node>,
     subjects: &[Subject],
 ) -> Result<(Vec<Liveness>, Option<WorkerError>), WorkerError> {
-    let places: BTreeSet<RowAddress> = subjects.iter().map(RowAddress::of).collect();
-    let (heads, mut failed) = quorum_heads(node, places).await;
+    let addresses: BTreeSet<RowAddress> = subjects.iter().map(RowAddress::of).collect();
+    let (heads, mut failed) = quorum_heads(node, addresses).await;
     let heads = with_own(node, heads).await?;
-    let mut fates = vec![Liveness::Unknown; subjects.len()];
+    let mut states = vec![Liveness::Unknown; subjects.len()];
     let mut unsettled: BTreeMap<(RowAddress, bool), Vec<usize>> = BTreeMap::new();
     for (index, subject) in subjects.iter().enumerate() {
-        let place = RowAddress::of(subject);
-        let Some(rows) = heads.get(&place) else { continue };
-        match summarize(place.table, rows) {
-            Ok(summary) if summary.version == Some(subject.version) => fates[index] = Liveness::Wanted,
-            Ok(summary) if !summary.differ && !supports_cas(place.table) => fates[index] = Liveness::Gone,
-            Ok(summary) => unsettled.entry((place, summary.differ)).or_default().push(index),
+        let address = RowAddress::of(subject);
+        let Some(rows) = heads.get(&address) else { continue };
+        match summarize(address.table, rows) {
+            Ok(summary) if summary.version == Some(subject.version) => states[index] = Liveness::Wanted,
+            Ok(summary) if !summary.differ && !supports_cas(address.table) => states[index] = Liveness::Gone,
+            Ok(summary) => unsettled.entry((address, summary.differ)).or_default().push(index),
             Err(error) => failed = Some(WorkerError::other(error)),
         }
     }
-    let settled = unsettled.into_iter().map(|((place, differ), indexes)| async move {
-        let version = settle(node, &place, differ).await;
+    let settled = unsettled.into_iter().map(|((address, differ), indexes)| async move {
+        let version = settle(node, &address, differ).await;
         (indexes, version)
     });
     let settled: Vec<_> = stream::iter(settled.collect::<Vec<_>>()).buffered(PARALLEL).collect().await;
@@ -266,32 +269,33 @@ pub(super) async fn superseded(
             Ok(version) => {
                 for index in indexes {
                     let wanted = version == Some(subjects[index].version);
-                    fates[index] = if wanted { Liveness::Wanted } else { Liveness::Gone };
+                    states[index] = if wanted { Liveness::Wanted } else { Liveness::Gone };
                 }
             }
             Err(error) => failed = Some(error),
         }
     }
-    Ok((fates, failed))
+    Ok((states, failed))
 }
 
 /// The row's version according to a read quorum and this node, made durable on a write quorum. `differ`: their copies differed.
 async fn settle(
     node: &Arc<Node>,
-    place: &RowAddress,
+    address: &RowAddress,
     differ: bool,
 ) -> Result<Option<VersionId>, WorkerError> {
     let mut version = None;
     if differ {
-        let rows = read_and_write_back(node, place.table, &place.partition_key, &place.sort_key).await?;
-        let summary = summarize(place.table, std::slice::from_ref(&rows));
+        let rows =
+            read_and_write_back(node, address.table, &address.partition_key, &address.sort_key).await?;
+        let summary = summarize(address.table, std::slice::from_ref(&rows));
         version = summary.map_err(WorkerError::other)?.version;
     }
-    if !supports_cas(place.table) {
+    if !supports_cas(address.table) {
         return Ok(version);
     }
     let clock = HybridClock::new(node.env.clone());
-    let row = cas::read_linearizable(&node.control.cluster, &clock, place.read()).await;
+    let row = cas::read_linearizable(&node.control.cluster, &clock, address.read()).await;
     match row.map_err(WorkerError::other)? {
         Some(CasRow::Object(row)) => Ok(row.version()),
         _ => Ok(None),
@@ -307,17 +311,17 @@ pub(super) async fn read_and_write_back(
 ) -> Result<Option<Vec<u8>>, WorkerError> {
     // Both clocks are read, because a suspend may advance only one.
     let (began, began_ms) = (node.env.now(), node.env.wall_millis());
-    let ask = ReadRow { table, partition_key: partition_key.to_vec(), sort_key: sort_key.to_vec() };
-    let place = Hash::of(partition_key);
+    let request = ReadRow { table, partition_key: partition_key.to_vec(), sort_key: sort_key.to_vec() };
+    let placement = Hash::of(partition_key);
     let replies =
-        quorum::read(&node.control.cluster, place, ask.clone()).await.map_err(WorkerError::other)?;
+        quorum::read(&node.control.cluster, placement, request.clone()).await.map_err(WorkerError::other)?;
     let mut rows: Vec<Option<Vec<u8>>> =
         replies.into_iter().map(|(_, reply)| reply.row.map(ByteBuf::into_vec)).collect();
     let tables = node.rows.plane()?.tables;
     let own = pull::reading(node, move |node| {
-        let counts = node.control.is_member(node.control.cluster.layout().partition_of(&place));
-        let row = tables.read_row(&*node.rows.engine.snapshot(), &ask)?;
-        Ok(counts.then_some(row))
+        let is_member = node.control.is_member(node.control.cluster.layout().partition_of(&placement));
+        let row = tables.read_row(&*node.rows.engine.snapshot(), &request)?;
+        Ok(is_member.then_some(row))
     })
     .await?;
     rows.extend(own);
@@ -328,7 +332,7 @@ pub(super) async fn read_and_write_back(
             return Err(RpcError::Timeout.into());
         }
         let row = RowBytes { table, bytes: row.clone() };
-        write_merge(node, place, vec![row]).await?;
+        write_merge(node, placement, vec![row]).await?;
     }
     Ok(merged)
 }
@@ -347,14 +351,14 @@ pub(super) async fn committed(
     node: &Arc<Node>,
     subjects: &[Subject],
 ) -> Result<(Vec<Commit>, Option<WorkerError>), WorkerError> {
-    let places: BTreeSet<RowAddress> = subjects.iter().map(RowAddress::of).collect();
-    let (heads, mut failed) = quorum_heads(node, places).await;
+    let addresses: BTreeSet<RowAddress> = subjects.iter().map(RowAddress::of).collect();
+    let (heads, mut failed) = quorum_heads(node, addresses).await;
     let mut commits = vec![Commit::Unknown; subjects.len()];
     let mut doubtful = Vec::new();
     for (index, subject) in subjects.iter().enumerate() {
-        let place = RowAddress::of(subject);
-        let Some(rows) = heads.get(&place) else { continue };
-        match summarize(place.table, rows) {
+        let address = RowAddress::of(subject);
+        let Some(rows) = heads.get(&address) else { continue };
+        match summarize(address.table, rows) {
             Ok(summary) if summary.version == Some(subject.version) && !summary.differ => {
                 commits[index] = Commit::Committed;
             }
@@ -363,14 +367,14 @@ pub(super) async fn committed(
             Err(error) => failed = Some(WorkerError::other(error)),
         }
     }
-    let places: BTreeSet<RowAddress> =
+    let addresses: BTreeSet<RowAddress> =
         doubtful.iter().map(|index| RowAddress::of(&subjects[*index])).collect();
-    let (heads, error) = all_heads(node, places).await;
+    let (heads, error) = all_heads(node, addresses).await;
     failed = error.or(failed);
     for index in doubtful {
-        let place = RowAddress::of(&subjects[index]);
-        let Some(rows) = heads.get(&place) else { continue };
-        match summarize(place.table, rows) {
+        let address = RowAddress::of(&subjects[index]);
+        let Some(rows) = heads.get(&address) else { continue };
+        match summarize(address.table, rows) {
             Ok(summary) if summary.held.contains(&subjects[index].version) => {
                 commits[index] = Commit::Unsettled;
             }
@@ -384,12 +388,12 @@ pub(super) async fn committed(
 /// Merges rows of one partition on a write quorum.
 pub(crate) async fn write_merge(
     node: &Arc<Node>,
-    place: Hash,
+    placement: Hash,
     rows: Vec<RowBytes>,
 ) -> Result<(), WorkerError> {
     let write = WriteRows::new(WriteMode::Merge, rows);
     let accept = |_: &WriteRowsReply| Verdict::Accept;
-    quorum::write(&node.control.cluster, place, write, bytes::Bytes::new(), accept)
+    quorum::write(&node.control.cluster, placement, write, bytes::Bytes::new(), accept)
         .await
         .map_err(WorkerError::other)?;
     Ok(())
@@ -439,16 +443,16 @@ mod tests {
     }
 
     #[test]
-    fn questions_are_grouped_by_partition_key_and_answers_find_their_rows() {
+    fn requests_are_grouped_by_partition_key_and_replies_by_row() {
         let owner = |shard: u16, key: usize| Subject {
             version: VersionId([1; 16]),
             owner: BlockOwner::Object { bucket: BucketId([1; 16]), shard, key: format!("{key:05}") },
         };
-        let places: Vec<RowAddress> = (0..501).map(|key| RowAddress::of(&owner(0, key))).collect();
-        let asked = head_requests(places.iter().cloned().chain([RowAddress::of(&owner(1, 0))]));
-        assert_eq!(asked.iter().map(|ask| ask.sort_keys.len()).collect::<Vec<_>>(), [500, 1, 1]);
+        let addresses: Vec<RowAddress> = (0..501).map(|key| RowAddress::of(&owner(0, key))).collect();
+        let requests = head_requests(addresses.iter().cloned().chain([RowAddress::of(&owner(1, 0))]));
+        assert_eq!(requests.iter().map(|request| request.sort_keys.len()).collect::<Vec<_>>(), [500, 1, 1]);
         let theirs = vec![Some(ByteBuf::from(vec![7]))];
-        let heads = by_row(&asked[1], vec![theirs, vec![]]);
-        assert_eq!(heads.get(&places[500]), Some(&vec![Some(vec![7]), None]));
+        let heads = by_row(&requests[1], vec![theirs, vec![]]);
+        assert_eq!(heads.get(&addresses[500]), Some(&vec![Some(vec![7]), None]));
     }
 }

@@ -136,13 +136,13 @@ impl LayoutDriver {
         let node = &background.node;
         let down = node.control.membership.down(background.settings.down_after);
         let mut ready = self.ready.lock();
-        let mut judged = Cow::Borrowed(layout);
+        let mut evaluated = Cow::Borrowed(layout);
         if node.control.planted.has(PlantedBug::PhaseSkipsHolder) {
-            let judged = judged.to_mut();
-            judged.old.iter_mut().chain([&mut judged.current]).for_each(|layout| layout.shares.clear());
+            let evaluated = evaluated.to_mut();
+            evaluated.old.iter_mut().chain([&mut evaluated.current]).for_each(|layout| layout.shares.clear());
         }
         // The others refuse proposals from a bridge, and from any other node without a role.
-        if !layout.has_role(node.id) || !may_advance(&judged, &node.control.membership.progress(), &down) {
+        if !layout.has_role(node.id) || !may_advance(&evaluated, &node.control.membership.progress(), &down) {
             *ready = None;
             return None;
         }
@@ -206,9 +206,9 @@ fn watch_nodes(node: &Node, layout: &ActiveLayout) -> Duration {
 /// Publishes the stored synced version by gossip. The layout sync worker publishes the remaining work.
 fn publish_synced(node: &Node) {
     let synced = node.control.synced();
-    let said = node.control.membership.progress().get(&node.id).copied().unwrap_or_default();
-    if said.synced != synced {
-        node.control.membership.set_progress(synced, said.partitions_left, said.blocks_left);
+    let published = node.control.membership.progress().get(&node.id).copied().unwrap_or_default();
+    if published.synced != synced {
+        node.control.membership.set_progress(synced, published.partitions_left, published.blocks_left);
     }
 }
 

@@ -55,12 +55,12 @@ struct Task {
 /// A node in the source set counts towards the quorum, because it holds what it acknowledged. A node that missed the change and was never
 /// complete always needs another source.
 fn plan(layout: &ActiveLayout, holdings: &Holdings, me: NodeId) -> Vec<Task> {
-    let late = layout.old.as_ref().is_none_or(|old| holdings.synced() < old.version);
+    let missed_change = layout.old.as_ref().is_none_or(|old| holdings.synced() < old.version);
     let task = |partition: Partition| {
         let (set, quorum) = layout.sources(partition).unwrap_or_default();
         let sources: Vec<NodeId> = set.iter().copied().filter(|node| *node != me).collect();
         let own = usize::from(sources.len() < set.len());
-        let needed = quorum.saturating_sub(own).max(usize::from(late)).min(sources.len());
+        let needed = quorum.saturating_sub(own).max(usize::from(missed_change)).min(sources.len());
         Task { partition, sources, needed }
     };
     holdings.to_sync(me, layout).into_iter().map(task).collect()
@@ -275,8 +275,8 @@ async fn check_page(
     if blocks.from.is_none() {
         blocks.left = std::mem::take(&mut blocks.missing);
         blocks.done = blocks.left == 0;
-        let (few, many) = RECHECK_DELAY_BOUNDS;
-        let wait = Duration::from_millis(blocks.left.saturating_mul(10)).clamp(few, many);
+        let (min_delay, max_delay) = RECHECK_DELAY_BOUNDS;
+        let wait = Duration::from_millis(blocks.left.saturating_mul(10)).clamp(min_delay, max_delay);
         blocks.recheck_at = node.env.now() + wait;
         if blocks.done && blocks.lost > 0 {
             let lost = blocks.lost;
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_comes_late_pulls_from_those_who_went_on_without_it() {
+    fn a_node_that_missed_the_change_pulls_from_the_new_replicas() {
         let old = first(&[1, 2, 3]);
         let introduced = on(&old, &[2, 3, 9]);
         let stable = introduced.next_phase().unwrap().next_phase().unwrap();

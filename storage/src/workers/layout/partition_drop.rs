@@ -112,10 +112,10 @@ impl PartitionDrop {
         if node.control.planted.has(PlantedBug::OnlyRowsCount) {
             return leftovers;
         }
-        let (again, mut moved): (Vec<_>, Vec<_>) =
+        let (reassigned, mut moved): (Vec<_>, Vec<_>) =
             leftovers.into_iter().partition(|p| layout.holds(node.id, *p));
-        if !again.is_empty() || moved.is_empty() {
-            return again;
+        if !reassigned.is_empty() || moved.is_empty() {
+            return reassigned;
         }
         let is_current = |known: &Confirmed| {
             known.epoch == layout.epoch && node.env.now().saturating_sub(known.at) < CONFIRMATION_LIFETIME
@@ -148,7 +148,7 @@ impl PartitionDrop {
         if self.emptied.lock().contains(&partition) {
             return Ok(());
         }
-        let _alone = background.sync.lock(partition).await;
+        let _guard = background.sync.lock(partition).await;
         let commit = &node.rows.plane()?.commit;
         // After the barrier, every write admitted while this node held the partition is committed or refused.
         commit.barrier().await?;

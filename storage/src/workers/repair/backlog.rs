@@ -46,10 +46,10 @@ pub fn to_fetch(
         return Ok(left);
     }
     let mut stuck = stuck.into_inner();
-    for (block, trouble) in work.resync_errors().into_iter().take(MAX_EXAMINED) {
-        if trouble.lost {
+    for (block, failure) in work.resync_errors().into_iter().take(MAX_EXAMINED) {
+        if failure.lost {
             stuck.remove(&block);
-        } else if trouble.errors >= STUCK_AFTER
+        } else if failure.errors >= STUCK_AFTER
             && has_shares(&block)
             && missing_reason(node, &layout, view, &block)?.is_some()
         {

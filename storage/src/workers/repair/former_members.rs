@@ -27,7 +27,7 @@ pub(crate) async fn complete_elsewhere(
     partitions: &[Partition],
 ) -> BTreeSet<Partition> {
     let replicas = |partition: &Partition| layout.current.nodes_of(*partition).unwrap_or_default();
-    let ask = async |replica: NodeId| {
+    let query_peer = async |replica: NodeId| {
         let cluster = &node.control.cluster;
         match cluster.call_at(layout.epoch, replica, &ReadIncomplete {}, Body::empty(), DEADLINE).await {
             Ok((incomplete, _)) => Some((replica, incomplete)),
@@ -36,11 +36,12 @@ pub(crate) async fn complete_elsewhere(
             Err(_) => None,
         }
     };
-    let asked: BTreeSet<NodeId> = partitions.iter().flat_map(replicas).collect();
-    let answers: BTreeMap<_, _> = join_all(asked.into_iter().map(ask)).await.into_iter().flatten().collect();
+    let peers: BTreeSet<NodeId> = partitions.iter().flat_map(replicas).collect();
+    let responses: BTreeMap<_, _> =
+        join_all(peers.into_iter().map(query_peer)).await.into_iter().flatten().collect();
     let is_complete = |partition: &Partition| {
         let has_all =
-            |replica: &NodeId| answers.get(replica).is_some_and(|lacking| !lacking.contains(partition));
+            |replica: &NodeId| responses.get(replica).is_some_and(|lacking| !lacking.contains(partition));
         replicas(partition).iter().all(has_all)
     };
     partitions.iter().copied().filter(is_complete).collect()
@@ -67,14 +68,14 @@ pub(super) async fn keep_offered(node: &Node, tasks: &mut Vec<Task>) {
 /// For each of the lost `blocks`, the nodes outside its replica set that hold a copy or a fragment.
 pub(super) async fn offers(node: &Node, blocks: &[Hash]) -> BTreeMap<Hash, Vec<NodeId>> {
     let cluster = &node.control.cluster;
-    let ask = async |peer: NodeId| {
+    let query_peer = async |peer: NodeId| {
         let is_outside = |block: &Hash| !holders(node, block).contains(&peer);
         let request = HaveBlocks { blocks: blocks.iter().copied().filter(is_outside).collect() };
         if request.blocks.is_empty() || node.control.planted.has(PlantedBug::OnlyRowsCount) {
             return Vec::new();
         }
-        let answer = cluster.call(peer, &request, Body::empty(), DEADLINE).await;
-        let shares = answer.map(|(reply, _)| reply.shares()).unwrap_or_default();
+        let response = cluster.call(peer, &request, Body::empty(), DEADLINE).await;
+        let shares = response.map(|(reply, _)| reply.shares()).unwrap_or_default();
         let held = request.blocks.into_iter().zip(shares).filter(|(_, share)| *share != Share::Nothing);
         held.map(|(block, _)| (block, peer)).collect()
     };
@@ -84,7 +85,7 @@ pub(super) async fn offers(node: &Node, blocks: &[Hash]) -> BTreeMap<Hash, Vec<N
     };
     let peers = node.control.membership.peers().into_iter().map(|peer| peer.id).filter(may_store);
     let mut offers = BTreeMap::<Hash, Vec<NodeId>>::new();
-    for (block, peer) in join_all(peers.map(ask)).await.into_iter().flatten() {
+    for (block, peer) in join_all(peers.map(query_peer)).await.into_iter().flatten() {
         offers.entry(block).or_default().push(peer);
     }
     offers

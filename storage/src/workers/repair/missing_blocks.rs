@@ -77,21 +77,21 @@ pub async fn lost(
     let holders: BTreeSet<NodeId> = sets.into_iter().flatten().filter(may_have).collect();
     for peer in holders {
         let source = Source { peer, epoch: layout.epoch };
-        let question: Vec<Hash> = lost.keys().copied().collect();
-        for some in question.chunks(MAX_QUERY_BLOCKS) {
-            let answer = pull::ask(node, source, &HaveBlocks { blocks: some.to_vec() }).await;
-            let Ok(answer) = answer else {
+        let candidates: Vec<Hash> = lost.keys().copied().collect();
+        for chunk in candidates.chunks(MAX_QUERY_BLOCKS) {
+            let response = pull::ask(node, source, &HaveBlocks { blocks: chunk.to_vec() }).await;
+            let Ok(response) = response else {
                 if layout.newest().roles.contains_key(&peer) {
                     return BTreeSet::new();
                 }
-                let purged = given_up(node, layout, question.clone()).await;
+                let purged = written_off(node, layout, candidates.clone()).await;
                 lost.retain(|block, _| purged.contains(block));
                 break;
             };
-            if answer.have.len() != some.len() {
+            if response.have.len() != chunk.len() {
                 return BTreeSet::new();
             }
-            for (block, share) in some.iter().zip(answer.shares()) {
+            for (block, share) in chunk.iter().zip(response.shares()) {
                 lost.entry(*block).and_modify(|known: &mut Share| *known = known.join(share));
             }
         }
@@ -100,7 +100,7 @@ pub async fn lost(
     lost.into_keys().collect()
 }
 
-async fn given_up(node: &Arc<Node>, layout: &ActiveLayout, blocks: Vec<Hash>) -> BTreeSet<Hash> {
+async fn written_off(node: &Arc<Node>, layout: &ActiveLayout, blocks: Vec<Hash>) -> BTreeSet<Hash> {
     let tables = Tables::new(layout.current.bits);
     let read = pull::reading(node, move |node| {
         let view = node.rows.engine.snapshot();

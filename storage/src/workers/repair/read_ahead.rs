@@ -82,7 +82,7 @@ pub(super) struct Source {
     credit: u64,
 }
 
-fn asked_for(node: &Node, block: &Hash) -> Option<NodeId> {
+fn preferred_source(node: &Node, block: &Hash) -> Option<NodeId> {
     fetch::preferred_peer(&node.control.cluster, place_of_block(block))
 }
 
@@ -93,7 +93,8 @@ impl Source {
         if fetches().count() < MIN_MISSING {
             return Vec::new();
         }
-        let nodes: BTreeSet<NodeId> = fetches().filter_map(|task| asked_for(node, &task.block)).collect();
+        let nodes: BTreeSet<NodeId> =
+            fetches().filter_map(|task| preferred_source(node, &task.block)).collect();
         nodes
             .into_iter()
             .map(|node| Self { node, next: Some(DiskPosition::before(0)), credit: CREDIT })
@@ -117,7 +118,7 @@ impl Source {
         let (reply, _) =
             node.control.cluster.call(self.node, &ReadAhead { from }, Body::empty(), BATCH_TIMEOUT).await?;
         let ReadAheadReply { mut blocks, bytes, next } = reply;
-        blocks.retain(|block| asked_for(node, block) == Some(self.node));
+        blocks.retain(|block| preferred_source(node, block) == Some(self.node));
         let tasks = lacking(node, blocks).await?;
         self.next = next.and_then(|next| self.account(from, next, bytes, tasks.len()));
         Ok(tasks)

@@ -115,7 +115,7 @@ impl Worker<Background> for Recount {
 async fn correct(background: &Arc<Background>, partition: Partition) -> Result<usize, WorkerError> {
     let node = &background.node;
     // The lock excludes a concurrent drop of the partition.
-    let _alone = background.sync.lock(partition).await;
+    let _guard = background.sync.lock(partition).await;
     if !node.control.is_member(partition) {
         return Ok(0);
     }

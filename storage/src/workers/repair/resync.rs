@@ -25,7 +25,7 @@ use crate::node::Node;
 use crate::tables::queue::{self, Entry};
 use crate::tables::stored::Stored;
 use crate::workers::background::BLOCK_RESYNC;
-use crate::workers::support::block_copies::{self, discard_copy, release, store, tidy};
+use crate::workers::support::block_copies::{self, discard_copy, free_stray, release, store};
 use crate::workers::support::pull::reading;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use bytes::Bytes;
@@ -204,12 +204,12 @@ impl Resync {
         let (read, mut batches) = mpsc::channel::<Vec<Task>>(1);
         let read_next = async move {
             while !sources.is_empty()
-                && let Ok(place) = read.reserve().await
+                && let Ok(send_permit) = read.reserve().await
                 && node.env.now() < until
             {
                 let tasks =
                     futures::future::join_all(sources.iter_mut().map(|source| source.read_next(node))).await;
-                place.send(tasks.into_iter().flatten().collect());
+                send_permit.send(tasks.into_iter().flatten().collect());
                 sources.retain(|source| !source.is_over());
             }
             sources
@@ -247,7 +247,7 @@ impl Resync {
                 let Ranked { tasks: ranked, lost } = rank(node, fetches, at_risk_only).await;
                 offered.extend(ranked);
                 for task in lost {
-                    note(background, report, task, Err(WorkerError::NoCopyElsewhere));
+                    record_outcome(background, report, task, Err(WorkerError::NoCopyElsewhere));
                 }
                 self.fetch_all(background, stream::iter(offered).boxed(), report).await
             },
@@ -285,7 +285,7 @@ impl Resync {
                 }
                 Action::Finished | Action::Fetch(_) => Ok(true),
             };
-            note(background, report, task, done)
+            record_outcome(background, report, task, done)
         });
         done.buffer_unordered(RELEASES).filter_map(std::future::ready).collect().await
     }
@@ -321,14 +321,14 @@ impl Resync {
     ) -> Vec<(Bytes, Entry)> {
         // The minimum window is `resync_parallel` full blocks, in bytes. More small blocks fit, so that neither network latency nor local syncs
         // limit the rate.
-        let most = background.settings.resync_parallel.max(1) * (1 << 20) / UNIT_BYTES;
-        let window = FetchWindow::new(most);
-        let (window, memory) = (&window, &Semaphore::new(STORE_BUDGET * most));
+        let min_units = background.settings.resync_parallel.max(1) * (1 << 20) / UNIT_BYTES;
+        let window = FetchWindow::new(min_units);
+        let (window, memory) = (&window, &Semaphore::new(STORE_BUDGET * min_units));
         // Backpressure: a task is taken only once it has memory, so read-ahead cannot outrun the fetches.
         let admitted = tasks.filter_map(|task| async move {
-            let Action::Fetch(had) = task.action else { return None };
-            let expected = had
-                .map_or_else(|| self.average_len(), |had| u64::from(had.len))
+            let Action::Fetch(old_copy) = task.action else { return None };
+            let expected = old_copy
+                .map_or_else(|| self.average_len(), |old_copy| u64::from(old_copy.len))
                 .clamp(FETCH_UNIT_BYTES, 1 << 20);
             let units = (expected / FETCH_UNIT_BYTES) as u32;
             Some((task, units, memory.acquire_many(units).await.ok()?))
@@ -340,9 +340,9 @@ impl Resync {
             let fetched = tokio::time::timeout(TRANSFER_LIFETIME, transfer).await;
             let done =
                 fetched.unwrap_or_else(|_| Err(WorkerError::Other("timed out fetching the block".into())));
-            note(background, report, task, done)
+            record_outcome(background, report, task, done)
         });
-        done.buffer_unordered(most).filter_map(std::future::ready).boxed().collect().await
+        done.buffer_unordered(min_units).filter_map(std::future::ready).boxed().collect().await
     }
 
     /// `permits`: the window slot, held until the block arrives, and the memory permit, held until it is on disk.
@@ -359,9 +359,9 @@ impl Resync {
         let own = own_fragment(node, wanted).await?;
         let cluster = &node.control.cluster;
         let expected = permits.as_ref().map_or(DEFAULT_BLOCK_SIZE, |(slot, _)| slot.bytes());
-        let also = self.0.lock().offers.get(&wanted).cloned().unwrap_or_default();
+        let former_replicas = self.0.lock().offers.get(&wanted).cloned().unwrap_or_default();
         let length = Length { expected, max: MAX_STORED_BLOCK };
-        let found = fetch::block_with_fallback(cluster, (wanted, &also), length, own, open).await;
+        let found = fetch::block_with_fallback(cluster, (wanted, &former_replicas), length, own, open).await;
         let found = found.map_err(|error| fetch_error(node, wanted, &error))?;
         let len = found.value.len() as u64;
         self.use_bandwidth(background, len);
@@ -377,7 +377,7 @@ impl Resync {
         let stored = store(background, wanted, envelope, unreadable, memory).await?;
         trim_if_excess(background, wanted).await?;
         report.count(u64::from(stored > 0), stored);
-        background.block_work.fetched.note(node.env.now());
+        background.block_work.fetched.record(node.env.now());
         Ok(true)
     }
 
@@ -415,7 +415,7 @@ impl Resync {
         let node = &background.node;
         let Some(until) = node.env.now().checked_sub(STRAY_AGE) else { return };
         for stray in background.block_work.take_strays(until) {
-            if let Err(error) = tidy(node, &stray).await {
+            if let Err(error) = free_stray(node, &stray).await {
                 // A later disk scan finds the bytes.
                 report.error(node.env.now(), &error);
             }
@@ -471,7 +471,7 @@ async fn finish(node: &Node, finished: &[(Bytes, Entry)]) -> Result<(), WorkerEr
 }
 
 /// Records a task's outcome. Returns its queue entry if it is done; an error starts a backoff.
-fn note(
+fn record_outcome(
     background: &Arc<Background>,
     report: &Report,
     task: Task,
@@ -511,8 +511,8 @@ fn report_bad_copies(node: &Arc<Node>, block: Hash, bad: Vec<NodeId>) {
     let cluster = node.control.cluster.clone();
     node.env.spawn("report bad copies", async move {
         for holder in bad {
-            let told = cluster.call(holder, &ReportBlock { block }, Body::empty(), QUERY_DEADLINE).await;
-            if let Err(error) = told {
+            let result = cluster.call(holder, &ReportBlock { block }, Body::empty(), QUERY_DEADLINE).await;
+            if let Err(error) = result {
                 tracing::debug!(%block, %error, "cannot report a corrupt copy to its node");
             }
         }
@@ -526,7 +526,7 @@ pub async fn errors(background: &Arc<Background>) -> Result<Vec<BlockErrorInfo>,
     let tables = node.rows.plane()?.tables;
     reading(node, move |node| {
         let view = node.rows.engine.snapshot();
-        let info = |(block, trouble): (Hash, crate::workers::state::block_state::ResyncError)| {
+        let info = |(block, failure): (Hash, crate::workers::state::block_state::ResyncError)| {
             let mut references = 0;
             let range = KeyRange::prefix(tables.key(block.as_bytes(), &[]).base());
             view.for_each(Space::Table(TableId::BlockRef), &range, &mut |key, value| {
@@ -536,10 +536,10 @@ pub async fn errors(background: &Arc<Background>) -> Result<Vec<BlockErrorInfo>,
             Ok(BlockErrorInfo {
                 block,
                 references,
-                errors: u64::from(trouble.errors),
-                last_error: trouble.last_error,
-                last_try_secs_ago: now.saturating_sub(trouble.last_try).as_secs(),
-                next_try_in_secs: trouble.next_try.saturating_sub(now).as_secs(),
+                errors: u64::from(failure.errors),
+                last_error: failure.last_error,
+                last_try_secs_ago: now.saturating_sub(failure.last_try).as_secs(),
+                next_try_in_secs: failure.next_try.saturating_sub(now).as_secs(),
             })
         };
         resync_errors.into_iter().map(info).collect()

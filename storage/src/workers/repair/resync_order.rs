@@ -33,32 +33,32 @@ pub(super) async fn rank(node: &Node, tasks: Vec<Task>, at_risk_only: bool) -> R
     if tasks.len() < 2 {
         return Ranked { tasks, lost: Vec::new() };
     }
-    let mut asked: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+    let mut by_holder: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
     let mut holders_of = Vec::with_capacity(tasks.len());
     for (i, task) in tasks.iter().enumerate() {
         let holders = holders(node, &task.block);
         for holder in &holders {
-            asked.entry(*holder).or_default().push(i);
+            by_holder.entry(*holder).or_default().push(i);
         }
         holders_of.push(holders.len());
     }
-    let calls = asked.into_iter().map(async |(holder, which)| {
-        let blocks = which.iter().map(|i| tasks[*i].block).collect();
-        let answer =
+    let calls = by_holder.into_iter().map(async |(holder, indexes)| {
+        let blocks = indexes.iter().map(|i| tasks[*i].block).collect();
+        let response =
             node.control.cluster.call(holder, &HaveBlocks { blocks }, Body::empty(), QUERY_DEADLINE).await;
-        if let Err(RpcError::StaleEpoch { layout }) = &answer {
+        if let Err(RpcError::StaleEpoch { layout }) = &response {
             node.control.cluster.learn_encoded(layout).await;
         }
-        (which, answer.map(|(reply, _)| reply.shares()).unwrap_or_default())
+        (indexes, response.map(|(reply, _)| reply.shares()).unwrap_or_default())
     });
-    let mut answers: Vec<Vec<Share>> = vec![Vec::new(); tasks.len()];
-    for (which, shares) in futures::future::join_all(calls).await {
-        for (i, share) in which.into_iter().zip(shares) {
-            answers[i].push(share);
+    let mut shares_by_task: Vec<Vec<Share>> = vec![Vec::new(); tasks.len()];
+    for (indexes, shares) in futures::future::join_all(calls).await {
+        for (i, share) in indexes.into_iter().zip(shares) {
+            shares_by_task[i].push(share);
         }
     }
     let (mut ranked, mut lost) = (Vec::with_capacity(tasks.len()), Vec::new());
-    for ((task, mut shares), holders) in tasks.into_iter().zip(answers).zip(holders_of) {
+    for ((task, mut shares), holders) in tasks.into_iter().zip(shares_by_task).zip(holders_of) {
         let have_all_answered = shares.len() == holders;
         let is_at_risk = shares.iter().any(|share| *share != Share::Whole);
         if let Action::Fetch(own) = task.action {

@@ -160,8 +160,8 @@ pub(super) fn evaluate(
         let is_unsynced = layout.has_shares(partition)
             && node.control.synced() < layout.current.version
             && (layout.old.is_none() || layout.is_changed(partition));
-        let knows = !held || (node.control.is_member(partition) && !is_unsynced);
-        return Ok((past_grace && knows).then_some(Action::Release { regardless: false }));
+        let has_all_references = !held || (node.control.is_member(partition) && !is_unsynced);
+        return Ok((past_grace && has_all_references).then_some(Action::Release { regardless: false }));
     }
     if !held {
         return Ok(Some(Action::Finished));

@@ -83,18 +83,18 @@ impl Round {
 impl Peers {
     /// Updates the peers' connection state and the epoch. With `all`, every peer becomes due. `nodes` are sorted.
     fn refresh_peers(&mut self, now: Duration, epoch: u64, nodes: &[(NodeId, bool)], all: bool) {
-        let moved = std::mem::replace(&mut self.epoch, epoch) != epoch;
+        let is_new_epoch = std::mem::replace(&mut self.epoch, epoch) != epoch;
         self.peers.retain(|id, _| nodes.binary_search_by_key(id, |(node, _)| *node).is_ok());
         for (node, connected) in nodes {
             let peer = self.peers.entry(*node).or_insert_with(|| Peer { due: now, ..Peer::default() });
-            let back = *connected && !peer.connected;
+            let reconnected = *connected && !peer.connected;
             peer.connected = *connected;
             peer.is_compared &= *connected;
-            if moved || !connected {
+            if is_new_epoch || !connected {
                 peer.round = None;
             }
             peer.is_requested = peer.round.is_some() && (peer.is_requested || all);
-            if moved || back || all {
+            if is_new_epoch || reconnected || all {
                 peer.due = now;
                 peer.failures = 0;
             }
@@ -236,8 +236,9 @@ async fn slice(
     let node = &background.node;
     let source = Source { peer, epoch: round.epoch };
     if round.differing.is_empty() {
-        let some: Vec<Partition> = round.partitions.drain(..MAX_TOTALS.min(round.partitions.len())).collect();
-        match pull::compare(node, source, &some).await {
+        let chunk: Vec<Partition> =
+            round.partitions.drain(..MAX_TOTALS.min(round.partitions.len())).collect();
+        match pull::compare(node, source, &chunk).await {
             Ok(compared) => round.differing.extend(compared.differing),
             Err(error) => {
                 report_error(node, peer, &error, report);

@@ -102,8 +102,8 @@ impl BlockWork {
         if !rounds.contains_key(name) {
             let engine = node.rows.engine.clone();
             let read = node.env.run_blocking(move || engine.get(Space::Node, &round_key(name))).await;
-            let kept = read.map_err(WorkerError::other)??;
-            let round = kept.map(|bytes| codec::decode(&bytes)).transpose().unwrap_or_else(|error| {
+            let stored = read.map_err(WorkerError::other)??;
+            let round = stored.map(|bytes| codec::decode(&bytes)).transpose().unwrap_or_else(|error| {
                 tracing::error!(name, %error, "a worker's progress record is corrupt; restarting its round");
                 None
             });
@@ -133,7 +133,7 @@ impl BlockWork {
         if resync_errors.len() >= MAX_RESYNC_ERRORS && !resync_errors.contains_key(&block) {
             return;
         }
-        let errors = resync_errors.get(&block).map_or(0, |trouble| trouble.errors).saturating_add(1);
+        let errors = resync_errors.get(&block).map_or(0, |failure| failure.errors).saturating_add(1);
         let wait = BACK_OFF.wait(errors);
         let wait = wait / 2 + wait.mul_f64((random % 1000) as f64 / 1000.0) / 2;
         let last_error = error.to_string();
@@ -147,25 +147,25 @@ impl BlockWork {
 
     /// When a block may be tried again, if it failed before.
     pub fn not_before(&self, block: &Hash) -> Option<Duration> {
-        self.resync_errors.lock().get(block).map(|trouble| trouble.next_try)
+        self.resync_errors.lock().get(block).map(|failure| failure.next_try)
     }
 
     /// The blocks whose last attempt failed, in order.
     pub fn resync_errors(&self) -> BTreeMap<Hash, ResyncError> {
-        self.resync_errors.lock().iter().map(|(block, trouble)| (*block, trouble.clone())).collect()
+        self.resync_errors.lock().iter().map(|(block, failure)| (*block, failure.clone())).collect()
     }
 
     /// The blocks of which no other node had an intact copy at the last attempt.
     pub fn lost(&self) -> BTreeSet<Hash> {
         let errors = self.resync_errors.lock();
-        errors.iter().filter(|(_, trouble)| trouble.lost).map(|(block, _)| *block).collect()
+        errors.iter().filter(|(_, failure)| failure.lost).map(|(block, _)| *block).collect()
     }
 
     /// Ends the backoff of these blocks.
     pub fn retry(&self, blocks: &BTreeSet<Hash>) {
-        for (block, trouble) in self.resync_errors.lock().iter_mut() {
+        for (block, failure) in self.resync_errors.lock().iter_mut() {
             if blocks.contains(block) {
-                trouble.next_try = Duration::ZERO;
+                failure.next_try = Duration::ZERO;
             }
         }
     }

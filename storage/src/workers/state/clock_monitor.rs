@@ -29,8 +29,8 @@ impl ClockMonitor {
 
     /// The age of a date by the wall clock, as far as it can be trusted.
     pub fn age(&self, env: &Env, date_ms: u64) -> Duration {
-        let even = self.time_since_jump(env);
-        Duration::from_millis(env.wall_millis().saturating_sub(date_ms)).min(even)
+        let steady = self.time_since_jump(env);
+        Duration::from_millis(env.wall_millis().saturating_sub(date_ms)).min(steady)
     }
 
     fn sample(&self, now: Duration, wall_ms: u64) -> Duration {
@@ -38,9 +38,9 @@ impl ClockMonitor {
         let before = seen.unwrap_or(Reading { now, wall_ms, steady_since: now });
         let passed = now.saturating_sub(before.now);
         let by_wall = i128::from(wall_ms) - i128::from(before.wall_ms);
-        let off = (by_wall - passed.as_millis() as i128).unsigned_abs();
-        let even = off <= (TOLERANCE + passed / 100).as_millis();
-        let steady_since = if even { before.steady_since } else { now };
+        let drift_ms = (by_wall - passed.as_millis() as i128).unsigned_abs();
+        let steady = drift_ms <= (TOLERANCE + passed / 100).as_millis();
+        let steady_since = if steady { before.steady_since } else { now };
         *seen = Some(Reading { now, wall_ms, steady_since });
         now.saturating_sub(steady_since)
     }

@@ -179,9 +179,9 @@ impl Verification {
         findings.running = next.is_some();
         if next.is_none() {
             state.acknowledged_losses = state.acknowledged.samples.len() as u64;
-            let lasts = |kind: &str| ![UNREACHABLE, NEEDS_ABSENT, UNLISTED].contains(&kind);
+            let is_persistent = |kind: &str| ![UNREACHABLE, NEEDS_ABSENT, UNLISTED].contains(&kind);
             state.problems =
-                findings.wrong.iter().filter(|(kind, _)| lasts(kind)).map(|(_, count)| count).sum();
+                findings.wrong.iter().filter(|(kind, _)| is_persistent(kind)).map(|(_, count)| count).sum();
         }
         findings.progress.0 = next.as_ref().map_or(findings.progress.1, |next| next.at as u64);
         state.cursor = next.map(|next| Cursor { silent: found.silent, ..next });

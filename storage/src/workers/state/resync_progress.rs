@@ -32,7 +32,7 @@ fn slot_of(time: Duration) -> u64 {
 
 impl Fetched {
     /// Records a block fetched at `now` (monotonic clock).
-    pub fn note(&self, now: Duration) {
+    pub fn record(&self, now: Duration) {
         let mut slots = self.0.lock();
         if slots[0].count == 0 || slot_of(slots[0].first) != slot_of(now) {
             *slots = [Slot { first: now, count: 0 }, slots[0]];
@@ -44,9 +44,9 @@ impl Fetched {
     /// time before a refill began says nothing about it.
     fn time_for(&self, blocks: u64, now: Duration) -> Option<Duration> {
         let slots = *self.0.lock();
-        let lately = || slots.iter().filter(|slot| slot.count > 0 && slot_of(slot.first) + 1 >= slot_of(now));
-        let passed = now.saturating_sub(lately().map(|slot| slot.first).min()?).as_secs_f64();
-        let since_first = lately().map(|slot| slot.count).sum::<u64>() - 1;
+        let recent = || slots.iter().filter(|slot| slot.count > 0 && slot_of(slot.first) + 1 >= slot_of(now));
+        let passed = now.saturating_sub(recent().map(|slot| slot.first).min()?).as_secs_f64();
+        let since_first = recent().map(|slot| slot.count).sum::<u64>() - 1;
         (since_first > 0).then(|| Duration::from_secs_f64(passed * blocks as f64 / since_first as f64))
     }
 
@@ -87,7 +87,7 @@ mod tests {
     use crate::tables::queue::{self, Work};
 
     #[test]
-    fn what_is_missing_is_counted_and_timed_by_what_came_lately() {
+    fn missing_blocks_are_counted_and_timed_at_the_recent_rate() {
         let engine = MemoryDisk::new().open().unwrap();
         let (fetched, now) = (Fetched::default(), Duration::from_secs(95));
         let left = || fetched.left(&engine, now, |block| Ok(!is_indexed(&engine, block)?)).unwrap();
@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(fetched.left(&engine, now, |_| Ok(false)).unwrap(), None, "queued, but not needed");
         // One block every five seconds. Old fetches and the pause after them do not count.
         for second in [2, 3, 4, 75, 80, 85, 90, 95] {
-            fetched.note(Duration::from_secs(second));
+            fetched.record(Duration::from_secs(second));
         }
         assert_eq!(left(), Some(ToFetch { blocks: 15, secs: Some(75), stuck: None }));
     }

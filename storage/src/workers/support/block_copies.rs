@@ -67,13 +67,13 @@ pub(crate) async fn store(
     memory: Option<SemaphorePermit<'_>>,
 ) -> Result<u64, WorkerError> {
     let node = &background.node;
-    let _alone = lock(node, &block).await?;
+    let _guard = lock(node, &block).await?;
     let (old, wanted) = wanted(node, block).await?;
     if node.blocks.held(old.filter(|old| Some(*old) != unreadable)).covers(wanted) {
         return Ok(0);
     }
     let fragment = match wanted {
-        Share::Fragment(index) => block_fragments::cut(node, block, &envelope, index).await?,
+        Share::Fragment(index) => block_fragments::make(node, block, &envelope, index).await?,
         Share::Nothing | Share::Whole => None,
     };
     let mut stray = background.block_work.watch_put(&node.env, block);
@@ -127,14 +127,14 @@ pub(crate) async fn trim(
     (epoch, references): (u64, Hash),
 ) -> Result<Trimmed, WorkerError> {
     let node = &background.node;
-    let _alone = lock(node, &block).await?;
+    let _guard = lock(node, &block).await?;
     if node.blocks.locate(block).await?.as_ref() != Some(from) {
         return Ok(Trimmed::Outdated);
     }
     let (mut new, mut stray) = (None, None);
     if let Share::Fragment(index) = target {
         let whole = node.blocks.store.get(&block, from).await?;
-        let Some(fragment) = block_fragments::cut(node, block, &whole, index).await? else {
+        let Some(fragment) = block_fragments::make(node, block, &whole, index).await? else {
             return Ok(Trimmed::Freed(0));
         };
         let stray = stray.insert(background.block_work.watch_put(&node.env, block));
@@ -192,7 +192,7 @@ pub(crate) async fn relocate(
     to: DiskId,
 ) -> Result<Moved, WorkerError> {
     let node = &background.node;
-    let _alone = lock(node, &block).await?;
+    let _guard = lock(node, &block).await?;
     if node.blocks.locate(block).await?.as_ref() != Some(from) {
         return Ok(Moved::NotThere);
     }
@@ -238,7 +238,7 @@ pub(crate) async fn discard_copy(
     why: &BlockError,
 ) -> Result<bool, WorkerError> {
     let node = &background.node;
-    let _alone = lock(node, &block).await?;
+    let _guard = lock(node, &block).await?;
     if node.blocks.locate(block).await?.as_ref() != Some(location) {
         return Ok(false);
     }
@@ -333,7 +333,7 @@ async fn discard_locked(
 
 /// Removes the index entry and the bytes of an unreferenced block. Returns false if it is referenced again.
 pub(crate) async fn release(node: &Arc<Node>, block: Hash, regardless: bool) -> Result<bool, WorkerError> {
-    let _alone = lock(node, &block).await?;
+    let _guard = lock(node, &block).await?;
     let had = node.blocks.has_entry(block).await?;
     let job = if regardless { Job::release_regardless(block) } else { Job::release(block) };
     let Some(entry) = node.rows.plane()?.commit.submit(job).await?.released else { return Ok(!had) };
@@ -345,9 +345,9 @@ pub(crate) async fn release(node: &Arc<Node>, block: Hash, regardless: bool) -> 
 }
 
 /// Frees the bytes of a failed put, if no index entry points to them.
-pub(crate) async fn tidy(node: &Arc<Node>, stray: &StrayBytes) -> Result<(), WorkerError> {
+pub(crate) async fn free_stray(node: &Arc<Node>, stray: &StrayBytes) -> Result<(), WorkerError> {
     let block = stray.block;
-    let _alone = lock(node, &block).await?;
+    let _guard = lock(node, &block).await?;
     node.rows.plane()?.commit.barrier().await?;
     let entry = node.blocks.locate(block).await?;
     match stray.location {
@@ -366,7 +366,7 @@ pub(crate) async fn tidy(node: &Arc<Node>, stray: &StrayBytes) -> Result<(), Wor
 
 /// Removes a block file found on a disk, unless an index entry points to it. Returns whether it was removed.
 pub(crate) async fn remove_unindexed(node: &Node, block: Hash, disk: DiskId) -> Result<bool, WorkerError> {
-    let _alone = lock(node, &block).await?;
+    let _guard = lock(node, &block).await?;
     node.rows.plane()?.commit.barrier().await?;
     let entry = node.blocks.locate(block).await?;
     if entry.is_some_and(|at| at.is_file_on(disk)) {

@@ -12,7 +12,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::planted::PlantedBug;
 
 /// The fragment `index` of the block in `whole`; `None` if the block should stay whole.
-pub(crate) async fn cut(
+pub(crate) async fn make(
     node: &Node,
     block: Hash,
     whole: &Bytes,
@@ -24,15 +24,15 @@ pub(crate) async fn cut(
     } else {
         (block, whole.clone())
     };
-    let cut = node.rows.blocking(move |_| Ok(fragment::cut(&whole, &block, index))).await??;
+    let encoded = node.rows.blocking(move |_| Ok(fragment::cut(&whole, &block, index))).await??;
     if planted.has(PlantedBug::FlipFragmentBits) && index == PARITY && node.env.random_u64().is_multiple_of(3)
     {
-        let flip = |cut: Bytes| {
-            cut.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at == cut.len() / 4)).collect()
+        let flip = |encoded: Bytes| {
+            encoded.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at == encoded.len() / 4)).collect()
         };
-        return Ok(cut.map(flip));
+        return Ok(encoded.map(flip));
     }
-    Ok(cut)
+    Ok(encoded)
 }
 
 /// Reads back the fragment at `location`, and checks it with the help of the whole block.

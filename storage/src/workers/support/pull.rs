@@ -70,11 +70,11 @@ pub async fn compare(
     for chunk in partitions.chunks(MAX_TOTALS) {
         let theirs = ask(node, source, &ReadTotals { partitions: chunk.to_vec() }).await?;
         compared.refused.extend(theirs.refused);
-        let asked = chunk.to_vec();
+        let queried = chunk.to_vec();
         let ours: BTreeMap<(TableId, Partition), RowSum> = reading(node, move |node| {
             let view = node.rows.engine.snapshot();
             let mut ours = BTreeMap::new();
-            for partition in asked {
+            for partition in queried {
                 for (table, sum) in compare::totals(&*view, partition)? {
                     ours.insert((table, partition), sum);
                 }
@@ -124,16 +124,16 @@ pub(crate) async fn ready_sources(
         }
         ready.insert(*partition, Ready { peers, needed });
     }
-    let questions = by_peer.into_iter().map(|(peer, asked)| async move {
-        let unavailable = match compare(node, Source { peer, epoch: layout.epoch }, &asked).await {
+    let requests = by_peer.into_iter().map(|(peer, queried)| async move {
+        let unavailable = match compare(node, Source { peer, epoch: layout.epoch }, &queried).await {
             Ok(compared) => compared.refused,
-            Err(error) if error.is_transient() => asked.into_iter().collect(),
+            Err(error) if error.is_transient() => queried.into_iter().collect(),
             Err(error) => return Err(error),
         };
         Ok((peer, unavailable))
     });
-    for answer in futures::future::join_all(questions).await {
-        let (peer, unavailable) = answer?;
+    for response in futures::future::join_all(requests).await {
+        let (peer, unavailable) = response?;
         for partition in unavailable {
             if let Some(ready) = ready.get_mut(&partition) {
                 ready.peers.retain(|other| *other != peer);
@@ -154,7 +154,7 @@ pub async fn pull_tables(
     partition: Partition,
     tables: &[TableId],
 ) -> Result<Pulled, WorkerError> {
-    let _alone = background.sync.lock(partition).await;
+    let _guard = background.sync.lock(partition).await;
     let mut pulled = Pulled::default();
     for table in tables {
         pulled += pull_table(background, source, *table, partition).await?;
@@ -179,7 +179,7 @@ async fn pull_table(
     let Some(mut walk) = walk else { return Ok(pulled) };
     loop {
         let (request, walked) = reading(node, move |node| {
-            let request = walk.ask(&*node.rows.engine.snapshot())?;
+            let request = walk.next_request(&*node.rows.engine.snapshot())?;
             Ok((request, walk))
         })
         .await?;
@@ -187,10 +187,10 @@ async fn pull_table(
         if walk.is_index_stale() {
             background.rebuild_leaf_index(partition, table);
         }
-        let asked = node.env.now();
+        let requested_at = node.env.now();
         let reply = ask(node, source, &request).await?;
-        let has_more = walk.answered(&reply);
-        pulled += merge(background, source.epoch, table, reply.rows, asked).await?;
+        let has_more = walk.advance(&reply);
+        pulled += merge(background, source.epoch, table, reply.rows, requested_at).await?;
         match has_more {
             Some(true) => {}
             Some(false) => return Ok(pulled),
@@ -202,13 +202,13 @@ async fn pull_table(
     }
 }
 
-/// Merges rows that were asked for at `asked`.
+/// Merges rows that were requested at `requested_at`.
 async fn merge(
     background: &Arc<Background>,
     epoch: u64,
     table: TableId,
     rows: Vec<ByteBuf>,
-    asked: Duration,
+    requested_at: Duration,
 ) -> Result<Pulled, WorkerError> {
     let node = &background.node;
     let mut pulled = Pulled::default();
@@ -223,7 +223,7 @@ async fn merge(
             job.push(RowBytes { table, bytes: row.into_vec() });
         }
         node.rows.metadata_space.check()?;
-        if node.env.now().saturating_sub(asked) > PULLED_MAX_AGE {
+        if node.env.now().saturating_sub(requested_at) > PULLED_MAX_AGE {
             return Err(RpcError::Timeout.into());
         }
         let count = job.len() as u64;
