@@ -7,6 +7,7 @@ mod cas_register;
 mod cas_support;
 mod forms;
 mod layout_compute;
+mod layout_large;
 mod layout_phases;
 mod layout_register;
 mod layout_shares;

@@ -69,6 +69,9 @@ def heads(files):
             yield f"{path}: {lines} lines; split it"
         if re.search(r"\b(todo|unimplemented)!\(", text):
             yield f"{path}: unfinished"
+        main = ROOT / path.with_name("main.rs")
+        if path.parent.name == "tests" and path.stem != "main" and main.exists() and f"mod {path.stem};" not in main.read_text():
+            yield f"{path}: it never runs; add it to main.rs"
 
 
 def main():
