@@ -12,7 +12,7 @@ pub const VARIABLE: &str = "HAYLOFT_RECOVERY_KEY";
 /// Longest line that is read from the terminal, in bytes.
 const MAX_LINE: u64 = 1024;
 
-/// Why there is no recovery key. It never repeats the input.
+/// Why the recovery key could not be read. The messages never include the input.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryKeyError {
     #[error(
@@ -32,9 +32,9 @@ pub enum RecoveryKeyError {
 /// The key in `file`, or else in [`VARIABLE`], or else in the local server's directory, or else typed at a prompt. Blocks until it is typed.
 pub fn read(file: Option<&Path>) -> Result<RecoveryKey, RecoveryKeyError> {
     let has_variable = std::env::var_os(VARIABLE).is_some_and(|value| !value.is_empty());
-    let of_server = if file.is_some() || has_variable { None } else { local::server_dir() };
-    let of_server = of_server.map(|dir| dir.join(local::RECOVERY_KEY)).filter(|file| file.exists());
-    let (origin, text) = if let Some(file) = file.or(of_server.as_deref()) {
+    let server_path = if file.is_some() || has_variable { None } else { local::server_dir() };
+    let server_path = server_path.map(|dir| dir.join(local::RECOVERY_KEY)).filter(|file| file.exists());
+    let (origin, text) = if let Some(file) = file.or(server_path.as_deref()) {
         let text = read_secret_file(file, false).map_err(|error| match error {
             SecretError::WorldReadable { .. } => RecoveryKeyError::Exposed(file.display().to_string()),
             other => RecoveryKeyError::File(other.to_string()),

@@ -46,9 +46,9 @@ impl AccessOptions {
         let cluster = cluster.map(ClusterFile::read).transpose()?.map(|file| file.s3);
         let first = |names: &[&str]| names.iter().find_map(|name| env(name));
         let given = self.endpoint.clone();
-        let of_cluster = cluster.as_ref().and_then(|s3| s3.endpoints.first().cloned());
+        let cluster_endpoint = cluster.as_ref().and_then(|s3| s3.endpoints.first().cloned());
         let endpoint = given
-            .or(of_cluster)
+            .or(cluster_endpoint)
             .or_else(|| first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]))
             .context("no S3 endpoint is given: use --endpoint, --cluster or AWS_ENDPOINT_URL")?;
         let region = self.region.clone().or_else(|| cluster.as_ref().map(|s3| s3.region.clone()));
@@ -102,7 +102,7 @@ impl S3Object {
         })
     }
 
-    /// Writes `body` unconditionally, or reads the object if there is none.
+    /// Writes `body` unconditionally, or reads the object if `body` is `None`.
     pub(crate) async fn touch(&self, body: Option<Vec<u8>>) -> Result<(), S3Error> {
         let method = if body.is_some() { "PUT" } else { "GET" };
         let (status, _, response_body) = self.send(method, None, body.unwrap_or_default()).await?;
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_win_over_the_environment_and_what_is_missing_is_named() {
+    fn options_override_the_environment_and_errors_name_missing_values() {
         let mut options = AccessOptions { endpoint: None, region: None };
         let env = |name: &str| match name {
             "AWS_ENDPOINT_URL" => Some("http://env:1".to_owned()),

@@ -102,7 +102,7 @@ impl Fleet {
             let output = output.with_context(|| format!("cannot write {}", log.display()))?;
             command.stdout(output.try_clone().context("cannot share the log")?).stderr(output);
         }
-        // A group of its own: Ctrl-C reaches this process only, which then stops the daemons in order.
+        // A separate process group: Ctrl-C reaches this process only, which then stops the daemons in order.
         let mut child = command.process_group(0).spawn().with_context(|| format!("cannot start {name}"))?;
         let pid = child.id().with_context(|| format!("{name} exited immediately"))?;
         self.running.push(Running { name: name.clone(), pid, config, log, is_gateway });
@@ -133,7 +133,7 @@ impl Fleet {
         self.running.iter().find(|daemon| daemon.name == name).map(|daemon| daemon.pid)
     }
 
-    /// Fails if a daemon ended, with the end of its log.
+    /// Fails if a daemon has exited. The error includes the tail of its log.
     pub(crate) fn check(&mut self) -> anyhow::Result<()> {
         match self.exits.try_recv() {
             Ok((name, status)) => Err(anyhow::anyhow!(self.take_exit(&name, status))),

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lock_is_read_and_one_that_is_not_there_is_none() {
+    async fn get_returns_the_lock_or_none_if_missing() {
         let state = LockState::held(3, "t", "me", Duration::from_secs(9));
         let body = serde_json::to_string(&state).unwrap();
         let (seen, request) =
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_says_what_is_known_of_it() {
+    async fn put_classifies_responses_by_outcome() {
         let state = LockState::held(3, "t", "me", Duration::from_secs(9));
         let put = async |response: String, replaces: Precondition| {
             with_mock_server(&response, async |object| object.put(&replaces, &state).await).await
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_that_can_not_work_are_refused() {
+    fn invalid_endpoints_are_rejected() {
         for (endpoint, good) in [
             ("http://h:1", true),
             ("https://h/", true),

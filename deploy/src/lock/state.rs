@@ -17,9 +17,9 @@ pub const LEASE_BOUNDS: (Duration, Duration) = (Duration::from_secs(2), Duration
 pub struct LockState {
     /// The format version: 1.
     pub lock: u32,
-    /// Grows by one at each acquisition.
+    /// The fencing token, incremented at each acquisition.
     pub fence: u64,
-    /// Names the acquisition that holds it; `None`: it is free.
+    /// Identifies the acquisition that holds the lock; `None` if the lock is free.
     pub token: Option<String>,
     /// The current or last holder; informational only.
     pub owner: String,
@@ -107,7 +107,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// For the acquisition `token`.
+    /// Starts watching for the acquisition identified by `token`.
     pub fn new(token: &str) -> Self {
         Self { token: token.to_owned(), last: None }
     }
@@ -136,7 +136,7 @@ impl Watch {
     }
 }
 
-/// Until when a holder may act whose last acknowledged write was sent at `sent`.
+/// The time at which the holder must stop, if its last acknowledged write was sent at `sent`.
 pub fn holds_until(sent: Duration, lease: Duration) -> Duration {
     sent + lease * 9 / 10
 }
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_is_taken_if_it_is_not_there_or_free() {
+    fn missing_or_free_lock_is_acquired() {
         let mut watch = Watch::new("a");
         assert_eq!(watch.observe(None, secs(0)), Step::Take { replaces: Precondition::Nothing, fence: 1 });
         assert_eq!(watch.observe(Some(&seen("e", None, 7)), secs(0)), take("e", 8));
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_held_lock_is_taken_over_when_it_was_seen_unchanged_for_the_lease_and_more() {
+    fn held_lock_expires_when_unchanged_for_longer_than_the_lease() {
         let mut watch = Watch::new("a");
         let held = seen("e", Some("b"), 3);
         assert_eq!(watch.observe(Some(&held), secs(100)), Step::Wait { until: secs(111) });
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_lock_is_refused_and_a_lock_is_read_back() {
+    fn invalid_state_is_rejected_and_valid_state_round_trips() {
         for text in [
             "",
             "{}",

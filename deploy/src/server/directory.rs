@@ -9,7 +9,7 @@ use std::path::Path;
 const IGNORED_ENTRIES: [&str; 4] = ["lost+found", "@eaDir", "#recycle", "#snapshot"];
 const OWN_ENTRIES: [&str; 2] = ["etc", "var"];
 
-/// Keeps a second server out for as long as the file stays open.
+/// Locks the directory against a second server for as long as the returned file stays open.
 pub(super) fn lock(dir: &Path, data_dirs: &[std::path::PathBuf]) -> anyhow::Result<File> {
     let dir_name = dir.display();
     ensure!(
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_file_system_is_accepted_once() {
+    fn fresh_file_system_is_accepted_and_locked_exclusively() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("lost+found")).unwrap();
         let _held = lock(dir.path(), &[]).unwrap();

@@ -1,4 +1,4 @@
-//! Forms a cluster of the servers in `HAYLOFT_MEMBERS`, for platforms that start them all alike.
+//! Forms a cluster of the servers in `HAYLOFT_MEMBERS`, for platforms that start them all with the same configuration.
 //!
 //! The first creates the cluster and invites the others, who join as with any token. Nobody has to pass tokens on, because both sides derive
 //! them from the admin token.
@@ -38,7 +38,7 @@ fn name_of(address: &Address) -> String {
 }
 
 impl Members {
-    /// `port` is for addresses that name none.
+    /// `port` is the default for addresses without a port.
     pub(super) fn read(own: Option<&Address>, port: u16) -> anyhow::Result<Option<Self>> {
         let Some(list) = variable(VARIABLE) else { return Ok(None) };
         let parse = |text: &str| {

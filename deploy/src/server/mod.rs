@@ -31,13 +31,13 @@ use tokio::time::sleep;
 
 const STORAGE: &str = "hayloft-storage";
 const GATEWAY: &str = "hayloft-gateway";
-/// The default place of certificates, which a container does not have.
+/// The default directory for certificates, which does not exist in a container.
 const PACKAGE_GATEWAY_DIR: &str = "/var/lib/hayloft-gateway";
 const JOIN_TOKEN: &str = "HAYLOFT_JOIN_TOKEN";
 const RETRY: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_secs(1) };
-/// Attempts before the first message about a wait, and between later ones.
+/// A "Waiting" message is printed after every this many failed attempts.
 const REPORT_EVERY: u32 = 20;
-/// How long a later start keeps the S3 port closed. A site that is cut off cannot create anything, but can serve offline reads.
+/// How long a restart keeps the S3 port closed. A site that is cut off cannot create anything, but can serve offline reads.
 const MAX_HOLD: Duration = Duration::from_secs(10);
 /// If a daemon exits within this time of its start, the server exits too, so that the container reports the failure.
 const MIN_UPTIME: Duration = Duration::from_secs(10);
@@ -49,10 +49,10 @@ struct Server<'a> {
     members: Option<Members>,
 }
 
-/// Runs until a signal comes.
+/// Runs until SIGINT or SIGTERM.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     hayloft_common::file::keep_private();
-    // First, because process 1 ignores signals that have no handler.
+    // Install the handlers first, because PID 1 ignores signals that have no handler.
     let mut stop = Stop::new(&[SignalKind::interrupt(), SignalKind::terminate()])?;
     options::warn_of_unknown_variables();
     let mut settings = options.settings()?;
@@ -184,7 +184,7 @@ impl Server<'_> {
         };
         match token {
             Some(token) if !(has_node && is_founding) => match self.settings.join(token).await {
-                // A node that stores data must start, whatever has become of its token.
+                // A node that stores data must start, even if its token is no longer valid.
                 Err(error) if has_node => eprintln!("Warning: {JOIN_TOKEN} is ignored: {error:#}"),
                 joined => joined?,
             },
@@ -228,7 +228,7 @@ impl Server<'_> {
                 let port = self.options.default_public_port();
                 command.env("HAYLOFT_RPC_PUBLIC_ADDR", address.with_default_port(port));
             }
-            // Both daemons have this key, and they cannot share a port.
+            // Both daemons read this configuration key, and they cannot share a port.
             if dir.join(local::GATEWAY_CONFIG).exists() {
                 command.env_remove("HAYLOFT_ADMIN_API_BIND_ADDR");
             }

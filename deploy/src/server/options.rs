@@ -156,14 +156,14 @@ fn or_variable<T: Clone>(
 }
 
 impl Options {
-    /// `None` leaves it to the configuration.
+    /// Returns `None` if the address in the configuration applies.
     pub(super) fn s3_address(&self) -> anyhow::Result<Option<SocketAddr>> {
         let is_for_minio = ["MINIO_ROOT_USER", "MINIO_ROOT_USER_FILE", "MINIO_ACCESS_KEY"]
             .into_iter()
             .any(|name| variable(name).is_some());
-        let of_minio = (is_for_minio && variable("HAYLOFT_S3_API_API_BIND_ADDR").is_none())
+        let minio_default = (is_for_minio && variable("HAYLOFT_S3_API_API_BIND_ADDR").is_none())
             .then(|| (setup::all_interfaces(), MINIO_PORT).into());
-        Ok(or_variable(self.address.as_ref(), "MINIO_ADDRESS", parse_listener)?.or(of_minio))
+        Ok(or_variable(self.address.as_ref(), "MINIO_ADDRESS", parse_listener)?.or(minio_default))
     }
 
     pub(super) fn console_address(&self) -> anyhow::Result<Option<SocketAddr>> {
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_is_written_as_for_minio() {
+    fn listen_address_uses_minio_syntax() {
         for text in [":9000", "0.0.0.0:9000", "[::]:9000", "localhost:9000"] {
             assert_eq!(parse_listener(text).unwrap().port(), 9000, "{text}");
         }

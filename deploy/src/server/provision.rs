@@ -1,4 +1,4 @@
-//! Creates what is declared and missing. It deletes nothing, revokes nothing and replaces no setting, so it can run at every start.
+//! Creates missing declared keys and buckets. It deletes nothing, revokes nothing and replaces no setting, so it can run at every start.
 
 use super::declared::{Anonymous, Bucket, Declared, Key};
 use crate::client::{Client, ClientError, found};

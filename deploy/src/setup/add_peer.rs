@@ -43,7 +43,7 @@ pub(super) async fn run(options: &AddPeerOptions) -> anyhow::Result<Outcome> {
             files.edit(&file, edited.as_bytes())?;
             outcome.changes.extend(files.commit());
         }
-        // Also without an edit, since an earlier run may have been interrupted before the restart.
+        // Restart even without an edit, since an earlier run may have been interrupted before the restart.
         let line = match services::restart(&machine.paths, kind, &mut outcome).await? {
             Started::Yes => format!("Restarted hayloft-{}, which now dials {peer}.", kind.name()),
             Started::LeftToUser => format!("Restart hayloft-{}, so that it dials {peer}.", kind.name()),

@@ -25,7 +25,7 @@ use hayloft_proto::roster::{
 };
 use std::path::{Path, PathBuf};
 
-/// This machine's gateway, and what it says about the cluster.
+/// This machine's gateway, and the cluster state that it reports.
 struct Gateway {
     paths: Paths,
     file: PathBuf,
@@ -177,7 +177,7 @@ fn zone_or(zone: Option<&str>, name: &str) -> String {
     zone.map(names::zone_for_roster).filter(|zone| !zone.is_empty()).unwrap_or_else(|| name.to_owned())
 }
 
-/// A gateway beside a storage node shares its name, so that `hayloft remove` removes the whole machine.
+/// A gateway on the same machine as a storage node shares its name, so that `hayloft remove` removes the whole machine.
 fn add_gateway(
     options: &InitOptions,
     gateway: &Gateway,

@@ -155,7 +155,7 @@ fn check_directory(data_dir: &ResolvedDir, paths: &Paths) -> anyhow::Result<()> 
     Ok(writable.map_err(|error| failed("write to", &data_dir.existing)(error.into()))?)
 }
 
-/// The directory itself will be the user's, so only its ancestors matter.
+/// The service user will own the directory itself, so only its ancestors are checked.
 fn check_reachable(data_dir: &ResolvedDir, root: &Path, user: User) -> anyhow::Result<()> {
     for parent in
         data_dir.existing.ancestors().filter(|path| *path != data_dir.real && !root.starts_with(path))
@@ -174,7 +174,7 @@ fn check_reachable(data_dir: &ResolvedDir, root: &Path, user: User) -> anyhow::R
 
 /// The mount points in `fstab` that have nothing mounted on them.
 fn unmounted(fstab: &str, root: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    // A system without /proc cannot tell.
+    // Without /proc the mounts are unknown, so the check is skipped.
     let Some(mounts) = read_text(Path::new("/proc/self/mounts"))? else { return Ok(Vec::new()) };
     let listed = mount_points(fstab).filter_map(|point| Some(root.join(point.strip_prefix("/").ok()?)));
     let resolved = listed.map(|point| point.canonicalize().unwrap_or(point));

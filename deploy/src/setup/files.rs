@@ -68,7 +68,7 @@ impl User {
 pub(super) enum Access {
     /// The services read it, and only root changes it.
     Config,
-    /// It belongs to the services alone.
+    /// Owned by the service user, and private to it.
     State,
 }
 

@@ -65,7 +65,7 @@ pub(super) async fn run(options: &InitOptions) -> anyhow::Result<Outcome> {
     Ok(installer.outcome)
 }
 
-/// Refuses a machine that came into its cluster in another way than by `init`.
+/// Rejects a machine that is a cluster member but was not set up by `init`.
 fn check_founder(options: &InitOptions, installer: &Installer<'_>) -> anyhow::Result<()> {
     let machine = &installer.machine;
     let Some(roster) = &machine.roster else { return Ok(()) };
@@ -237,7 +237,7 @@ async fn start_with_layout(
             )
             .map(|()| true)
     };
-    // At the same time, because a gateway waits for a layout before it tells systemd that it has started.
+    // Run concurrently, because a gateway waits for a layout before it tells systemd that it has started.
     let (_, is_applied) = tokio::try_join!(installer.start(), layout)?;
     let Installer { machine, outcome, .. } = installer;
     if is_applied {

@@ -22,7 +22,7 @@ pub(super) struct Daemons {
     pub(super) gateway: bool,
 }
 
-/// What the checks have found: only the daemons that still lack a configuration are set up.
+/// The result of the preflight checks: only the daemons that still lack a configuration are set up.
 pub(super) struct Plan {
     daemons: Daemons,
     /// `Some` if the node is set up.
@@ -208,7 +208,7 @@ impl<'a> Installer<'a> {
     }
 }
 
-/// Fills `key` if it is empty.
+/// Generates a key and writes it to `path` if `key` is `None`.
 pub(super) fn make_key(
     files: &mut Files,
     path: &std::path::Path,

@@ -30,7 +30,7 @@ const TOKEN_VARIABLE: &str = "HAYLOFT_JOIN_TOKEN";
 const MAX_TOKEN_FILE: u64 = 16 << 10;
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What the test of the RPC port has shown.
+/// The result of the RPC port's reachability test.
 struct Reachability {
     verified: Option<String>,
     lan: Option<SocketAddr>,
@@ -249,7 +249,7 @@ fn describe(
         }
     } else if outcome.capacity.is_some() {
         outcome.add_line(match outcome.encryption {
-            // The roster does not tell whether the blocks of a converted cluster are done.
+            // The roster does not record whether all blocks of a converted cluster have been encrypted.
             Some(EncryptionState::On | EncryptionState::Rotating) if machine.roster.as_ref().is_some_and(was_converted) => {
                 "This machine has no key. Once `hayloft encrypt` has finished, it sees names, sizes and times, but no contents."
             }

@@ -1,4 +1,4 @@
-//! What this machine already has. A machine with data or an edited configuration but no roster is refused, so that no command
+//! This machine's existing installation. A machine with data or an edited configuration but no roster is refused, so that no command
 //! takes over what belongs to another cluster.
 
 use super::config::is_packaged;
@@ -45,7 +45,7 @@ impl<C> Daemon<C> {
         self.key.as_ref().map(Identity::id)
     }
 
-    /// Whether its roster has ever had its key.
+    /// Whether the daemon's roster lists its key as a current or removed member.
     pub(super) fn is_enrolled(&self) -> bool {
         let known = |(id, saved): (NodeId, &SavedRoster)| {
             saved.roster.member(id).is_some() || saved.roster.is_removed(id)
@@ -87,7 +87,7 @@ impl Machine {
         node.into_iter().chain(self.gateway.config.as_ref().map(|_| Kind::Gateway)).collect()
     }
 
-    /// Its name in its roster.
+    /// This machine's name in the roster.
     pub(super) fn name(&self) -> &str {
         let members = self.roster.iter().flat_map(|roster| roster.members().chain(roster.removed_members()));
         let mut own = members.filter(|member| [self.node.id(), self.gateway.id()].contains(&Some(member.id)));
@@ -205,7 +205,7 @@ fn read_gateway(paths: &Paths) -> anyhow::Result<Daemon<GatewayConfig>> {
         return Ok(Daemon { config: None, key: load_key(paths.key(Kind::Gateway))?, saved });
     };
     let config = parse(paths, Kind::Gateway, &text, GatewayConfig::parse)?;
-    // A gateway has no data, so only its configuration is in the way.
+    // A gateway has no data, so only its configuration needs to be moved.
     let start_over = format!(
         "Otherwise stop the gateway, move that file aside, and repeat this command:\n{}",
         move_aside(file.clone())

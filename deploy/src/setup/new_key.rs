@@ -91,7 +91,7 @@ fn show(key: &RecoveryKey) -> anyhow::Result<()> {
     )
 }
 
-/// As tolerant of case and similar characters as reading the whole key is.
+/// Tolerates case differences and look-alike characters, like the parser of the whole key.
 fn is_last_group(key: &RecoveryKey, typed: &str) -> bool {
     let text = key.to_text();
     let head = text.rsplit_once('-').map_or("", |(head, _)| head);

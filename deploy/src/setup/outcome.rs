@@ -8,7 +8,7 @@ use hayloft_proto::roster::Roster;
 use serde::Serialize;
 use std::path::Path;
 
-/// It never holds a secret, because automation logs it.
+/// The result of a setup command. It never contains a secret, because automation logs it.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Outcome {
@@ -30,7 +30,7 @@ pub(super) struct Outcome {
     pub(super) reachable: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) layout_applied: Option<bool>,
-    /// What starts the daemons that this command could not start.
+    /// The commands to start the daemons that this command could not start.
     pub(super) start_commands: Vec<String>,
     next_commands: Vec<String>,
     warnings: Vec<String>,

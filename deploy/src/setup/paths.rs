@@ -85,7 +85,7 @@ impl Paths {
     }
 
     /// Holds the capacity for the first layout, from when `init` creates a cluster until it has applied that layout. Without it
-    /// no command applies one, because a recovered machine that has not met the other nodes yet has no layout either.
+    /// no command applies one, because a recovered machine that has not contacted the other nodes yet has no layout either.
     pub(super) fn first_layout(&self) -> PathBuf {
         self.metadata_dir().join("first_layout")
     }

@@ -80,7 +80,7 @@ async fn enrol(
     peers: &[String],
 ) -> anyhow::Result<()> {
     let (address, machine) = (installer.address(), &installer.machine);
-    // A surviving storage node gets a gateway beside it.
+    // If this machine has a surviving storage node, only a gateway is added.
     let has_node = machine.node.config.is_some();
     let daemons =
         Daemons { node: !has_node && (!options.no_storage || machine.node.is_enrolled()), gateway: true };
@@ -120,9 +120,9 @@ fn grant(options: &RecoverOptions, machine: &Machine, gateway: &Identity) -> Gra
     let node = machine.roster.as_ref().zip(machine.node.id()).and_then(|(roster, id)| roster.member(id));
     let base =
         options.name.clone().or(node.map(|node| node.name.clone())).unwrap_or_else(names::of_this_host);
-    // A gateway beside a surviving node shares its name, so that `hayloft remove` removes the whole machine.
-    let namesakes = machine.roster.iter().flat_map(Roster::members).filter(|member| member.name == base);
-    let is_shared = node.is_some_and(|node| namesakes.eq([node]));
+    // A gateway on the same machine as a surviving node shares its name, so that `hayloft remove` removes the whole machine.
+    let same_name = machine.roster.iter().flat_map(Roster::members).filter(|member| member.name == base);
+    let is_shared = node.is_some_and(|node| same_name.eq([node]));
     Grant {
         name: if is_shared {
             base.clone()
@@ -158,7 +158,7 @@ async fn wrap_key(options: &RecoverOptions, installer: &mut Installer<'_>) -> an
     Ok(())
 }
 
-/// Whether a node has added to the one entry that this command signs.
+/// Whether the roster has entries from a storage node, beyond the one that this command signs.
 fn is_from_nodes(roster: &Roster) -> bool {
     roster.is_secret_retired() || roster.entries().len() > 1
 }

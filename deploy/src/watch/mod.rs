@@ -63,7 +63,7 @@ fn parse_location(text: &str) -> Result<(String, String), String> {
 /// Why the command ends, other than by an error or a signal.
 #[derive(Debug, PartialEq, Eq)]
 pub enum End {
-    /// The reader of standard output has gone, as `head` does.
+    /// The reader closed standard output, as `head` does.
     OutputClosed,
     /// Events were lost, which has been reported on standard error.
     Gap,

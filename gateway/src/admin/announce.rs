@@ -26,7 +26,7 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 pub(super) const DOWN_AFTER_SECS: u64 = 4 * INTERVAL.as_secs();
 /// The interval at which an idle gateway announces itself to all nodes, in a cluster where readers ask every node.
 const IDLE_INTERVAL: Duration = Duration::from_mins(2);
-/// The same in a larger cluster, where any node's entry must stay younger than that of a gateway that is down.
+/// The idle interval in a larger cluster, where every node's entry must be refreshed before the gateway counts as down.
 const IDLE_INTERVAL_LARGE: Duration = Duration::from_secs(15);
 /// The timeout of one call to a node.
 pub(super) const DEADLINE: Duration = Duration::from_secs(2);
@@ -154,7 +154,7 @@ impl Announcer {
         *last_broadcast = LastBroadcast { nodes: nodes.collect(), rounds_ago: 0 };
     }
 
-    /// If so, the cluster secret must not be retired, whichever nodes the retiring gateway reaches.
+    /// A gateway outside the roster must block retirement of the cluster secret, whichever nodes the retiring gateway reaches.
     fn is_outside_roster(&self) -> bool {
         let roster = self.membership.cluster().pool().trust().roster();
         roster.is_some_and(|roster| roster.member(self.info.id).is_none())

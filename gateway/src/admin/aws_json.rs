@@ -1,6 +1,6 @@
-//! Bucket settings in the JSON of the AWS CLI, converted to the stored form, whose fields are the elements of S3's XML.
+//! Bucket settings in the JSON of the AWS CLI, converted to the stored format, whose fields are the elements of S3's XML.
 //!
-//! A document in the stored form passes unchanged. So does whatever is not recognized: the setting's parser then refuses it by name.
+//! Documents in the stored format pass unchanged. So do unrecognized fields, which the setting's parser then rejects by name.
 
 use hayloft_common::policy::Policy;
 use hayloft_common::schema::setting::Kind;

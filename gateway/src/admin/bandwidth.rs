@@ -25,7 +25,7 @@ impl Admin {
             Some((node, cluster.request(node, &ReadBandwidth {}, DEADLINE).await.ok()?))
         };
         let nodes = join_all(self.membership.peers().into_iter().map(|peer| fetch_report(peer.id)));
-        // The list tries node after node, and the status must not wait for that while many are unresponsive.
+        // Listing gateways tries nodes in sequence, and the status must not wait for that while many are unresponsive.
         let gateways = tokio::time::timeout(DEADLINE * 2, self.announcer.gateways(false));
         let (nodes, gateways) = join(nodes, gateways).await;
         let gateways = gateways.map(|gateways| gateways.records).unwrap_or_default();

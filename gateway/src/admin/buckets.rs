@@ -228,7 +228,7 @@ impl Admin {
         self.bucket_to_api(id).await
     }
 
-    /// Sets a setting, given as JSON (stored form or the AWS CLI's) or as a text with S3's XML; `null` deletes it.
+    /// Sets a setting, given as JSON (stored format or the AWS CLI's) or as a text with S3's XML; `null` deletes it.
     async fn set_setting(&self, id: BucketId, name: &str, value: &Value) -> AdminResult<()> {
         let kind = match Kind::named(name) {
             Some(kind) => kind,
@@ -341,7 +341,7 @@ impl Admin {
     }
 }
 
-/// Where a policy in its stored form is wrong; `None` for other settings, and for errors of the document as a whole.
+/// The location of the error in a stored-format policy; `None` for other settings, and for errors of the document as a whole.
 fn policy_error_location(setting: &Value) -> Option<String> {
     let error = BucketPolicy::deserialize(setting).ok()?.read().err()?;
     Some(error.at).filter(|at| at.starts_with(char::is_uppercase))

@@ -7,7 +7,7 @@ use hayloft_common::crypt::KeyState;
 use hayloft_proto::admin::{EncryptionInfo, NextStep};
 use hayloft_proto::roster::{Invitation, InvitationState, Roster};
 
-/// Expired ones count too, because only the registrar enforces the expiry.
+/// Includes expired invitations, because only the registrar enforces the expiry.
 fn unused_gateway_invitations(roster: &Roster) -> impl Iterator<Item = &Invitation> {
     let unused = roster.invitations().filter(|invited| invited.state == InvitationState::Open);
     unused.map(|invited| &invited.invitation).filter(|invitation| invitation.grant.gateway)

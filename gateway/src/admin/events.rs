@@ -7,11 +7,11 @@ use hayloft_proto::admin::{Endpoint, EventKind, EventList};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Most events in one answer.
+/// The maximum number of events in one response.
 const MAX_EVENTS: usize = 1000;
 /// Consecutive polls in which a problem must be present, or absent, before it is logged, because connections flap.
 const CONFIRMING_POLLS: u32 = 3;
-/// How long the answer to a change of the roster waits for its event to be stored.
+/// How long the response to a roster change waits for its event to be stored.
 const STORE_WAIT: Duration = Duration::from_secs(2);
 
 /// Turns successive health polls into events.
@@ -95,7 +95,7 @@ impl Admin {
     pub(super) async fn log_change(&self, endpoint: Endpoint, call: &Call, what: String) {
         let (events, items) = (&self.gateway.events, &self.gateway.items);
         if is_export_poll(endpoint, call) {
-            // Equal observations are stored once a minute, so these do not bury all other events.
+            // Identical observations are stored once a minute, so export polls do not flood the event log.
             return events.seen(EventKind::Change, format!("{} {what}", call.holder.name()));
         }
         events.changed(&call.holder.name(), what);
@@ -127,7 +127,7 @@ mod tests {
         let full =
             |left: u32| vec![format!("Storage node a1: disk /1 is nearly full: {left} GB of 40 GB left.")];
         assert!(tracker.observe(&full(3), stable).is_empty());
-        assert!(tracker.observe(&[], stable).is_empty(), "it was only once");
+        assert!(tracker.observe(&[], stable).is_empty(), "a problem seen in one poll is not logged");
         let logged: Vec<_> = (0..9).flat_map(|left| tracker.observe(&full(left), stable)).collect();
         assert_eq!(logged, [(EventKind::Problem, full(2).remove(0))]);
         let logged: Vec<_> = (0..9).flat_map(|_| tracker.observe(&[], stable)).collect();

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn each_node_is_shown_with_what_it_has_left() {
+    fn history_shows_remaining_work_per_node() {
         let layout = moving();
         let (epoch, version) = (layout.epoch, layout.current.version);
         let behind = Progress { epoch: epoch - 2, synced: 1, partitions_left: 9, ..Progress::default() };
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!((history.current_version, history.min_ack, history.queued.len()), (2, 1, 1));
         let expected =
             [(false, true, Some(0)), (false, true, Some(0)), (true, false, None), (true, false, Some(7))];
-        assert_eq!(rows(&history), expected, "what was told of an earlier change is left out");
+        assert_eq!(rows(&history), expected, "progress from an earlier change is omitted");
         let to_sync: Vec<usize> = history.nodes.iter().map(|row| row.partitions_to_sync).collect();
         assert_eq!(to_sync, [0, 16, 16, 16]);
         let trackers = history.update_trackers.unwrap();
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn at_rest_there_is_nothing_to_wait_for() {
+    fn stable_layout_waits_for_no_node() {
         let empty = ActiveLayout::empty(PARAMETERS, 4);
         let none = history(&empty, &Acks::new(), &BTreeMap::new());
         assert_eq!((none.current_version, none.versions.len(), none.update_trackers), (0, 0, None));

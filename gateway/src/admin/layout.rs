@@ -256,7 +256,7 @@ fn has_shares(roles: &BTreeMap<NodeId, Role>, has_coding: bool) -> bool {
     has_coding || roles.values().any(|role| role.witness)
 }
 
-/// Warns of a zone without which the other nodes are no majority, and so cannot agree on its replacement.
+/// Warns if losing one zone would leave the other nodes without the majority needed to replace it.
 fn majority_warning(roles: &BTreeMap<NodeId, Role>) -> Option<String> {
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
     for role in roles.values() {
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_with_half_of_the_nodes_is_warned_of() {
+    fn zone_with_half_of_the_nodes_causes_a_warning() {
         let warning = |zones: &[&str]| {
             let role =
                 |zone: &&str| Role { zone: (*zone).into(), capacity: 1, tags: Vec::new(), witness: false };
@@ -456,6 +456,6 @@ mod tests {
         let lines = describe_moves(&five, &back, moved, Some(1_000_000));
         assert!(lines[0].contains("5 before, 3 after; 0 are made and 32 dropped"), "{lines:?}");
         assert_eq!(lines.len(), 1, "nothing is copied");
-        assert!(describe_moves(&three, &three, 4, None).is_empty(), "what is not known is not said");
+        assert!(describe_moves(&three, &three, 4, None).is_empty(), "no estimate without the stored size");
     }
 }

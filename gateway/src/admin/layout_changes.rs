@@ -86,7 +86,7 @@ pub enum ApplyError {
     BadRequest(String),
 }
 
-/// What applying the staged changes would give.
+/// The computed result of applying the staged changes.
 pub struct Plan {
     pub layout: Layout,
     pub explanation: Explanation,
@@ -289,8 +289,8 @@ impl LayoutManager {
         }
     }
 
-    /// Release 0.2 would take a fragment for a copy, so a node must have said that it is newer: silence is not enough. Once a
-    /// layout has shares, its members have passed this test, and a node that is lost since must not block its replacement.
+    /// Release 0.2 would mistake a fragment for a full copy, so each node must have reported a newer release; unknown is not enough.
+    /// The members of a layout with shares have already passed this check, and one that was lost since must not block its replacement.
     fn check_releases(&self, before: &ActiveLayout, next: &[NodeId]) -> Result<(), ApplyError> {
         let (newest, since) = (before.newest(), Capability::Shares.since());
         let mut nodes: BTreeSet<NodeId> = next.iter().copied().collect();

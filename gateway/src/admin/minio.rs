@@ -1,4 +1,4 @@
-//! MinIO's own paths on the S3 port: its health URLs are answered, and its admin API is refused by name.
+//! MinIO's own paths on the S3 port: its health URLs are answered, and its admin API returns an explicit error.
 //!
 //! These paths can also name objects of a bucket called `minio` or `health`. Such a bucket takes precedence.
 

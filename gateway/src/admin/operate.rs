@@ -322,7 +322,7 @@ impl Admin {
     pub(super) async fn verification(&self, call: &Call) -> AdminResult<PerNode<Verification>> {
         let mut response =
             self.call_nodes(call, wire::ReadFindings {}, DEADLINE, |findings| findings).await?;
-        // Such a node has verified another cluster, in which the blocks of this one may be lost.
+        // A node split off by a forced layout has verified a different cluster, in which this cluster's blocks may be lost.
         for (id, _) in self.monitor.facts().nodes.iter().filter(|(_, node)| node.split.is_some()) {
             if response.success.remove(id).is_some() {
                 response.error.insert(*id, "a forced layout has split it from this cluster".to_owned());
@@ -404,7 +404,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trust_risks_only_partitions_that_wait_and_that_other_nodes_cannot_restore() {
+    fn trust_preview_counts_only_unserved_partitions_that_peers_cannot_restore() {
         let none = Loss { partitions: 8, ..Loss::default() };
         let alone = Loss { affected: 8, rows: 8, ..none };
         for (waiting, loss, at_risk, text) in [

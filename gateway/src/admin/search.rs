@@ -1,8 +1,8 @@
-//! The `search` parameter: finds the one key, token or bucket that a text means.
+//! The `search` parameter: finds the one key, token or bucket that matches a search string.
 
 use super::{AdminError, AdminResult};
 
-/// Candidates listed in a refusal.
+/// The maximum number of candidates listed in an error.
 const MAX_LISTED: usize = 20;
 
 /// Finds an item by its id, else by its name, else by the start of its id or a part of its name. `kind` is a plural.

@@ -13,7 +13,7 @@ pub struct Domains {
 /// An authenticated caller of the admin API.
 #[derive(Clone)]
 pub(crate) enum Holder {
-    /// With the token of the configuration.
+    /// Authenticated with the admin token from the configuration.
     Master,
     Token(Arc<AdminTokenRow>),
     /// An operator who used single sign-on, by e-mail address.

@@ -40,7 +40,7 @@ pub struct WithSts<H> {
 }
 
 impl<H: Handler> WithSts<H> {
-    /// `auth`: S3's.
+    /// `auth` is the S3 API's authentication configuration.
     pub fn new(s3: H, gateway: Arc<Gateway>, env: Env, auth: &AuthConfig) -> Self {
         // The action and its policy are in the body, which version 2 does not sign.
         Self { s3, gateway, env, auth: AuthConfig { service: "sts", version_2: false, ..auth.clone() } }
@@ -67,7 +67,7 @@ impl<H: Handler> WithSts<H> {
         parts.headers.extend(hash.map(|hash| (http::HeaderName::from_static("x-amz-content-sha256"), hash)));
         let query = Query::parse(parts.uri.query().unwrap_or_default()).map_err(PipelineError::from)?;
         let path = percent::decode(parts.uri.path(), false).map_err(PipelineError::from)?;
-        // These are never signed, so the refusal must come before authentication.
+        // `AssumeRoleWith*` requests are never signed, so they must be rejected before authentication.
         let form = Query::parse(&String::from_utf8_lossy(&text)).unwrap_or_default();
         let mut actions = form.get("Action").into_iter().chain(query.get("Action"));
         if let Some(name) = actions.find(|name| name.starts_with("AssumeRoleWith")) {

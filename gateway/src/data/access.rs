@@ -107,10 +107,10 @@ impl Rules {
             Verdict::Allowed if !self.is_restricted(given) => return allowed(Basis::Policy),
             Verdict::Allowed | Verdict::NoMatch => {}
         }
-        let of_bucket = BUCKET_ACL_ACTIONS.iter().find(|(action, _)| *action == query.action);
+        let bucket_acl_entry = BUCKET_ACL_ACTIONS.iter().find(|(action, _)| *action == query.action);
         if self.without_acls {
             (Answer::No, None)
-        } else if of_bucket.is_some_and(|(_, permission)| self.acl_grants(&self.acl, *permission, query.key))
+        } else if bucket_acl_entry.is_some_and(|(_, permission)| self.acl_grants(&self.acl, *permission, query.key))
         {
             allowed(Basis::BucketAcl)
         } else if OBJECT_ACL_ACTIONS.contains(&query.action)
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_denial_stops_everybody_but_the_owner_who_mends_it() {
+    fn explicit_deny_applies_to_all_but_owner_can_still_delete_the_policy() {
         let rules = Rules { policy: Some(policy("Deny", "s3:*")), ..Rules::default() };
         assert_eq!(evaluate(&rules, Some("k"), Permissions::ALL, "s3:GetObject", Some("a")), Answer::No);
         assert_eq!(evaluate(&rules, Some("k"), Permissions::ALL, "s3:DeleteBucketPolicy", None), Answer::Yes);
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_public_can_be_blocked() {
+    fn public_access_block_overrides_public_grants() {
         let open = || Rules {
             policy: Some(policy("Allow", "s3:GetObject")),
             acl: AccessList::Canned(CannedAcl::PublicReadWrite),
@@ -280,7 +280,7 @@ mod tests {
         assert_eq!(closed.check_acl(&public), Err(AclRefusal::Public));
         assert_eq!(closed.check_acl(&AccessList::PRIVATE), Ok(()));
         let chosen: AccessList = "grants:READ=k".parse().unwrap();
-        assert!(closed.acl_grants(&chosen, Permission::Read, Some("k")), "he was chosen");
+        assert!(closed.acl_grants(&chosen, Permission::Read, Some("k")), "a grant to a specific key is not public");
         assert_eq!(closed.check_acl(&chosen), Ok(()));
         assert!(!closed.permits_policy(&policy("Allow", "s3:GetObject")));
         let enforced = Rules { without_acls: true, ..open() };

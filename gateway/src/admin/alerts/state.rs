@@ -1,17 +1,17 @@
-//! Decides which alerts are due. Pure: the caller supplies the time, the troubles and the stored record.
+//! Decides which alerts are due. Pure: the caller supplies the time, the current problems and the stored record.
 
 use crate::admin::events::problem_key;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long trouble must last before it is reported, and be gone before its end is. A restart of a node takes less.
+/// How long a problem must be present before it is reported, or absent before it is resolved. Longer than a node restart.
 const CONFIRMATION: Duration = Duration::from_secs(30);
-/// The most time that one observation counts for, so that a late one confirms nothing by itself.
+/// Caps the time credited to one observation, so that a delayed one cannot confirm a problem by itself.
 const MAX_STEP: Duration = Duration::from_secs(10);
-/// A gateway that has watched for less does not know yet whether reported trouble is still there.
+/// No alert is resolved for this long after startup, because the gateway cannot yet tell whether the problem persists.
 const WARM_UP: Duration = Duration::from_mins(1);
-/// Troubles that are tracked at once. The worst come first.
+/// The maximum number of problems tracked at once. The most severe take priority.
 pub(super) const MAX_TROUBLES: usize = 50;
 /// Entries kept for a target. Those of a gateway that never returns are pushed out eventually.
 const MAX_REPORTED: usize = 4 * MAX_TROUBLES;
@@ -27,7 +27,7 @@ pub(super) struct Trouble {
 }
 
 impl Trouble {
-    /// Identifies the trouble regardless of the numbers in its text.
+    /// Identifies the problem regardless of the numbers in its text.
     fn key(&self) -> Key {
         (problem_key(&self.what), self.gateway.clone())
     }
@@ -35,7 +35,7 @@ impl Trouble {
 
 type Key = (String, Option<String>);
 
-/// The stored record: for each target, the troubles whose beginning it has received, the oldest first.
+/// The stored record: for each target, the problems that it has been alerted to, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     #[serde(default)]
@@ -69,7 +69,7 @@ pub(super) struct Alert {
 /// What a gateway reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AlertScope {
-    /// The cluster's troubles and its own.
+    /// Cluster-wide problems and its own.
     Cluster,
     /// Only its own: another gateway holds the lease.
     Own,
@@ -81,7 +81,7 @@ pub(super) struct Observation {
     pub troubles: Vec<Trouble>,
     /// These count only if already reported: they delay a resolution, and never start an alert.
     pub lingering: Vec<Trouble>,
-    /// Some trouble may be hidden, as during an outage, so absence proves nothing.
+    /// Some problems may be undetectable, as during an outage, so a missing one does not count as resolved.
     pub is_partial: bool,
 }
 
@@ -91,7 +91,7 @@ pub(super) struct Tracker {
     started: Duration,
     observed_at: Duration,
     present: Observation,
-    /// Rises while a trouble is present and falls while it is absent, between zero and `CONFIRMATION`. Unlike a timer that restarts,
+    /// Rises while a problem is present and falls while it is absent, between zero and `CONFIRMATION`. Unlike a timer that restarts,
     /// this also confirms a node that crashes again and again.
     levels: BTreeMap<Key, Duration>,
     /// The stored record, with `unsaved` applied.
@@ -148,7 +148,7 @@ impl Tracker {
             self.present.troubles.iter().cloned().partition(|trouble| has(reported, trouble));
         began.retain(is_in_scope);
         let has_unconfirmed = !began.is_empty();
-        // Half-confirmed troubles join a message that is due anyway, so that one failure causes one message.
+        // Half-confirmed problems join a message that is due anyway, so that one failure causes one message.
         began.retain(|trouble| level(trouble) >= CONFIRMATION / 2);
         let can_end = !self.present.is_partial && self.observed_at.saturating_sub(self.started) >= WARM_UP;
         let is_ending = |trouble: &&Trouble| {

@@ -1,6 +1,6 @@
 //! Streams a ZIP archive of the objects below `prefix`, or of those that the `name` parameters select within it.
 //!
-//! Objects that the caller may not read, or that need a customer's key, are left out. They are named in last entries, so that the
+//! Objects that the caller may not read, or that need a customer's key, are left out. Text files at the end list them, so that the
 //! archive does not look complete.
 
 use super::Console;
@@ -31,7 +31,7 @@ const BUFFERED_CHUNKS: usize = 4;
 const DENIED_LIST: (&str, &str) = ("hayloft-access-denied.txt", "access was denied");
 const ENCRYPTED_LIST: (&str, &str) =
     ("hayloft-customer-keys.txt", "they can be read only with their customer-provided key (SSE-C)");
-/// Keys that such an entry names. Further ones are only counted.
+/// The maximum number of keys listed in such an entry. Further ones are only counted.
 const MAX_OMITTED_NAMES: usize = 1000;
 
 enum ArchiveError {

@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Wrong secrets that an address may send within [`WINDOW`].
+/// The maximum number of failed sign-ins per address within [`WINDOW`].
 const MAX_FAILURES: u32 = 10;
 const WINDOW: Duration = Duration::from_mins(1);
 /// The most addresses that are tracked. At this limit, all are cleared.
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn guessing_ends_for_a_minute() {
+    fn repeated_failures_block_an_address_for_a_minute() {
         let (attempts, at) = (Attempts::default(), Duration::from_secs);
         for second in 0..10 {
             assert!(attempts.may_try("a", at(second)));

@@ -10,7 +10,7 @@ const GROUP_PREFIX: &str = "group:";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Identity {
-    /// Named in `oidc_operators`. The text is what the event log calls them.
+    /// Named in `oidc_operators`. Holds the name used in the event log.
     Operator(String),
     /// Not an operator, with this verified e-mail address.
     User(String),
@@ -62,8 +62,8 @@ impl IdentityRules {
     fn verified_email<'a>(&self, sources: &'a [Value]) -> Option<&'a str> {
         let is_verified = |email: &&str| {
             // `email_verified` describes only the address in the same set of claims.
-            let about_it = sources.iter().filter(|claims| claims["email"] == **email);
-            let flags = about_it.map(|claims| &claims["email_verified"]).filter(|flag| !flag.is_null());
+            let matching_claims = sources.iter().filter(|claims| claims["email"] == **email);
+            let flags = matching_claims.map(|claims| &claims["email_verified"]).filter(|flag| !flag.is_null());
             // Amazon Cognito sends the flag as a string.
             let flags: Vec<bool> = flags.map(|flag| *flag == true || *flag == "true").collect();
             if flags.is_empty() { self.assume_email_verified } else { !flags.contains(&false) }

@@ -91,7 +91,7 @@ pub(super) fn secure_url(text: &str) -> Result<Url, OidcError> {
     }
 }
 
-/// The fields of the discovery document that are used. The crate's own type also insists on fields that are not.
+/// The fields of the discovery document that are used. The crate's own type also requires unused fields.
 #[derive(Deserialize)]
 pub(super) struct Metadata {
     issuer: String,

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_is_found_where_the_index_says() {
+    fn every_asset_is_linked_from_the_index_and_served() {
         let named: Vec<&str> =
             PAGES.index.text.split('"').filter(|text| text.starts_with("files/")).collect();
         for path in &named {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 const NAME: &str = "hayloft";
 const LIFETIME_SECS: u64 = 12 * 3600;
-/// Characters of an admin token from which the cookie key is derived.
+/// The minimum length of an admin token from which the cookie key may be derived.
 const MIN_TOKEN: usize = 32;
 
 /// The identity in a cookie.

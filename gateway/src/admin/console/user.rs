@@ -13,7 +13,7 @@ use http::{HeaderMap, StatusCode};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a page about the cluster waits for the record of sign-outs.
+/// How long a cluster management read waits for the list of revoked sessions.
 const SIGN_OUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum User {

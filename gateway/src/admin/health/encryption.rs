@@ -147,7 +147,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
 
 pub(super) fn warnings(facts: &Facts) -> Vec<String> {
     let names = &facts.encryption.gateways_without_key;
-    // A gateway that lacks the keys itself has a problem with the same advice.
+    // If this gateway lacks the keys, that is already reported as a problem, with the same advice.
     let without_key = (!names.is_empty() && !facts.encryption.lacks_keys).then(|| {
         format!(
             "The gateway on {} has not received the cluster's keys. If this lasts, run `hayloft rotate --yes`.",
@@ -200,7 +200,7 @@ fn rejection(facts: &Facts, rows: &RejectedRows, recent: &[RejectedRows]) -> Pro
     )
 }
 
-/// What keeps a conversion or rotation from finishing. One that makes progress is no problem.
+/// The problems that block a conversion or rotation. Empty while it makes progress.
 pub(super) fn stalled_change(facts: &Facts) -> Vec<Problem> {
     let (manual, subject) = match encryption_state(facts) {
         EncryptionState::Converting => (ENCRYPT, "The encryption of existing data"),
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn rejected_rows_name_the_first_node_and_fade() {
+    fn rejected_rows_name_the_first_node_and_expire() {
         let mut facts = encrypted(1, 1);
         reject(&mut facts, 2, Rejection::Altered, 10);
         reject(&mut facts, 0, Rejection::Altered, 20);
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_that_is_down_may_be_gone_for_good() {
+    fn removal_is_suggested_only_for_a_node_that_is_down() {
         let mut facts = encrypted(2, 1);
         facts.encryption.progress.waiting = vec![Wait::Node { node: id(1), reason: "busy".into() }];
         assert!(!stalled_change(&facts)[0].advice.contains("hayloft remove"));

@@ -44,7 +44,7 @@ pub struct Facts {
     pub feeds: Option<Arc<[BucketFeed]>>,
     /// The machines of the roster that have a gateway, each with its zone in the roster.
     pub gateway_machines: BTreeMap<String, String>,
-    /// Those of them whose gateway has stopped announcing itself.
+    /// The `gateway_machines` whose gateway has stopped announcing itself.
     pub stopped_gateways: BTreeSet<String>,
     /// The configured zones of the running gateways that use the shared secret.
     pub secret_gateway_zones: BTreeSet<Option<String>>,
@@ -69,7 +69,7 @@ pub struct EncryptionFacts {
     pub rejections: BTreeMap<NodeId, Rejections>,
     /// For each node, the time of its last rejected row that `--readmit` has since made acceptable.
     pub readmitted: BTreeMap<NodeId, Duration>,
-    /// By the clock of `rejections`.
+    /// The current time, on the same clock as `rejections`.
     pub now: Duration,
 }
 
@@ -175,7 +175,7 @@ impl Facts {
         ids.into_iter().map(|id| self.name(*id)).collect::<Vec<_>>().join(", ")
     }
 
-    /// What names a node in a suggested command: its machine's name if that is plain and unique, or else its ID.
+    /// How to refer to a node in a suggested command: its machine's name if that is plain and unique, or else its ID.
     pub(super) fn argument(&self, id: NodeId) -> String {
         let is_unique = |name: &str| {
             self.nodes.values().filter(|node| node.machine.as_deref() == Some(name)).count() == 1
@@ -228,7 +228,7 @@ impl Facts {
         self.nodes.get(&id).is_some_and(|node| node.removed)
     }
 
-    /// A removed gateway receives no more rosters, so only the nodes' refusals tell it.
+    /// A removed gateway receives no more rosters, so it can detect its removal only from the nodes' connection errors.
     pub(super) fn is_gateway_removed(&self) -> bool {
         let refusal = Refusal::Removed.to_string();
         let mut errors =
@@ -242,7 +242,7 @@ impl Facts {
         self.layout.current.roles.keys().all(has_gone_back)
     }
 
-    /// What giving up a node may lose if it has not been seen to follow a forced layout.
+    /// A warning that removing a node may lose writes, if it is not known to have adopted a forced layout.
     pub fn abandoned_writes(&self, id: NodeId) -> Option<&'static str> {
         let node = self.former_member(id).filter(|node| !node.connected)?;
         let last_epoch = node.report.as_ref().map_or(1, |report| report.status.epoch);
@@ -344,7 +344,8 @@ impl Facts {
             && (report.synced < read.version || lacks_blocks || stuck_blocks(report) > 0)
     }
 
-    /// What is lost if the nodes `abandoned` never return. Others that are down do not count as copies, but one slow report loses nothing.
+    /// What is lost if the nodes `abandoned` never return. Others that are down do not count as copies, but a connected node
+    /// whose report is late does.
     pub fn loss_without(&self, abandoned: &BTreeSet<NodeId>) -> Loss {
         Loss::of(self.layout.read_layout(), |id, partition| {
             let node = self.nodes.get(&id).filter(|node| node.connected && !node.removed);
@@ -373,7 +374,7 @@ impl Facts {
         })
     }
 
-    /// Why no first layout may be applied: a node would take the blocks of its lost database for garbage.
+    /// Why no first layout may be applied: a node that has lost its database would garbage-collect its blocks.
     pub fn first_layout_risk(&self) -> Option<String> {
         let has_blocks = |report: &NodeReport| report.status.epoch == 0 && report.used_bytes > Some(0);
         let (id, _) =

@@ -46,7 +46,7 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
     let tally = tally(facts, &states, full_witness.map(|witness| witness.id));
     let mut problems =
         [encryption::problems(facts), problems(facts, &states)].into_iter().flatten().collect::<Vec<_>>();
-    // These come after the node that they wait for.
+    // Listed after the problems of the nodes that they are waiting for.
     problems.extend(witness.as_ref().and_then(full_spool));
     problems.extend(encryption::stalled_change(facts));
     let status = status(facts, &tally, !problems.is_empty());

@@ -40,7 +40,7 @@ const COUNT_CONCURRENCY: usize = 16;
 const COUNT_PAUSE_FACTOR: u32 = 50;
 /// Scrapes come often and never stop, so they reuse a count for this long.
 const SCRAPED_COUNT_LIFETIME: Duration = Duration::from_mins(1);
-/// The same for a survey of the feeds.
+/// How long scrapes reuse a survey of the feeds.
 const SCRAPED_SURVEY_LIFETIME: Duration = Duration::from_secs(10);
 /// How long a request waits for a new count or survey before it shows the previous one.
 const COUNT_WAIT: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ pub struct Monitor {
 struct State {
     polls: BTreeMap<NodeId, Poll>,
     polled_at: Option<Duration>,
-    /// Until then, the background task polls in every turn.
+    /// Until then, the background task polls on every iteration.
     fast_poll_until: Duration,
     summary: Option<ClusterSummary>,
     recovery_key_file: Option<PathBuf>,
@@ -75,7 +75,7 @@ struct State {
     readmitted: BTreeMap<NodeId, Duration>,
 }
 
-/// A change of any of this suggests that the nodes' reports are changing too.
+/// A change in any of these fields suggests that the nodes' reports are changing too.
 #[derive(PartialEq, Eq)]
 struct ClusterSummary {
     epoch: u64,
@@ -212,7 +212,7 @@ impl Monitor {
         }
     }
 
-    /// One turn of the background task: polls the nodes, but seldom while nothing changes and no request asks.
+    /// One iteration of the background task: polls the nodes, at a reduced rate while nothing changes and no health requests arrive.
     pub async fn poll_nodes_if_due(&self) {
         let (cluster, health, now) = (self.membership.cluster(), self.last_health(), self.now());
         let node = |info: PeerInfo| (info.id, info.incarnation, cluster.pool().peer_stats(info.id).connected);

@@ -1,4 +1,4 @@
-//! The commands that are due after machines have joined or were removed.
+//! The commands that the operator should run after machines have joined or been removed.
 
 use super::capacity::size_of_disks;
 use super::facts::{Facts, is_plain_name, zones_of};
@@ -38,7 +38,7 @@ fn skip_command(version: u64) -> String {
     format!("hayloft layout skip-dead-nodes --version {version} --allow-missing-data")
 }
 
-/// In order; none if nothing is due.
+/// The operator's next steps, in order. Empty if no action is needed.
 pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
     if facts.is_recovering {
         let dial = "Wait for the surviving nodes. They dial the lost machine's address. If this machine has another, run this on each of them:";
@@ -111,7 +111,7 @@ fn quoted(text: &str) -> String {
     }
 }
 
-/// What `hayloft recover` leaves to do while this machine's node has no role and a gateway's machine is down. `roles` are the staged ones.
+/// The step that remains after `hayloft recover` if this machine's node has no role and a gateway's machine is down. `roles` are the staged ones.
 fn after_recovery(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextStep> {
     let (id, own) = facts
         .nodes
@@ -160,7 +160,7 @@ pub(super) fn change_commands(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> 
     Some(commands)
 }
 
-/// The roles without the witnesses that a layout cannot have, and the commands that remove those. Of several, the new one stays.
+/// The roles without the witnesses that a layout cannot have, and the commands that remove those. If there are several, the new one is kept.
 fn without_misplaced_witnesses(
     facts: &Facts,
     roles: &BTreeMap<NodeId, Role>,
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_is_kept_only_beside_two_zones() {
+    fn witness_is_kept_only_with_exactly_two_storage_zones() {
         let facts = cluster(&[0, 1], 2);
         let joined = |nodes: &[(&str, bool)]| after_joining(&facts, &roles(nodes)).unwrap().commands;
         let (remove, apply) = ("hayloft layout remove 00000000", "hayloft layout apply --copies 3");

@@ -102,7 +102,7 @@ fn backlog_risk(facts: &Facts, node: NodeId) -> Option<String> {
     ))
 }
 
-/// With erasure coding or a witness, the other nodes may hold just enough of a block. If the node is down, that is so already.
+/// With erasure coding or a witness, removal may leave blocks without redundancy. If the node is down, that is already the case.
 fn spare_risk(facts: &Facts, node: NodeId) -> Option<String> {
     let mut left = shares_of(&facts.layout.current, |id| id != node);
     (facts.state(node) != NodeState::Down && left.any(|shares| !Share::has_spare(&shares))).then(|| {

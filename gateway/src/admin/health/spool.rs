@@ -24,7 +24,7 @@ fn state(used: u64, limit: u64) -> SpoolState {
     }
 }
 
-/// For a settled cluster that is replicated across two zones.
+/// Suggests a witness if the cluster is replicated across two zones and no layout change is staged or in progress.
 pub(crate) fn suggest_witness(facts: &Facts) -> Option<NextStep> {
     let layout = &facts.layout.current;
     let zones = zones_of(&layout.roles);
@@ -44,12 +44,12 @@ pub(super) fn witness_status(facts: &Facts) -> Option<WitnessStatus> {
     let (used, limit) = (spool.map(|spool| spool.used), spool.map_or(role.capacity, |spool| spool.limit));
     let spool_state = used.map_or(SpoolState::Unknown, |used| state(used, limit));
     let others = || layout.roles.keys().copied().filter(|other| *other != id);
-    let is_away = |other: NodeId| facts.state(other) != NodeState::Up;
+    let is_unhealthy = |other: NodeId| facts.state(other) != NodeState::Up;
     // The witness asks for confirmations only after a delay, so its own list is empty early in an outage.
     let unconfirmed = node_shares(facts, id).unwrap_or_default().trim_waits_for;
     let held_for =
-        others().filter(|other| used > Some(0) && (is_away(*other) || unconfirmed.contains(other)));
-    let is_filling = matches!(spool_state, SpoolState::Ok | SpoolState::NearlyFull) && others().any(is_away);
+        others().filter(|other| used > Some(0) && (is_unhealthy(*other) || unconfirmed.contains(other)));
+    let is_filling = matches!(spool_state, SpoolState::Ok | SpoolState::NearlyFull) && others().any(is_unhealthy);
     Some(WitnessStatus {
         id,
         name: facts.name(id),

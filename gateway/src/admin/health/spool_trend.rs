@@ -20,9 +20,9 @@ impl SpoolTrend {
     }
 
     pub(super) fn secs_until(self, limit: u64) -> Option<u64> {
-        let (observed, grown) = (self.last.0.saturating_sub(self.first.0), self.last.1 - self.first.1);
+        let (observed, growth_bytes) = (self.last.0.saturating_sub(self.first.0), self.last.1 - self.first.1);
         let left = u128::from(limit.saturating_sub(self.last.1));
-        let secs = (left * u128::from(observed.as_secs())).checked_div(u128::from(grown))?;
+        let secs = (left * u128::from(observed.as_secs())).checked_div(u128::from(growth_bytes))?;
         u64::try_from(secs).ok().filter(|_| observed >= MIN_OBSERVATION)
     }
 }

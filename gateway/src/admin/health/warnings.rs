@@ -1,4 +1,4 @@
-//! Risks that may be intended, and trouble with targets or with nodes that hold no data. None makes the cluster degraded.
+//! Risks that may be intended, and problems with targets or with nodes that hold no data. None makes the cluster degraded.
 
 use super::capacity::size_of_disks;
 use super::encryption;
@@ -23,12 +23,12 @@ const FAILING_AFTER: u32 = 3;
 /// Each warning, with the section of the manual that covers it.
 pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<(&'static str, String)> {
     let with_manual = |manual: &'static str| move |text: String| (manual, text);
-    let of_problem = |problem: Problem| (problem.manual, format!("{} {}", problem.what, problem.advice));
+    let to_warning = |problem: Problem| (problem.manual, format!("{} {}", problem.what, problem.advice));
     let newest = facts.layout.newest();
     let mut all: Vec<_> = encryption::warnings(facts).into_iter().map(with_manual("encryption.md")).collect();
     let of_layout = layout_warnings(facts, &newest.roles, newest.parameters.replication_factor);
     all.extend(of_layout.into_iter().chain(shared_zone(newest)).map(with_manual("layout.md")));
-    all.extend(witness_status(facts).as_ref().and_then(nearly_full_spool).map(of_problem));
+    all.extend(witness_status(facts).as_ref().and_then(nearly_full_spool).map(to_warning));
     for (id, state) in states.iter().filter(|(id, _)| !facts.matters(**id)) {
         if *state == NodeState::Down && !facts.layout.has_role(*id) {
             // The next steps say to start a machine that has just joined.
@@ -39,7 +39,7 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
             let cause = facts.failed_links_to(*id).first().map(|link| format!(" ({})", link.error));
             all.push((NODE_DOWN, down_without_role(facts, *id, &cause.unwrap_or_default())));
         } else if let Some(problem) = connection(facts, *id, *state) {
-            all.push(of_problem(problem));
+            all.push(to_warning(problem));
         }
     }
     all.extend(sole_bridges(facts).iter().map(|(bridge, pairs)| {
@@ -71,7 +71,7 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
         ("monitoring.md#background-workers", text)
     }));
     let feeds = feed_problems(facts.feeds.as_deref().unwrap_or_default());
-    all.extend(feeds.into_iter().map(of_problem));
+    all.extend(feeds.into_iter().map(to_warning));
     all.extend(facts.has_recovery_key.then(|| {
         let text = "The recovery key is still on this gateway's machine, and would be lost with it. Save it elsewhere with `hayloft recovery-key \
          export`, then delete it here with `hayloft recovery-key remove`.";
@@ -194,12 +194,12 @@ fn capacity_warning(facts: &Facts, id: NodeId, role: &Role) -> Option<String> {
         return Some(format!("{subject}. A number without a unit means bytes: write 500G or 2T."));
     }
     let report = facts.report(id)?;
-    // A spool that is too full has a problem of its own.
+    // An overfull spool is reported separately.
     if let Some(used) = report.used_bytes.filter(|used| *used > capacity && !role.witness) {
         return Some(format!("{subject}, but already stores {}. Raise it, or add a node.", human_size(used)));
     }
     let size = size_of_disks(report);
-    // A quarter more is allowed, since a file system holds less than the disk's label says. A bad disk is a problem of its own.
+    // Allow 25% extra, because a file system holds less than the disk's nominal size. A failed disk is reported separately.
     let is_too_large =
         capacity > size.saturating_add(size / 4) && report.status.disks.iter().all(|disk| disk.healthy);
     is_too_large.then(|| {

@@ -1,6 +1,6 @@
 //! Estimates the space that nodes need during a change of a layout with shares.
 //!
-//! Nothing is freed until the change ends, so a node holds what covers both its old and its new share. Blocks spread evenly
+//! Nothing is freed until the change ends, so a node stores enough for both its old and its new share. Blocks spread evenly
 //! over the partitions, so two numbers describe the data: the standard and the coded bytes in one partition.
 
 use hayloft_common::id::NodeId;
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn switching_coding_off_needs_room_for_twice_the_fragments() {
+    fn disabling_coding_needs_space_for_twice_the_fragments() {
         let nodes = [(1, 8), (2, 8), (3, 8)];
         let coded = layout(None, nodes, true);
         let plain = layout(Some(&coded), nodes, false);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_needs_room_only_for_the_share_that_it_takes_over() {
+    fn replacement_needs_space_only_for_the_share_it_takes_over() {
         let coded = layout(None, [(1, 8), (2, 8), (3, 8)], true);
         let full = reported(&coded, 8, 8);
         assert_eq!(overflow(&coded, &layout(Some(&coded), [(1, 8), (2, 8), (4, 8)], true), full), None);

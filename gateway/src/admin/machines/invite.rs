@@ -19,7 +19,7 @@ use std::time::Duration;
 
 const DEFAULT_LIFETIME: Duration = Duration::from_hours(24);
 const MAX_LIFETIME: Duration = Duration::from_hours(30 * 24);
-/// Each makes the token longer.
+/// Limited because each address makes the token longer.
 const MAX_ADDRESSES: usize = 4;
 
 /// Checks what does not depend on the cluster, and returns the grant and its lifetime.
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_witness_is_invited_to_a_zone_of_its_own_beside_two_others() {
+    fn witness_invitation_checks_for_its_own_zone_and_two_storage_zones() {
         let role = |zone: &str, witness| Role { zone: zone.into(), capacity: 1, tags: Vec::new(), witness };
         let check = |roles: &[Role], name: &str| {
             let request =

@@ -20,7 +20,7 @@ pub(super) enum Target {
     },
 }
 
-/// Why a name means no single machine.
+/// Why a name does not resolve to exactly one machine.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FindError {
     #[error("no machine or invitation has that name or key: see `hayloft machines`")]
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_means_all_its_keys_and_a_key_prefix_resolves_duplicates() {
+    fn name_selects_all_machine_keys_and_key_prefix_resolves_duplicates() {
         let roster = roster(&[
             add("paris", Some(1), None),
             add("paris", None, Some(2)),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_current_comes_before_what_was_removed() {
+    fn members_and_open_invitations_take_precedence_over_removed_ones() {
         let invite = |name, key| {
             Statement::Invite(Invitation {
                 key: id(key),

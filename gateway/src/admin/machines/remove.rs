@@ -45,7 +45,7 @@ impl Admin {
         holder: &Holder,
         request: RemoveMachine,
     ) -> AdminResult<RemovedMachine> {
-        // The removal voids every entry of the machine that this gateway does not know.
+        // Refresh first: the removal invalidates any of the machine's roster entries that this gateway has not seen.
         let (roster, facts) = self.refresh().await;
         let roster = roster.ok_or(TrustError::NoRoster)?;
         let target = list::find(&roster, &request.name)?;
@@ -113,7 +113,7 @@ impl Admin {
         Ok(removed)
     }
 
-    /// What a name in a request means, for the event log.
+    /// Describes the machine or invitation that a request names, for the event log.
     pub(in crate::admin) fn removal_label(&self, text: &str) -> String {
         match self.trust().roster().and_then(|roster| list::find(&roster, text).ok()) {
             Some(Target::Machine(machine)) => format!("the machine \"{}\"", machine.name),

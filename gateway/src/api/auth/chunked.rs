@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_signed_body_is_decoded_however_it_is_cut() {
+    fn aws_signed_example_decodes_with_any_read_size() {
         let wire = wire(&CHUNKS, "\r\n");
         for piece in [1, 7, 1000, 65536, usize::MAX] {
             let decoder = ChunkDecoder::new(Some(signer(SEED)), None, 66560);
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_data_signatures_and_trailers_are_found() {
+    fn tampered_data_signatures_and_trailers_are_rejected() {
         let signed = wire(&CHUNKS, "\r\n");
         let with_trailer = wire(&CHUNKS_TRAILER, &format!("{TRAILERS}\r\n"));
         let cases = [
@@ -453,13 +453,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_taken(data in proptest::collection::vec(any::<u8>(), 0..400), signed: bool, piece in 1usize..50) {
+        fn arbitrary_bytes_do_not_panic(data in proptest::collection::vec(any::<u8>(), 0..400), signed: bool, piece in 1usize..50) {
             let signer = signed.then(|| signer(SEED));
             let _ = decode(ChunkDecoder::new(signer, Some(crc32c()), 100), &data, piece);
         }
 
         #[test]
-        fn what_is_encoded_comes_out(chunks in proptest::collection::vec(".{1,30}", 0..10), piece in 1usize..50) {
+        fn chunked_encoding_round_trips(chunks in proptest::collection::vec(".{1,30}", 0..10), piece in 1usize..50) {
             let mut wire = String::new();
             for chunk in &chunks {
                 write!(wire, "{:x}\r\n{chunk}\r\n", chunk.len()).unwrap();

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_policy() {
+    fn malformed_and_expired_policies_are_rejected() {
         for text in [
             "{",
             "{}",

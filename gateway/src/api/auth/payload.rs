@@ -182,7 +182,7 @@ mod tests {
         while let Some(piece) = body.next().await {
             out.extend_from_slice(&piece.map_err(|e| e.fault)?);
         }
-        assert!(body.next().await.is_none(), "it stays over");
+        assert!(body.next().await.is_none(), "the stream yields nothing after its end");
         Ok(out)
     }
 
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_trailer_is_handed_over_before_the_end() {
+    async fn trailing_checksum_is_available_when_the_body_ends() {
         let sink = || TrailerSink { name: "x-amz-checksum-crc32", digest_len: 4, slot: Arc::default() };
         let chunked = || Payload::Chunked { signer: None, trailers: true };
         let good = sink();

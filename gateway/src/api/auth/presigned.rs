@@ -213,9 +213,9 @@ mod tests {
         assert_eq!(query.iter().collect::<Vec<_>>(), [("partNumber", "3")]);
     }
 
-    /// The example of AWS's documents, with the bucket in the path.
+    /// The example from the AWS documentation, with the bucket in the path.
     #[test]
-    fn a_link_is_what_others_would_sign() {
+    fn link_is_a_well_formed_presigned_url() {
         let at = PublicUrl::parse("https://examplebucket.s3.amazonaws.com").unwrap();
         let link = Link {
             at: &at,
@@ -235,7 +235,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_query_is_taken(text in any::<String>()) {
+        fn arbitrary_query_does_not_panic(text in any::<String>()) {
             if let Ok(query) = Query::parse(&text) {
                 let _ = Presigned::parse(&query);
             }

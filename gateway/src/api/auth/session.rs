@@ -109,7 +109,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_token_tells_the_secret_to_who_knows_the_keys() {
+    fn session_secret_requires_the_parent_secret_and_an_intact_token() {
         let session = Session { key: "k".into(), until_secs: 7, policy: String::new() };
         let issued = session.credentials("secret");
         let claimed = UnverifiedToken::parse(&issued.token).unwrap();
@@ -125,7 +125,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_token_is_taken(text in "(H1)?.{0,5}[.]?[a-zA-Z0-9]{0,30}[.]?.{0,5}") {
+        fn arbitrary_token_does_not_panic(text in "(H1)?.{0,5}[.]?[a-zA-Z0-9]{0,30}[.]?.{0,5}") {
             let _ = UnverifiedToken::parse(&text);
         }
     }

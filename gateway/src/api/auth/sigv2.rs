@@ -237,7 +237,7 @@ mod tests {
 
     /// AWS, "Signing and authenticating REST requests".
     #[test]
-    fn the_documented_requests_are_by_their_key() {
+    fn aws_example_signatures_verify() {
         let date = ("date", "Tue, 27 Mar 2007 19:36:42 +0000");
         let get = "AWS AKIAIOSFODNN7EXAMPLE:qgk2+6Sv9/oM7G3qLEjTH1a1l1g=";
         assert!(is_signed_by("GET", "/photos/puppy.jpg", Some("awsexamplebucket1"), &[date], get));

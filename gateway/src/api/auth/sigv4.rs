@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_key_is_that_of_its_secret_and_scope() {
+    fn signing_keys_are_cached_by_secret_and_scope() {
         let (keys, ours) = (SigningKeys::default(), Authorization::parse(HEADER).unwrap().credential);
         let tomorrow = Credential { date: "20130525".into(), ..ours.clone() };
         for (secret, credential) in [("a", &ours), ("a", &ours), ("b", &ours), ("a", &ours), ("a", &tomorrow)]
@@ -159,7 +159,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_header_is_taken(text in any::<String>()) {
+        fn arbitrary_header_does_not_panic(text in any::<String>()) {
             let _ = Authorization::parse(&text);
             let _ = Authorization::parse(&format!("{ALGORITHM} {text}"));
         }

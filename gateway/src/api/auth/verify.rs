@@ -258,14 +258,14 @@ async fn authenticate_v2(
     claim: sigv2::Claim,
     keys: &dyn KeyLookup,
 ) -> Result<Caller, AuthError> {
-    let of_url;
+    let url_headers;
     let (request, proof) = match claim.expires {
         Some(expires_secs) if expires_secs < now_secs => {
             return Err(AuthError::Expired { expires_secs, server_secs: now_secs });
         }
         Some(expires_secs) => {
-            of_url = sigv2::headers_of_url(request.query, request.headers)?;
-            (Signable { headers: &of_url, ..request }, Proof::Query { signed_secs: 0, expires_secs })
+            url_headers = sigv2::headers_of_url(request.query, request.headers)?;
+            (Signable { headers: &url_headers, ..request }, Proof::Query { signed_secs: 0, expires_secs })
         }
         None => {
             check_skew(
@@ -283,10 +283,10 @@ async fn authenticate_v2(
         claim.is_signed_by(secret.as_deref().unwrap_or(&key.secret), request, bucket.as_deref())
     };
     // Clients sign the public path, including the prefix that a proxy strips.
-    let is_by_public_url = |PublicUrl { path, .. }: &PublicUrl| {
+    let is_signed_for_public_url = |PublicUrl { path, .. }: &PublicUrl| {
         is_signed_by(Signable { raw_path: &format!("{path}{}", request.raw_path), ..request })
     };
-    if !is_signed_by(request) && !config.public.as_ref().is_some_and(is_by_public_url) {
+    if !is_signed_by(request) && !config.public.as_ref().is_some_and(is_signed_for_public_url) {
         return Err(AuthError::BadSignature2 { access_key: claim.access_key });
     }
     Ok(Caller { key: Some(key), session, payload, proof, signature: Some(SignatureVersion::V2) })

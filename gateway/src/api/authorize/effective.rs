@@ -1,7 +1,7 @@
 //! Effective access: what a caller could do in a bucket, found by authorizing simulated requests.
 //!
 //! One request is simulated for each set of objects that the policy distinguishes. Values that only a real request has, such as its address,
-//! are assumed once at best and once at worst; if the results differ, the access is conditional.
+//! are evaluated for both the best and the worst case; if the results differ, the access is conditional.
 
 use super::decide::action_within;
 use super::request::{AccessRequest, Action, Requester, Values};
@@ -16,7 +16,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Regions examined for one action. It bounds the work that a bucket's owner can cause with a long policy.
+/// The maximum number of regions examined per action. It bounds the work that a bucket's owner can cause with a long policy.
 const MAX_REGIONS: usize = 64;
 /// Added to a grant's conditions if the policy has more regions than that.
 const TOO_MANY_REGIONS: &str = "the object key";

@@ -5,7 +5,7 @@
 //! bucket and version from it.
 //!
 //! A denial is the same whether or not the object exists. A signed request is never denied on a cached key or bucket:
-//! both are read again first. An anonymous request is, because anybody could cause quorum reads otherwise.
+//! both are read again first. Anonymous requests are denied from the cache, so that they cannot force quorum reads.
 
 mod decide;
 pub mod effective;

@@ -187,7 +187,7 @@ pub(super) struct Values<'a> {
     /// The version that the operation works on: the one named, or the snapshot's.
     pub(super) version: Option<VersionName>,
     pub(super) existing_tags: &'a [Tag],
-    /// A value that the request doesn't have, to find out whether it would be allowed with it.
+    /// A hypothetical condition value, to test whether the request would be allowed with it.
     pub(super) assumed: Option<(&'a ConditionKey, &'a str)>,
 }
 

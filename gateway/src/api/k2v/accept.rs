@@ -50,7 +50,7 @@ mod tests {
     use http::HeaderValue;
 
     #[test]
-    fn the_forms_follow_the_header() {
+    fn format_follows_the_accept_header() {
         for (accept, wanted) in [
             ("application/json", Some(Format::Json)),
             ("application/octet-stream", Some(Format::Raw)),

@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_in_a_batch_must_be_said() {
+    fn batch_deletion_requires_an_explicit_null() {
         let good =
             batch(&json!([{"pk": "p", "sk": "s", "ct": null, "v": null}, {"pk": "", "sk": "", "v": "AAE="}]));
         let good = good.unwrap();
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn searches_are_repeated_with_their_defaults() {
+    fn response_echoes_searches_with_defaults() {
         let searches: Vec<Search> = parse(br#"[{"partitionKey": "p", "limit": 3}]"#).unwrap();
         let text = write(&ReadBatchResponse(&searches, &[RangePage::default()]), 0);
         let wanted = json!([{
@@ -340,7 +340,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_body_is_taken_or_refused(body in proptest::collection::vec(any::<u8>(), 0..200), text in any::<String>()) {
+        fn arbitrary_body_does_not_panic(body in proptest::collection::vec(any::<u8>(), 0..200), text in any::<String>()) {
             let _ = (parse::<Vec<BatchItem>>(&body), parse::<Vec<Search>>(&body), parse::<Poll>(&body));
             let item = json!([{"pk": text, "sk": text, "ct": text, "v": text}]).to_string();
             for item in parse::<Vec<BatchItem>>(item.as_bytes()).unwrap_or_default() {

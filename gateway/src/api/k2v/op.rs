@@ -21,7 +21,7 @@ const POLL_SECS: u64 = 300;
 const MAX_POLL_SECS: u64 = 600;
 /// Longest body of a PollRange: three keys and a marker, each byte of the keys an escape such as `\u0001`.
 const MAX_POLL_BODY: usize = 128 << 10;
-/// Copies of a JSON body in memory: the text, the parsed form, and the messages to nodes.
+/// Copies of a JSON body in memory: the text, the parsed value, and the messages to nodes.
 const JSON_MEMORY_FACTOR: usize = 3;
 
 type OpResult = K2vResult<Response<ResponseBody>>;
@@ -57,7 +57,7 @@ impl K2vRequest {
         number.map(Some).ok_or_else(|| K2vFailure::invalid(format!("`{name}` is not a whole number")))
     }
 
-    fn form(&self) -> K2vResult<Format> {
+    fn format(&self) -> K2vResult<Format> {
         accept::form(&self.headers).ok_or_else(|| {
             let text = "the Accept header must allow application/json or application/octet-stream";
             K2vFailure::new(406, "NotAcceptable", text)
@@ -75,11 +75,11 @@ fn json_response(body: Bytes) -> Response<ResponseBody> {
 }
 
 /// Returns an item in the negotiated format.
-fn item_response(item: Claimed<Item>, form: Format) -> OpResult {
+fn item_response(item: Claimed<Item>, format: Format) -> OpResult {
     let token = item.get().context().to_token();
     let values = item.get().values();
     let single = <[_; 1]>::try_from(&values[..]).ok().map(|[value]: [Option<&Bytes>; 1]| value.is_some());
-    let mut response = match (form, single) {
+    let mut response = match (format, single) {
         (Format::Raw, None) => {
             let text = "the item has several concurrent values: accept application/json to read them";
             return Err(K2vFailure { token: Some(token), ..K2vFailure::new(409, "Conflict", text) });
@@ -121,9 +121,9 @@ impl Call<'_> {
     }
 
     async fn read_item(&self, request: &K2vRequest) -> OpResult {
-        let form = request.form()?;
+        let format = request.format()?;
         let item = self.gateway.items.read(self.bucket, request.partition_key(), request.sort_key()?).await?;
-        item_response(item, form)
+        item_response(item, format)
     }
 
     /// Runs a poll, ending it on shutdown. Releases the request slot if it `waits`.
@@ -144,14 +144,14 @@ impl Call<'_> {
     }
 
     async fn poll_item(&self, request: &K2vRequest) -> OpResult {
-        let form = request.form()?;
+        let format = request.format()?;
         let seen = Context::from_token(request.query.get("causality_token").unwrap_or_default())?;
         let timeout = poll_timeout(request.number("timeout")?);
         let sort_key = request.sort_key()?;
         let poll =
             self.gateway.items.poll_item(self.bucket, request.partition_key(), sort_key, seen, timeout);
         match self.run_poll(request, true, poll).await? {
-            Some(item) => item_response(item, form),
+            Some(item) => item_response(item, format),
             None => Ok(empty(StatusCode::NOT_MODIFIED)),
         }
     }
@@ -269,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_poll_lasts_five_minutes_unless_it_says_and_ten_at_most() {
+    fn poll_timeout_defaults_to_five_minutes_and_is_capped_at_ten() {
         let times = [None, Some(0), Some(600), Some(601), Some(u64::MAX)];
         assert_eq!(times.map(|seconds| poll_timeout(seconds).as_secs()), [300, 0, 600, 600, 600]);
     }

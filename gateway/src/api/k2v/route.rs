@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn every_operation_has_its_place() {
+    fn every_operation_is_routed() {
         for (method, target, key, name) in [
             ("GET", "/b/p?sort_key=s", Some("p"), "ReadItem"),
             ("GET", "/b/p/q%2Fr+?sort_key=", Some("p/q/r+"), "ReadItem"),
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_refused() {
+    fn invalid_and_unsupported_requests_are_rejected() {
         for (method, target, status) in [
             ("GET", "/", 400),
             ("GET", "//p?sort_key=s", 400),

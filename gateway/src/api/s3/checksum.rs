@@ -9,7 +9,7 @@ use hayloft_common::schema::ChecksumKind;
 use http::HeaderMap;
 use std::sync::{Arc, OnceLock};
 
-/// The header that carries it.
+/// The name of the header for this algorithm's checksum.
 pub fn header(algorithm: ChecksumAlgorithm) -> &'static str {
     match algorithm {
         ChecksumAlgorithm::Crc32 => "x-amz-checksum-crc32",
@@ -29,7 +29,7 @@ fn by_header(name: &str) -> Option<ChecksumAlgorithm> {
     ChecksumAlgorithm::ALL.into_iter().find(|algorithm| header(*algorithm) == name)
 }
 
-/// The XML element that carries it.
+/// The name of the XML element for this algorithm's checksum.
 pub fn element(algorithm: ChecksumAlgorithm) -> &'static str {
     match algorithm {
         ChecksumAlgorithm::Crc32 => "ChecksumCRC32",
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn digests_are_the_known_ones() {
+    fn digests_match_test_vectors() {
         let known = [
             (ChecksumAlgorithm::Crc32, "y/Q5Jg=="),
             (ChecksumAlgorithm::Crc32c, "4waSgw=="),

@@ -70,7 +70,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_copy_source_is_taken(text in any::<String>()) {
+        fn arbitrary_copy_source_does_not_panic(text in any::<String>()) {
             let _ = parse_copy_source(&text);
         }
     }

@@ -148,8 +148,8 @@ impl Requested {
     }
 
     /// Fails if the request has an SSE-C key that is not the upload's. For operations that work without the key.
-    pub(super) fn check_optional_key(&self, of_upload: Option<&Encryption>) -> S3Result<()> {
-        match (self.customer_key(), of_upload) {
+    pub(super) fn check_optional_key(&self, upload_mode: Option<&Encryption>) -> S3Result<()> {
+        match (self.customer_key(), upload_mode) {
             (None, _) => Ok(()),
             (Some(key), Some(Encryption::Customer(check))) if key.matches(check) => Ok(()),
             (Some(_), Some(Encryption::Customer(_))) => Err(upload_error(DomainError::CustomerKeyWrong)),

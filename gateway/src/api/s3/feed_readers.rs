@@ -19,9 +19,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// Limits on a shared reader's history. It always keeps its last batch.
 const RECENT_BATCHES: usize = 64;
 const RECENT_EVENTS: usize = 2000;
-/// The events that a listener takes at once, and so holds while its client is slow. Events of one date stay together.
+/// Events handed to a listener at once, which bounds what a slow client buffers. Events with the same date are never split.
 const PIECE_EVENTS: usize = 64;
-/// Lagging listeners that may keep a whole batch while they send it. Further ones read the rest of it again.
+/// How many lagging listeners may buffer a whole batch while they send it. Any others re-read the rest of their batch.
 const KEPT_BATCHES: usize = 64;
 const RETRY: BackOff = BackOff { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
 
@@ -95,7 +95,7 @@ async fn read(reader: &mut Reader) -> Batch {
     }
 }
 
-/// Its task ends with its last listener.
+/// The reader shared by a shard's listeners. Its task is aborted when the last listener leaves.
 struct SharedReader {
     recent: watch::Sender<Recent>,
     task: TaskHandle,
@@ -120,7 +120,7 @@ enum Lookup {
     /// The shared reader has not passed the cursor yet.
     NotYet,
     /// The cursor is too old for the shared reader, or from another generation of the feed.
-    Elsewhere,
+    NotBuffered,
 }
 
 impl Recent {
@@ -150,7 +150,7 @@ impl Recent {
 
     fn after(&self, cursor: Cursor) -> Lookup {
         if cursor < self.start || cursor.generation != self.end().generation {
-            return Lookup::Elsewhere;
+            return Lookup::NotBuffered;
         }
         let batch = self.batches.iter().find(|batch| batch.cursor > cursor);
         batch.cloned().map_or(Lookup::NotYet, Lookup::Found)
@@ -168,7 +168,7 @@ struct Follower {
     rewind: Option<Arc<Batch>>,
     /// The client's cursor lies beyond the end of the feed. A reader of its own reports that as a gap.
     is_ahead: bool,
-    /// A batch of the listener's own reader that is not finished.
+    /// A partly delivered batch from the listener's own reader.
     kept: Option<(Batch, OwnedSemaphorePermit)>,
     kept_batches: Arc<Semaphore>,
 }
@@ -205,7 +205,7 @@ impl Follower {
             match lookup {
                 Lookup::Found(batch) => return Some(batch),
                 Lookup::NotYet => recent.changed().await.ok()?,
-                Lookup::Elsewhere => return None,
+                Lookup::NotBuffered => return None,
             }
         }
     }
@@ -309,10 +309,10 @@ mod tests {
         for end in [1000, 2000, 3000] {
             recent.push(batch(end - 999..=end, end));
         }
-        assert!(matches!(recent.after(at(999)), Lookup::Elsewhere));
+        assert!(matches!(recent.after(at(999)), Lookup::NotBuffered));
         assert!(matches!(recent.after(at(1000)), Lookup::Found(batch) if batch.cursor == at(2000)));
         assert!(matches!(recent.after(at(2000)), Lookup::Found(batch) if batch.cursor == at(3000)));
         assert!(matches!(recent.after(at(3000)), Lookup::NotYet));
-        assert!(matches!(recent.after(Cursor { generation: 2, date: 0 }), Lookup::Elsewhere));
+        assert!(matches!(recent.after(Cursor { generation: 2, date: 0 }), Lookup::NotBuffered));
     }
 }

@@ -126,7 +126,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_break_a_parser(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn parsers_survive_arbitrary_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             super::signature_header(&bytes);
             super::presigned_query(&bytes);
             super::chunked_body(&bytes);
@@ -135,7 +135,7 @@ mod tests {
         }
 
         #[test]
-        fn nothing_that_looks_right_breaks_a_parser(
+        fn parsers_survive_nearly_valid_input(
             header in "Credential=[a/]{0,6}/20130524/r/s3/aws4_request,( )?SignedHeaders=(host|a|;){1,4},Signature=[0-9a-f]{63,65}",
             query in "((prefix|acl|uploads|partNumber|uploadId|x-id|X-Amz-Expires|X-Amz-Date)(=[0-9a%]{0,3})?&?){0,6}",
             body in "[\u{0}-\u{3}][\u{1}-\u{40}]([0-9a-f]{1,2}(;chunk-signature=0{64})?\r\n[a-z]{0,9}\r\n){0,4}(x-amz-checksum-crc32:[a-zA-Z=]{0,8}\r\n)?\r\n",

@@ -131,7 +131,7 @@ pub fn date_of(headers: &HeaderMap, name: &str) -> Option<u64> {
     headers.get(name).and_then(|v| v.to_str().ok()).and_then(date::parse_http)
 }
 
-/// Whether a header is present. Each request is asked for dozens of headers that it lacks, and comparing the few names that
+/// Whether a header is present. Each request is checked for dozens of headers that it lacks, and comparing the few names that
 /// it has costs far less than parsing and hashing each wanted one.
 pub fn has(headers: &HeaderMap, name: &str) -> bool {
     headers.keys().any(|sent| sent.as_str().eq_ignore_ascii_case(name))
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_hold() {
+    fn oversized_metadata_and_invalid_redirects_are_rejected() {
         let long = "x".repeat(2048);
         assert!(to_store(&map(&[("x-amz-meta-a", &long[1..])])).is_ok());
         let error = to_store(&map(&[("x-amz-meta-a", &long)])).unwrap_err();
@@ -234,7 +234,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn stored_headers_of_any_text_are_answered(name in any::<String>(), value in any::<String>()) {
+        fn invalid_stored_headers_do_not_fail_a_read(name in any::<String>(), value in any::<String>()) {
             let mut out = HeaderMap::new();
             let stored = serde_json::from_value(serde_json::json!([[name, value]])).unwrap();
             prop_assert!(set_on_response(&stored, &Query::default(), &mut out).is_ok());

@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_taken_as_they_are() {
+    fn object_keys_are_not_normalized() {
         for (path, bucket, key) in [
             ("/", "", ""),
             ("/b", "b", ""),
@@ -327,9 +327,9 @@ mod tests {
         let of_body = [("x-amz-checksum-crc32", "AAAAAA=="), ("x-amz-sdk-checksum-algorithm", "CRC32")];
         headers.insert("x-amz-checksum-crc32", HeaderValue::from_static("y/Q5Jg=="));
         assert!(hoist(&of_body.map(|(n, v)| (n.to_owned(), v.to_owned())), &mut headers).is_ok());
-        assert_eq!(headers["x-amz-checksum-crc32"], "y/Q5Jg==", "one in a header is verified");
+        assert_eq!(headers["x-amz-checksum-crc32"], "y/Q5Jg==", "the header checksum is kept");
         assert!(!headers.contains_key("x-amz-sdk-checksum-algorithm"));
         assert!(hoist(&[("x-amz-checksum-algorithm".into(), "CRC32".into())], &mut headers).is_ok());
-        assert_eq!(headers["x-amz-checksum-algorithm"], "CRC32", "it is the upload's, not the body's");
+        assert_eq!(headers["x-amz-checksum-algorithm"], "CRC32", "the upload algorithm is hoisted");
     }
 }

@@ -40,7 +40,7 @@ pub struct Operation {
     pub caller: RequiredAuth,
 }
 
-/// The operations as which copy sources, websites, ZIP downloads and the entries of DeleteObjects are authorized.
+/// The operations used to authorize copy sources, websites, ZIP downloads and the entries of DeleteObjects.
 pub static GET_OBJECT: Operation =
     Operation::implied("GetObject", Level::Object, "s3:GetObject", Right::Read);
 pub static DELETE_OBJECT: Operation =

@@ -384,11 +384,11 @@ mod tests {
         let listed: BTreeSet<&str> =
             section.split(|c: char| !c.is_ascii_alphanumeric()).filter(is_operation).collect();
         let ours: BTreeSet<&str> = all().map(|operation| operation.name).collect();
-        let (lacks, invents): (Vec<_>, Vec<_>) =
+        let (lacks, extra): (Vec<_>, Vec<_>) =
             (ours.difference(&listed).collect(), listed.difference(&ours).collect());
         assert!(
-            lacks.is_empty() && invents.is_empty(),
-            "deploy/docs/s3.md lacks {lacks:?} and invents {invents:?}"
+            lacks.is_empty() && extra.is_empty(),
+            "deploy/docs/s3.md lacks {lacks:?} and lists unknown {extra:?}"
         );
     }
 

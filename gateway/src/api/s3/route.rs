@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_with_its_bucket_in_an_unknown_host_name_is_not_another_operation() {
+    fn virtual_hosted_request_to_an_unknown_domain_is_not_misrouted() {
         for (method, level, query, header) in [
             (Method::GET, Level::Service, "list-type=2&prefix=", ""),
             (Method::GET, Level::Service, "prefix=a&delimiter=/", ""),
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sub_resource_is_an_operation_of_its_own_or_refused_wherever_it_stands() {
+    fn every_subresource_selects_its_own_operation_or_is_rejected() {
         let methods = [Method::GET, Method::PUT, Method::DELETE, Method::POST, Method::HEAD];
         for name in SUB_RESOURCES {
             for (method, level) in methods.iter().flat_map(|m| [(m, Level::Bucket), (m, Level::Object)]) {
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_that_nobody_knows_are_ignored_but_for_what_may_be_an_operation_of_later_years() {
+    fn unknown_parameters_are_ignored_except_valueless_ones_on_writes() {
         for (method, level, operation) in [
             (Method::GET, Level::Service, "ListBuckets"),
             (Method::GET, Level::Bucket, "ListObjects"),
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parameter_given_twice_and_a_method_nobody_has_are_refused() {
+    fn duplicate_parameters_and_unsupported_methods_are_rejected() {
         let found = find(&Method::GET, Level::Bucket, "prefix=a&prefix=b", "");
         assert_eq!(found, Err(Code::InvalidArgument));
         assert_eq!(find(&Method::PUT, Level::Service, "", ""), Err(Code::MethodNotAllowed));

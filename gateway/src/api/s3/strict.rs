@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_refuse_what_they_cannot_honour() {
+    fn unsupported_headers_are_rejected() {
         let refused = [
             ("if-modified-since", "x"),
             ("if-unmodified-since", "x"),
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_honoured_passes() {
+    fn supported_headers_are_accepted() {
         for (operation, name, value) in [
             ("PutObject", "x-amz-acl", "private"),
             ("PutObject", "x-amz-storage-class", "STANDARD"),
@@ -140,7 +140,7 @@ mod tests {
 
     /// Seen in the traffic or sources of SDKs and proxies.
     #[test]
-    fn what_others_add_to_every_call_passes() {
+    fn sdk_and_proxy_headers_are_accepted_on_every_operation() {
         for Operation { name: operation, .. } in operations::all() {
             for (name, value) in [
                 ("x-amz-api-version", "2006-03-01"),

@@ -31,7 +31,7 @@ mod tests {
         let text = "a=1&b%20c=%C3%BC%26%3D&d=";
         let set = read(text).unwrap();
         assert_eq!(set.tags[1], Tag { key: "b c".into(), value: "ü&=".into() });
-        assert!(write(&set).is_err(), "an ampersand is no letter of a tag");
+        assert!(write(&set).is_err(), "an ampersand is not allowed in a tag");
         assert_eq!(write(&read("a=1&b+c=%2B").unwrap()).unwrap().as_deref(), Some("a=1&b%20c=%2B"));
         assert_eq!(write(&read("").unwrap()).unwrap(), None);
         let many: Vec<String> = (0..11).map(|n| format!("k{n}=v")).collect();

@@ -123,7 +123,7 @@ mod tests {
     use http::{HeaderName, HeaderValue};
 
     #[test]
-    fn what_nobody_knows_is_counted_or_refused() {
+    fn unknown_names_are_counted_or_rejected() {
         let headers = |name| [(HeaderName::from_static(name), HeaderValue::from_static("1"))];
         let operation = operations::all().find(|operation| operation.name == "GetObject").unwrap();
         let metrics = Metrics::new("test").unwrap();

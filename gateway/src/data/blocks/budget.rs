@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_wait_fails_only_if_the_queue_stands_still() {
+    async fn claim_times_out_only_if_the_queue_makes_no_progress() {
         let budget = Budget::new(PAGE, "test");
         let hold_for = async |time| {
             let _claim = budget.claim(PAGE).await?;

@@ -246,7 +246,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn checksums_are_the_published_ones() {
+    fn checksums_match_published_test_vectors() {
         let check = b"123456789";
         assert_eq!(hex::encode(digest(ChecksumAlgorithm::Crc32, check)), "cbf43926");
         assert_eq!(hex::encode(digest(ChecksumAlgorithm::Crc32c, check)), "e3069283");

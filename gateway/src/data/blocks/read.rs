@@ -320,10 +320,10 @@ impl Download {
 
     /// Whether the client's speed, the memory and the link all allow one more piece of `bytes`.
     fn has_capacity(&self, bytes: usize) -> bool {
-        let held = self.ahead.len();
+        let in_flight = self.ahead.len();
         self.blocks.memory.downloads.can_spare(bytes)
-            && (held + 1).saturating_sub(MIN_GET_WINDOW) * bytes <= self.read_ahead.bytes()
-            && self.transfer.admits(held, bytes)
+            && (in_flight + 1).saturating_sub(MIN_GET_WINDOW) * bytes <= self.read_ahead.bytes()
+            && self.transfer.admits(in_flight, bytes)
     }
 
     /// Starts fetches until the window is full.

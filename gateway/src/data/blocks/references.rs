@@ -1,6 +1,6 @@
 //! References to blocks, their renewal, and the manifest rows of long block lists.
 //!
-//! A new reference to a stored block usually moves no data. If the nodes that answer hold too little of the block for the reference's
+//! A new reference to a stored block usually moves no data. If the nodes that answer have too few shares of the block for the reference's
 //! class, the gateway reads the block and puts it again. That can apply to every block of a large object: when it is copied while a zone
 //! is down, or from the coded class to the standard one.
 
@@ -86,12 +86,12 @@ impl Blocks {
         Ok(())
     }
 
-    /// Returns the blocks of which nodes hold too little, each once. `Conflict` if the version's references were deleted.
+    /// Returns the distinct blocks that have too few stored shares. `Conflict` if the version's references were deleted.
     async fn write_references(
         &self,
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
-        refer: RefPurpose,
+        purpose: RefPurpose,
     ) -> Result<Vec<BlockEntry>, StoreError> {
         let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
         let mut seen = HashSet::default();
@@ -104,7 +104,7 @@ impl Blocks {
         let mut calls = Vec::new();
         for (place, rows) in partitions.into_values() {
             for batch in rows.chunks(REFER_BATCH) {
-                calls.push(self.rows.store.refer_blocks(place, batch.to_vec(), refer));
+                calls.push(self.rows.store.refer_blocks(place, batch.to_vec(), purpose));
             }
         }
         let mut lacking: HashSet<Hash> = all(calls).await?.into_iter().flatten().collect();
@@ -264,7 +264,7 @@ impl Blocks {
     }
 
     /// As [`Blocks::adopt`], for a version that takes the blocks over from live references of the same class. It is exactly as safe as
-    /// those were, so no block is read or moved, and a lost one is no obstacle.
+    /// those were, so no block is read or moved, and a lost block does not cause an error.
     pub(crate) async fn inherit(&self, referrer: Referrer<'_>, blocks: &[BlockEntry]) -> DomainResult<()> {
         let references = async { Ok(self.write_references(referrer, blocks, RefPurpose::Renewal).await?) };
         tokio::try_join!(references, self.write_manifest_if_long(referrer.version, blocks)).map(drop)

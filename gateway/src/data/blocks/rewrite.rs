@@ -1,4 +1,4 @@
-//! Gives a new version the bytes of stored blocks: for copies, and for encrypting blocks that were stored in plaintext.
+//! Builds a new version from stored blocks: for copies, and for encrypting blocks that were stored in plaintext.
 //!
 //! A block that the version can use as it is only gets a reference. Parts of blocks, and plain blocks that must be encrypted, are read
 //! and stored again, within the window of uploads. That can take hours, so the version's references are renewed meanwhile.
@@ -81,7 +81,7 @@ impl Blocks {
         Ok(())
     }
 
-    /// Gives the destination the bytes of `pieces`, with manifest rows if it needs them. Pieces that are stored again must be unmasked.
+    /// Builds the destination's block list from `pieces`, with manifest rows if it needs them. Pieces that are stored again must be unmasked.
     pub(crate) async fn adopt_pieces(
         self: &Arc<Self>,
         to: Destination<'_>,
@@ -106,7 +106,7 @@ impl Blocks {
         Ok(referenced)
     }
 
-    /// Gives the destination bytes of an inline object, as one block or none.
+    /// Stores bytes of an inline object in the destination, as one block (or none if they are empty).
     pub(crate) async fn adopt_bytes(
         &self,
         to: Destination<'_>,

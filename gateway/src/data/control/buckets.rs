@@ -68,7 +68,7 @@ impl Control {
         self.bucket_of(id, name, true).await
     }
 
-    /// The error for a name without a bucket. Stale records cannot tell that there is none.
+    /// The error for a name without a bucket. Stale records cannot prove that the bucket does not exist.
     fn missing_bucket(&self, name: &str) -> DomainError {
         match self.source {
             Source::Quorum => no_such_bucket(name),

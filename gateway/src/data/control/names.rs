@@ -74,7 +74,7 @@ impl Control {
         }
     }
 
-    /// Points a name at `target` if it now points at `from`. Returns its bucket if that is neither.
+    /// Points a name at `target` if it now points at `from`. If it points at some other bucket, returns that bucket.
     async fn set_alias(
         &self,
         name: &str,

@@ -97,7 +97,7 @@ impl Control {
         Err(UpgradeRequired { requirement, ..refusal }.into())
     }
 
-    /// Writes a setting in its stored form, or deletes it; other gateways follow when they refresh their cache. Two round trips.
+    /// Writes a setting in its stored format, or deletes it; other gateways follow when they refresh their cache. Two round trips.
     pub async fn set_setting(
         &self,
         bucket: BucketId,

@@ -38,13 +38,13 @@ pub(super) fn default_count(layout: &Layout) -> u16 {
 ///
 /// Shards are placed by hash. With an arbitrary id, the busiest of 12 nodes typically gets 7 of 16 shards instead of 4.
 pub(super) fn spreading_id(layout: &Layout, shards: u16, random: BucketId) -> BucketId {
-    let held = count_copies(layout, 0..layout.assignment.len());
+    let partitions_held = count_copies(layout, 0..layout.assignment.len());
     let candidates = (0..PLACEMENTS / shards.max(1)).map(|number| {
         let mut id = random;
         id.0[14..].copy_from_slice(&number.to_be_bytes());
         id
     });
-    candidates.min_by_key(|id| imbalance(&shards_by_node(layout, shards, *id), &held)).unwrap_or(random)
+    candidates.min_by_key(|id| imbalance(&shards_by_node(layout, shards, *id), &partitions_held)).unwrap_or(random)
 }
 
 /// How many of the bucket's shards each node of the layout holds.
@@ -67,8 +67,8 @@ fn count_copies(layout: &Layout, partitions: impl Iterator<Item = usize>) -> Vec
 /// The load of the busiest node, then a sum of squares that breaks ties. Loads are relative to the partitions that a node holds, so a
 /// larger node gets more shards.
 fn imbalance(shards: &[u64], partitions: &[u64]) -> (u64, u64) {
-    shards.iter().zip(partitions).fold((0, 0), |(busiest, squares), (&count, &held)| {
-        let load = count * LOAD_SCALE / held.max(1);
+    shards.iter().zip(partitions).fold((0, 0), |(busiest, squares), (&count, &partitions_held)| {
+        let load = count * LOAD_SCALE / partitions_held.max(1);
         (load.max(busiest), squares + load * count)
     })
 }

@@ -232,7 +232,7 @@ impl Context {
         authorize::authorize(&self.gateway, requested).await.map_err(|error| self.refusal(error))
     }
 
-    /// Authorizes a copy again with the tags that it takes from its source: that reads them there and sets them here.
+    /// Authorizes a copy again with the tags that it takes from its source: it must be allowed to both read and set them.
     pub(super) async fn authorize_copied_tags(&self, source: &Permit, tags: TagSet) -> S3Result<()> {
         let read = Action { name: "s3:GetObjectTagging", right: Right::Read };
         let action = if source.version().is_some() { on_version(read) } else { read };

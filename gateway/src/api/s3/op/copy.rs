@@ -109,9 +109,9 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
 
 /// Whether a copy names an algorithm, or its mode differs from the source's. No mode counts as `AES256`.
 fn changes_encryption(cx: &Context, source: &ObjectHead, mode: Option<&Encryption>) -> bool {
-    let of_source = source.metadata().encryption();
+    let source_mode = source.metadata().encryption();
     cx.encryption.algorithm().is_some()
-        || mode.unwrap_or(&Encryption::Aes256) != of_source.as_ref().unwrap_or(&Encryption::Aes256)
+        || mode.unwrap_or(&Encryption::Aes256) != source_mode.as_ref().unwrap_or(&Encryption::Aes256)
 }
 
 /// Reports the source's version id, unless its bucket is unversioned.

@@ -23,7 +23,7 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
         rule.default
             .get_or_insert(DefaultEncryption { algorithm: SseAlgorithm::Aes256, key_id: String::new() });
     } else {
-        // It was set while the disks were declared to be encrypted.
+        // Any stored default dates from when the disks were declared encrypted, and no longer applies.
         rule.default = None;
     }
     if rule == EncryptionRule::default() {
@@ -77,9 +77,9 @@ impl Context {
 
     /// A function that adds the encryption headers to a response. It outlives the context, which a body consumes.
     pub(super) fn encryption_reporter(&self) -> impl Fn(&mut S3Response, &EncryptionStatus) + Send + use<> {
-        let (requested, by_disks) = (self.encryption.clone(), self.gateway.control.disks_are_encrypted());
+        let (requested, disks_encrypted) = (self.encryption.clone(), self.gateway.control.disks_are_encrypted());
         move |response: &mut S3Response, status: &EncryptionStatus| {
-            requested.report(response.headers_mut(), status, by_disks);
+            requested.report(response.headers_mut(), status, disks_encrypted);
         }
     }
 

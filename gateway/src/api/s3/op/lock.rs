@@ -62,7 +62,7 @@ async fn check_bucket(cx: &Context, bucket: &Bucket) -> S3Result<ObjectLock> {
     configuration(cx, bucket).await?.ok_or_else(missing)
 }
 
-/// Refuses a write whose date decides when data may be deleted, while the date is unknown.
+/// Rejects a write while the nodes' clocks disagree, if retention or lifecycle rules depend on its timestamp.
 pub(super) async fn check_clock(cx: &Context, bucket: &Bucket) -> S3Result<()> {
     if !cx.gateway.env().clock.is_disputed() {
         return Ok(());

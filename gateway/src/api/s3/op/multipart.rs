@@ -207,7 +207,7 @@ async fn expiry(
 async fn check_upload(
     cx: &Context,
     target: &UploadRef,
-    of_parts: Option<ChecksumAlgorithm>,
+    parts_algorithm: Option<ChecksumAlgorithm>,
     kind: Option<ChecksumKind>,
 ) -> S3Result<()> {
     let listing = match cx.gateway.objects.list_parts(target, MAX_PARTS, 1).await {
@@ -228,7 +228,7 @@ async fn check_upload(
     }
     // An upload created without a checksum may still have parts with one, which SDKs add by default. Each listed checksum is then compared
     // with the part's stored one.
-    if found.zip(of_parts).is_some_and(|((of_upload, _), of_parts)| of_upload != of_parts) {
+    if found.zip(parts_algorithm).is_some_and(|((of_upload, _), parts_algorithm)| of_upload != parts_algorithm) {
         return mismatch(Code::InvalidRequest, "algorithm");
     }
     Ok(())

@@ -41,7 +41,7 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     if let Some(algorithm) = declared.or(checks.customer_key.is_none().then_some(DEFAULT_CHECKSUM)) {
         checks.checksum.get_or_insert(ChecksumRequest { algorithm, expected: Expected::Unknown });
     }
-    // The body is still unread, so refusals up to here precede it.
+    // The body is still unread, so all errors up to here are returned before it is received.
     let (waits, length) = (expects_continue(&cx.request), checks.length.unwrap_or(u64::MAX));
     let rules = lifecycle::of(&cx.gateway, &bucket).await?.map(|rules| (rules, key.clone(), stored.clone()));
     let class = storage_class::requested(&cx.request.headers)?;

@@ -137,7 +137,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn deletes_are_read_with_keys_as_they_are() {
+    fn delete_objects_body_keeps_keys_verbatim() {
         let xml = b"<Delete xmlns=\"x\"><Object><Key> a\t</Key></Object><Object><Key>b</Key><VersionId>null</VersionId></Object><Object><ETag>&quot;e&quot;</ETag><Key>c</Key></Object><Object><Key>d</Key><ETag>*</ETag></Object><Quiet>true</Quiet></Delete>";
         let object =
             |key: &str, version, holds| DeletedObject { key: key.into(), version, holds, etag: None };
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn deletes_that_ask_for_more_are_refused() {
+    fn invalid_delete_objects_bodies_are_rejected() {
         for (xml, code) in [
             ("<Delete></Delete>", Code::MalformedXML),
             ("<Delete><Object/></Delete>", Code::MalformedXML),
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn completes_are_read() {
+    fn complete_multipart_upload_body_is_parsed() {
         let xml = b"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>\"abc\"</ETag><ChecksumCRC32>AQIDBA==</ChecksumCRC32></Part><Part><ETag>&quot;d&quot;</ETag><PartNumber>20000</PartNumber></Part></CompleteMultipartUpload>";
         let parts = parse_complete(xml).unwrap();
         assert_eq!(parts[0].checksum, Some((ChecksumAlgorithm::Crc32, vec![1, 2, 3, 4])));
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn any_location_constraint_will_do() {
+    fn any_location_constraint_is_accepted() {
         let check = |inner: &str| {
             let xml = format!("<CreateBucketConfiguration>{inner}</CreateBucketConfiguration>");
             parse_create_bucket(xml.as_bytes()).map(drop).map_err(|e| e.code)
@@ -209,7 +209,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_taken(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
             let _ = (parse_delete(&bytes), parse_complete(&bytes), parse_create_bucket(&bytes));
         }
     }

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused_by_name() {
+    fn schema_errors_name_the_offending_element_or_value() {
         for (xml, text) in [
             ("<r><Colour/></r>", "Colour"),
             ("<r><On>true</On><On>false</On></r>", "more than one On"),

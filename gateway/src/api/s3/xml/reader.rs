@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_document_is_refused() {
+    fn malformed_xml_is_rejected() {
         let deep = "<a>".repeat(20) + &"</a>".repeat(20);
         for xml in [
             "",
@@ -164,13 +164,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_taken(bytes in proptest::collection::vec(any::<u8>(), 0..200), text in "(<[a-c/!?]{0,3}>?|&[a-z#0-9]{0,4};|[a-z ]){0,30}") {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), text in "(<[a-c/!?]{0,3}>?|&[a-z#0-9]{0,4};|[a-z ]){0,30}") {
             let _ = parse(&bytes);
             let _ = parse(text.as_bytes());
         }
 
         #[test]
-        fn what_the_writer_escapes_the_reader_gives_back(text in "[^\u{0}-\u{1f}\u{7f}-\u{9f}\u{fffe}\u{ffff}]*") {
+        fn escaped_text_round_trips(text in "[^\u{0}-\u{1f}\u{7f}-\u{9f}\u{fffe}\u{ffff}]*") {
             let mut xml = super::super::XmlWriter::with_root("R");
             xml.text("K", &text).close("R");
             let root = parse(xml.finish().as_bytes()).unwrap();
