@@ -25,7 +25,7 @@ pub const TURN_WAIT: Duration = Duration::from_secs(5);
 /// How long the gateway polls for the outcome of a conditional write whose accept got no quorum, and at what interval.
 pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 pub const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A request that waits for buffer memory is refused with "slow down" when no waiter has got any for this long.
+/// A request that waits for buffer memory is refused with "slow down" when no waiting request has obtained memory for this long.
 pub const MEMORY_WAIT: Duration = Duration::from_secs(20);
 /// While other requests wait for buffer memory, an upload that holds some has this long to send [`MIN_PROGRESS_BYTES`].
 pub const UPLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(2);

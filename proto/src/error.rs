@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_of_a_later_release_is_read() {
+    fn error_with_appended_fields_decodes() {
         let later = message::encode(&(6, RemoteCode::NotFound.number(), "gone", Bytes::new(), "more"));
         let error = RpcError::decode(&[&[WireError::VERSION], &later[..]].concat()).unwrap();
         assert_eq!(error, RpcError::remote(RemoteCode::NotFound, "gone"));

@@ -21,7 +21,7 @@ pub const MAX_ERROR_TEXT: usize = 1024;
 /// Frames up to this many bytes are copied out of the read buffer, so that holding one does not keep the whole buffer alive. When written, they
 /// are copied after their header, which reduces the number of segments.
 pub const SMALL_FRAME: usize = 4 << 10;
-/// The most pongs that may be queued. More are a protocol violation (ping flood).
+/// The maximum number of pongs that may be queued. More are a protocol violation (ping flood).
 pub const MAX_WAITING_PONGS: usize = 32;
 
 const _: () = assert!(hayloft_common::limits::MAX_K2V_ROW + (1 << 20) < MAX_HEAD as usize);
@@ -45,21 +45,21 @@ pub struct Limits {
     pub padding: usize,
     /// Calls in flight that the peer may have.
     pub max_streams: u32,
-    /// The most bytes of unwritten small frames, and the most calls waiting for a stream. Beyond either, new calls fail with
+    /// The limits on bytes of unwritten small frames, and on calls waiting for a stream. Beyond either, new calls fail with
     /// [`crate::error::RpcError::Overloaded`].
     pub max_queued_bytes: usize,
     pub max_queued_calls: usize,
-    /// The most concurrent calls on a server: per peer, and in total.
+    /// The limits on concurrent calls on a server: per peer, and in total.
     pub max_calls_per_peer: usize,
     pub max_calls: usize,
     /// Connections a server keeps open.
     pub max_connections: usize,
-    /// The most connections that a node bridges for others; 0 turns its bridge off. Each buffers up to 256 KiB.
+    /// The maximum number of connections that a node bridges for others; 0 turns its bridge off. Each buffers up to 256 KiB.
     pub max_bridged: usize,
     /// For the failure detector: the base interval of pings, and the shortest silence after which a connection is dead.
     pub ping_interval: Duration,
     pub dead_after: Duration,
-    /// A call on a connection that was quiet for this long is sent with a ping, so that an unresponsive peer shows within a round trip.
+    /// A call on a connection that was quiet for this long is sent with a ping, so that an unresponsive peer is detected within a round trip.
     pub probe_after: Duration,
     /// The timeouts for the TCP connect, and for TLS plus the handshake.
     pub connect_timeout: Duration,
@@ -76,7 +76,7 @@ pub struct Limits {
 pub struct Sparse {
     /// Up to this many storage nodes, every member gossips with all of them and stays connected.
     pub above: usize,
-    /// The most neighbours on each side, at distances 1, 2, 4 and so on. 1 makes a plain ring.
+    /// The maximum number of neighbours on each side, at distances 1, 2, 4 and so on. 1 makes a plain ring.
     pub strides: u32,
     /// A connection between storage nodes is closed after one to two such periods without a call.
     pub idle: Duration,

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 
 /// The limit on queued bytes.
 const MAX_QUEUED_BYTES: usize = 16 << 20;
-/// The most requests per write.
+/// The maximum number of requests per write.
 const BATCH: usize = 4096;
 /// The pause between writes.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -146,7 +146,7 @@ impl AccessLog {
         Ok(log)
     }
 
-    /// Never waits.
+    /// Queues a request's lines without blocking.
     pub(super) fn add(&self, now_ms: u64, request: &Finished, record: &Record) {
         if self.queued_bytes.load(Ordering::Relaxed) > MAX_QUEUED_BYTES {
             self.dropped.fetch_add(1, Ordering::Relaxed);

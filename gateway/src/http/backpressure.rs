@@ -1,9 +1,9 @@
-//! Keeps an HTTP/1 client from timing out while the gateway holds back its upload.
+//! Keeps an HTTP/1 client from timing out while the gateway applies backpressure to its upload.
 //!
 //! A client starts its timer for the response when its last byte has entered a socket buffer. With ten uploads on a slow link, the buffers of
 //! both ends hold more than a minute of data. Three measures prevent timeouts:
 //!
-//! - The receive buffer of an upload that is held back is made small, so that less is accepted than can be sent soon.
+//! - The receive buffer of a throttled upload is reduced, so that the gateway accepts less than it can forward soon.
 //! - A client that sent `Expect: 100-continue`, as the AWS CLI and boto3 do, gets a second interim response, one byte at a time. Each byte
 //!   restarts its timer. It is a single response because some clients accept only a few.
 //! - Such a client has a timeout for sending too, and is woken only when a third of its send buffer has drained. If the link is too slow for

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn etags_match_with_quotes_without_in_lists_and_as_star() {
+    fn etags_match_quoted_unquoted_in_lists_and_by_wildcard() {
         assert_eq!(evaluate(None, Some("W/\"abc\""), None, None), Verdict::NotModified);
         assert_eq!(evaluate(Some("W/\"abc\""), None, None, None), Verdict::Failed("If-Match"));
         for list in ["abc", "\"abc\"", "*", "\"x\", \"abc\""] {
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn an_etag_condition_overrides_the_date_beside_it() {
+    fn etag_condition_overrides_the_date_condition() {
         assert_eq!(evaluate(Some("abc"), None, None, Some(1)), Verdict::Proceed);
         assert_eq!(evaluate(Some("x"), None, None, Some(2000)), Verdict::Failed("If-Match"));
         assert_eq!(evaluate(None, Some("x"), Some(2000), None), Verdict::Proceed);

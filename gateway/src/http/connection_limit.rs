@@ -138,7 +138,7 @@ mod tests {
         assert!(two.activity.closing.is_cancelled() && !one.activity.closing.is_cancelled());
         let also_busy = three.activity.begin();
         drop(two);
-        assert!(limiter.acquire("192.0.2.1:4").await.is_none(), "all of this address are busy");
+        assert!(limiter.acquire("192.0.2.1:4").await.is_none(), "all connections from this address are busy");
         let other = limiter.acquire("[2001:db8::1]:1").await.unwrap();
         let last = limiter.acquire("[2001:db8:0:1::1]:1").await.unwrap();
         drop((busy, also_busy));

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a closing connection discards incoming data.
 const LINGER: Duration = Duration::from_secs(2);
-/// The most it discards. On a fast link a refused client could otherwise cost gigabytes of reading.
+/// The limit on discarded bytes. On a fast link a refused client could otherwise cost gigabytes of reading.
 const LINGER_BYTES: usize = 64 << 20;
 
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
@@ -83,12 +83,12 @@ impl Activity {
         }
     }
 
-    /// Only from the connection's own task, which flushes after each poll of a request.
+    /// Call this only from the connection's own task, which flushes after each poll of a request.
     pub(super) fn send_interim(&self, bytes: &[u8]) {
         self.interim.lock().extend_from_slice(bytes);
     }
 
-    /// The limit outlasts the request, because the next one on this connection meets the same link.
+    /// The limit outlasts the request, because the next one on this connection uses the same link.
     pub(super) fn limit_receive_buffer(&self, socket: &Socket, bytes: Option<usize>) {
         if self.has_small_buffer.swap(bytes.is_some(), Ordering::Relaxed) != bytes.is_some() {
             socket.limit_receive_buffer(bytes);
@@ -122,7 +122,7 @@ impl Drop for Active {
     }
 }
 
-/// A timer that runs only while something waits.
+/// A timer that runs only while I/O is pending.
 struct Watchdog {
     limit: Duration,
     sleep: Pin<Box<Sleep>>,
@@ -366,11 +366,11 @@ mod tests {
         assert!(activity.closing.is_cancelled());
         theirs.write_all(b"G").await.unwrap();
         io.read_exact(&mut byte).await.unwrap();
-        assert_eq!(io.read(&mut byte).await.unwrap_err().kind(), io::ErrorKind::TimedOut, "half a head");
+        assert_eq!(io.read(&mut byte).await.unwrap_err().kind(), io::ErrorKind::TimedOut, "incomplete request headers");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pings_do_not_keep_an_http_2_connection() {
+    async fn http_2_pings_do_not_reset_the_idle_timeout() {
         let (mut io, mut theirs, activity) = pair();
         let mut bytes = [0; 4];
         theirs.write_all(HTTP_2).await.unwrap();
@@ -383,14 +383,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_does_not_read_is_cut_off() {
+    async fn client_that_does_not_read_times_out() {
         let (mut io, _theirs, _activity) = pair();
         let error = io.write_all(&[0; 100]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn closing_swallows_what_still_comes() {
+    async fn lingering_close_discards_incoming_data() {
         let (mut io, mut theirs, _activity) = pair();
         let client = async {
             // More than the pipe holds: goes through only if the other side reads.
@@ -409,11 +409,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_is_asked_for_its_body_between_answers_only() {
+    async fn continue_is_sent_only_between_responses() {
         let (mut io, mut theirs, activity) = pair();
         activity.send_continue();
         io.write_all(b"one").await.unwrap();
-        // The next request came before this answer was written.
+        // The next request arrived before this response was written.
         activity.send_continue();
         io.write_all(b", ").await.unwrap();
         io.flush().await.unwrap();

@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 #[derive(Debug, Clone)]
 pub struct ForwardedHost(pub String);
 
-/// The peer of a request whose client address cannot be read. It is no address, so it matches no network in a policy.
+/// The peer of a request whose client address cannot be read. It is not an IP address, so it matches no network in a policy.
 const UNKNOWN_PEER: &str = "unknown";
 
 /// Whether an address with its port is one of the proxies.
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn only_trusted_proxies_are_believed() {
+    fn forwarded_headers_apply_only_from_trusted_proxies() {
         let forwarded = [
             ("x-forwarded-for", "198.51.100.1, 192.0.2.7"),
             ("x-forwarded-for", "10.3.3.3"),
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_never_taken_for_the_proxy() {
+    fn client_address_never_falls_back_to_the_proxy_address() {
         for (list, client) in [
             ("é, 192.0.2.7", "192.0.2.7:0"),
             ("10.2.2.2, 192.0.2.7:50000", "192.0.2.7:0"),

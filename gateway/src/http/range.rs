@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_met_as_rfc_9110_says() {
+    fn ranges_resolve_according_to_rfc_9110() {
         assert_eq!(resolved("bytes=0-0", 10), Some(Ok((0, 0))));
         assert_eq!(resolved("bytes=5-", 10), Some(Ok((5, 9))));
         assert_eq!(resolved("bytes=5-100", 10), Some(Ok((5, 9))));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_single_byte_range_is_ignored() {
+    fn malformed_and_multiple_ranges_are_ignored() {
         for header in [
             "",
             "bytes",
@@ -147,7 +147,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_met_range_lies_inside(header in ".{0,40}|bytes=[0-9]{0,3}-[0-9]{0,3}", size in 0u64..200) {
+        fn resolved_range_is_within_the_object(header in ".{0,40}|bytes=[0-9]{0,3}-[0-9]{0,3}", size in 0u64..200) {
             if let Some(Ok((first, last))) = resolved(&header, size) {
                 prop_assert!(first <= last && last < size);
             }

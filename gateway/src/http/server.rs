@@ -95,7 +95,7 @@ pub struct RequestInfo {
     pub peer: String,
     /// Whether it came over TLS.
     pub tls: bool,
-    /// `1.2` or `1.3`, if the client's TLS connection ends here.
+    /// `1.2` or `1.3`, if the client's TLS connection is terminated by this gateway.
     pub tls_version: Option<&'static str>,
     pub slot: Slot,
 }
@@ -189,7 +189,7 @@ impl Server {
         let kill = CancellationToken::new();
         loop {
             let accepted = tokio::select! {
-                biased; // Stopping goes first; it happens once, so it starves nothing.
+                biased; // Shutdown has priority; it happens once, so it starves nothing.
                 () = stop.cancelled() => break,
                 accepted = next_connection(listener.as_ref(), &limiter) => accepted,
             };
@@ -313,7 +313,7 @@ async fn serve_connection(
     };
     let mut connection = pin!(builder.serve_connection(TokioIo::new(io), service));
     let result = tokio::select! {
-        biased; // Stopping goes first; it happens once.
+        biased; // Shutdown has priority; it happens once.
         () = stop.cancelled() => {
             connection.as_mut().graceful_shutdown();
             connection.await
@@ -341,7 +341,7 @@ fn protocol(env: &Env, config: &ServerConfig) -> auto::Builder<EnvExecutor> {
     builder
         .http1()
         .timer(TokioTimer::new())
-        // `ConnectionIo` has its own, which does not run between requests.
+        // `ConnectionIo` has its own header timeout, which does not run between requests.
         .header_read_timeout(None)
         // hyper returns 431 if the headers exceed this. It is also the size of one body read.
         .max_buf_size((2 * config.max_header_bytes).max(64 << 10))

@@ -62,23 +62,23 @@ mod tests {
     const LIMIT: Duration = Duration::from_mins(1);
 
     #[tokio::test(start_paused = true)]
-    async fn drops_do_not_keep_a_connection_but_our_own_pauses_do_not_end_it() {
+    async fn trickling_client_times_out_but_gateway_delays_do_not_count() {
         let mut timer = StallTimer::new(LIMIT);
-        let mut drops = 0;
+        let mut bytes_sent = 0;
         // One byte every ten seconds.
         while timeout(LIMIT / 6, poll_fn(|cx| timer.poll(cx))).await.is_err() {
             timer.moved(1);
-            drops += 1;
+            bytes_sent += 1;
         }
-        assert!((5..=6).contains(&drops), "{drops}");
+        assert!((5..=6).contains(&bytes_sent), "{bytes_sent}");
 
         let mut timer = StallTimer::new(LIMIT);
         for _ in 0..10 {
             timer.moved(1);
             sleep(LIMIT).await;
         }
-        assert!(timeout(LIMIT / 2, poll_fn(|cx| timer.poll(cx))).await.is_err(), "we did not wait");
+        assert!(timeout(LIMIT / 2, poll_fn(|cx| timer.poll(cx))).await.is_err(), "gateway delays do not count");
         timer.moved(MIN_PROGRESS_BYTES);
-        assert!(timeout(LIMIT / 3 * 2, poll_fn(|cx| timer.poll(cx))).await.is_err(), "enough has come");
+        assert!(timeout(LIMIT / 3 * 2, poll_fn(|cx| timer.poll(cx))).await.is_err(), "progress resets the timer");
     }
 }

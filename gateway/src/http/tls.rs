@@ -47,7 +47,7 @@ pub enum Renewal {
     /// The operator replaces the files.
     #[default]
     Manual,
-    /// The gateway does. `failure` explains its latest attempt, if that failed.
+    /// The gateway renews it. `failure` explains its latest attempt, if that failed.
     Automatic { failure: Option<String> },
 }
 
@@ -129,7 +129,7 @@ impl Tls {
         let mut last_error = String::new();
         loop {
             tokio::select! {
-                biased; // Stopping goes first; the timer can't starve it.
+                biased; // Shutdown has priority; the timer can't starve it.
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(interval) => {}
             }
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_changed_pair_comes_into_force_and_a_broken_one_does_not() {
+    async fn reload_applies_a_valid_key_pair_and_rejects_a_mismatched_one() {
         let (env, dir) = (Env::real(), tempfile::tempdir().unwrap());
         let ((certificate_a, key_a), (certificate_b, key_b)) = (pair(), pair());
         let files = write(&dir, &certificate_a, &key_a);

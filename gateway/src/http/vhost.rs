@@ -37,7 +37,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_cut_off() {
+    fn port_is_stripped_from_the_host() {
         assert_eq!(without_port("a:1"), "a");
         assert_eq!(without_port("a"), "a");
         assert_eq!(without_port("[::1]:80"), "[::1]");

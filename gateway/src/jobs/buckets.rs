@@ -19,7 +19,7 @@ pub(super) enum Work {
     Pending,
 }
 
-/// `None` while the cluster is unavailable. That is a note and no error of the job, because health reports it.
+/// `None` while the cluster is unavailable. That is recorded as a note, not a job error, because the health check reports it.
 pub(super) fn unless_unavailable<T>(report: &Report, result: DomainResult<T>) -> DomainResult<Option<T>> {
     match result {
         Err(error) if error.is_retryable() => {

@@ -20,7 +20,7 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The stored form of a lease: the time of its last renewal, and whatever the job tells other gateways.
+/// The stored record of a lease: the time of its last renewal, and whatever the job tells other gateways.
 pub(crate) trait LeaseRecord: Serialize + DeserializeOwned + Sync {
     /// The lease expires this long after its last renewal.
     const TTL: Duration;
@@ -133,7 +133,7 @@ impl NodeLease<'_> {
     /// Waits until this gateway has the lease. Returns the previous holder's status.
     pub(crate) async fn acquire<S: DeserializeOwned + Default>(self) -> S {
         while !matches!(self.take().await, Ok(true)) {
-            // At random, so that the same gateway is not always the first after a release.
+            // Jittered, so that the same gateway is not always the first after a release.
             let retry = BackOff { first: Self::RENEW_INTERVAL, longest: Self::RENEW_INTERVAL };
             sleep(retry.spread(1, self.gateway.env().random_u64())).await;
         }
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_and_unreadable_records_are_no_leases() {
+    fn deleted_and_unreadable_records_are_skipped() {
         let mut settings = SettingsRow::default();
         for (number, json) in
             [(1, Some("5")), (2, Some("6")), (3, None), (4, Some("{")), (5, Some("7")), (6, Some("8"))]

@@ -1,7 +1,7 @@
 //! Copies a bucket's origin in the background.
 //!
 //! Gateways with a recent heartbeat divide the keys by hash. There is no checkpoint: each round lists the origin again and fetches what is
-//! missing. A bucket is filled when every gateway's last round found nothing to do under the same division.
+//! missing. A bucket is filled when every gateway's last round found nothing to do under the same key assignment.
 
 use crate::data::overlay::history::{History, histories, is_complete, sole_version};
 use crate::data::overlay::local::versions_of;
@@ -31,7 +31,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest pause between two rounds. Otherwise it is as long as the last round took.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
-/// The pauses while rounds only fail, since each lists the whole origin.
+/// The backoff while rounds fail without progress, since each lists the whole origin.
 const RETRY: BackOff = BackOff { first: Duration::from_secs(5), longest: Duration::from_mins(10) };
 /// Objects that a gateway fetches at once. Each reserves upload memory, so that clients have priority when it is scarce.
 const CONCURRENT_FETCHES: usize = 32;
@@ -66,7 +66,7 @@ fn live_progress(settings: &SettingsRow, now_ms: u64) -> BTreeMap<u16, Progress>
     live.map(|lease| (lease.number, lease.record)).collect()
 }
 
-/// When a bucket whose rounds only fail is tried again.
+/// The retry state of a bucket whose rounds fail without progress.
 struct Backoff {
     /// Any change to these ends the backoff: it may be the operator's fix.
     settings: Vec<Option<Vec<u8>>>,
@@ -75,7 +75,7 @@ struct Backoff {
 }
 
 /// The settings that decide whether an object can be fetched.
-fn relevant(settings: &SettingsRow) -> Vec<Option<Vec<u8>>> {
+fn fetch_settings(settings: &SettingsRow) -> Vec<Option<Vec<u8>>> {
     let numbers = [
         setting::Origin::NUMBER,
         setting::Versioning::NUMBER,
@@ -141,7 +141,7 @@ impl Migration {
         let settings = gateway.control.read_settings(id).await?;
         let Some(setting) = settings.get::<setting::Origin>()? else { return Ok(Work::Done) };
         let backoff =
-            self.backoffs.lock().remove(&id).filter(|backoff| backoff.settings == relevant(&settings.row));
+            self.backoffs.lock().remove(&id).filter(|backoff| backoff.settings == fetch_settings(&settings.row));
         let Some(origin) = gateway.overlay.origin_in(&settings)? else {
             return origin::clean_up(gateway, &bucket).await.map(|()| Work::Done);
         };
@@ -149,7 +149,7 @@ impl Migration {
             return Ok(Work::Done);
         }
         if let Some(backoff) = backoff.as_ref().filter(|backoff| env.now() < backoff.until) {
-            self.backoffs.lock().insert(id, Backoff { settings: relevant(&settings.row), ..*backoff });
+            self.backoffs.lock().insert(id, Backoff { settings: fetch_settings(&settings.row), ..*backoff });
             return Ok(Work::Done);
         }
         let progress = progress::of_gateways(&settings.row).remove(&self.own_number).unwrap_or_default();
@@ -173,7 +173,7 @@ impl Migration {
                 let until = env.now() + RETRY.wait(failures);
                 self.backoffs
                     .lock()
-                    .insert(id, Backoff { settings: relevant(&settings.row), failures, until });
+                    .insert(id, Backoff { settings: fetch_settings(&settings.row), failures, until });
                 Ok(Work::Done)
             }
         }
@@ -244,7 +244,7 @@ impl Round<'_> {
         Ok(if stored == 0 && has_failures { Outcome::Stuck } else { Outcome::Continues })
     }
 
-    /// Sends heartbeats however long a page takes. Ends when the round is no longer for the current settings.
+    /// Sends heartbeats however long a page takes. Ends when the settings that the round started with have changed.
     async fn heartbeat_loop(&self) {
         loop {
             tokio::time::sleep(Progress::RENEW_INTERVAL).await;
@@ -315,14 +315,14 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Copies what is missing of these keys: their whole histories, or only the objects of keys that have nothing here.
-    async fn copy_page(&self, mut page: BTreeMap<String, History>, whole: bool) -> DomainResult<()> {
+    /// Copies what is missing of these keys: their whole histories, or only the objects of keys that have no local version.
+    async fn copy_page(&self, mut page: BTreeMap<String, History>, all_versions: bool) -> DomainResult<()> {
         let keys = page.keys().cloned().collect();
         let local = versions_of(&self.gateway.objects, &self.bucket, keys).await?;
-        page.retain(|key, history| local.get(key).is_none_or(|local| whole && !is_complete(history, local)));
+        page.retain(|key, history| local.get(key).is_none_or(|local| all_versions && !is_complete(history, local)));
         // Assignment is checked as each key comes up, so that a joining gateway takes over at once.
         let work = page.into_iter().filter(|(key, _)| self.is_mine(key));
-        let work = work.map(|(key, history)| self.copy_key(key, whole.then_some(history)));
+        let work = work.map(|(key, history)| self.copy_key(key, all_versions.then_some(history)));
         stream::iter(work).boxed().buffer_unordered(CONCURRENT_FETCHES).collect::<()>().await;
         Ok(())
     }

@@ -90,7 +90,7 @@ impl<'a> Scan<'a> {
         Ok((page.items().map(|entry| (entry.key.clone(), entry.version.clone())).collect(), page.next))
     }
 
-    /// Searches the other store's first `max_pages` pages for `key`, or else for any object. This needs no right to read objects.
+    /// Searches the other store's first `max_pages` pages for `key`, or else for any object. This needs no permission to read objects.
     pub(crate) async fn find(
         &self,
         key: Option<&str>,

@@ -21,7 +21,7 @@ pub struct BucketProperties {
     pub noncurrent_days: Option<u32>,
     /// Whether an object's own ACL can make it public. Objects are not examined.
     pub public_object_acls: bool,
-    /// The above in single words, for lists.
+    /// These properties as one-word labels, for lists.
     pub labels: Vec<String>,
     /// It has a website configuration.
     pub website: bool,
@@ -100,7 +100,7 @@ pub struct AccessGrant {
     /// A write may not replace an object.
     #[serde(default)]
     pub create_only: bool,
-    /// The first that suffices, if several allow it.
+    /// What grants the access. If several sources do, the first that is sufficient.
     pub source: AccessSource,
 }
 

@@ -15,7 +15,7 @@ pub struct ZoneBandwidth {
     pub upload: Option<TransferRate>,
     /// As `upload`.
     pub download: Option<TransferRate>,
-    /// That of its slowest storage node, with the blocks of all; `null` if one is down, or if it has none.
+    /// The catch-up time of its slowest storage node, and the missing blocks of all; `null` if one is down, or if it has none.
     pub catch_up: Option<CatchUp>,
     /// Its storage nodes, and its running gateways whose traffic no node counts.
     pub machines: Vec<MachineBandwidth>,
@@ -25,11 +25,11 @@ pub struct ZoneBandwidth {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MachineBandwidth {
-    /// Of its storage node, or else of its gateway.
+    /// The ID of its storage node, or else of its gateway.
     pub id: NodeId,
     /// Its name in the roster, or else its host name, or else the start of its ID.
     pub name: String,
-    /// It is a gateway without a storage node beside it.
+    /// It is a gateway without a storage node on the same machine.
     pub is_gateway: bool,
     pub is_up: bool,
     /// `null` if it is down, or runs release 0.3 or older.
@@ -48,7 +48,7 @@ pub struct MachineBandwidth {
 pub struct TransferRate {
     /// The average of about the last 10 seconds.
     pub bytes_per_sec: u64,
-    /// The limit in force at this time of day; `null` is no limit.
+    /// The limit that applies at this time of day; `null` is no limit.
     pub limit_bytes_per_sec: Option<u64>,
 }
 

@@ -74,7 +74,7 @@ pub struct EncryptionProgress {
     /// An estimate; `null` until the nodes have counted.
     pub remaining: Option<u64>,
     pub remaining_bytes: Option<u64>,
-    /// What the stage cannot end without, each as a noun phrase.
+    /// What the stage is waiting for, each as a noun phrase.
     pub waiting_for: Vec<String>,
     /// It cannot finish until an operator acts.
     pub is_blocked: bool,
@@ -122,7 +122,7 @@ pub struct RejectedRows {
     pub name: String,
     /// A row counts each time that it is sent.
     pub count: u64,
-    /// That of the last row.
+    /// Why the last row was rejected.
     pub cause: RejectionCause,
     /// Names the last row, and says why it was rejected.
     pub last_row: String,
@@ -135,9 +135,9 @@ pub struct RejectedRows {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum RejectionCause {
-    /// It was altered, made up, or sent in place of another row.
+    /// It was altered, fabricated, or sent in place of another row.
     Forged,
-    /// It is plaintext: made up, or restored from before the cluster was encrypted.
+    /// It is plaintext: fabricated, or restored from before the cluster was encrypted.
     Unauthenticated,
     /// It names a retired key generation, as does a row that was restored from before a rotation.
     Retired,

@@ -79,14 +79,14 @@ pub struct ClusterHealth {
     pub warning_manual: Vec<String>,
 }
 
-/// Blocks of which not every node keeps a whole copy. Bytes are those on the disks of the nodes that answer.
+/// Blocks that are not fully replicated on every node. Bytes are those on the disks of the nodes that answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterShares {
     /// Erasure coding is on, or a layout change that turns it off is under way.
     pub coding: bool,
     pub fragment_bytes: u64,
-    /// Whole copies that wait to be cut to a fragment, or to be deleted.
+    /// Whole copies that are waiting to be trimmed to a fragment, or to be deleted.
     pub trim_blocks: u64,
     pub trim_bytes: u64,
     /// The names of the nodes that must confirm their shares first.
@@ -186,13 +186,13 @@ pub enum NodeState {
     Up,
     /// It is fetching data that it should already have.
     Refilling,
-    /// Its data disks or its metadata take no writes.
+    /// Its data disks or its metadata reject writes.
     ReadOnly,
     /// It is connected, but does not report its state.
     Unresponsive,
     /// It is running, but this gateway or another node cannot connect to it.
     Unreachable,
-    /// No member hears from it.
+    /// No member receives traffic from it.
     Down,
     /// A state of a later release.
     #[serde(other)]

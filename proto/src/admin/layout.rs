@@ -201,23 +201,23 @@ pub struct ApplyClusterLayout {
 pub struct AppliedLayout {
     pub message: Vec<String>,
     pub layout: ClusterLayout,
-    /// *Extension*: whether the layout is in force yet.
+    /// *Extension*: whether the layout is active yet.
     #[serde(default)]
     pub state: AppliedState,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub statistics: Option<LayoutStatistics>,
 }
 
-/// Where a layout stands right after it was applied.
+/// The state of a layout right after it was applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum AppliedState {
-    /// In force: there was nothing to move.
+    /// Active: no data had to be moved.
     #[default]
     InForce,
     /// Data is moving to it.
     Moving,
-    /// It follows when the changes before it are over.
+    /// Queued until the earlier changes have finished.
     Queued,
 }
 
@@ -225,13 +225,13 @@ pub enum AppliedState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterLayoutHistory {
-    /// The version in force, or the one that is being moved to; 0 before the first.
+    /// The active version, or the target of the change in progress; 0 before the first.
     pub current_version: u64,
-    /// The lowest version that some node may still act upon.
+    /// The lowest version that some node may still use.
     pub min_ack: u64,
-    /// The versions that are acted upon, the current one first.
+    /// The versions in use, the current one first.
     pub versions: Vec<LayoutVersion>,
-    /// How far each storage node is; absent when nothing is under way.
+    /// The progress of each storage node; absent when no change is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update_trackers: Option<BTreeMap<NodeId, LayoutTracker>>,
     /// *Extension*: rises with every change of version or phase.
@@ -240,10 +240,10 @@ pub struct ClusterLayoutHistory {
     /// *Extension*.
     #[serde(default = "stable")]
     pub phase: LayoutPhase,
-    /// *Extension*: versions that were applied and follow when the change under way is over, the next one first.
+    /// *Extension*: versions that were applied and are queued behind the change in progress, the next one first.
     #[serde(default)]
     pub queued: Vec<LayoutVersion>,
-    /// *Extension*: the storage nodes of a change under way and what they have left to do; empty when nothing is.
+    /// *Extension*: the storage nodes of a change in progress and their remaining work; otherwise empty.
     #[serde(default)]
     pub nodes: Vec<LayoutNodeProgress>,
 }
@@ -270,28 +270,28 @@ pub struct LayoutVersion {
     pub replication_factor: usize,
 }
 
-/// What is done with a version.
+/// The status of a layout version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum LayoutVersionStatus {
-    /// It is in force or being moved to.
+    /// It is active, or data is moving to it.
     Current,
     /// Data is moving away from it.
     Draining,
     /// It is no longer in use. This release never returns such versions.
     Historical,
-    /// *Extension*, in `queued` only: it was applied and waits for its turn.
+    /// *Extension*, in `queued` only: it was applied and is waiting for earlier changes.
     Queued,
 }
 
-/// The versions that a storage node has come to.
+/// The versions that a storage node has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LayoutTracker {
     /// It knows of this version.
     pub ack: u64,
-    /// It holds all that this version gives it.
+    /// It has all data that this version assigns to it.
     pub sync: u64,
-    /// It knows that every node holds all of this version.
+    /// It knows that every node has synced this version.
     pub sync_ack: u64,
 }
 
@@ -309,17 +309,16 @@ pub struct LayoutNodeProgress {
     pub last_seen_secs_ago: Option<u64>,
     /// Whether the present phase waits for it.
     pub waited_for: bool,
-    /// Whether an operator said not to wait for it.
+    /// Whether an operator chose not to wait for it.
     pub skipped: bool,
-    /// Its epoch when last heard of; absent if nothing ever was.
+    /// Its last reported epoch; absent if it never reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
-    /// Whether it holds all that the current version gives it.
+    /// Whether it has all data that the current version assigns to it.
     pub synced: bool,
-    /// Partitions whose nodes the change alters and that the current version gives it: of each it has to make sure
-    /// that it lacks nothing.
+    /// The partitions that it must sync: those that the current version assigns to it and whose replica set changes.
     pub partitions_to_sync: usize,
-    /// Partitions of which it still lacks something; absent until it has reported.
+    /// Partitions that are not fully synced yet; absent until it has reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions_left: Option<u64>,
     /// Blocks that it still lacks, as far as it knows yet; absent until it has reported.
@@ -346,10 +345,10 @@ pub struct SkippedDeadNodes {
     pub ack_updated: Vec<NodeId>,
     /// Nodes that are no longer waited for though they may lack data of the version.
     pub sync_updated: Vec<NodeId>,
-    /// *Extension*: partitions of which acknowledged writes may be lost or missed by it.
+    /// *Extension*: partitions in which skipping these nodes may lose or miss acknowledged writes.
     #[serde(default)]
     pub partitions_at_risk: usize,
-    /// *Extension*: what was done and what is risked, line by line.
+    /// *Extension*: what was done and the risks, line by line.
     #[serde(default)]
     pub message: Vec<String>,
 }

@@ -74,7 +74,7 @@ pub struct GetWorkerInfo {
     pub id: u64,
 }
 
-/// A worker. `id` is its place among the node's workers in order of name.
+/// A worker. `id` is its index among the node's workers in order of name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Worker {
@@ -92,12 +92,12 @@ pub struct Worker {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tranquility: Option<u32>,
     pub freeform: Vec<String>,
-    /// *Extension*: done since the node started.
+    /// *Extension*: items processed since the node started.
     #[serde(default)]
     pub items: u64,
     #[serde(default)]
     pub bytes: u64,
-    /// *Extension*: until the present round is done, at its rate so far.
+    /// *Extension*: the estimated time left in the current round, at its rate so far.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub eta_secs: Option<u64>,
 }
@@ -217,7 +217,7 @@ pub struct PurgedBlocks {
 pub struct MetadataTrustPreview {
     /// Partitions that the node does not serve, because its metadata may be incomplete.
     pub partitions_waiting: usize,
-    /// At most so many of those cannot be restored from the other nodes.
+    /// An upper bound on how many of those cannot be restored from the other nodes.
     pub partitions_at_risk: usize,
     pub message: Vec<String>,
 }

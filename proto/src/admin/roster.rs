@@ -155,10 +155,10 @@ pub struct CreatedInvitation {
     pub replaces: Vec<NodeId>,
     /// It grants a gateway, or cancels an invitation that does.
     pub needs_recovery_key: bool,
-    /// It decides what the host of a storage node can read.
+    /// The encryption state, which determines what the host of a storage node can read.
     #[serde(default)]
     pub encryption: EncryptionState,
-    /// Such as that the registrar has only a private address.
+    /// For example, that the registrar has only a private address.
     pub warnings: Vec<String>,
 }
 
@@ -211,7 +211,7 @@ pub struct RemovedMachine {
     pub new_generation: Option<u16>,
     /// Empty in a dry run.
     pub delivery: RosterDelivery,
-    /// What finishes the removal, in order.
+    /// The steps that complete the removal, in order.
     pub next_steps: Vec<NextStep>,
 }
 

@@ -12,7 +12,7 @@ pub(crate) fn may_be_up(pool: &Pool, node: NodeId) -> bool {
 }
 
 /// Whether the cluster of `layout`, which `forced` abandons, still works: it has a quorum, or it includes the node on this gateway's
-/// machine. That is the one in the roster, or else `local_node`, which is known only by a connection over its local socket.
+/// machine. That node is the one in the roster, or else `local_node`, which is known only by a connection over its local socket.
 pub(crate) fn is_contested(
     pool: &Pool,
     local_node: Option<NodeId>,

@@ -113,7 +113,7 @@ pub struct Cluster {
     /// The last forced epoch that was refused and logged.
     refused: AtomicU64,
     releases: Releases,
-    /// The epoch in force.
+    /// The current epoch.
     epochs: watch::Sender<u64>,
     planted: OnceLock<PlantedBugs>,
     call_hook: OnceLock<CallHook>,
@@ -193,7 +193,7 @@ impl Cluster {
         &self.pool
     }
 
-    /// The layout in force, as far as this node knows.
+    /// The current layout, as far as this node knows.
     pub fn layout(&self) -> Arc<ActiveLayout> {
         self.layout.load_full()
     }
@@ -409,8 +409,7 @@ impl Cluster {
         }
     }
 
-    /// Decodes a reply and opens its rows. A row of an unknown key generation counts against the node only if its roster does not
-    /// explain it.
+    /// Decodes a reply and opens its rows. A row of an unknown key generation counts against the node only if its roster lacks that generation too.
     async fn decode<M: Message>(
         &self,
         node: NodeId,

@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const _: () = assert!(MIN_RATE >= MIN_LIMIT, "flow control must hold every limit that the file can set");
 
-/// The limits of one process. There are none until it follows a file.
+/// The limits of one process. There are none until `follow` loads a bandwidth file.
 pub struct Bandwidth {
     cluster: Arc<Cluster>,
     file: Mutex<FileState>,

@@ -43,8 +43,8 @@ impl Membership {
         medians(self.cluster.env().wall_millis(), offsets)
     }
 
-    /// The latest time that a majority of the layout's nodes has reached. `None` until a majority has been heard. With sparse gossip, a
-    /// storage node hears only its partners, so those are the voters.
+    /// The latest time that a majority of the layout's nodes has reached. `None` until a majority has reported. With sparse gossip, a
+    /// storage node gets reports only from its partners, so those are the voters.
     pub fn confirmed_time_ms(&self) -> Option<u64> {
         let (env, own) = (self.cluster.env(), self.cluster.pool().local_id());
         let mut voters = self.cluster.layout().storage_nodes();

@@ -12,25 +12,25 @@ const MIN_SPAN: Duration = Duration::from_secs(10);
 /// A copy that has not called for this long has stopped.
 const FORGET_AFTER: Duration = Duration::from_mins(1);
 
-struct Sighting {
+struct Observation {
     incarnation: u64,
     first: Duration,
     last: Duration,
 }
 
 #[derive(Default)]
-pub(super) struct Clones(BTreeMap<NodeId, Sighting>);
+pub(super) struct Clones(BTreeMap<NodeId, Observation>);
 
 impl Clones {
     pub(super) fn record_outdated(&mut self, peer: NodeId, incarnation: u64, now: Duration) {
         let known = self.0.get(&peer).filter(|known| known.incarnation == incarnation);
         let first = known.map_or(now, |known| known.first);
-        self.0.insert(peer, Sighting { incarnation, first, last: now });
+        self.0.insert(peer, Observation { incarnation, first, last: now });
     }
 
     pub(super) fn running(&self, now: Duration) -> Vec<NodeId> {
         let is_running =
-            |seen: &Sighting| seen.last >= seen.first + MIN_SPAN && now < seen.last + FORGET_AFTER;
+            |seen: &Observation| seen.last >= seen.first + MIN_SPAN && now < seen.last + FORGET_AFTER;
         self.0.iter().filter(|(_, seen)| is_running(seen)).map(|(peer, _)| *peer).collect()
     }
 }

@@ -104,7 +104,7 @@ impl Membership {
             && reply.notices.roster == self.cluster.pool().trust().digest()
     }
 
-    /// Whether a member that has just started should first hear from nodes that may not have followed `layout`, because it was forced.
+    /// Whether a newly started member should delay adopting a forced `layout` until it hears from nodes that may not have adopted it.
     fn awaits_earlier_layout(&self, layout: &ActiveLayout) -> bool {
         if !self.cluster.layout().is_empty() {
             return false;

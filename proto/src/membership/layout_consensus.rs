@@ -42,7 +42,7 @@ pub enum AgreeError {
         layout.current.version
     )]
     Conflict { layout: Box<ActiveLayout> },
-    /// It may still come into force: see [`Step::Unreachable`].
+    /// The layout may still take effect: see [`Step::Unreachable`].
     #[error(
         "the layout change needs the agreement of nodes {}, which do not respond; bring them back online and try again",
         names(missing)

@@ -74,7 +74,7 @@ pub struct Membership {
     newer_incarnation: watch::Sender<u64>,
     staged: Mutex<StagedChanges>,
     staged_digest: Mutex<Vec<u8>>,
-    /// Follows `peers`, `acks` and `forgotten`, and is updated under their locks.
+    /// Mirrors `peers`, `acks` and `forgotten`, and is updated under their locks.
     journal: Mutex<Journal>,
     journal_name: OnceLock<u64>,
     overlay: Mutex<Overlay>,
@@ -150,7 +150,7 @@ impl Membership {
         &self.cluster
     }
 
-    /// Every storage node heard of and not forgotten, in order of id.
+    /// Every known storage node that is not forgotten, in order of id.
     pub fn peers(&self) -> Vec<PeerInfo> {
         self.with_own(self.others())
     }
@@ -168,8 +168,8 @@ impl Membership {
         self.gossip_now();
     }
 
-    /// A role overrides the mark: the node may have got one through another gateway at the same time. A node that is not in
-    /// the roster counts as marked.
+    /// A layout role overrides the forgotten mark: the node may have been assigned one through another
+    /// gateway at the same time. A node that is not in the roster counts as marked.
     fn is_forgotten(&self, node: NodeId) -> bool {
         let marked = self.forgotten.lock().get(&node).is_some_and(|counter| counter % 2 == 1);
         (marked || self.cluster.pool().trust().role_of(node).is_err())

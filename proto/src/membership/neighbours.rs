@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn news_reaches_300_nodes_in_a_few_hops_after_the_loss_of_a_zone() {
+    fn update_reaches_300_nodes_in_a_few_hops_after_the_loss_of_a_zone() {
         let zone: BTreeSet<NodeId> = (0..300).step_by(3).map(node).collect();
         assert!(hops(300, 16, &zone, &zone).is_some_and(|hops| hops <= 6));
     }

@@ -15,10 +15,10 @@ pub(super) struct Overlay {
     pub(super) partners: BTreeSet<NodeId>,
     /// The nodes with which the latest exchange failed.
     pub(super) silent: BTreeSet<NodeId>,
-    /// How often a silent node has answered again.
+    /// The number of times that an unresponsive node has recovered.
     pub(super) recoveries: u64,
     pub(super) links: BTreeMap<NodeId, Link>,
-    /// This node's progress as the journal has it, and since when.
+    /// This node's progress as last written to the journal, and the time of that write.
     pub(super) published: Option<(Progress, Duration)>,
     pub(super) next_sweep: Duration,
     pub(super) bridged_until: Duration,

@@ -106,10 +106,10 @@ impl Membership {
         let Some(me) = &self.me else { return };
         let (mut me, now) = (me.lock(), self.cluster.env().now());
         me.adopt(self.cluster.layout().epoch);
-        let decisive = |progress: &Progress| (progress.incarnation, progress.epoch, progress.synced);
+        let urgent_fields = |progress: &Progress| (progress.incarnation, progress.epoch, progress.synced);
         let mut overlay = self.overlay.lock();
         let is_due = overlay.published.is_none_or(|(last, at)| {
-            decisive(&last) != decisive(&me.progress) || now.saturating_sub(at) >= PROGRESS_INTERVAL
+            urgent_fields(&last) != urgent_fields(&me.progress) || now.saturating_sub(at) >= PROGRESS_INTERVAL
         });
         if is_due {
             overlay.published = Some((me.progress, now));
@@ -148,7 +148,7 @@ impl Membership {
         if requested.is_bridged {
             self.overlay.lock().bridged_until = env.now() + BRIDGED_FOR;
         }
-        // Random, because a node that was restored from a copy repeats an incarnation. Never 0, which a first request names.
+        // Random, because a node that was restored from a copy repeats an incarnation. Never 0, which is reserved for a first request.
         let name = *self.journal_name.get_or_init(|| env.random_u64() | 1);
         let journal = self.journal.lock();
         let entries = if requested.digest == journal.digest() {

@@ -76,7 +76,7 @@ pub struct ReferBlocks {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReferBlocksReply {
-    /// Blocks of which the node holds nothing. Their references are written all the same, and the node fetches what it should hold.
+    /// Blocks of which the node holds nothing. Their references are still written, and the node fetches what it should hold.
     pub missing: Vec<Hash>,
     /// Blocks of which it holds a fragment, with its index.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -84,7 +84,7 @@ pub struct ReferBlocksReply {
 }
 
 impl ReferBlocksReply {
-    /// What the node holds of those blocks that it does not hold whole.
+    /// The node's share of each block for which it has no full copy.
     pub fn shares(&self) -> BTreeMap<Hash, Share> {
         let fragments = self.fragments.iter().map(|(block, index)| (*block, Share::Fragment(*index)));
         fragments.chain(self.missing.iter().map(|block| (*block, Share::Nothing))).collect()

@@ -130,7 +130,7 @@ fn open_prepare(
     opener: &mut Opener<'_>,
 ) -> Result<(), RejectedRow> {
     reply.row.iter_mut().try_for_each(|row| opener.open(&one_row(&prepare.row), row))?;
-    // The gateway writes companion rows back, so it must not take any but versions in the same partition.
+    // The gateway writes companion rows back, so it must accept only versions in the same partition.
     let versions =
         Requested { partition_key: Some(&prepare.row.partition_key), ..Requested::table(TableId::Object) };
     for companion in &mut reply.companion_rows {

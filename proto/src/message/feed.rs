@@ -93,7 +93,7 @@ pub enum Watched {
     Object { key: String },
 }
 
-/// Waits until what is watched exceeds `seen`, for at most [`AWAIT_TIME`]. The reply is its present value.
+/// Waits until the watched value exceeds `seen`, for at most [`AWAIT_TIME`]. The reply is its present value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AwaitChange {
     pub shard: Shard,
@@ -127,7 +127,7 @@ pub struct LeaseState {
     pub status: Option<ByteBuf>,
 }
 
-/// A rejected event is left out. Failing instead would let one forged row stop the feed for good.
+/// A rejected event is left out. Failing instead would let one forged row stop the feed permanently.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all opening functions")]
 fn open_events(read: &ReadEvents, page: &mut EventPage, opener: &mut Opener<'_>) -> Result<(), RejectedRow> {
     let partition_key = read.shard.partition_key();

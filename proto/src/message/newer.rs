@@ -38,14 +38,14 @@ mod tests {
     }
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Today<P> {
+    struct Current<P> {
         parts: Vec<P>,
         kinds: Vec<Kind<P>>,
         last: (bool, P),
     }
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Tomorrow<P> {
+    struct Newer<P> {
         parts: Vec<P>,
         kinds: Vec<Kind<P>>,
         last: (bool, P),
@@ -55,18 +55,18 @@ mod tests {
         still_more: Option<f64>,
     }
 
-    fn today<P>(part: impl Fn(u8) -> P) -> Today<P> {
+    fn current<P>(part: impl Fn(u8) -> P) -> Current<P> {
         let named = Kind::Named { part: part(4), count: Some(5) };
         let kinds = vec![Kind::Plain, Kind::One(part(3)), named, Kind::Plain];
-        Today { parts: vec![part(1), part(2)], kinds, last: (true, part(6)) }
+        Current { parts: vec![part(1), part(2)], kinds, last: (true, part(6)) }
     }
 
     #[test]
     fn fields_appended_by_a_later_release_are_skipped_at_every_depth() {
-        let Today { parts, kinds, last } = today(|n| NewerPart(n, "text".into(), Some(vec![n; 3])));
+        let Current { parts, kinds, last } = current(|n| NewerPart(n, "text".into(), Some(vec![n; 3])));
         let more = vec!["new".to_owned()];
-        let sent = encode(&Tomorrow { parts, kinds, last, more, still_more: Some(1.5) });
-        assert_eq!(decode::<Today<Part>>("today", &sent).unwrap(), today(|n| Part(n, "text".into())));
+        let sent = encode(&Newer { parts, kinds, last, more, still_more: Some(1.5) });
+        assert_eq!(decode::<Current<Part>>("today", &sent).unwrap(), current(|n| Part(n, "text".into())));
     }
 
     #[test]
@@ -81,9 +81,9 @@ mod tests {
 
     #[test]
     fn fields_that_an_earlier_release_leaves_out_have_their_defaults() {
-        let sent = encode(&today(|n| n));
-        let Today { parts, kinds, last } = today(|n| n);
-        let read: Tomorrow<u8> = decode("tomorrow", &sent).unwrap();
-        assert_eq!(read, Tomorrow { parts, kinds, last, more: vec![], still_more: None });
+        let sent = encode(&current(|n| n));
+        let Current { parts, kinds, last } = current(|n| n);
+        let read: Newer<u8> = decode("tomorrow", &sent).unwrap();
+        assert_eq!(read, Newer { parts, kinds, last, more: vec![], still_more: None });
     }
 }

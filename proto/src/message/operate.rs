@@ -118,7 +118,7 @@ pub enum Repair {
     ScrubResume,
     ScrubCancel,
     /// Treat the local state of this node's lost partitions (its metadata was lost or restored) as complete. For use when no other node can
-    /// complete them: data that only those nodes held is given up.
+    /// complete them: data that only those nodes held is lost.
     TrustLost,
     /// Search for orphaned and missing rows and blocks; see [`ReadFindings`].
     Verify,
@@ -195,24 +195,24 @@ pub struct SnapshotTaken {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadFindings {}
 
-/// Counts by kind of finding. *Pending* is what a worker is known to have queued: it goes away by itself.
+/// Counts by kind of finding. *Pending* findings are already queued for a worker, and resolve without intervention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Findings {
-    /// Rises with each verification that was begun.
+    /// Incremented whenever a verification starts.
     pub round: u64,
     pub running: bool,
-    /// Partitions looked through, and all.
+    /// Partitions checked, and the total.
     pub progress: (u64, u64),
-    /// Rows, live references, blocks in the index, bytes of blocks looked at.
+    /// The rows, live references, indexed blocks and block bytes that were checked.
     pub rows: u64,
     pub references: u64,
     pub blocks: u64,
     pub block_bytes: u64,
-    /// What is wrong, by kind.
+    /// Problems found, by kind.
     pub wrong: BTreeMap<String, u64>,
-    /// What is on its way, by kind.
+    /// Pending findings, by kind.
     pub pending: BTreeMap<String, u64>,
-    /// The first few wrong things, for people.
+    /// Human-readable descriptions of the first few problems.
     pub samples: Vec<String>,
 }
 

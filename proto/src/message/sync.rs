@@ -26,7 +26,7 @@ pub struct ReadTotals {
     pub partitions: Vec<Partition>,
 }
 
-/// Partitions that one [`ReadTotals`] may name: reading their leaves then takes milliseconds.
+/// The maximum number of partitions in one [`ReadTotals`]: reading their leaves then takes milliseconds.
 pub const MAX_TOTALS: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ pub struct SyncRows {
     pub to: Option<ByteBuf>,
 }
 
-/// Hashes that one [`SyncRows`] may name: 9 bytes each on the wire.
+/// The maximum number of hashes in one [`SyncRows`]: 9 bytes each on the wire.
 pub const MAX_HAVE: usize = 16 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,7 +77,7 @@ pub struct SyncRowsReply {
     pub next: Option<ByteBuf>,
 }
 
-/// What the node has of these blocks on readable disks. At most 4,096.
+/// Asks which copies or fragments of these blocks the node has on readable disks. At most 4,096.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HaveBlocks {
     pub blocks: Vec<Hash>,
@@ -237,7 +237,7 @@ pub struct ReadRenewalsReply {
 }
 
 /// Exchanges the latest known collection rounds of some nodes, durably. The reply has the receiver's rounds of the same nodes. A node
-/// that has forgotten a round of its own refuses.
+/// that has lost the record of one of its own rounds rejects the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExchangeRounds {
     pub rounds: BTreeMap<NodeId, u64>,

@@ -217,7 +217,7 @@ fn open_read(read: &ReadRow, reply: &mut ReadRowReply, opener: &mut Opener<'_>) 
 }
 
 /// A list of keys, buckets or tokens leaves out a rejected row, which grants nothing. Failing instead would let one forged row hide
-/// all others for good. A list of data is never shortened, because clients delete what they do not find in it.
+/// all others permanently. A list of data is never shortened, because clients delete what they do not find in it.
 fn open_range(
     read: &ReadRange,
     reply: &mut ReadRangeReply,

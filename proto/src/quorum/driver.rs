@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The limit on the attempts of an operation that meets layout changes or nodes that are not ready.
+/// The limit on the attempts of an operation that encounters layout changes or nodes that are not ready.
 const MAX_EPOCH_RETRIES: u32 = 14;
 /// The pauses add up to about 5 s, which is normally enough for a node that regains partitions to drop its old rows of them.
 const NOT_READY_BACKOFF: BackOff =
@@ -62,7 +62,7 @@ impl Driver {
         Self::new(cluster, CALL_DEADLINE)
     }
 
-    /// A block may take minutes. Its reference, if it arrives late, is only collected again.
+    /// A block may take minutes. Its reference, if it arrives late, is just garbage collected again.
     pub(super) fn for_block(cluster: &Arc<Cluster>) -> Self {
         Self::new(cluster, TRANSFER_LIFETIME)
     }

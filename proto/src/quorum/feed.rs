@@ -19,9 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// How long a node may take to answer about a lease before the next one is asked.
+/// How long a node may take to answer a lease request before the next one is asked.
 const LEASE_DEADLINE: Duration = Duration::from_secs(2);
-/// Above a minute, so that a wait does not count for the node's latency.
+/// Above a minute, so that the wait is excluded from the node's latency samples.
 const AWAIT_DEADLINE: Duration = Duration::from_secs(65);
 /// How often the caller polls when the replicas cannot be watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -141,7 +141,7 @@ pub enum Wake {
     Changed(Stamp),
     /// A read quorum has seen no change for [`crate::message::feed::AWAIT_TIME`].
     Quiet,
-    /// The replicas could not be watched, so the caller must read for itself.
+    /// The replicas could not be watched, so the caller must poll.
     Unknown,
 }
 

@@ -107,7 +107,7 @@ fn corrupt(error: impl Display) -> RpcError {
     RpcError::remote(RemoteCode::Corrupt, error.to_string())
 }
 
-/// Calls replicas until `check` returns a value. It returns `None` for a reply that is good, but not enough.
+/// Calls replicas until `check` returns a value. It returns `None` for a valid reply that is insufficient on its own.
 async fn gather<M: Message, T>(
     cluster: &Arc<Cluster>,
     (place, fallback): (Hash, &[NodeId]),
@@ -223,7 +223,7 @@ struct PendingCall {
 }
 
 impl PendingCall {
-    /// Until the head comes, the node's progress with other blocks does not count: this one may hang on one of its disks. A head waits only
+    /// Until the reply's head arrives, the node's progress with other blocks does not count: this one may hang on one of its disks. A head waits only
     /// for the socket's queue, which the stall timeout covers.
     fn overdue_at(&self, cluster: &Cluster, bytes: usize) -> Instant {
         let pool = cluster.pool();
@@ -260,7 +260,7 @@ async fn until_overdue(cluster: &Cluster, pending_calls: &[PendingCall], others:
     }
 }
 
-/// Orders the nodes that are up by the block instead of by distance, best last, so that a download uses all their uplinks.
+/// Orders the nodes that are up by a per-block hash instead of by distance, best last, so that a download uses all their uplinks.
 fn spread(cluster: &Cluster, place: &Hash, nodes: &mut [NodeId]) {
     nodes.sort_by_cached_key(|node| (!cluster.preference(*node).down, Hash::of(&[node.0, place.0].concat())));
 }

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A node counts as unreachable when nothing has arrived from it for this long after a ping, plus [`SILENT_ROUND_TRIPS`]. Its
-/// connection is given up much later.
+/// connection is closed much later.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// The allowance for a link with long queues.
 const SILENT_ROUND_TRIPS: u32 = 4;

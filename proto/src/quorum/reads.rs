@@ -22,7 +22,7 @@ pub async fn read<M: Message>(
     read_early(cluster, place, message).quorum().await
 }
 
-/// Starts a quorum read whose first reply can be used before the quorum is there.
+/// Starts a quorum read whose first reply can be used before the quorum is reached.
 pub fn read_early<M: Message>(cluster: &Arc<Cluster>, place: Hash, message: M) -> EarlyRead<M> {
     let request =
         Request { cluster: cluster.clone(), place, message: Arc::new(message), substitute: |_| None };
@@ -75,20 +75,20 @@ impl<M: Message> EarlyRead<M> {
         Ok(self.round.map(|round| round.replies).unwrap_or_default())
     }
 
-    /// Waits until there are `enough` replies, or a quorum.
-    async fn collect(&mut self, enough: usize) -> Result<(), QuorumError> {
+    /// Waits until there are `min_replies` replies, or a quorum.
+    async fn collect(&mut self, min_replies: usize) -> Result<(), QuorumError> {
         loop {
             let round = match &mut self.round {
                 Some(round) => round,
                 none => none.insert(self.request.begin(self.driver.attempt())?),
             };
-            while round.replies.len() < enough
+            while round.replies.len() < min_replies
                 && round.tracker.state() == QuorumState::Pending
                 && !round.attempt.is_finished()
             {
                 self.request.advance(round).await;
             }
-            if round.replies.len() >= enough || round.tracker.state() == QuorumState::Reached {
+            if round.replies.len() >= min_replies || round.tracker.state() == QuorumState::Reached {
                 return Ok(());
             }
             if let Some(Round { attempt, tracker, .. }) = self.round.take() {

@@ -1,8 +1,8 @@
 //! Writes references to blocks that the nodes should hold already, and finds the blocks that must be put again.
 //!
-//! Where every node keeps whole blocks, a write quorum takes the references, and one copy among its nodes is enough. In a partition with
+//! Where every node keeps whole blocks, a write quorum stores the references, and one copy among its nodes is enough. In a partition with
 //! shares, a new reference must satisfy invariant P3 (`common/docs/shares.md`): a node that missed it may release its fragment at any time,
-//! and the other two would have no spare.
+//! and the other two would have no redundancy.
 
 use crate::cluster::Cluster;
 use crate::message::block::{ReferBlocks, ReferBlocksReply};
@@ -32,7 +32,7 @@ pub enum RefPurpose {
     Renewal,
 }
 
-/// The nodes that have taken the references, each with the blocks that it does not hold whole.
+/// The nodes that have stored the references, each with the blocks that it does not hold whole.
 type Holdings = BTreeMap<NodeId, BTreeMap<Hash, Share>>;
 
 /// Writes references of one partition. Returns the blocks that must be put again before anything relies on the references.
@@ -122,7 +122,7 @@ async fn with_shares(
     }
 }
 
-/// The blocks for which, in some live layout, neither a write quorum holds the whole nor every node its share. A write quorum of each must
+/// The blocks for which, in some live layout, no write quorum has a full copy and not every node has its share. A write quorum of each must
 /// have answered.
 fn at_risk(
     active: &ActiveLayout,
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_witness_is_no_second_copy() {
+    fn empty_witness_does_not_count_as_a_copy() {
         let (layout, whole, nothing) = (layout(false), Some(Share::Whole), Some(Share::Nothing));
         assert!(is_safe(&layout, Standard, [whole, whole, None]));
         assert!(is_safe(&layout, Standard, [whole, None, whole]));

@@ -8,10 +8,10 @@
 //! uplinks of all other sites. If that site cannot keep up and this link is full, the remaining nodes get only the reference.
 //!
 //! If a node fails, stalls, or does not support relaying, the remaining nodes are sent their copies directly. Without a quorum in the end, or
-//! while the layout changes, the ordinary [`write_block`] decides. A node that has stalled is chosen last for a while, because the round-trip
+//! while the layout changes, the write falls back to [`write_block`]. A node that has stalled is chosen last for a while, because the round-trip
 //! time of an idle link does not show that it is slow.
 //!
-//! A node that is to keep nothing of a block, such as a witness, is a *standby*: it gets only the reference, unless another node fails or
+//! A node that is assigned no share of a block, such as a witness, is a *standby*: it gets only the reference, unless another node fails or
 //! is overdue.
 
 use crate::cluster::{Cluster, NEAR};
@@ -51,7 +51,7 @@ const MIN_PLANNED_BYTES: usize = 64 << 10;
 const SLOW_BLOCK: Duration = Duration::from_millis(100);
 /// The minimum time that the other nodes get before a standby is sent the block, because a standby has little space.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long it is remembered that a node has declined to relay.
+/// How long a node is penalized after it declines to relay.
 const DECLINED_FOR: Duration = Duration::from_mins(1);
 
 /// Writes blocks, directly or through a relaying node.
@@ -227,7 +227,7 @@ impl Relay {
             || is_outrun(&self.cluster, node, all, Upload, bytes, began)
     }
 
-    /// Whether a write quorum has the block.
+    /// Sends the block as planned. Returns whether a write quorum has stored it.
     async fn execute(&self, plan: Plan, put: &PutBlock, envelope: &Bytes) -> bool {
         let Plan { epoch, direct, relayer, mut others } = plan;
         let began = Instant::now();

@@ -1,6 +1,6 @@
 //! Stragglers: the calls of a write that are still running when it has its quorum.
 //!
-//! They continue in the background, so that every replica gets the write. A node on a slow link or disk takes less than it is sent, and its
+//! They continue in the background, so that every replica gets the write. A node on a slow link or disk cannot keep up with the writes, and its
 //! calls would soon hold all memory. The bytes in flight to each node are therefore limited. Calls beyond the limit are cancelled, and the
 //! node catches up as after an outage: it fetches a block because it is sent the reference, and other rows by anti-entropy.
 
@@ -73,7 +73,7 @@ impl Stragglers {
     }
 
     /// Finishes `calls` to `nodes` in the background. They share a body of `bytes`, so they are cancelled only once all remaining nodes are
-    /// over the limit. Those nodes are then sent the `reference` of the block, if it is one.
+    /// over the limit. Those nodes are then sent the `reference` if the body is a block.
     pub(super) fn detach<R: Send + 'static>(
         self: &Arc<Self>,
         cluster: &Arc<Cluster>,

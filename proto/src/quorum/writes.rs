@@ -21,7 +21,7 @@ pub enum Verdict {
 }
 
 /// Sends `message` (with `body`, unless empty) to every node of the write sets of `place`, and returns the replies
-/// that were there when a quorum of each set had accepted. The remaining calls continue in the background.
+/// that had arrived when a quorum of each set had accepted. The remaining calls continue in the background.
 ///
 /// If any node returns a conflict error before a quorum is reached, the whole write fails.
 ///

@@ -21,7 +21,7 @@ pub(super) struct Encryption {
 }
 
 impl Encryption {
-    /// `statements` have authority. Their order does not matter.
+    /// `statements` must already be authorized. Their order does not matter.
     pub(super) fn of(statements: &[&Statement]) -> Self {
         let state_in = |statement: &&Statement| match statement {
             Statement::NewKey(NewKey { state, .. }) => Some(*state),

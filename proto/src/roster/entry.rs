@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 /// The maximum length of a machine's name or zone, in bytes.
 pub const MAX_NAME: usize = 63;
-/// An admission has the most: the invitation, a node, a gateway and the registrar.
+/// An admission has the most signatures: the invitation, a node, a gateway and the registrar.
 const MAX_SIGNATURES: usize = 4;
 
 /// The cluster that a roster describes. Every signature covers it, so no entry is valid in another cluster.
@@ -49,7 +49,7 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// Bounded, so that a member's credential fits into a handshake.
+    /// Names are limited in length, so that a member's credential fits into a handshake.
     pub fn is_valid(&self) -> bool {
         [&self.name, &self.zone]
             .iter()
@@ -63,9 +63,9 @@ pub struct Invitation {
     /// The public half of the token's key.
     pub key: NodeId,
     pub grant: Grant,
-    /// The one node that may confirm the admission. That it confirms only the first makes the token single-use.
+    /// The one node that may confirm the admission. It confirms only the first, which makes the token single-use.
     pub registrar: NodeId,
-    /// By the registrar's view of the cluster's time.
+    /// The expiry, by the registrar's view of the cluster's time.
     pub expires_ms: u64,
     /// For a gateway, the key state when it was invited. Its registrar therefore cannot make it accept or write plaintext by
     /// withholding other entries.
@@ -97,7 +97,7 @@ pub enum Statement {
     Invite(Invitation),
     /// Signed by the invitation, the machine's keys and the registrar, in this order.
     Admit { invitation: NodeId, keys: MachineKeys },
-    /// Revokes members or invitations for good. Signed by the root key, or by a gateway unless it revokes a gateway.
+    /// Revokes members or invitations permanently. Signed by the root key, or by a gateway unless it revokes a gateway.
     Remove {
         keys: Vec<NodeId>,
         /// The entries that these keys signed before. All others are void, so a removed machine cannot backdate one.

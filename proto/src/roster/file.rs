@@ -74,7 +74,7 @@ impl SavedRoster {
     }
 }
 
-/// The seam through which a daemon saves its roster.
+/// The interface through which a daemon saves its roster.
 #[async_trait]
 pub trait RosterStore: Send + Sync + 'static {
     /// Durable when it returns. A save that was cancelled must not overwrite a later one.

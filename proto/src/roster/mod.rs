@@ -53,7 +53,7 @@ pub enum RosterError {
     NoGenerationLeft,
 }
 
-/// The stored and transmitted form of a roster, or of a part of one.
+/// The stored and transmitted format of a roster, or of a part of one.
 #[derive(Serialize, Deserialize)]
 struct Encoded {
     authority: Authority,
@@ -64,7 +64,7 @@ impl Format for Encoded {
     const NAME: &'static str = "a roster";
 }
 
-/// Entries whose signatures and authority were checked, and what follows from them.
+/// Entries whose signatures and authority were checked, and the state derived from them.
 #[derive(Clone, Debug)]
 pub struct Roster {
     authority: Authority,
@@ -248,7 +248,7 @@ impl Roster {
         })
     }
 
-    /// The removed gateways that may hold the newest key. A rotation ends that.
+    /// The removed gateways that may hold the newest key. A key rotation locks them out.
     pub fn removed_gateways_with_key(&self) -> impl Iterator<Item = &RosterMember> {
         let statements = &self.state.encryption.excluded;
         self.removed_gateways()

@@ -1,6 +1,6 @@
 //! A gateway's keys, and the record of the rows that it has rejected (`common/docs/encryption.md`).
 //!
-//! [`crate::cluster::Cluster`] uses them in every call, so no code above it handles a sealed row, and none can send an open one.
+//! [`crate::cluster::Cluster`] uses them in every call, so no code above it handles a sealed row, and none can send an unsealed one.
 
 use crate::error::RpcError;
 use crate::roster::trust::Trust;
@@ -20,7 +20,7 @@ use std::time::Duration;
 pub struct Rejections {
     pub count: u64,
     pub last: RejectedRow,
-    /// By `Env::now`.
+    /// The time of the last rejection, on the `Env::now` clock.
     pub last_at: Duration,
     /// When the rejections began, or began again after a pause of [`Rejections::RECENT`].
     pub first_at: Duration,

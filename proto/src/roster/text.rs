@@ -175,7 +175,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_recovery_key_is_read_as_people_type_it() {
+    fn recovery_key_parsing_tolerates_case_separators_and_lookalikes() {
         let key = RecoveryKey::new([0; 20]);
         let text = key.to_text();
         assert_eq!(text.len(), 41);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_survives_wrapping_and_no_part_of_it_is_accepted() {
+    fn line_wrapped_token_parses_and_truncated_token_is_rejected() {
         let token = Token::new([3; 16], NodeId([4; 32]), vec!["a.example:3901".into(), "[::1]:1".into()]);
         let text = token.to_text();
         assert_eq!(format!("{}\n  {}", &text[..40], &text[40..]).parse(), Ok(token.clone()));

@@ -194,7 +194,7 @@ impl Trust {
         }
     }
 
-    /// Completes when a peer that was accepted no longer is.
+    /// Completes when the peer's access is revoked.
     pub(crate) async fn revoked(&self, peer: NodeId) {
         if self.has_bug(PlantedBug::RemovalKeepsConnections) {
             return std::future::pending().await;

@@ -123,7 +123,7 @@ struct ClientConnection {
     limits: Arc<Limits>,
     peer: NodeId,
     stopping: bool,
-    /// Tells the keeper to make another connection.
+    /// Tells the pool's reconnect task to open another connection.
     ended: Option<oneshot::Sender<CloseReason>>,
 }
 

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_paused_process_gives_up_its_connections() {
+    fn connections_are_dead_after_a_process_pause() {
         let pause = Duration::from_secs(34);
         assert_eq!(check(&Limits::default(), End::Server, Activity::Small, pause, None), Verdict::Dead);
     }

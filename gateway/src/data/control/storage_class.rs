@@ -22,7 +22,7 @@ pub struct ClassConversion {
     pub(crate) scans: u32,
     /// The key and the version id after which this scan continues.
     pub(crate) after: Option<(String, String)>,
-    /// Whether this scan has met a version that it could not convert.
+    /// Whether this scan has found a version that it could not convert.
     pub(crate) has_skipped: bool,
     pub converted: u64,
     pub converted_bytes: u64,

@@ -1,7 +1,7 @@
 //! The subscribers of a bucket's change feed: one for each target that its notification or replication setting names.
 //!
 //! A subscriber gets its cursors before its setting is written, so every write that begins after the setting was acknowledged is
-//! delivered. If the setting is never written, the unused cursors hold nothing back: trimming considers only current subscribers.
+//! delivered. If the setting is never written, the unused cursors retain no events: trimming considers only current subscribers.
 
 use super::Control;
 use super::known::Settings;
@@ -108,7 +108,7 @@ impl Control {
         Ok(all)
     }
 
-    /// Waits until this gateway changes a target or a setting with subscribers. For a single waiter, which misses no change.
+    /// Waits until this gateway changes a target or a setting with subscribers. Supports one waiter, and never loses a wakeup.
     pub(crate) async fn subscribers_changed(&self) {
         self.subscribers_changed.notified().await;
     }

@@ -12,7 +12,7 @@ use hayloft_common::schema::{AdminTokenRow, Row as _};
 use hayloft_common::stamp::Stamp;
 use std::sync::Arc;
 
-/// Rows for the sign-outs of one user, which bounds what signing in and out in a loop can store. A sign-out also ends the user's older
+/// The number of sign-out rows per user, which bounds the storage that repeated sign-outs use. A sign-out also ends the user's older
 /// sessions that share its row.
 const SIGN_OUT_SLOTS: u64 = 4096;
 

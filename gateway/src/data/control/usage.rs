@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
-/// One count covers this fraction of the remaining quota.
-const SHARE: i64 = 8;
+/// The gateway admits up to `1 / HEADROOM_DIVISOR` of the remaining quota before it needs a new count.
+const HEADROOM_DIVISOR: i64 = 8;
 /// Objects and items, their bytes, and bytes of parts of unfinished uploads.
 pub(crate) type Amount = [i64; 3];
 
@@ -43,7 +43,7 @@ fn first_exceeded(limit: &Limits, used: Amount, added: Amount) -> Option<usize> 
 struct UsageState {
     /// The start time and result of the last count.
     counted: Option<(Duration, Amount)>,
-    /// Admitted since then, or in progress then.
+    /// Writes admitted since the last count began, or in progress at that time.
     since: Amount,
     /// Admitted and still in progress.
     in_flight: Amount,
@@ -84,7 +84,7 @@ impl Usage {
         Admitted { usage: self.clone(), added }
     }
 
-    /// Admits a write that the last count covers. Also returns whether a new count is due.
+    /// Admits a write that fits the allowance from the last count. Also returns whether a new count is due.
     pub(super) fn admit_by_share(
         self: &Arc<Self>,
         now: Duration,
@@ -94,12 +94,12 @@ impl Usage {
         let mut state = self.state.lock();
         let (began, counted) = state.counted?;
         let since = plus(state.since, added);
-        let is_within = |share: i64| {
+        let is_within = |divisor: i64| {
             let remaining = minus(from_fn(|n| limit[n].unwrap_or(i64::MAX)), counted);
-            (0..added.len()).all(|n| added[n] <= 0 || since[n].saturating_mul(share) <= remaining[n])
+            (0..added.len()).all(|n| added[n] <= 0 || since[n].saturating_mul(divisor) <= remaining[n])
         };
-        let is_due = now.saturating_sub(began) > QUOTA_COUNT_AGE || !is_within(2 * SHARE);
-        is_within(SHARE).then(|| (self.admit(&mut state, added), is_due))
+        let is_due = now.saturating_sub(began) > QUOTA_COUNT_AGE || !is_within(2 * HEADROOM_DIVISOR);
+        is_within(HEADROOM_DIVISOR).then(|| (self.admit(&mut state, added), is_due))
     }
 
     /// Checks a write against a count that was just made.
@@ -157,7 +157,7 @@ pub(super) async fn count_objects(store: &dyn Store, row: &BucketRow) -> DomainR
     Ok(sum)
 }
 
-/// One round trip to the farthest node.
+/// Counts the bucket's usage. One round trip to the farthest node.
 async fn count(store: &dyn Store, row: &BucketRow) -> DomainResult<Amount> {
     let items = async { Ok(store.k2v().totals(row.id).await?) };
     let (objects, items) = tokio::try_join!(count_objects(store, row), items)?;

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// How long a reader waits before it fences a date that it has seen. A write that travels for longer needs a second round trip.
+/// How long a reader waits before it fences a date that it has seen. A write in flight for longer needs a second round trip.
 const FENCE_DELAY: Duration = Duration::from_secs(1);
 
 /// The feeds of all buckets. A gateway has one instance.
@@ -28,7 +28,7 @@ pub struct Feed {
     pub(super) planted: PlantedBugs,
     /// The shards whose feed was open at this gateway's last write.
     pub(super) dates: Mutex<BTreeMap<Shard, Dates>>,
-    /// What each feed looked like when this gateway last trimmed it.
+    /// The state of each feed when this gateway last trimmed it.
     pub(super) trimmed: Mutex<BTreeMap<Shard, TrimInputs>>,
     pub(super) fence_delay: Mutex<Duration>,
     /// Identifies this process as the holder of leases.
@@ -86,11 +86,11 @@ impl Feed {
 
     /// As [`Feed::open`], for a caller that has seen marks which may be on a minority only.
     pub(super) async fn open_above(&self, shard: Shard, seen: Marks) -> Result<Cursor, DomainError> {
-        let present = self.raise(shard, seen).await;
-        if !present.as_ref().is_ok_and(|(marks, _)| marks.is_open()) {
+        let current = self.raise(shard, seen).await;
+        if !current.as_ref().is_ok_and(|(marks, _)| marks.is_open()) {
             self.store.require(Capability::ChangeFeed)?;
         }
-        let (marks, newest) = present?;
+        let (marks, newest) = current?;
         // Written even if the feed was found open, because that may have been so on a minority only.
         let raised = Marks { generation: marks.generation | 1, fence: marks.fence.max(newest), ..marks };
         self.raise(shard, raised).await?;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-/// How long a gateway dates its events ahead after one was late.
+/// How long a gateway postdates its events after one arrived late.
 const LEAD_TIME: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Dates {
-    /// The highest date that was issued, or seen fenced.
+    /// The highest date that was issued, or reported as a fence.
     last: u64,
     /// Microseconds by which dates are ahead of the clock, until `lead_until` by the monotonic clock.
     lead: u64,
@@ -15,7 +15,7 @@ pub(super) struct Dates {
 }
 
 impl Dates {
-    /// Issues `count` consecutive dates, and returns the first. Events have dates of their own so that a page can end between any two.
+    /// Issues `count` consecutive dates, and returns the first. Each event has a unique date so that a page can end between any two.
     pub(super) fn issue(&mut self, count: usize, wall_micros: u64, now: Duration) -> u64 {
         let lead = if now < self.lead_until { self.lead } else { 0 };
         let first = wall_micros.saturating_add(lead).max(self.last.saturating_add(1));
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_are_unique_and_stay_above_the_fence_whatever_the_clock_says() {
+    fn dates_are_unique_and_above_the_fence_despite_clock_skew() {
         let (mut dates, now) = (Dates::default(), Duration::ZERO);
         assert_eq!([dates.issue(3, 100, now), dates.issue(1, 50, now)], [100, 103]);
         dates.note_fence(900);
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_writer_dates_ahead_for_a_while() {
+    fn late_writer_postdates_events_temporarily() {
         let mut dates = Dates::default();
         dates.lead_by(Duration::from_micros(30), 1000, 400, Duration::ZERO);
         assert_eq!(dates.issue(1, 500, LEAD_TIME / 2), 1130);

@@ -1,6 +1,6 @@
 //! The change feed: a durable, resumable list of the writes to each index shard of a bucket (`common/docs/change-feed.md`).
 //!
-//! A write carries its events to the object's replicas (`outbox`), dated above what readers have passed (`dates`). A reader fences a date on
+//! A write carries its events to the object's replicas (`outbox`), dated after the readers' fence (`dates`). A reader fences a date on
 //! a write quorum, and then knows every event up to it (`reader`, `page`). Old events are deleted by date (`trim`).
 
 mod client;

@@ -14,9 +14,10 @@ use hayloft_proto::message::table::RowBytes;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How many times events are sent alone, each time dated further ahead, before the write is reported as having an unknown outcome.
+/// How many times events are sent separately from their write, each time postdated further, before the write is
+/// reported as having an unknown outcome.
 const MAX_ANNOUNCEMENTS: u32 = 8;
-/// The least that a gateway dates ahead after a late event. It exceeds the steps in which readers raise the fence.
+/// The minimum by which a gateway postdates events after a late one. It exceeds the steps in which readers raise the fence.
 const MIN_LEAD: Duration = Duration::from_millis(500);
 
 tokio::task_local! {
@@ -33,7 +34,7 @@ struct Attempt {
     id: Stamp,
     /// Each with the stamp of its object's row.
     changes: Vec<(Stamp, Change)>,
-    /// The date of the first event, if events were sent. Those of the others follow it.
+    /// The date of the first event, if events were sent. The others have consecutive dates.
     date: Option<u64>,
     sent_at: Duration,
 }
@@ -50,7 +51,7 @@ impl Attempt {
 pub(crate) struct Outbox {
     feed: Arc<Feed>,
     shard: Shard,
-    /// Those that some node may have stored.
+    /// The attempts that some node may have stored.
     attempts: Vec<Attempt>,
 }
 
@@ -60,7 +61,7 @@ impl Feed {
     }
 
     /// Sends the event of a write that is known to have taken effect, if the feed is open. A request needs this when it finds its work
-    /// done, because the earlier request may have failed before its event was in time.
+    /// done, because the earlier request may have failed before its event was stored above the fence.
     pub(crate) async fn announce(
         self: &Arc<Self>,
         shard: Shard,
@@ -72,7 +73,7 @@ impl Feed {
         outbox.commit(stamp, None).await
     }
 
-    /// Dates the changes. Returns the first date, and the rows.
+    /// Assigns dates to the changes. Returns the first date, and the rows.
     fn events(
         &self,
         shard: Shard,
@@ -90,7 +91,7 @@ impl Feed {
         (first, (first..).zip(changes).map(row).collect())
     }
 
-    fn learn(&self, shard: Shard, receipt: &Receipt) {
+    fn record_receipt(&self, shard: Shard, receipt: &Receipt) {
         let mut dates = self.dates.lock();
         if receipt.is_open() {
             dates.entry(shard).or_default().note_fence(receipt.marks.fence);
@@ -172,7 +173,7 @@ impl Outbox {
         };
         let mut is_done = attempt.changes.is_empty();
         if let Some((round, receipt)) = &receipt {
-            feed.learn(self.shard, receipt);
+            feed.record_receipt(self.shard, receipt);
             let is_in_time = |date| date > receipt.marks.fence || feed.planted.has(PlantedBug::LateCounts);
             is_done |= !receipt.is_open() || *round == id && attempt.date.is_some_and(is_in_time);
             if !is_done && *round == id && attempt.date.is_some() {
@@ -191,13 +192,13 @@ impl Outbox {
         }
         let changes = attempt.changes.clone();
         // Boxed, because most writes do not get here.
-        Box::pin(self.send_alone(&changes, receipt.map(|(_, receipt)| receipt))).await.map_err(|error| {
+        Box::pin(self.send_separately(&changes, receipt.map(|(_, receipt)| receipt))).await.map_err(|error| {
             DomainError::outcome_unknown(format!("the write's event could not be recorded: {error}"))
         })
     }
 
-    /// Sends committed events until they are in time, and withdraws all tentative ones with them.
-    async fn send_alone(
+    /// Sends committed events until they arrive above the fence, and withdraws all tentative ones with them.
+    async fn send_separately(
         &mut self,
         changes: &[(Stamp, Change)],
         receipt: Option<Receipt>,
@@ -207,7 +208,7 @@ impl Outbox {
             Some(receipt) => receipt,
             None => feed.read_marks(shard).await?.into_iter().collect(),
         };
-        feed.learn(shard, &receipt);
+        feed.record_receipt(shard, &receipt);
         if !receipt.is_open() {
             return Ok(());
         }
@@ -217,7 +218,7 @@ impl Outbox {
             events.extend(self.withdrawals());
             let receipt = feed.store.feeds().write_events(shard, events).await?;
             self.attempts.clear();
-            feed.learn(shard, &receipt);
+            feed.record_receipt(shard, &receipt);
             if date > receipt.marks.fence {
                 return Ok(());
             }

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn one_withdrawal_hides_an_event_and_one_announcement_proves_it() {
+    fn one_withdrawn_or_committed_copy_decides_an_event() {
         assert_eq!(read(&["dda", "dw-"], 0), (vec![1, 3], 3, false, 0));
     }
 

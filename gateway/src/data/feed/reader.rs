@@ -21,7 +21,7 @@ use std::time::Duration;
 const PAGE_EVENTS: u32 = 1000;
 /// The page size while an undecided event blocks the reader, which then asks for the same events again and again.
 const BLOCKED_PAGE_EVENTS: u32 = 16;
-/// The least time between two reads, unless there is a backlog. Each read that raises the fence costs a sync.
+/// The minimum time between two reads, unless there is a backlog. Each read that raises the fence costs a sync.
 const MIN_READ_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the writer of an undecided event has to withdraw it.
 const RESOLVE_DELAY: Duration = Duration::from_secs(20);
@@ -30,7 +30,7 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
 const BACKOFF_LIFETIME: Duration = Duration::from_mins(1);
 const REMEMBERED_CHANGES: usize = 256;
-/// An idle reader reads after this many quiet waits, to notice a feed that was closed.
+/// An idle reader reads after this many waits without a change, to notice a feed that was closed.
 const QUIET_WAITS: usize = 2;
 
 /// Events between these dates may be missing.
@@ -50,11 +50,11 @@ pub struct Batch {
     pub cursor: Cursor,
 }
 
-/// When the newest date rose, by the monotonic clock, and to what. Oldest first.
+/// Each increase of the newest event date, with the monotonic time at which it was observed. Oldest first.
 #[derive(Debug, Default)]
-struct Sightings(VecDeque<(Duration, u64)>);
+struct ObservedDates(VecDeque<(Duration, u64)>);
 
-impl Sightings {
+impl ObservedDates {
     fn note(&mut self, now: Duration, date: u64) {
         if date > self.newest() {
             self.0.push_back((now, date));
@@ -109,7 +109,7 @@ pub struct Reader {
     cursor: Cursor,
     /// The highest that any node has reported.
     marks: Marks,
-    sightings: Sightings,
+    observed: ObservedDates,
     backoff: Backoff,
     is_blocked: bool,
     /// When the last read began. `None` if the next one need not wait.
@@ -126,13 +126,13 @@ impl Feed {
 
 impl Reader {
     fn new(feed: Arc<Feed>, shard: Shard, cursor: Cursor) -> Self {
-        let (watch, sightings) = (feed.store.feeds().watch(shard, Watched::Events), Sightings::default());
+        let (watch, observed) = (feed.store.feeds().watch(shard, Watched::Events), ObservedDates::default());
         Self {
             feed,
             shard,
             cursor,
             marks: Marks::default(),
-            sightings,
+            observed,
             backoff: Backoff::default(),
             is_blocked: false,
             read_at: None,
@@ -154,11 +154,11 @@ impl Reader {
     async fn wait(&mut self) {
         let Some(read_at) = self.read_at else { return };
         for _ in 0..QUIET_WAITS {
-            if self.sightings.newest() > self.cursor.date {
+            if self.observed.newest() > self.cursor.date {
                 break;
             }
             match self.watch.wait(Stamp { micros: self.cursor.date, writer: u64::MAX }).await {
-                Wake::Changed(newest) => self.sightings.note(self.feed.env.now(), newest.micros),
+                Wake::Changed(newest) => self.observed.note(self.feed.env.now(), newest.micros),
                 Wake::Quiet => {}
                 Wake::Unknown => break,
             }
@@ -168,9 +168,9 @@ impl Reader {
 
     fn request(&self, now: Duration) -> ReadEvents {
         let delay = *self.feed.fence_delay.lock() + self.backoff.extra(now);
-        let fence = self.marks.fence.max(self.sightings.as_of(now, delay));
+        let fence = self.marks.fence.max(self.observed.as_of(now, delay));
         // Raised only when necessary, because a slow writer can then no longer refuse its write.
-        let overdue = if self.is_blocked { self.sightings.as_of(now, RESOLVE_DELAY) } else { 0 };
+        let overdue = if self.is_blocked { self.observed.as_of(now, RESOLVE_DELAY) } else { 0 };
         let raise = Marks { fence, resolved: self.marks.resolved.max(overdue), ..Marks::default() };
         let limit = if self.is_blocked { BLOCKED_PAGE_EVENTS } else { PAGE_EVENTS };
         ReadEvents { shard: self.shard, raise, after: self.cursor.date, limit }
@@ -183,14 +183,14 @@ impl Reader {
         let pages = self.feed.store.feeds().read_events(request.clone()).await?;
         let (marks, newest) = highest(&pages);
         self.marks = self.marks.merged(marks);
-        self.sightings.note(self.feed.env.now(), newest);
+        self.observed.note(self.feed.env.now(), newest);
         if let Some(batch) = self.gap().await? {
             self.read_at = None;
             return Ok(Some(batch));
         }
         let Merged { events, end, is_blocked, minority } = page::merge(&request, &pages)?;
         for (key, node) in minority {
-            self.spread(&key, node).await?;
+            self.repair_row(&key, node).await?;
         }
         for event in &events {
             self.backoff.note(began, event.stamp, &event.change.key);
@@ -222,8 +222,8 @@ impl Reader {
         Ok(Some(Batch { gap: Some(Gap { from, to }), events: Vec::new(), cursor }))
     }
 
-    /// Copies an object's row from `node` to a write quorum, so that a subscriber who looks at the key sees the write behind the event.
-    async fn spread(&self, key: &str, node: NodeId) -> Result<(), DomainError> {
+    /// Copies an object's row from `node` to a write quorum, so that a subscriber that reads the key sees the write behind the event.
+    async fn repair_row(&self, key: &str, node: NodeId) -> Result<(), DomainError> {
         let (store, read) = (&self.feed.store, read_object(self.shard, key));
         let (place, began) = (place_of(&read.partition_key), self.feed.env.now());
         let row = store.feeds().read_row_at(node, &read).await;
@@ -241,13 +241,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sightings_tell_what_was_known_earlier_in_bounded_memory() {
-        let (mut sightings, seconds) = (Sightings::default(), Duration::from_secs);
+    fn observed_dates_keep_a_bounded_history() {
+        let (mut observed, seconds) = (ObservedDates::default(), Duration::from_secs);
         for second in 1..=100 {
-            sightings.note(seconds(second), 10 * second);
-            sightings.note(seconds(second), 5);
+            observed.note(seconds(second), 10 * second);
+            observed.note(seconds(second), 5);
         }
-        let known = [0, 1, RESOLVE_DELAY.as_secs()].map(|age| sightings.as_of(seconds(100), seconds(age)));
-        assert_eq!((known, sightings.0.len()), ([1000, 990, 800], 21));
+        let known = [0, 1, RESOLVE_DELAY.as_secs()].map(|age| observed.as_of(seconds(100), seconds(age)));
+        assert_eq!((known, observed.0.len()), ([1000, 990, 800], 21));
     }
 }

@@ -96,7 +96,7 @@ impl Feed {
         self.raise(shard, Marks { dropped: date, ..marks }).await.map(drop)
     }
 
-    /// Counts up to `limit` events from `until` downwards, by the node of a read quorum that has most.
+    /// Counts up to `limit` events from `until` downwards. Uses the highest count in a read quorum.
     async fn count(
         &self,
         shard: Shard,
@@ -106,17 +106,17 @@ impl Feed {
     ) -> Result<EventCount, DomainError> {
         let mut total = EventCount { next: Some(until), ..EventCount::default() };
         while let Some(until) = total.next {
-            let ask = CountEvents { shard, after, until, limit: limit - total.count };
-            let replies = self.store.feeds().count_events(ask).await?;
-            let most =
+            let request = CountEvents { shard, after, until, limit: limit - total.count };
+            let replies = self.store.feeds().count_events(request).await?;
+            let highest =
                 replies.iter().max_by_key(|reply| (reply.count, reply.next)).copied().unwrap_or_default();
             total = EventCount {
-                count: total.count.saturating_add(most.count).min(limit),
-                next: most.next,
+                count: total.count.saturating_add(highest.count).min(limit),
+                next: highest.next,
                 oldest: replies.iter().filter_map(|reply| reply.oldest).min(),
                 marks: replies.iter().fold(total.marks, |marks, reply| marks.merged(reply.marks)),
             };
-            if total.count == limit || most.count == 0 {
+            if total.count == limit || highest.count == 0 {
                 break;
             }
         }

@@ -41,7 +41,7 @@ impl K2vSearch {
     }
 
     /// The continuation key if none of the range was read.
-    fn beginning(&self) -> String {
+    fn start_key(&self) -> String {
         self.start.as_ref().or(self.prefix.as_ref()).cloned().unwrap_or_default()
     }
 
@@ -111,7 +111,7 @@ impl Items {
             by_key.entry(&searches[*index].partition_key).or_default().push(*index);
         }
         let groups: Vec<(&str, &[usize])> =
-            by_key.iter().flat_map(|(key, all)| all.chunks(K2V_SINGLES).map(|some| (*key, some))).collect();
+            by_key.iter().flat_map(|(key, all)| all.chunks(K2V_SINGLES).map(|chunk| (*key, chunk))).collect();
         let reads: Vec<_> = groups
             .into_iter()
             .map(|(partition_key, group)| async move {
@@ -158,7 +158,7 @@ impl Items {
         };
         let full = used.load(Ordering::Relaxed) >= MAX_K2V_RESPONSE;
         if full && !search.reverse {
-            return Ok((index, RangePage { items: Vec::new(), next: Some(search.beginning()) }));
+            return Ok((index, RangePage { items: Vec::new(), next: Some(search.start_key()) }));
         }
         // A reverse search may have no start key, so one item is read to find the continuation key.
         let limit = if full { Some(1) } else { search.limit };

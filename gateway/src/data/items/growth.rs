@@ -21,7 +21,7 @@ fn amount(item: &Item) -> Amount {
 }
 
 /// The change in an item's usage after `inserts`.
-fn grown(mut item: Item, inserts: &[&Insert]) -> Amount {
+fn usage_delta(mut item: Item, inserts: &[&Insert]) -> Amount {
     let before = amount(&item);
     for insert in inserts {
         let time = item.latest(WRITER).max(insert.seen.get(WRITER)) + 1;
@@ -37,8 +37,8 @@ impl Items {
     /// See [`Control::admit`](crate::data::control::Control::admit).
     pub(super) async fn admit(&self, bucket: &Bucket, inserts: &[Insert]) -> DomainResult<Option<Admitted>> {
         let values = inserts.iter().filter_map(|insert| insert.value.as_ref());
-        let more = values.fold([0; 3], |sum, value| plus(sum, [1, value.len() as i64, 0]));
-        self.control.admit(bucket, more, || self.growth(bucket, inserts).boxed()).await
+        let max_growth = values.fold([0; 3], |sum, value| plus(sum, [1, value.len() as i64, 0]));
+        self.control.admit(bucket, max_growth, || self.growth(bucket, inserts).boxed()).await
     }
 
     /// Reads the affected items, [`K2V_SINGLES`] of a partition key at a time.
@@ -52,8 +52,8 @@ impl Items {
         let reads: Vec<_> = groups.map(|group| self.group_growth(bucket, group)).collect();
         let mut reads = stream::iter(reads).buffer_unordered(K2V_RANGE_CONCURRENCY);
         let mut sum = [0; 3];
-        while let Some(grown) = reads.next().await {
-            sum = plus(sum, grown?);
+        while let Some(usage_delta) = reads.next().await {
+            sum = plus(sum, usage_delta?);
         }
         Ok(sum)
     }
@@ -69,7 +69,7 @@ impl Items {
                 return Err(DomainError::Internal("a batch read returned no items".into()));
             }
             for item in found {
-                sum = plus(sum, grown(item.unwrap_or_default(), &group[done].1));
+                sum = plus(sum, usage_delta(item.unwrap_or_default(), &group[done].1));
                 done += 1;
             }
         }
@@ -85,18 +85,18 @@ mod tests {
     use hayloft_proto::quorum::k2v::insert_of;
 
     #[test]
-    fn what_is_superseded_counts_no_more() {
+    fn superseded_values_are_subtracted_from_usage() {
         let write = |seen: &Context, value: &'static [u8]| {
             insert_of("p", "s", seen.clone(), (!value.is_empty()).then(|| Bytes::from_static(value)))
         };
         let mut item = Item::new();
         assert!(item.insert(WriterId(7), 5, &Context::new(), Some(Bytes::from_static(b"12345"))));
         let (blind, seen) = (Context::new(), item.context());
-        assert_eq!(grown(Item::new(), &[&write(&blind, b"123")]), [1, 3, 0]);
-        assert_eq!(grown(item.clone(), &[&write(&blind, b"123")]), [0, 3, 0]);
-        assert_eq!(grown(item.clone(), &[&write(&blind, b"12345")]), [0, 0, 0]);
-        assert_eq!(grown(item.clone(), &[&write(&seen, b"123")]), [0, -2, 0]);
-        assert_eq!(grown(item.clone(), &[&write(&seen, b"")]), [-1, -5, 0]);
-        assert_eq!(grown(item, &[&write(&seen, b"123"), &write(&seen, b"4567")]), [0, 2, 0]);
+        assert_eq!(usage_delta(Item::new(), &[&write(&blind, b"123")]), [1, 3, 0]);
+        assert_eq!(usage_delta(item.clone(), &[&write(&blind, b"123")]), [0, 3, 0]);
+        assert_eq!(usage_delta(item.clone(), &[&write(&blind, b"12345")]), [0, 0, 0]);
+        assert_eq!(usage_delta(item.clone(), &[&write(&seen, b"123")]), [0, -2, 0]);
+        assert_eq!(usage_delta(item.clone(), &[&write(&seen, b"")]), [-1, -5, 0]);
+        assert_eq!(usage_delta(item, &[&write(&seen, b"123"), &write(&seen, b"4567")]), [0, 2, 0]);
     }
 }

@@ -28,7 +28,7 @@ pub struct PollPermit {
 }
 
 impl Items {
-    /// Admits an S3 request that waits like `weight` polls. Anonymous callers get a quarter of the limit, so that visitors of
+    /// Admits a waiting S3 request that counts as `weight` polls. Anonymous callers get a quarter of the limit, so that visitors of
     /// a public bucket cannot lock out applications.
     pub fn admit_poll(&self, weight: usize, is_anonymous: bool) -> DomainResult<PollPermit> {
         let claim = |budget: &Budget| {
@@ -69,7 +69,7 @@ impl Items {
         let newer = found.map(|found| found.into_iter().flatten().find(|item| item.is_newer_than(&seen)));
         let polled = match newer {
             Ok(Some(item)) => Some(item),
-            // Nodes may return before the timeout, so poll separately, which repeats the read.
+            // Nodes may recover before the timeout, so poll separately, which repeats the read.
             Err(K2vError::Unavailable(_)) => {
                 let _counted = self.polls.count();
                 self.store().poll_item(bucket.id(), partition_key, sort_key, seen, timeout, monotonic).await?

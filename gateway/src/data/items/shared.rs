@@ -166,7 +166,7 @@ mod tests {
     use hayloft_common::watch;
     use std::sync::Arc;
 
-    /// A wait for a number to be set, and how many were begun.
+    /// A value that polls wait for, and a count of the waits started.
     struct Source(watch::Sender<Option<u32>>, Arc<AtomicUsize>);
 
     impl Source {
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_thousand_polls_are_one_wait_and_end_with_its_news_or_their_time() {
+    async fn polls_share_one_wait_but_time_out_independently() {
         let (source, polls) = (Source::new(), SharedPolls::default());
         let poll = |secs| polls.wait(&"item", Duration::from_secs(secs), || source.begin());
         let write = async {
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_longer_than_the_common_wait_begins_another() {
+    async fn poll_that_outlasts_the_shared_wait_restarts_it() {
         let (source, polls) = (Source::new(), SharedPolls::default());
         let (began, time) = (Instant::now(), 2 * WAIT + Duration::from_secs(1));
         assert_eq!(polls.wait(&"item", time, || source.begin()).await.unwrap(), None);
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_error_reaches_all_and_news_of_others_does_not() {
+    async fn error_reaches_all_polls_of_the_same_key_only() {
         let polls: SharedPolls<&str, u32> = SharedPolls::default();
         let fail = || async { Err(DomainError::Contention.into()) }.boxed();
         let poll = || polls.wait(&"a", Duration::from_secs(9), fail);

@@ -70,14 +70,14 @@ impl Objects {
                 })
                 .collect();
             aborted += uploads.len();
-            for some in uploads.chunks(FAN_OUT) {
+            for chunk in uploads.chunks(FAN_OUT) {
                 let abort = |upload: UploadRef| async move {
                     match self.abort_upload(&upload).await {
                         Err(DomainError::NoSuchUpload { .. }) => Ok(()),
                         done => done,
                     }
                 };
-                all(some.iter().cloned().map(abort).collect()).await?;
+                all(chunk.iter().cloned().map(abort).collect()).await?;
             }
             match page.items().last().filter(|_| page.next.is_some()) {
                 Some(last) => start = UploadStart::After(last.key.clone(), last.upload),

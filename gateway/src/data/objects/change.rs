@@ -5,7 +5,7 @@ use crate::data::control::types::VersioningMode;
 use crate::data::feed::{Change, ChangeKind};
 use hayloft_common::schema::ObjectVersion;
 
-/// A change that leaves `version`.
+/// A change that writes `version`.
 pub(super) fn written(
     kind: ChangeKind,
     key: &str,

@@ -1,7 +1,7 @@
 //! How checksums are stored in the rows of objects, uploads and parts.
 //!
-//! Release 0.2 cannot decode a row that names an algorithm it does not know, and it runs beside later releases during an upgrade.
-//! SHA-512, MD5 and the XXHash family are therefore stored in forms that it carries unchanged:
+//! Release 0.2 cannot decode a row that names an algorithm it does not know, and it runs alongside later releases during an upgrade.
+//! SHA-512, MD5 and the XXHash family are therefore stored in encodings that it preserves unchanged:
 //!
 //! - Objects and uploads keep them in their [`ObjectMetadata`].
 //! - Parts have no metadata. Their checksum is otherwise never composite, so that kind marks a value of the form `NAME DIGEST`.
@@ -45,7 +45,7 @@ pub(super) fn store_in_object(
     stored
 }
 
-/// The checksum of an object. The field comes first: a 0.2 gateway that copies with another algorithm keeps the one in the metadata.
+/// The checksum of an object. The field takes precedence: a 0.2 gateway that copies with another algorithm keeps the one in the metadata.
 pub(super) fn of_object(detail: &ObjectDetail) -> Option<Checksum> {
     if let Some(stored) = &detail.checksum {
         return Some(from_schema(stored));

@@ -70,7 +70,7 @@ pub(crate) struct NewVersion {
     pub(crate) kind: ChangeKind,
 }
 
-/// How a version's row is written: a [route](super::commit_route::Route), with what it starts from.
+/// How a version's row is written: a [route](super::commit_route::Route), with its initial state.
 pub(crate) enum Write {
     /// With a stamp above this one. It replaces whatever the row holds.
     Plain(Stamp),
@@ -88,7 +88,7 @@ impl From<Option<ConditionalWrite>> for Write {
     }
 }
 
-/// A version in the form in which it is stored, with what its attempts need.
+/// A version in its stored format, with the state that its attempts need.
 struct Prepared<'a> {
     bucket: &'a Bucket,
     key: &'a str,
@@ -254,7 +254,7 @@ impl Objects {
         Ok(false)
     }
 
-    /// Gives the version a new id and new block references if its id is spent (`is_spent`) or its references are not
+    /// Gives the version a new id and new block references if its id cannot be reused (`is_spent`) or its references are not
     /// fresh, and encrypts its blocks if they must not stay plain.
     async fn make_committable(
         &self,
@@ -450,7 +450,7 @@ where
     type Abort = DomainError;
 
     async fn before_attempt(&mut self, write: &ConditionalWrite) -> DomainResult<()> {
-        // Without versioning, a node that saw an attempt replaced has begun to delete its block references, so the id is spent. A
+        // Without versioning, a node that saw an attempt replaced has begun to delete its block references, so the id is unusable. A
         // versioned id has a row of its own and stays valid; replacing it could delete an attempt that took effect after all.
         let is_spent = write.was_tried() && !self.prepared.version.id.is_versioned();
         self.objects.make_committable(self.prepared, is_spent, self.new_id).await

@@ -13,8 +13,8 @@
 //! 3. One transaction writes the object's row and closes the upload.
 //!
 //! Steps 1 and 3 take one round trip each. Step 2 takes none if all parts came through this gateway and no manifest is
-//! needed. Otherwise it takes one, or two if a part has a manifest of its own. Memory use is 80 bytes per block. It also puts
-//! those blocks again of which nodes hold too little, for example because a zone has gone down since a part was uploaded.
+//! needed. Otherwise it takes one, or two if a part has a manifest of its own. Memory use is 80 bytes per block. It also stores under-replicated
+//! blocks again, for example because a zone has gone down since a part was uploaded.
 //!
 //! Parts that were stored before the cluster was encrypted are read and stored again before step 3 ([`super::commit`]).
 

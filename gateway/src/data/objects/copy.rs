@@ -5,7 +5,7 @@
 //! the data once to compute it. The copy keeps the source's ETag and part sizes.
 //!
 //! A copy always gets references of its own, even onto its source. That is the only way from the coded class back to the standard one,
-//! because the class of a reference never falls. Blocks of which nodes hold too little for the copy's class are read and put again.
+//! because the class of a reference is never lowered. Blocks that are under-replicated for the copy's class are read and put again.
 //!
 //! A change of customer key masks the block keys and conceals the ETag anew. Only plain blocks that the destination needs encrypted
 //! are stored again.

@@ -188,8 +188,8 @@ impl Objects {
 
     /// Deletes the current object of each key. Returns the outcomes in the same order.
     pub async fn delete_many(&self, bucket: &Bucket, keys: Vec<String>) -> Vec<DeleteOutcome> {
-        let whole = |key| Deletion { key, ..Deletion::default() };
-        self.remove_many(bucket, keys.into_iter().map(whole).collect()).await
+        let deletion_of = |key| Deletion { key, ..Deletion::default() };
+        self.remove_many(bucket, keys.into_iter().map(deletion_of).collect()).await
     }
 
     /// As [`Objects::remove`], for a batch. Deletions that do not depend on the current state share one write per

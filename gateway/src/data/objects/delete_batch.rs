@@ -1,7 +1,7 @@
 //! The entries of one DeleteObjects request that name the same key.
 //!
 //! Every change of a key is a conditional write of the object's row, so concurrent entries would only invalidate each other. They
-//! run in sequence instead, and noncurrent versions that need no further checks are deleted many to a write.
+//! run in sequence instead, and noncurrent versions that need no further checks are deleted in batches.
 
 use super::displace::{if_locked, new_version_row, unchanged_row};
 use super::row::{check_key, shard_of};
@@ -15,7 +15,7 @@ use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use hayloft_common::schema::{ObjectRow, ObjectState, ObjectVersion};
 use std::iter;
 
-/// The most versions that one write deletes. Their rows are held in memory, to be restored if the write aborts.
+/// The maximum number of versions that one write deletes. Their rows are held in memory, to be restored if the write aborts.
 const VERSIONS_PER_WRITE: usize = 32;
 
 /// A deletion and its position in the request.
@@ -40,7 +40,7 @@ impl Plan for RemoveNoncurrent<'_> {
             Ok(versions) => versions,
             Err(error) => return Ok(Step::Abort(Err(error))),
         };
-        // After another writer came in between, fewer versions may qualify, and only aborting withdraws the tombstones that the first
+        // After a concurrent write, fewer versions may qualify, and only aborting withdraws the tombstones that the first
         // attempt left on some nodes. So there is no second attempt.
         if versions.is_empty() || self.sent.is_some() {
             return Ok(Step::Abort(Ok(())));

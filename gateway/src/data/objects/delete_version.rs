@@ -14,7 +14,7 @@ use hayloft_common::schema::{Lock, ObjectMetadata, ObjectRow, ObjectState, Objec
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// For how long a deletion that lost to other writers is started again, and after what pause. Clients commonly time out after a minute.
+/// The timeout and pause for retrying a deletion after write conflicts. Clients commonly time out after a minute.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -72,8 +72,8 @@ impl Plan for RemoveVersion<'_> {
         let changes = vec![change::deleted(&deletion.key, Some(name))];
         let Some(version) = stored.filter(|row| row.live().is_some_and(|version| is_named(version, name)))
         else {
-            let uncovered = objects.uncovered(bucket, &deletion.key, write).await?;
-            return Ok(uncovered
+            let pending_promotion = objects.pending_promotion(bucket, &deletion.key, write).await?;
+            return Ok(pending_promotion
                 .map_or(Step::Abort(NotRemoved::Absent), |object| Step::commit_changes(&[object], changes)));
         };
         Ok(match objects.removal(bucket, name, deletion, write, version).await {
@@ -132,7 +132,7 @@ impl Objects {
             may_be_deleted |= matches!(error, DomainError::Overtaken);
             let is_conflict = matches!(error, DomainError::Overtaken | DomainError::Contention);
             if !(is_conflict && began.elapsed() < RETRY_TIMEOUT && repeats.take()) {
-                // A refusal would promise that no earlier write took effect.
+                // A definite failure would imply that no earlier write took effect.
                 return Err(if may_be_deleted { DomainError::Overtaken } else { error });
             }
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -183,7 +183,7 @@ impl Objects {
 
     /// Detects a partly applied removal of a delete marker: the marker is gone, but the object's row is still a
     /// tombstone. Returns the row that makes the newest version current again.
-    async fn uncovered(
+    async fn pending_promotion(
         &self,
         bucket: &Bucket,
         key: &str,

@@ -11,7 +11,7 @@ use hayloft_common::crypt::{CustomerKey, KeyCheck};
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{Encryption, ObjectData, ObjectMetadata, ObjectVersion};
 
-/// A customer key that is known to be the one of an object or upload.
+/// A customer key that is verified to match an object or upload.
 #[derive(Clone)]
 pub(crate) struct VerifiedKey {
     pub(crate) key: CustomerKey,
@@ -107,7 +107,7 @@ impl Objects {
         let Some(detail) = &version.detail else { return EncryptionStatus::default() };
         let mut status = self.encryption_of_new(&detail.metadata);
         status.is_encrypted &= match &detail.data {
-            // An opened row does not show whether it was sealed. During a conversion only a requested mode suggests so.
+            // An opened row does not show whether it was sealed. During a conversion, assume so only if encryption was requested.
             ObjectData::Inline(_) => status.mode.is_some() || !self.rows.store.accepts_plaintext(),
             data => !data.has_plain_blocks(),
         };
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_concealed_etag_keeps_its_form_and_can_be_revealed() {
+    fn concealed_etag_keeps_its_format_and_round_trips() {
         let key = CustomerKey::new([1; 32]);
         let key = VerifiedKey { check: key.check([2; 16]), key };
         let md5 = "0123456789abcdef0123456789abcdef";

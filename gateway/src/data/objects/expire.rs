@@ -65,12 +65,12 @@ fn tried_row(batch: &RefusedWrite, n: usize, stamp: Stamp) -> RefusedWrite {
 
 impl Objects {
     /// Deletes the listed objects as a client's delete would, skipping those that have changed. With versioning, it
-    /// adds delete markers, `at_once` at a time. Returns the number deleted.
+    /// adds delete markers, `concurrency` at a time. Returns the number deleted.
     pub async fn expire(
         &self,
         bucket: &Bucket,
         found: Vec<VersionEntry>,
-        at_once: usize,
+        concurrency: usize,
     ) -> Result<u64, DomainError> {
         let versioning = self.control.versioning_mode(bucket.id()).await?;
         if versioning != VersioningMode::Unversioned {
@@ -78,7 +78,7 @@ impl Objects {
                 self.mark_deleted(bucket, &entry.key, None, versioning, Some(entry.version.id)).await
             };
             let marked =
-                stream::iter(found.into_iter().map(mark)).buffered(at_once).try_collect::<Vec<_>>().await?;
+                stream::iter(found.into_iter().map(mark)).buffered(concurrency).try_collect::<Vec<_>>().await?;
             return Ok(marked.into_iter().filter(|deleted| deleted.marker.is_some()).count() as u64);
         }
         let mut shards: BTreeMap<u16, Vec<VersionEntry>> = BTreeMap::new();

@@ -19,7 +19,7 @@ impl Objects {
         key: &str,
         size: u64,
     ) -> DomainResult<Option<Admitted>> {
-        let more = [1, size as i64, 0];
+        let max_growth = [1, size as i64, 0];
         let growth = || {
             async move {
                 // With versioning enabled, the replaced object is preserved and still counts.
@@ -29,11 +29,11 @@ impl Objects {
                         self.size_of(bucket, key).await?
                     }
                 };
-                Ok(minus(more, replaced.map_or([0; 3], |size| [1, size, 0])))
+                Ok(minus(max_growth, replaced.map_or([0; 3], |size| [1, size, 0])))
             }
             .boxed()
         };
-        self.control.admit(bucket, more, growth).await
+        self.control.admit(bucket, max_growth, growth).await
     }
 
     /// Reserves quota for a part.
@@ -45,18 +45,18 @@ impl Objects {
     ) -> DomainResult<Option<Admitted>> {
         // The part also counts as bytes of the future object, so that an upload that could not be completed is refused
         // early.
-        let more = [0, size as i64, size as i64];
+        let max_growth = [0, size as i64, size as i64];
         let growth = || {
             async move {
                 let sort_key = PartRow::sort_key_of(&upload.key, &upload.upload, number);
                 let part = self.rows.read::<PartRow>(upload.partition_key(), sort_key);
                 let (object, part) = tokio::try_join!(self.size_of(&upload.bucket, &upload.key), part)?;
                 let part = part.as_ref().and_then(PartRow::live).map_or(0, |part| part.size as i64);
-                Ok(minus(more, [0, object.unwrap_or(0), part]))
+                Ok(minus(max_growth, [0, object.unwrap_or(0), part]))
             }
             .boxed()
         };
-        self.control.admit(&upload.bucket, more, growth).await
+        self.control.admit(&upload.bucket, max_growth, growth).await
     }
 
     async fn size_of(&self, bucket: &Bucket, key: &str) -> DomainResult<Option<i64>> {

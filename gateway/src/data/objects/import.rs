@@ -24,14 +24,14 @@ const NEIGHBOURS: usize = 16;
 
 /// Decides whether a key may still receive an imported version.
 ///
-/// It is asked inside the conditional write of the key, after the download. A deletion that it does not see must therefore commit
+/// It is called inside the conditional write of the key, after the download. A deletion that it does not see must therefore commit
 /// later, and applies to the imported version too.
 #[async_trait]
 pub(crate) trait ImportGuard: Send + Sync {
     async fn allows(&self) -> DomainResult<bool>;
 }
 
-/// What makes a write the import of a current object.
+/// The extra parameters of a write that imports a current object.
 #[derive(Clone)]
 pub(crate) struct Import {
     pub(crate) etag: String,
@@ -144,7 +144,7 @@ impl Objects {
         self.write_noncurrent(&bucket, &key, version, referenced, at).await
     }
 
-    /// Each attempt needs its own id, because the block references of a failed one are deleted for good.
+    /// Each attempt needs its own id, because the block references of a failed one are deleted permanently.
     fn id_at(&self, position: u64) -> VersionId {
         VersionId::kept(Stamp { micros: position, writer: self.rows.env.random_u64() })
     }
@@ -165,7 +165,7 @@ impl Objects {
         }
     }
 
-    /// Whether the guard agrees, and no other import has taken the position.
+    /// Whether the guard allows the import, and no other import has taken the position.
     async fn may_import(
         &self,
         bucket: &Bucket,

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_stays_in_its_bound() {
+    fn evicts_the_oldest_part_when_full() {
         let memory = PartCache::new(10);
         let part = |n: u8| CachedPart {
             id: VersionId([n; 16]),

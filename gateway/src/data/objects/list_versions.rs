@@ -23,7 +23,7 @@ use std::collections::VecDeque;
 
 /// The number of rows per range read, which the shards divide among them.
 const PAGE: usize = 1000;
-/// The most rows of one key that are collected before sorting. It is one page, so that listing a key with very many
+/// The maximum number of rows of one key that are collected before sorting. It is one page, so that listing a key with very many
 /// versions takes one round trip. Beyond that, the `null` version is listed last regardless of its date; it is usually
 /// the oldest.
 const MAX_GROUP_ROWS: usize = PAGE;

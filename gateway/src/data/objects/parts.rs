@@ -316,13 +316,13 @@ impl Objects {
         Ok(PartListing { parts, next, upload, metadata: open.metadata })
     }
 
-    /// Reads the live parts with numbers in `numbers`, in order, until it has at least `enough`.
+    /// Reads the live parts with numbers in `numbers`, in order, until it has at least `min_count`.
     pub(crate) async fn read_parts(
         &self,
         consistency: Consistency,
         upload: &UploadRef,
         numbers: Range<u16>,
-        enough: usize,
+        min_count: usize,
     ) -> DomainResult<Vec<PartRow>> {
         let key = |number: u16| PartRow::sort_key_of(&upload.key, &upload.upload, number);
         let end = match numbers.end {
@@ -331,14 +331,14 @@ impl Objects {
         };
         let (mut from, mut out) = (key(numbers.start), Vec::new());
         loop {
-            let want = enough.saturating_sub(out.len()).max(1);
+            let want = min_count.saturating_sub(out.len()).max(1);
             let (rows, next) = self
                 .rows
                 .read_range::<PartRow>(consistency, &upload.partition_key(), from, end.clone(), want)
                 .await?;
             out.extend(rows.into_iter().filter(hayloft_common::schema::Row::is_live));
             match next {
-                Some(next) if out.len() < enough => from = next,
+                Some(next) if out.len() < min_count => from = next,
                 _ => return Ok(out),
             }
         }

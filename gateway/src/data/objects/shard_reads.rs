@@ -17,7 +17,7 @@ const FEW_SHARDS: usize = 8;
 const SMALL_READ: usize = 256;
 /// The factor by which reads grow from round to round.
 const GROWTH: usize = 4;
-/// What one round asks of all shards together, for each replica. At 2 Mbit/s it takes less than half of a call's deadline.
+/// The bytes that one round requests from all shards together, for each replica. At 2 Mbit/s it takes less than half of a call's deadline.
 const ROUND_BYTES: usize = 2 << 20;
 /// The size of a listed row without its key.
 const ROW_BYTES: usize = 200;
@@ -47,7 +47,7 @@ impl ShardReads {
         Self { shards, is_divided, scale: 1 }
     }
 
-    /// The next round, for a page that lacks `wanted` entries.
+    /// The next round, for a page that still needs `wanted` entries.
     pub(super) fn next_round(&mut self, wanted: usize) -> Round {
         if !self.is_divided {
             return Round { limit: wanted, refill_below: 1 };
@@ -71,11 +71,11 @@ impl ShardReads {
 pub(super) struct TombstoneReads {
     has_read: bool,
     omit: u32,
-    /// The limit that the tombstones in the last reply call for.
+    /// The read limit derived from the number of tombstones in the last reply.
     limit: usize,
-    /// Reads that are still to include tombstones.
+    /// The number of upcoming reads that must include tombstones.
     full_reads: u32,
-    /// The same after the next disagreement. It doubles while reads that omit tombstones make no progress.
+    /// The value of `full_reads` after the next disagreement. It doubles while reads that omit tombstones make no progress.
     backoff: u32,
 }
 
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_grow_up_to_what_the_page_lacks() {
+    fn reads_grow_up_to_the_remaining_page_size() {
         let mut reads = ShardReads::new(16, 1001);
         let limits: Vec<usize> = (0..100).map(|_| reads.next_round(1001).limit).collect();
         assert_eq!((limits[0], limits[1], limits[2], limits[99]), (98, 392, 1001, 1001));

@@ -1,7 +1,8 @@
 //! Moves an existing version to the coded class, without reading its data.
 //!
-//! The version's block references are raised first, and then its row is changed by a conditional write. It keeps its id, its date and its
-//! lock, and no event is emitted. Storage nodes trim their copies later. An interruption between the two steps leaves a standard row with
+//! The version's block references are changed to the coded class first, and then its row is changed by a conditional
+//! write. It keeps its id, its date and its lock, and no event is emitted. Storage nodes trim their copies later. An
+//! interruption between the two steps leaves a standard row with
 //! coded references, which reads do not notice; repeating the transition completes it.
 
 use super::Objects;

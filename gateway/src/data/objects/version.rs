@@ -265,8 +265,8 @@ impl Objects {
                 Outcome::Committed(Committed::Earlier) => {
                     write = self.rows.begin_write(shard_of(bucket, key), key).await?;
                 }
-                // A deletion may have read the version's row from an attempt that did not commit, and found it unlocked. A refusal would
-                // promise that this request had no effect.
+                // A deletion may have read the version's row from an attempt that did not commit, and found it unlocked. A definite
+                // failure would imply that this request had no effect.
                 Outcome::Aborted(DomainError::NoSuchVersion { .. })
                     if round == 0 && has_changed_lock.load(Ordering::Relaxed) =>
                 {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// Size of the ranges in which an object above the limit of one PUT is fetched.
 const PART_SIZE: u64 = 1 << 30;
-/// Fetches of one request that concurrent writes may interfere with, before the client is told to retry.
+/// How many fetches a request attempts under write conflicts before the client is told to retry.
 const COPY_UP_ATTEMPTS: usize = 3;
 
 /// Refuses an import once a deletion of the key is recorded.

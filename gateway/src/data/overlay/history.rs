@@ -106,7 +106,7 @@ pub(crate) fn is_complete(history: &[RemoteVersion], local: &[VersionEntry]) -> 
     copies(history, local).iter().all(Option::is_some)
 }
 
-/// The versions that have no copy, each with the position that it is to get. `ceiling` is above all of them, whatever their dates.
+/// The versions that have no copy, each with the position to import it at. `ceiling` is above all of them, whatever their dates.
 fn plan<'a>(
     history: &'a [RemoteVersion],
     local: &[VersionEntry],
@@ -205,7 +205,7 @@ impl Overlay {
             return Ok(Fetched::NotFound);
         };
         if id.is_none() && about.head.version.etag != version.etag {
-            // It was overwritten there since the listing.
+            // It was overwritten in the origin since the listing.
             return Ok(Fetched::Conflict);
         }
         let metadata = self.metadata_for_import(bucket, origin, key, id.as_deref(), &about).await?;

@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn two_sides_are_one_list_as_far_as_both_are_known() {
+    fn merge_prefers_local_entries_and_stops_at_the_end_key() {
         let merged = merge(entries(&["a", "c/", "d"], 1), entries(&["a", "b", "c/", "e", "f"], 2), Some("e"));
         let names: Vec<(&str, bool)> =
             merged.iter().map(|(entry, is_local)| (entry.name(), *is_local)).collect();
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_a_name_wherever_the_object_lies() {
+    fn merged_listing_token_decodes_to_a_key() {
         let token = format!("{TOKEN_PREFIX}{}", BASE64.encode("ä/b"));
         assert_eq!(start_of(ListStart::Token(token)), ListStart::After("ä/b".into()));
         let request = ListStart::Token("abc".into());

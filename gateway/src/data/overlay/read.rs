@@ -62,7 +62,7 @@ impl Overlay {
     ) -> DomainResult<Option<ObjectHead>> {
         let Some(origin) = self.origin(bucket).await? else { return Ok(None) };
         if self.is_shadowed(bucket, key).await? {
-            // It has arrived since the first read, or was deleted here.
+            // The object was imported since the first read, or was deleted here.
             return self.objects.head(bucket, key, part).await.map(Some);
         }
         Ok(origin.remote.head(key, None).await?.map(|about| about.head))
@@ -79,7 +79,7 @@ impl Overlay {
         let bucket = Arc::new(bucket.clone());
         let mut claim = None;
         if part.is_some() {
-            // Parts are known only of stored objects.
+            // Part boundaries are known only for objects stored locally.
             self.copy_up(&bucket, key).await?;
         } else if wanted == Some(EVERYTHING) {
             claim = self.in_flight.try_claim(bucket.id(), key);

@@ -1,4 +1,4 @@
-//! Writes that depend on the current object, which may be in the origin, and deletions that must outlast it.
+//! Writes that depend on the current object, which may be in the origin, and deletions that a later import must not undo.
 //!
 //! Each method prepares the key and then calls the one of the same name in [`crate::data::objects::Objects`].
 
@@ -208,7 +208,7 @@ impl Overlay {
     }
 
     /// Makes a key independent of the origin, so that one of its versions can be deleted. With versioning, its other versions must not
-    /// go with it, so they are imported first.
+    /// be lost with it, so they are imported first.
     async fn detach(&self, bucket: &Bucket, origin: &Origin, key: &str) -> DomainResult<()> {
         let now_ms = self.env.wall_millis();
         if self.control.versioning_mode(bucket.id()).await? != VersioningMode::Enabled {

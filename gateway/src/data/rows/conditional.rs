@@ -2,7 +2,7 @@
 //!
 //! A write is a series of *attempts*. For each, the driver reads the row from a quorum and obtains promises for a ballot (prepare),
 //! checks the client's condition, and asks the operation's [`Plan`] what to do. It then writes the rows (accept) or aborts. If another
-//! writer came in between, it starts the next attempt on the row that this writer left.
+//! writer intervened, it starts the next attempt on the row that this writer left.
 //!
 //! A refused attempt may still have reached some nodes, and another writer may have built on it. The driver therefore finds out what
 //! became of earlier attempts before it retries or aborts, and gives exactly one of three answers:
@@ -39,7 +39,7 @@ pub(crate) enum Step<A> {
 }
 
 impl<A> Step<A> {
-    /// Commits rows of one key, the object's own first, that change nothing that a client has asked for.
+    /// Commits rows of one key, the object's own first, for an internal change that emits no event.
     pub(crate) fn commit(rows: &[ObjectRow]) -> Self {
         Self::commit_changes(rows, Vec::new())
     }
@@ -227,7 +227,7 @@ impl ConditionalWrite {
                 Err(error) => return Err(write.outbox.fail(error).await),
             };
         }
-        // The caller may receive a long body before it runs the write.
+        // The caller may receive a large body before it runs the write.
         write.turn_guard = None;
         Ok(write)
     }
@@ -330,7 +330,7 @@ impl ConditionalWrite {
     fn check_known(&mut self) -> DomainResult<()> {
         let Some(condition) = &self.condition else { return Ok(()) };
         if self.call.is_some() {
-            // The known state may be the effect of this very request, sent before.
+            // The known state may be the effect of an earlier attempt of the same request.
             return Ok(());
         }
         let known = self.turn.confirmed(self.turn_guard.as_ref()).filter(|_| !self.operation.was_tried());

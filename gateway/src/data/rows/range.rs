@@ -33,7 +33,7 @@ impl Rows {
         }
     }
 
-    /// Reads one page of a range. If tombstones are omitted, an object with live versions still comes with its own.
+    /// Reads one page of a range. If tombstones are omitted, an object with live versions still includes its own tombstone.
     pub(crate) async fn read_page<R: Row>(
         &self,
         consistency: Consistency,

@@ -119,12 +119,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_acts_at_a_time_and_nobody_waits_for_ever() {
+    async fn turn_is_exclusive_and_waiting_times_out() {
         let turns = Arc::new(Turns::default());
         let (one, two, other) = (turns.join(&read(1)), turns.join(&read(1)), turns.join(&read(2)));
         let turn_guard = one.wait().await;
         assert!(turn_guard.is_some() && other.wait().await.is_some());
-        assert!(two.wait().await.is_none(), "a turn that is not given up");
+        assert!(two.wait().await.is_none(), "times out while the turn is held");
         drop(turn_guard);
         assert!(two.wait().await.is_some());
         drop((one, other));
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_what_stood_since_one_came_refutes() {
+    async fn only_state_confirmed_after_arrival_can_fail_a_condition() {
         let turns = Arc::new(Turns::default());
         let (one, early) = (turns.join(&read(1)), turns.join(&read(1)));
         let mut turn_guard = one.wait().await;

@@ -127,7 +127,7 @@ impl LayoutAtRead {
 fn newest(reply: &WriteRowsReply) -> Option<Stamp> {
     let stamp = |outcome: &RowOutcome| match outcome {
         RowOutcome::Outdated(stamp) => Some(*stamp),
-        // Objects have no such limit.
+        // `TooLarge` does not apply to object rows.
         RowOutcome::Written | RowOutcome::TooLarge => None,
     };
     reply.outcomes.iter().filter_map(stamp).max()

@@ -1,4 +1,4 @@
-//! The change feeds, as the layers above see the storage nodes: each method is one quorum operation or one wait.
+//! The change feed interface to the storage nodes: each method is one quorum operation or one wait.
 
 use super::error::{StoreError, failed};
 use async_trait::async_trait;

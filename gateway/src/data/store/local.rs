@@ -44,7 +44,7 @@ impl Default for LocalBlockReader {
 }
 
 impl LocalBlockReader {
-    /// The plain bytes of a block, if its preferred node is on this machine. They are at most `max`, or exactly that many with a `key`.
+    /// The plain bytes of a block, if its preferred node is on this machine. The length is at most `max`, or exactly `max` with a `key`.
     pub(crate) async fn get(
         &self,
         cluster: &Arc<Cluster>,
@@ -124,7 +124,7 @@ mod tests {
     use hayloft_common::crypt::{BlockCipher, EncryptedBlock};
 
     #[test]
-    fn only_what_was_promised_is_taken() {
+    fn read_rejects_a_wrong_offset_file_or_size() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
         let envelope = block::encode(&[7; 1000], None);

@@ -277,8 +277,8 @@ pub trait Store: Send + Sync + 'static {
         key.decrypt(stored, len).map_err(|error| StoreError::Damaged(format!("block {block}: {error}")))
     }
 
-    /// A range of what [`Store::get_block`] returns, checked against the hash, from the nearest node that has a good copy. It must have
-    /// a slice (`common::slice`).
+    /// A range of what [`Store::get_block`] returns, checked against the hash, from the nearest node that has a good copy. The
+    /// range must support a verified slice (`common::slice`).
     async fn get_slice(&self, block: BlockEntry, range: Range<usize>) -> Result<Bytes, StoreError> {
         let plain = self.get_block(block.hash, block.stored_len()).await?;
         let short = || {

@@ -1,6 +1,6 @@
 //! The [`Store`] of offline reads: it reads from the replicas that can be reached, even if they are not a quorum, and refuses all else.
 //!
-//! No write passes it, so stale rows cannot cause one: neither a client's, nor a read repair or a write-back.
+//! It rejects all writes, so stale rows cannot cause one: neither a client's, nor a read repair or a write-back.
 
 use super::cluster::ClusterStore;
 use super::error::failed;
@@ -33,7 +33,7 @@ use std::time::Duration;
 
 pub(crate) struct ReachableStore {
     cluster: Arc<Cluster>,
-    /// Blocks never change and need no quorum, so they are read as always.
+    /// Blocks never change and need no quorum, so they are read through the regular store.
     ordinary: Arc<ClusterStore>,
 }
 

@@ -1,4 +1,4 @@
-//! An issued certificate: its stored form, and the checks that it passes before it is served.
+//! An issued certificate: its stored format, and the checks that it passes before it is served.
 
 use crate::http::tls::expiry_of;
 use rustls::client::verify_server_name;
@@ -18,7 +18,7 @@ pub(super) struct Subject {
     pub(super) names: BTreeSet<String>,
 }
 
-/// The stored form. Chain and key share one file, so that a crash cannot leave a mismatched pair.
+/// The stored format. Chain and key share one file, so that a crash cannot leave a mismatched pair.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) subject: Subject,

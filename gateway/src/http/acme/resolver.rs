@@ -1,4 +1,4 @@
-//! Chooses the certificate for a TLS handshake: a challenge certificate for the CA, the issued one for everybody else.
+//! Chooses the certificate for a TLS handshake: a challenge certificate for the CA, the issued one for all other clients.
 
 use super::error::AcmeError;
 use crate::http::tls::ACME_ALPN;

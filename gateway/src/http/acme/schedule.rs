@@ -15,9 +15,9 @@ const MAX_RETRY_AFTER: Duration = Duration::from_hours(48);
 ///
 /// The lifetime counts from when it was obtained, not from `notBefore`. CAs backdate that, so a short-lived certificate
 /// could be due on arrival, and so could any certificate on a machine whose clock is ahead.
-pub(super) fn renew_at(obtained: u64, ends: u64) -> u64 {
-    let lifetime = ends.saturating_sub(obtained);
-    ends - if lifetime < SHORT_LIFETIME_SECS { lifetime / 2 } else { lifetime / 3 }
+pub(super) fn renew_at(obtained: u64, expires: u64) -> u64 {
+    let lifetime = expires.saturating_sub(obtained);
+    expires - if lifetime < SHORT_LIFETIME_SECS { lifetime / 2 } else { lifetime / 3 }
 }
 
 /// How soon a failure is retried.

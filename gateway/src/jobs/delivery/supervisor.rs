@@ -17,7 +17,7 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a gateway that cannot reach the target leaves the lease to others. They ask for it every [`NodeLease::RENEW_INTERVAL`].
 const YIELD: BackOff = BackOff { first: Duration::from_secs(8), longest: Duration::from_secs(32) };
 const RESTART: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
-/// A worker that ran this long starts a new series of failures.
+/// The failure count resets after a worker has run this long.
 const STABLE: Duration = Duration::from_mins(5);
 
 pub(super) async fn run(subscription: &Subscription, stop: &CancellationToken) {
@@ -55,7 +55,7 @@ async fn save_cursors(subscription: &Subscription) -> Infallible {
     }
 }
 
-/// Runs the worker, again after each failure. Returns when the target is unreachable from this gateway.
+/// Runs the worker, and restarts it after each failure. Returns when the target is unreachable from this gateway.
 async fn work(subscription: &Subscription) {
     let (env, mut failures) = (&subscription.env, 0);
     loop {

@@ -1,7 +1,8 @@
 //! Converts the existing versions of a bucket to the coded class (`hayloft bucket set-class BUCKET coded --existing`).
 //!
-//! The worker takes the buckets in turns of a few seconds. Each turn starts from the record in the bucket's settings and stores it again,
-//! which renews the lease, publishes the progress, and lets any gateway resume. Transitions are idempotent, so two workers on one bucket
+//! The worker processes the buckets round-robin, in turns of a few seconds. Each turn starts from the record in the
+//! bucket's settings and stores it again, which renews the lease, publishes the progress, and lets any gateway resume.
+//! Transitions are idempotent, so two workers on one bucket
 //! only waste effort.
 
 use super::pace::{RequestCount, Throttle};
@@ -46,7 +47,7 @@ impl LeaseRecord for ClassConversion {
 /// One gateway's worker.
 pub struct Converter {
     id: u64,
-    answered: RequestCount,
+    request_count: RequestCount,
 }
 
 impl Worker<Gateway> for Converter {
@@ -74,8 +75,8 @@ impl Worker<Gateway> for Converter {
 }
 
 impl Converter {
-    pub fn new(env: &Env, answered: &RequestCount) -> Self {
-        Self { id: env.random_u64(), answered: answered.clone() }
+    pub fn new(env: &Env, request_count: &RequestCount) -> Self {
+        Self { id: env.random_u64(), request_count: request_count.clone() }
     }
 
     /// Continues the bucket's conversion, unless it is done or another worker holds its lease.
@@ -100,8 +101,8 @@ impl Converter {
         let mut turn = Turn {
             gateway,
             bucket: &bucket,
-            pace: Throttle::new(gateway.env(), &self.answered),
-            ends: gateway.env().now() + ClassConversion::RENEW_INTERVAL,
+            throttle: Throttle::new(gateway.env(), &self.request_count),
+            deadline: gateway.env().now() + ClassConversion::RENEW_INTERVAL,
             progress: &mut lease.record,
         };
         let worked = turn.run().await;
@@ -117,15 +118,15 @@ impl Converter {
 struct Turn<'a> {
     gateway: &'a Gateway,
     bucket: &'a Bucket,
-    pace: Throttle,
-    /// By `Env::now`.
-    ends: Duration,
+    throttle: Throttle,
+    /// The end of the turn, on the `Env::now` clock.
+    deadline: Duration,
     progress: &'a mut ClassConversion,
 }
 
 impl Turn<'_> {
     async fn run(&mut self) -> Result<(), DomainError> {
-        while !self.progress.is_done && self.gateway.env().now() < self.ends {
+        while !self.progress.is_done && self.gateway.env().now() < self.deadline {
             self.convert_page().await?;
         }
         Ok(())
@@ -149,8 +150,8 @@ impl Turn<'_> {
         for batch in due.chunks(BATCH_SIZE) {
             self.convert(batch).await?;
             self.progress.after = batch.last().map(position);
-            self.pace.pause().await;
-            if self.gateway.env().now() >= self.ends {
+            self.throttle.pause().await;
+            if self.gateway.env().now() >= self.deadline {
                 return Ok(());
             }
         }
@@ -158,12 +159,12 @@ impl Turn<'_> {
         if self.progress.after.is_none() {
             self.end_scan();
         }
-        self.pace.pause().await;
+        self.throttle.pause().await;
         Ok(())
     }
 
     async fn convert(&mut self, batch: &[VersionEntry]) -> Result<(), DomainError> {
-        let results = transition_all(self.gateway, self.bucket, batch, self.pace.concurrency()).await?;
+        let results = transition_all(self.gateway, self.bucket, batch, self.throttle.concurrency()).await?;
         for (entry, result) in batch.iter().zip(results) {
             match result {
                 Some(Transition::Coded) => {

@@ -20,7 +20,7 @@ pub type RequestCount = Arc<dyn Fn() -> u64 + Send + Sync>;
 /// A duty-cycle throttle that adapts to client load.
 pub(crate) struct Throttle {
     env: Env,
-    answered: RequestCount,
+    request_count: RequestCount,
     /// The start of the current window, and the request count at that time.
     counted: (Duration, u64),
     /// Whether the gateway was idle in the last window.
@@ -30,12 +30,12 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
-    pub(crate) fn new(env: &Env, answered: &RequestCount) -> Self {
+    pub(crate) fn new(env: &Env, request_count: &RequestCount) -> Self {
         let now = env.now();
         Self {
             env: env.clone(),
-            answered: answered.clone(),
-            counted: (now, answered()),
+            request_count: request_count.clone(),
+            counted: (now, request_count()),
             is_idle: false,
             began: now,
         }
@@ -48,11 +48,11 @@ impl Throttle {
     /// Sleeps in proportion to the time spent working since the last sleep.
     pub(crate) async fn pause(&mut self) {
         let (now, (since, before)) = (self.env.now(), self.counted);
-        let passed = now.saturating_sub(since);
-        if passed >= LOAD_WINDOW {
-            let answered = (self.answered)();
-            self.is_idle = answered.saturating_sub(before) <= passed.as_secs();
-            self.counted = (now, answered);
+        let elapsed = now.saturating_sub(since);
+        if elapsed >= LOAD_WINDOW {
+            let request_count = (self.request_count)();
+            self.is_idle = request_count.saturating_sub(before) <= elapsed.as_secs();
+            self.counted = (now, request_count);
         }
         let cycle = if self.is_idle { WHILE_IDLE } else { WHILE_ACTIVE };
         tokio::time::sleep(cycle.pause_after(now.saturating_sub(self.began))).await;

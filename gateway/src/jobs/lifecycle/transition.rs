@@ -8,7 +8,7 @@ pub(super) fn can_transition(entry: &VersionEntry) -> bool {
 }
 
 /// Returns the result for each entry, in order. `None` stands for a failure that concerns only that version. It is logged, and must not
-/// keep a scan from the rest of the bucket.
+/// stop the scan of the rest of the bucket.
 pub(super) async fn transition_all(
     gateway: &Gateway,
     bucket: &Bucket,

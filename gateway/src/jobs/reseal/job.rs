@@ -1,4 +1,4 @@
-//! What the roster asks of the pass, and what a gateway needs to carry it out.
+//! The goal of the encryption pass, derived from the roster, and the context that a gateway needs to run it.
 
 use super::progress::{Progress, Stage};
 use crate::data::Gateway;
@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 pub(super) struct Goal {
     /// [`Stage::Rows`] or [`Stage::Blocks`].
     pub(super) stage: Stage,
-    /// Tells this stage from earlier ones: the newest generation for rows, and the last one that accepted plaintext for blocks.
+    /// Distinguishes this stage from earlier ones: the newest generation for rows, and the last one that accepted plaintext for blocks.
     pub(super) generation: Generation,
 }
 

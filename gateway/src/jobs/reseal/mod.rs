@@ -1,6 +1,6 @@
 //! The background pass behind `hayloft encrypt` and `hayloft rotate` (`common/docs/encryption.md`, "Conversion and rotation").
 //!
-//! The roster says what there is to do: seal the rows again while two key generations are accepted, then encrypt the blocks if the
+//! The roster determines the work: seal the rows again while two key generations are accepted, then encrypt the blocks if the
 //! cluster ever held plaintext. With neither, the pass sends no message. `lease` lets one gateway work at a time, `worker` decides when
 //! a stage is complete, and `round` scans the nodes and changes what they report.
 
@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// A gateway's part in the pass.
+/// A gateway's handle on the encryption pass.
 pub struct Resealer {
     membership: Arc<Membership>,
     /// The keys to which `progress` refers. Locked first.

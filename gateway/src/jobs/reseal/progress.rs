@@ -3,7 +3,7 @@
 use hayloft_common::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// What the cluster is doing about its keys.
+/// The current stage of a conversion or key rotation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
     #[default]
@@ -65,7 +65,7 @@ pub enum Wait {
     },
 }
 
-/// What the last round had to leave as it is: rows that are forged or corrupt, and versions whose data cannot be read.
+/// What the last round had to skip: rows that are forged or corrupt, and versions whose data cannot be read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Skipped {
     /// A row counts once for each node that holds it.

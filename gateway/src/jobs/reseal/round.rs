@@ -24,7 +24,7 @@ use std::fmt::Display;
 /// These two keep the progress far below the size limit of a setting.
 const MAX_EXAMPLES: usize = 10;
 const MAX_TEXT_CHARS: usize = 300;
-/// Beyond this many failed versions and plain parts, one is counted for each node that holds it.
+/// Beyond this many failed versions and plain parts, each is counted once per node that holds it.
 const MAX_TRACKED: usize = 100_000;
 /// A conversion holds several blocks in memory, so fewer run at once than deletions do in a lifecycle round.
 const CONCURRENCY_DIVISOR: usize = 4;
@@ -36,12 +36,12 @@ pub(super) struct Findings {
     /// The nodes that reported work, whether or not it succeeded. Skipped rows and versions are not work.
     pub(super) reporting: BTreeSet<NodeId>,
     pub(super) skipped: Skipped,
-    /// The versions among the skipped.
+    /// The skipped entries that are object versions.
     pub(super) failed: Amount,
     /// The parts of open uploads that have plain blocks, and the names of the first few of those uploads.
     pub(super) parts: Amount,
     pub(super) uploads: BTreeMap<UploadId, String>,
-    /// The last failure that a later round may not have.
+    /// The last error that may be transient.
     pub(super) error: Option<String>,
 }
 

@@ -18,27 +18,27 @@ const MAX_AGE: Duration = Duration::from_secs(5);
 /// The bytes of objects that fit, and the node that limits them.
 #[derive(Default)]
 pub(super) struct SpaceBudget {
-    left: Option<(u64, NodeId)>,
+    remaining: Option<(u64, NodeId)>,
     polled_at: Option<Duration>,
 }
 
-/// The bytes of objects that a node takes before it reaches its reserve, if it stores `held` of all `partitions`.
-fn usable_bytes(disks: &[DiskStatus], held: usize, partitions: usize) -> u64 {
+/// The bytes of objects that a node can accept before it reaches its reserve, if it stores `stored` of all `partitions`.
+fn usable_bytes(disks: &[DiskStatus], stored: usize, partitions: usize) -> u64 {
     let sum = |bytes: fn(&DiskStatus) -> u64| disks.iter().map(bytes).fold(0, u64::saturating_add);
     let (free, total) = (sum(|disk| if disk.healthy { disk.available } else { 0 }), sum(|disk| disk.total));
-    (free.saturating_sub((total / 10).min(MAX_RESERVE)) / held.max(1) as u64)
+    (free.saturating_sub((total / 10).min(MAX_RESERVE)) / stored.max(1) as u64)
         .saturating_mul(partitions as u64)
 }
 
 impl SpaceBudget {
-    /// Takes `bytes`, or returns the node that lacks them, and a reason for the operator.
+    /// Reserves `bytes`, or returns the node that lacks the space, and a reason for the operator.
     pub(super) async fn take(&mut self, cluster: &Cluster, bytes: u64) -> Result<(), (NodeId, String)> {
         let now = cluster.env().now();
         if self.polled_at.is_none_or(|at| now.saturating_sub(at) > MAX_AGE) {
-            (self.left, self.polled_at) = (min_usable_bytes(cluster).await, Some(now));
+            (self.remaining, self.polled_at) = (min_usable_bytes(cluster).await, Some(now));
         }
-        let Some((left, node)) = &mut self.left else { return Ok(()) };
-        *left = left.checked_sub(bytes).ok_or_else(|| {
+        let Some((remaining, node)) = &mut self.remaining else { return Ok(()) };
+        *remaining = remaining.checked_sub(bytes).ok_or_else(|| {
             let reason = format!(
                 "it lacks the space to encrypt {} more and still take uploads. The space of encrypted objects' plaintext returns \
                  by itself; if this lasts, check its disks in `hayloft status`, delete data or add a disk",
@@ -54,12 +54,12 @@ impl SpaceBudget {
 async fn min_usable_bytes(cluster: &Cluster) -> Option<(u64, NodeId)> {
     let layout = cluster.layout();
     let layout = &layout.current;
-    let poll = |(node, held): (NodeId, usize)| async move {
+    let poll = |(node, stored): (NodeId, usize)| async move {
         let (status, _) = cluster.call(node, &ReadStatus {}, Body::empty(), CALL_DEADLINE).await.ok()?;
-        Some((usable_bytes(&status.disks, held, layout.partitions()), node))
+        Some((usable_bytes(&status.disks, stored, layout.partitions()), node))
     };
     let holders =
-        layout.partition_counts().into_iter().filter(|(node, held)| *held > 0 && !layout.is_witness(*node));
+        layout.partition_counts().into_iter().filter(|(node, stored)| *stored > 0 && !layout.is_witness(*node));
     let calls: Vec<_> = holders.map(poll).collect();
     join_all(calls).await.into_iter().flatten().min()
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// The pause between rounds while work is left or a node is missing.
 const RETRY: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_secs(15) };
-/// The pause while only an operator can help, and during the cleanup.
+/// The pause while operator action is required, and during the cleanup.
 const RECHECK: BackOff = BackOff { first: Duration::from_secs(5), longest: Duration::from_hours(1) };
 /// After a round that found nothing to do, the pause is at least this many times as long as the round.
 const IDLE_FACTOR: u32 = 4;

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_that_was_withdrawn_does_not_come_back_with_the_next_write() {
+    fn next_write_does_not_resurrect_a_withdrawn_version() {
         let (found, ballot) = (Stamp { micros: 5, writer: 7 }, Stamp { micros: 9, writer: 1 });
         let reported = [row(Slot::KEPT_NULL, found.before(), true), row(Slot::KEPT_NULL, found, false)];
         for rows in [reported.each_ref().map(bytes), [&reported[1], &reported[0]].map(bytes)] {

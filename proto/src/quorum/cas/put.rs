@@ -90,7 +90,7 @@ pub async fn put_with_block(
     Ok(put)
 }
 
-/// `after` holds the rows back until their block is stored.
+/// `after` delays the rows until their block is stored.
 async fn put_rounds(
     cluster: &Arc<Cluster>,
     place: Hash,

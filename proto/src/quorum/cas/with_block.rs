@@ -31,7 +31,7 @@ use std::time::Duration;
 
 /// Below this round-trip time, sending rows early saves too little to pay for the extra calls.
 const MIN_EARLY_RTT: Duration = Duration::from_millis(5);
-/// Above a minute, so that a wait does not count for the node's latency. Callers give up after [`CALL_DEADLINE`].
+/// Above a minute, so that the wait is excluded from the node's latency samples. Callers give up after [`CALL_DEADLINE`].
 const UNMEASURED_DEADLINE: Duration = Duration::from_secs(65);
 
 /// How long a node counts as full after it has refused a write.
@@ -45,7 +45,7 @@ pub struct RowsOfBlock {
     pub place: Hash,
     pub stamp: Stamp,
     pub write: WriteRows,
-    /// Whether the block's reference is recent enough to be committed. It is asked before each send.
+    /// Whether the block's reference is recent enough to be committed. It is called before each send.
     pub is_fresh: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
@@ -73,7 +73,7 @@ pub(super) struct AfterBlock {
     block: Hash,
     is_fresh: Arc<dyn Fn() -> bool + Send + Sync>,
     progress: Arc<Watched<Progress>>,
-    /// The nodes that may have stored the rows through an early call that had no clear answer.
+    /// The nodes that may have stored the rows through an early call whose outcome is unknown.
     unanswered: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 

@@ -152,7 +152,7 @@ impl K2v {
         let end = env.now() + timeout;
         let mut backoffs = 0;
         loop {
-            // A read without a quorum is retried until the timeout, because nodes may return by then.
+            // A read without a quorum is retried until the timeout, because nodes may recover by then.
             let outcome = target.read(&reader).await;
             let left = end.saturating_sub(env.now());
             let nodes = match outcome {

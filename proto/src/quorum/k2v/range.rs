@@ -50,7 +50,7 @@ enum Verdict {
     Row(Box<K2vItemRow>, bool),
 }
 
-/// The hash by which storage nodes know an open row. Sealing is deterministic, so it restores their bytes, except during a rotation of
+/// The hash of a decrypted row as storage nodes store it. Sealing is deterministic, so it restores their bytes, except during a rotation of
 /// the keys. An item is then delivered once more.
 fn stored_hash(cluster: &Cluster, row: &[u8]) -> u64 {
     let keys = cluster.keys().ok().flatten();

@@ -17,7 +17,7 @@ use hayloft_common::times::CALL_DEADLINE;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Bytes of rows in one call; a row may exceed it alone.
+/// Bytes of rows in one call; a single row may exceed this.
 pub(super) const CALL_BYTES: usize = 1 << 20;
 
 /// A row and the place of its partition key.
@@ -69,12 +69,12 @@ impl Plan {
 /// Returns when each row is on a write quorum of each of its write sets, with the indexes of those that were refused instead. In mode `Put`,
 /// a node refuses what would make a row too large.
 ///
-/// `held` names this node and the epoch at which it stored the rows durably. It is not called at that epoch.
+/// `stored_locally` names this node and the epoch at which it stored the rows durably. It is not called at that epoch.
 pub async fn spread(
     cluster: &Arc<Cluster>,
     rows: Vec<SpreadRow>,
     mode: WriteMode,
-    held: Option<(NodeId, u64)>,
+    stored_locally: Option<(NodeId, u64)>,
     stragglers: &Arc<Stragglers>,
 ) -> Result<BTreeSet<usize>, QuorumError> {
     let mut refused = BTreeSet::new();
@@ -86,7 +86,7 @@ pub async fn spread(
         let mut attempt = driver.attempt();
         let epoch = attempt.layout().epoch;
         let mut plan = Plan::new(cluster, attempt.layout(), &rows).ok_or(QuorumError::NoLayout)?;
-        if let Some((node, _)) = held.filter(|(_, held_at)| *held_at == epoch) {
+        if let Some((node, _)) = stored_locally.filter(|(_, stored_epoch)| *stored_epoch == epoch) {
             plan.record(node, true);
             plan.rows.remove(&node);
         }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// The weight of earlier samples in the moving average.
 const DECAY: f64 = 0.75;
-/// An idle peer's speed, and that a peer was overdue, are forgotten after this long, so that a slow one is tried again.
+/// An idle peer's speed estimate and a peer's overdue mark expire after this long, so that a slow one is tried again.
 const SPEED_LIFETIME: Duration = Duration::from_mins(1);
 /// Less than this measures latency, not speed.
 const MIN_MEASURED_BYTES: f64 = 256.0 * 1024.0;
@@ -111,7 +111,7 @@ mod tests {
     use tokio::time::sleep;
 
     #[tokio::test(start_paused = true)]
-    async fn the_wait_follows_the_queue_the_speed_and_a_stall() {
+    async fn wait_estimate_reflects_queue_length_throughput_and_stalls() {
         let (backlog, block, second) = (Arc::<Backlog>::default(), 1 << 20, Duration::from_secs(1));
         let [first, next, last] = [(); 3].map(|()| backlog.add(block));
         assert_eq!((backlog.time_for(block), backlog.wait_for(block)), (None, Duration::ZERO));

@@ -17,9 +17,9 @@ const MIN_BYTES: usize = (4 << 20) + (64 << 10);
 const MAX_BYTES: usize = 256 << 20;
 /// Blocks up to this size have a queue of their own, so that a thumbnail does not wait behind a backup.
 const SMALL_BYTES: usize = 128 << 10;
-/// The most that one transfer has in flight. It fills 1 Gbit/s up to a round trip of about 150 ms.
+/// The maximum number of bytes that one transfer has in flight. It fills 1 Gbit/s up to a round trip of about 150 ms.
 const MAX_TRANSFER_BYTES: usize = 20 << 20;
-/// The most blocks of one transfer, however small they are. Each is a call to a node.
+/// The maximum number of blocks in flight per transfer, however small they are. Each is a call to a node.
 const MAX_TRANSFER_BLOCKS: usize = 32;
 /// A transfer's allowance, in bandwidth-delay products. While the allowance limits the rate, it doubles with each round trip.
 const GAIN: f64 = 2.0;
@@ -27,7 +27,7 @@ const GAIN: f64 = 2.0;
 const MIN_ROUND_TRIP: Duration = Duration::from_millis(3);
 /// A longer round trip is mostly a router's queue, which more blocks would only lengthen.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(400);
-/// A block that takes more round trips than this has waited at a bottleneck, so its rate is all that the path carries.
+/// A block that takes more round trips than this has waited at a bottleneck, so its rate is the path's capacity.
 const QUEUED_ROUND_TRIPS: u32 = 3;
 /// Each such block keeps at least this fraction of the estimate, so that one straggler does not collapse the window.
 const DECAY: f64 = 0.75;
@@ -176,12 +176,12 @@ impl Transfer {
         self.round_trip = self.round_trip.max(round_trip);
     }
 
-    /// Whether a block of `bytes` may start while the transfer has `held` others.
-    pub fn admits(&self, held: usize, bytes: usize) -> bool {
-        let Some(round_trip) = self.round_trip.filter(|_| held > 0) else { return held < self.min_blocks };
+    /// Whether a block of `bytes` may start while the transfer has `in_flight` others.
+    pub fn admits(&self, in_flight: usize, bytes: usize) -> bool {
+        let Some(round_trip) = self.round_trip.filter(|_| in_flight > 0) else { return in_flight < self.min_blocks };
         let size = (self.min_blocks * bytes + self.window.allowance(round_trip)).min(MAX_TRANSFER_BYTES);
-        let fits = held < MAX_TRANSFER_BLOCKS && (held + 1) * bytes <= size;
-        (held < self.min_blocks || fits) && self.window.has_capacity(bytes)
+        let fits = in_flight < MAX_TRANSFER_BLOCKS && (in_flight + 1) * bytes <= size;
+        (in_flight < self.min_blocks || fits) && self.window.has_capacity(bytes)
     }
 }
 
