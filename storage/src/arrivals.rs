@@ -1,7 +1,7 @@
-//! The recent puts of blocks that came with the rows of their object (`common/docs/single-block.md`), by the digest of those rows.
+//! Tracks recent block puts that included their object's rows (`common/docs/single-block.md`), keyed by the digest of those rows.
 //!
-//! Other members wait here for a block, and the write of the rows finds out whether a redo record already holds them. Nothing depends on
-//! an entry: without it, the rows are sent later and synced.
+//! Other members wait here for a block to be stored, and a row write checks here whether a redo record already contains its rows. Entries are only an
+//! optimization: without one, the rows are sent later and synced.
 
 use crate::blocks::Location;
 use hayloft_common::hash::Hash;
@@ -58,7 +58,7 @@ impl Entries {
     }
 }
 
-/// See the module comment.
+/// Recent block puts, keyed by the digest of their rows.
 #[derive(Default)]
 pub struct Arrivals(Mutex<Entries>);
 
@@ -147,7 +147,7 @@ mod tests {
     const NOW: Duration = Duration::ZERO;
 
     #[tokio::test(start_paused = true)]
-    async fn a_block_counts_only_once_it_is_stored_and_only_at_its_epoch() {
+    async fn block_wait_succeeds_only_when_stored_at_the_same_epoch() {
         let arrivals = Arrivals::default();
         drop(arrivals.begin(ROWS, true, NOW));
         assert!(!arrivals.wait_for_block(ROWS, 1, NOW).await);

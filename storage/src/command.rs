@@ -10,7 +10,7 @@ use hayloft_common::env::{Env, stop_signal};
 use hayloft_common::{file, telemetry};
 use std::path::{Path, PathBuf};
 
-/// The name of this daemon as a program of its own.
+/// The name of the standalone binary.
 pub const NAME: &str = "hayloft-storage";
 
 /// The Hayloft storage daemon: stores metadata and blocks on the disks of one machine.
@@ -61,7 +61,7 @@ enum Command {
     },
 }
 
-/// How long a node that has stopped waits for background work on its disks, which may take minutes and survives any crash.
+/// How long shutdown waits for background disk work, which may take minutes and is safe to interrupt.
 const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Runs the daemon, or the command selected by the arguments.

@@ -1,7 +1,7 @@
 //! Startup and shutdown: assembles a storage node's components in order, and stops them in reverse. Only this file depends on all of them.
 //!
-//! [`start`] takes the seams from the caller, so that the simulator runs the same node on a simulated network, clock
-//! and disks; [`run`] gives it the operating system's and waits for the signal to stop.
+//! [`start`] takes its network, clock and disks from the caller, so that the simulator can run the same node on simulated ones. [`run`] passes the
+//! real ones and waits for the stop signal.
 
 use crate::blocks::{self, BlockConfig, DiskConfig};
 use crate::commit;
@@ -72,7 +72,7 @@ const IDENTITY_FILE: &str = "node_key.pem";
 /// How long in-flight calls may take to finish at shutdown.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
-/// The inputs for starting a node: the seams, and the settings derived from the configuration file.
+/// The inputs for starting a node: the injected dependencies, and the settings derived from the configuration file.
 pub struct Parts {
     pub env: Env,
     pub secure: Arc<dyn Secure>,
@@ -134,7 +134,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     start_wrapped(parts, |handler| handler).await
 }
 
-/// As [`start`], with `wrap` around the handler that peers reach. The simulator makes a node dishonest with it.
+/// As [`start`], with `wrap` around the handler that peers reach. The simulator uses it to make a node malicious.
 pub async fn start_wrapped(
     parts: Parts,
     wrap: impl FnOnce(Arc<dyn server::Handler>) -> Arc<dyn server::Handler>,
@@ -145,7 +145,7 @@ pub async fn start_wrapped(
     let identity = meta::Identity { cluster: trust.cluster(), node: id };
     trust.plant_bugs(parts.planted);
     meta::format::claim(&*engine, &identity)?;
-    plant_amnesia(&*engine, parts.planted)?;
+    apply_state_loss_bugs(&*engine, parts.planted)?;
 
     let blocks = data_disks::open(&engine, parts.disks, identity, parts.blocks, &env).await?;
 
@@ -251,8 +251,8 @@ fn usage_counter(store: blocks::BlockStore) -> commit::IndexObserver {
     Arc::new(move |old, new| store.entry_changed(old, new))
 }
 
-/// The planted bugs by which a node loses state when it restarts.
-fn plant_amnesia(engine: &dyn Engine, planted: PlantedBugs) -> Result<(), crate::meta::MetaError> {
+/// Applies the planted bugs that make a node lose state on restart.
+fn apply_state_loss_bugs(engine: &dyn Engine, planted: PlantedBugs) -> Result<(), crate::meta::MetaError> {
     if planted.has(PlantedBug::PromisesNotDurable) {
         tables::promise::clear(engine)?;
     }
@@ -262,7 +262,7 @@ fn plant_amnesia(engine: &dyn Engine, planted: PlantedBugs) -> Result<(), crate:
     Ok(())
 }
 
-/// Peers that dial a wildcard address reach their own machine. Only clusters with a secret rely on that.
+/// The addresses to advertise. A wildcard leads peers to their own machine, so it is kept only in clusters with a secret, which rely on that.
 fn announced_addresses(address: String, trust: &Trust) -> Vec<String> {
     if trust.secret().is_none() && preflight::is_wildcard(&address) { Vec::new() } else { vec![address] }
 }
@@ -287,7 +287,7 @@ fn start_workers(background: &Arc<Background>) {
     workers::start(background, Promises::new(&background.node.env));
     workers::start(background, Recount::default());
     layout_driver::start(background);
-    wake_with_layout(background);
+    wake_on_layout_change(background);
     staged_rows::compare_when_decided(background);
     if let (Some(snapshots), Some(interval)) =
         (background.snapshots.clone(), background.settings.snapshot_interval)
@@ -297,7 +297,7 @@ fn start_workers(background: &Arc<Background>) {
 }
 
 /// On each new layout epoch, wakes the workers that depend on the layout and ends the K2V poll sessions of older epochs.
-fn wake_with_layout(background: &Arc<Background>) {
+fn wake_on_layout_change(background: &Arc<Background>) {
     let background = background.clone();
     let env = background.node.env.clone();
     env.spawn("layout watch", async move {
@@ -530,7 +530,7 @@ pub async fn run(
     service::ready();
     tokio::select! { biased;
         () = stop => {}
-        reason = engine_fails(&running.node) => {
+        reason = wait_for_engine_failure(&running.node) => {
             tracing::error!(reason, "the metadata engine no longer accepts writes; exiting so that the node can be restarted");
             // Exit immediately: the failed engine could block a graceful shutdown forever.
             std::process::exit(1);
@@ -549,7 +549,7 @@ const ENGINE_WRITE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Completes when the metadata engine has failed and a restart, which alone restores writes, could reopen it. While the file system is full, the node
 /// stays up to serve reads. Pings the service manager's watchdog until it completes.
-async fn engine_fails(node: &Arc<Node>) -> String {
+async fn wait_for_engine_failure(node: &Arc<Node>) -> String {
     let pause =
         service::watchdog().map_or(ENGINE_CHECK_INTERVAL, |interval| interval.min(ENGINE_CHECK_INTERVAL));
     loop {

@@ -64,7 +64,7 @@ pub enum DisksError {
     Block(#[from] blocks::BlockError),
 }
 
-/// Opens the disks of a node that starts. Blocks its thread, for long if the index has to be rebuilt.
+/// Opens the data disks at startup. Blocks its thread, for a long time if the index must be rebuilt.
 pub async fn open(
     engine: &Arc<dyn Engine>,
     disks: Vec<DiskConfig>,
@@ -153,8 +153,8 @@ fn log_progress(rebuilt: &Rebuilt) {
     tracing::info!(blocks = rebuilt.blocks, "rebuilding the block index");
 }
 
-/// Lets the empty disks of an unused node follow it to the cluster of a corrected secret (see [`format::claim`]). Runs at every
-/// start until the node has a layout, so a crash halfway does no harm.
+/// Reassigns an unused node's empty disks to its new cluster after the secret was corrected (see [`format::claim`]). Runs at every start until the
+/// node has a layout, so it is safe to interrupt.
 pub fn follow_secret(
     engine: &dyn Engine,
     disks: &[DiskConfig],
@@ -224,7 +224,7 @@ pub fn accept(engine: &dyn Engine, path: &Path) -> Result<Option<DiskId>, MetaEr
     Ok(Some(id))
 }
 
-/// Rebuilds the index of a node that does not run, from its disks.
+/// Rebuilds the index of a stopped node from its disks.
 pub async fn rebuild_stopped(
     engine: &Arc<dyn Engine>,
     disks: Vec<DiskConfig>,

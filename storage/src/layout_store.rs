@@ -252,12 +252,12 @@ impl LayoutStore {
         Ok(result)
     }
 
-    /// Whether a layout after `epoch` may be durable already. It takes effect only once it is.
+    /// Whether a layout newer than `epoch` may already be durable. A layout is stored before it takes effect.
     pub(crate) fn has_passed(&self, epoch: u64) -> bool {
         self.storing_epoch.load(Ordering::SeqCst) > epoch
     }
 
-    /// Adopts a layout that was agreed on, with what this node holds under it.
+    /// Durably adopts a committed layout, together with this node's partition states under it.
     async fn learn(&self, layout: &ActiveLayout) -> Result<Result<(), LearnError>, MetaError> {
         let mut persisted = self.persisted.lock().await;
         let (mut register, mut holdings) = (persisted.register.clone(), persisted.holdings.clone());
@@ -370,8 +370,8 @@ fn load<T: Format>(engine: &dyn Engine, key: &[u8]) -> Result<Option<T>, MetaErr
     codec::decode(&bytes).map(Some).map_err(|e| MetaError::corrupt("the node's layout record", e))
 }
 
-/// A number that rises at every start, whatever the clock says. Its low bits are `nonce`, so that two copies of
-/// one node get different numbers. Durable before it is returned. Blocks.
+/// Returns a number that increases at every start, regardless of the clock. Its low bits are `nonce`, so that two clones of a node get different
+/// numbers. It is durable before it is returned. Blocks its thread.
 pub fn next_incarnation(engine: &dyn Engine, nonce: u16) -> Result<u64, MetaError> {
     let last = engine
         .get(Space::Node, INCARNATION_KEY)?

@@ -1,4 +1,4 @@
-//! Sizes and counts of the storage node, and how they relate (checked when compiled).
+//! The storage node's size and count limits. The relations between them are checked at compile time.
 
 use hayloft_common::block;
 use hayloft_common::limits::MAX_BLOCK_SIZE;

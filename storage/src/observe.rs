@@ -20,7 +20,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 
-/// What the port serves.
+/// The state behind `/health` and `/metrics`.
 pub struct Observer {
     background: Arc<Background>,
     metrics: Metrics,
@@ -67,7 +67,7 @@ pub async fn serve(observer: Arc<Observer>, listener: Box<dyn hayloft_common::en
 }
 
 impl Observer {
-    /// An observer of a node with the tokens of its newest configuration.
+    /// Registers the node's metrics. Access tokens are read from the latest value of `config`.
     pub fn new(
         background: Arc<Background>,
         config: watch::Receiver<Arc<StorageConfig>>,
@@ -104,7 +104,7 @@ impl Observer {
         }
     }
 
-    /// 200 while the metadata takes writes and some disk takes blocks. The node's place in the cluster only changes the text:
+    /// 200 while the metadata takes writes and some disk takes blocks. Cluster state affects only the body:
     /// orchestrators route peers to ready nodes, and a node needs its peers to get a layout or to be refilled.
     async fn health(&self) -> Response<Full<Bytes>> {
         if self.background.node.rows.engine.is_poisoned() {
@@ -183,7 +183,7 @@ impl Observer {
     }
 }
 
-/// One line that starts with `healthy` only if the node is a working member of a cluster. It names nothing: `/health` needs no token.
+/// A status line that starts with `healthy` only if the node is a working cluster member. It reveals no names, because `/health` is unauthenticated.
 fn cluster_state(control: &Control) -> &'static str {
     let (layout, membership) = (control.cluster.layout(), &control.membership);
     let peers = membership.peers().into_iter().map(|info| info.id).filter(|id| *id != control.id);

@@ -42,7 +42,7 @@ pub enum Problem {
 }
 
 impl Problem {
-    /// Whether the configuration may be right all the same.
+    /// Whether the problem is only a warning, because the configuration may still be correct.
     pub fn is_warning(&self) -> bool {
         matches!(self, Self::Wildcard { .. } | Self::SharedFileSystem { .. })
     }
@@ -76,7 +76,7 @@ pub async fn probe(pool: &Pool, addr: &str) -> Result<(), Problem> {
     }
 }
 
-/// What the host of a `HOST:PORT` stands for.
+/// The kind of host in a `HOST:PORT`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Host {
     Wildcard,
@@ -106,7 +106,7 @@ pub fn is_wildcard(addr: &str) -> bool {
 
 fn announced_address(config: &StorageConfig) -> Option<Problem> {
     if config.rpc_secret().is_none() && config.rpc_public_addr.is_none() {
-        // With a roster, that is how a node says that it is reached through bridges.
+        // With a roster, omitting `rpc_public_addr` means that the node is reached through bridges.
         return None;
     }
     let addr = config.rpc_public_addr.as_ref().unwrap_or(&config.rpc_bind_addr).clone();
@@ -124,7 +124,7 @@ fn announced_address(config: &StorageConfig) -> Option<Problem> {
     })
 }
 
-/// Directories with capacities may share a file system on purpose.
+/// Detects data directories that share a file system. Skips those with a configured capacity, which may share one on purpose.
 fn shared_file_system(config: &StorageConfig) -> Option<Problem> {
     let mut seen: Vec<(u64, &PathBuf)> = Vec::new();
     for dir in config.data_dir.iter().filter(|dir| !dir.read_only && dir.capacity.is_none()) {
@@ -137,7 +137,7 @@ fn shared_file_system(config: &StorageConfig) -> Option<Problem> {
     None
 }
 
-/// A directory that does not exist yet is created in its nearest existing ancestor.
+/// Checks that `dir` is writable or, if it does not exist yet, that its nearest existing ancestor is.
 pub(crate) fn writable(key: &'static str, dir: &Path) -> Option<Problem> {
     let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
     let reason = if existing.is_dir() {

@@ -19,7 +19,7 @@ pub struct Round {
     pub number: u64,
     /// A requested round starts after the current one, but not before this time (wall clock, milliseconds).
     pub wanted: Option<u64>,
-    /// When the present round began, in milliseconds by the wall clock; none: no round is under way.
+    /// When the current round began (wall clock, milliseconds). `None` if no round is running.
     pub began_ms: Option<u64>,
     /// Whether the current round was explicitly requested, in which case it is not spread out over time.
     pub asked: bool,
@@ -88,7 +88,7 @@ pub fn request_at_start(engine: &dyn Engine, name: &str, from_ms: u64) -> Result
 #[cfg(test)]
 mod tests {
     #[test]
-    fn rounds_keep_their_form() {
+    fn round_encoding_is_stable() {
         crate::forms::check::<super::Round>();
     }
 }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 const MAX_SNAPSHOTS: usize = 2;
 /// Bytes written to the copy at once.
 const BATCH: usize = 4 << 20;
-/// What an unfinished snapshot's name ends with.
+/// The name suffix of an unfinished snapshot.
 const UNFINISHED: &str = ".unfinished";
 
 /// Why a snapshot was not taken.
@@ -46,10 +46,10 @@ pub enum SnapshotError {
     Stopping,
 }
 
-/// Where snapshots go.
+/// Creates and prunes the snapshots in a directory.
 pub struct Snapshots {
     dir: PathBuf,
-    /// The node's key and roster, copied along.
+    /// The paths of the node's key and roster, which are copied into each snapshot.
     key: PathBuf,
     roster: PathBuf,
     in_progress: tokio::sync::Mutex<()>,
@@ -61,7 +61,7 @@ impl Snapshots {
         Arc::new(Self { dir, key, roster, in_progress: tokio::sync::Mutex::new(()) })
     }
 
-    /// Takes one now. Its name is the wall clock's date in milliseconds, or later than the last one's if the clock is behind.
+    /// Takes a snapshot. Its name is the wall clock time in milliseconds, raised above the previous snapshot's if the clock is behind.
     pub async fn take(
         self: &Arc<Self>,
         env: &Env,
@@ -112,7 +112,7 @@ impl Snapshots {
         Ok(SnapshotTaken { path: path.display().to_string(), bytes, entries })
     }
 
-    /// A copy that fills the file system would end the node's writes, too.
+    /// Fails if the snapshot might fill the file system, which would also stop the node's writes.
     fn check_free_space(&self, engine: &dyn Engine) -> Result<(), SnapshotError> {
         let space =
             RealDisk::new(&self.dir).space().map_err(io("cannot read the free space of", &self.dir))?;
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_two_taken_are_kept_though_a_clock_was_ahead() {
+    fn two_newest_snapshots_are_kept_after_the_clock_goes_back() {
         let dir = tempfile::tempdir().unwrap();
         let engine: Arc<dyn Engine> =
             Arc::new(FjallEngine::open_unclaimed(&fjall::Config::new(dir.path().join("db"))).unwrap());

@@ -59,7 +59,7 @@ impl MetadataSpace {
     }
 }
 
-/// What must stay free of a file system with `total` bytes that holds metadata.
+/// The bytes that must stay free on a metadata file system of `total` bytes.
 pub fn reserve(total: u64) -> u64 {
     (total / 100).clamp(RESERVE.0, RESERVE.1)
 }
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_are_refused_below_the_reserve_and_taken_again_above() {
+    fn writes_are_refused_only_below_the_reserve() {
         let space = MetadataSpace::new(None);
         assert!(space.check().is_ok());
         *space.seen.lock() = Some((1 << 20, 48 << 20));

@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The key prefix of the checkpoints. Stored data fixes its spelling.
+/// The key prefix of the checkpoints. It is part of the on-disk format and must not change.
 const CHECKPOINT_PREFIX: &[u8] = b"notes:";
 /// The key prefix of a flag for a checkpointed disk that was missing at a startup. The layout may have changed since then, without the
 /// disk's records having been replayed.
@@ -338,7 +338,7 @@ pub fn delete_checkpoints(
 }
 
 impl Recovery {
-    /// Discards the records without replaying them. This is for metadata restored from a snapshot, which the records do not continue.
+    /// Discards the records without replaying them. This is for metadata restored from a snapshot, which may lack the writes that precede the records.
     pub fn discard(&mut self) {
         self.records.clear();
     }
@@ -347,7 +347,7 @@ impl Recovery {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn redo_records_keep_their_form() {
+    fn redo_record_encoding_is_stable() {
         crate::forms::check::<super::RedoRecord>();
     }
 }

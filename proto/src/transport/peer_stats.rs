@@ -47,7 +47,7 @@ pub(crate) struct PeerMeter {
     /// When the peer last refused a write for lack of space.
     pub(crate) full: Progress,
     state: Mutex<State>,
-    /// Of the bulk connection.
+    /// Tracks the last progress on the bulk connection.
     pub(crate) progress: Arc<Progress>,
     backlogs: [Arc<Backlog>; 2],
 }

@@ -21,7 +21,7 @@ pub struct DiskConfig {
 }
 
 impl DiskConfig {
-    /// A directory of the operating system with the defaults.
+    /// A real directory, with default settings.
     pub fn path(path: impl Into<PathBuf>) -> Self {
         Self::disk(Arc::new(RealDisk::new(path)))
     }

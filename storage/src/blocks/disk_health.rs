@@ -3,8 +3,8 @@
 //! ```text
 //! Healthy ⇄ Full          free space or the configured capacity crossed the reserve, either way
 //! Healthy, Full → ReadOnly   configured; a failed sync; a failed write; a read-only file system
-//! any → Failed            not there (any more), or too many read errors in a row
-//! any but Failed ⇄ Hanging   it does not answer / it answers again
+//! any → Failed            missing, or too many consecutive read errors
+//! any but Failed ⇄ Hanging   I/O stops completing / resumes
 //! ```
 //!
 //! `ReadOnly` and `Failed` last until the daemon restarts. After a failed sync the disk cannot be trusted, because data that the kernel
@@ -109,7 +109,7 @@ pub enum Event<'a> {
     ReadFailed(&'a io::Error),
     WriteFailed(&'a io::Error),
     SyncFailed(&'a io::Error),
-    /// The directory, or part of it, is not there any more.
+    /// The directory, or part of it, is missing.
     Gone(String),
     /// The disk cannot be used at all.
     Unusable(String),
@@ -267,7 +267,7 @@ mod tests {
         let mut failing = Monitor::new(false);
         failing.apply(Event::Unusable("y".into()));
         failing.apply(Event::Gone("x".into()));
-        assert!(!failing.is_gone(), "a disk that fails is not opened anew");
+        assert!(!failing.is_gone(), "a faulty disk must not be reopened");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::io;
 /// Why a block could not be put, read or deleted.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum BlockError {
-    /// The sender's fault: the bytes do not belong to the hash. Nothing was written.
+    /// The sender's fault: the data does not match the hash. Nothing was written.
     #[error("block {hash} rejected: {reason}")]
     Refused { hash: Hash, reason: EnvelopeError },
     /// The sender's fault.

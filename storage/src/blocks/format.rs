@@ -12,7 +12,7 @@
 //! record           header, payload of `length` bytes, zeros up to a multiple of 64
 //! ```
 //!
-//! `fragment` is 0 for a whole block, else the fragment's index plus one. Release 0.2 refuses such a record as of a newer format.
+//! `fragment` is 0 for a whole block, else the fragment's index plus one. Release 0.2 rejects a fragment's record as an unknown format.
 //!
 //! A packed block may be followed by a redo record, with the magic "HNOT" and the block's hash, whose payload says what is
 //! written to the metadata with the block (`write_ahead.rs`). Release 0.1 skips redo records as it does corrupt bytes.
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_elsewhere_or_of_another_disk_or_format_is_refused() {
+    fn record_with_wrong_address_disk_or_format_is_rejected() {
         let bytes = header().encode();
         let place = header().place;
         let moved = DiskAddress::Packed { segment: 3, offset: 704 };

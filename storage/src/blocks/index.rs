@@ -88,7 +88,7 @@ impl Location {
         bytes.first() == Some(&FRAGMENT)
     }
 
-    /// Nine, seventeen or twenty-one bytes.
+    /// Encodes the location in 9 (plain), 17 (packed) or 21 (fragment) bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(17);
         match self.place {
@@ -147,7 +147,7 @@ pub trait BlockIndex: Send + Sync {
 pub struct MemoryIndex(RwLock<BTreeMap<Hash, Location>>);
 
 impl MemoryIndex {
-    /// Sets the entry of a block; returns the one before.
+    /// Sets a block's entry and returns the previous one.
     pub fn insert(&self, hash: Hash, location: Location) -> Option<Location> {
         self.0.write().insert(hash, location)
     }
@@ -189,7 +189,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_can_be_decoded(bytes in prop::collection::vec(any::<u8>(), 0..24)) {
+        fn decoding_arbitrary_bytes_fails_or_round_trips(bytes in prop::collection::vec(any::<u8>(), 0..24)) {
             if let Ok(location) = Location::decode(&bytes) {
                 prop_assert_eq!(location.encode(), bytes);
             }
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_forms_stay_readable() {
+    fn location_encoding_is_stable() {
         let place = DiskAddress::Packed { segment: 2, offset: 64 };
         let packed = Location { disk: DiskId(1), place, len: 300, fragment: None };
         assert_eq!(hex::encode(packed.encode()), "010100000002000000400000002c010000");

@@ -43,7 +43,7 @@ pub(super) enum MarkerFault {
     /// A configuration error that the operator must fix. The daemon does not start.
     #[error(transparent)]
     Refused(#[from] OpenError),
-    /// The disk fails, or is not there: the daemon starts without it.
+    /// The disk is faulty or missing. The daemon starts without it.
     #[error("{0}")]
     Failed(String),
     /// The marker exists but is corrupt.
@@ -188,7 +188,7 @@ pub(super) fn create(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result
     write(disk, identity, id)
 }
 
-/// Writes the marker (anew).
+/// Writes the marker, replacing any existing one.
 pub(super) fn write(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result<(), MarkerFault> {
     let text = serde_json::to_vec_pretty(&Marker::new(identity, id))
         .map_err(|e| MarkerFault::Failed(e.to_string()))?;
@@ -203,7 +203,7 @@ pub(super) fn write(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result<
     Ok(())
 }
 
-/// Makes sure the directories for blocks are there, durably.
+/// Durably creates any missing block directories.
 pub(super) fn make_dirs(disk: &dyn Disk) -> io::Result<()> {
     let mut created_subdir = false;
     let mut created_dir = false;
@@ -222,7 +222,7 @@ pub(super) fn make_dirs(disk: &dyn Disk) -> io::Result<()> {
     Ok(())
 }
 
-/// Only what an interrupted `create` leaves behind, and what file systems put there, may be present.
+/// Fails unless the directory is empty, apart from `lost+found` and the leftovers of an interrupted `create`.
 fn require_empty(disk: &dyn Disk) -> Result<(), MarkerFault> {
     for entry in disk.list("")? {
         match entry.name.as_str() {

@@ -383,7 +383,7 @@ impl BlockStore {
         checked.map_err(|reason| BlockError::Refused { hash, reason })
     }
 
-    /// The disks that take this block, best first.
+    /// The writable disks for this block, in order of preference.
     async fn writable(&self, hash: &Hash) -> Result<Vec<Arc<Volume>>, BlockError> {
         let mut order = self.order(hash);
         if order.is_empty() {
@@ -425,7 +425,7 @@ impl BlockStore {
         redo: Bytes,
     ) -> Result<Location, BlockError> {
         let queue_space = reserve_queue_space(volume, envelope.len()).await?;
-        // A file is named by the block's hash, so a fragment there would replace the whole before the index says so.
+        // Fragments are always packed: a file is named by the block's hash, so it would overwrite the whole copy before the index is updated.
         if self.packs(envelope.len()) || !redo.is_empty() || fragment::index_of(&envelope).is_some() {
             return self.put_packed(volume, purpose, (hash, envelope, redo), queue_space).await;
         }

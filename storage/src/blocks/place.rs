@@ -65,7 +65,7 @@ mod tests {
         for candidate in &disks {
             let share = winners.iter().filter(|w| **w == candidate.disk).count() as f64 / f64::from(BLOCKS);
             let due = candidate.weight as f64 / 8.0;
-            assert!((share - due).abs() < 0.02, "{share} where {due} is due");
+            assert!((share - due).abs() < 0.02, "share is {share}, expected {due}");
         }
     }
 
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_names_every_disk_with_weight_once() {
+    fn order_lists_each_disk_with_nonzero_weight_once() {
         let order = order(&Hash::of(b"x"), &candidates(&[1, 0, 7, 7]));
         assert_eq!(order.len(), 3);
         assert!(!order.contains(&DiskId(1001)));

@@ -37,7 +37,7 @@ pub(super) struct PlainWriter {
 }
 
 impl PlainWriter {
-    /// Writes a block; when it returns the block is durable (unless `fsync` is off). Blocks.
+    /// Writes a block; when it returns the block is durable (unless `fsync` is off). Blocks its thread.
     pub(super) fn write(
         &self,
         disk: &dyn Disk,

@@ -104,7 +104,7 @@ pub struct Scan {
     after: Option<String>,
     /// The redo records found so far, if the caller wants them.
     redo_records: Option<VecDeque<StoredRedo>>,
-    /// The last error of a disk.
+    /// The most recent disk I/O error.
     failed: Option<io::Error>,
 }
 

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// A disk as placement sees it.
+/// The state of a disk that matters for block placement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskUse {
     pub disk: DiskId,
@@ -191,7 +191,7 @@ impl BlockStore {
         self.blocking(move || volume.remove_plain(&hash)).await
     }
 
-    /// The records of one segment from `offset` on, checked, as far as it is known to be complete.
+    /// Scans and verifies the records of one segment, from `offset` to the end of its completed writes.
     pub fn scan_segment(&self, disk: DiskId, segment: u32, offset: u64) -> Result<Scan, BlockError> {
         let volume = self.volume_of(disk)?;
         let end = volume.usage.lock().file_bytes_of(segment).unwrap_or_default();

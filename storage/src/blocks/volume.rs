@@ -26,7 +26,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// Preallocation requires free space for this many segments.
 const PREALLOCATION_MIN_FREE_SEGMENTS: u64 = 16;
-/// A disk that has taken fewer batches of blocks since the start gets only this many bytes preallocated.
+/// (batches, bytes): until a disk has written this many batches since startup, preallocation is limited to this many bytes.
 const WARM_UP_LIMITS: (u64, u64) = (64, 96 << 20);
 
 /// The reply channel of a packed put, and its share of the write queue.
@@ -223,7 +223,7 @@ impl Volume {
         record_event(&self.name, &mut self.monitor.lock(), event);
     }
 
-    /// Space left for blocks: what the file system has above the reserve, and the capacity allows.
+    /// Space left for blocks: the file system's free space above the reserve, limited by the configured capacity.
     fn available(&self, space: Space) -> u64 {
         let allowed = self.capacity.map(|capacity| capacity.saturating_sub(self.usage.lock().file_bytes()));
         let free = space.available.saturating_sub(self.config.disk_reserve);
@@ -337,7 +337,7 @@ impl Volume {
         self.ensure_writable(Purpose::Upkeep)
     }
 
-    /// The block's envelope, checked.
+    /// Reads and verifies a block's envelope.
     pub(super) fn read(&self, hash: &Hash, location: &Location) -> Result<Bytes, BlockError> {
         let read = match location.place {
             DiskAddress::Plain => self.read_plain(hash),
@@ -488,7 +488,7 @@ impl Volume {
         self.packer.lock().close_segment(segment);
     }
 
-    /// Removes a closed segment of which nothing is needed any more.
+    /// Removes a closed segment that has no live data.
     pub(super) fn remove_segment(&self, segment: u32) -> Result<(), BlockError> {
         self.ensure_deletable()?;
         self.segments.lock().pop(&segment);
@@ -537,7 +537,7 @@ fn record_event(name: &str, monitor: &mut Monitor, event: Event<'_>) {
 /// A data directory as found when the store is opened.
 pub(super) enum DiskProbe {
     Marked(DiskId),
-    /// It cannot be used; the reason.
+    /// The directory is unusable for the given reason.
     Failed(String),
 }
 

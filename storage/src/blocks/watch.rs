@@ -85,12 +85,12 @@ impl BlockStore {
         !disks.absent.is_empty() || disks.volumes.values().any(|volume| volume.is_gone())
     }
 
-    /// Whether the disk is configured and was not there when this node started.
+    /// Whether the disk is configured but was missing at startup.
     pub fn is_absent(&self, disk: DiskId) -> bool {
         self.0.disks.read().absent.iter().any(|absent| absent.id == Some(disk))
     }
 
-    /// The disks that were not there at the start and are now, for [`BlockStore::revive`]. Blocks its thread.
+    /// The disks that were missing at startup and have reappeared, for [`BlockStore::revive`]. Blocks its thread.
     pub fn returned(&self) -> Vec<ReturnedDisk> {
         let absent = self.0.disks.read().absent.clone();
         absent.iter().filter_map(|absent| self.0.mounted(absent)).map(ReturnedDisk).collect()

@@ -37,7 +37,7 @@ pub struct Job {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FeedOfWrite {
     pub partition_key: Vec<u8>,
-    /// The sender is of a release that records no events.
+    /// The sender runs an older release that does not record events.
     pub is_sender_old: bool,
 }
 
@@ -145,13 +145,13 @@ impl Job {
         Self { request_ms: ms, ..self }
     }
 
-    /// Makes the job report the marks of a change feed in [`Outcome::feed`]. It fails if that feed is open and the sender is too old.
+    /// Makes the job report the watermarks of a change feed in [`Outcome::feed`]. It fails if that feed is open and the sender is too old.
     #[must_use]
     pub fn with_feed(self, feed: Option<FeedOfWrite>) -> Self {
         Self { feed, ..self }
     }
 
-    /// Deletes the events at these stored keys, if their feed's marks allow it.
+    /// Deletes the events at these stored keys, if their feed's watermarks allow it.
     pub fn drop_events(keys: Vec<Bytes>) -> Self {
         Self::step(Step::DropEvents(keys))
     }
@@ -296,7 +296,7 @@ pub struct Outcome {
     pub refused: Vec<Hash>,
     /// [`Job::release`]: the index entry that was removed.
     pub released: Option<Bytes>,
-    /// [`Job::collect`], [`Job::relocate`], [`Job::trim`], [`Job::done`], [`Job::redate`]: what was done, in order.
+    /// [`Job::collect`], [`Job::relocate`], [`Job::trim`], [`Job::done`], [`Job::redate`]: whether each item succeeded, in order.
     pub done: Vec<bool>,
     /// [`Job::insert_k2v`]: the result of each write.
     pub inserted: Vec<Inserted>,
@@ -305,7 +305,7 @@ pub struct Outcome {
     /// [`Job::prepare`], [`Job::accept`].
     pub prepared: Option<PrepareRowReply>,
     pub accepted: Option<AcceptReply>,
-    /// [`Job::with_feed`]: the marks under which the job ran.
+    /// [`Job::with_feed`]: the feed's watermarks when the job ran.
     pub feed: Marks,
 }
 

@@ -26,7 +26,7 @@ pub struct Config {
     pub batch_jobs: usize,
     /// A batch takes no further jobs once it has reached this size.
     pub batch_bytes: usize,
-    /// The number of rows from which a fingerprint leaf is indexed (`tables::leaf_index`). With 1, small tables use the index too.
+    /// The row count at which a fingerprint leaf is indexed (`tables::leaf_index`). With 1, small tables use the index too.
     pub leaf_index_rows: u64,
 }
 

@@ -57,7 +57,7 @@ impl Watcher {
 impl Drop for Watcher {
     fn drop(&mut self) {
         let mut watched = self.watchers.0.lock();
-        // The receiver is dropped under the lock, so that exactly one of the last two watchers finds itself alone.
+        // Drop the receiver under the lock, so that if the last two watchers are dropped concurrently, exactly one sees no receivers left.
         drop(std::mem::replace(&mut self.changes, watch::Sender::new(()).subscribe()));
         if watched.get(&self.key).is_some_and(|sender| sender.receiver_count() == 0) {
             watched.remove(&self.key);
@@ -71,7 +71,7 @@ mod tests {
     use crate::tables::Tables;
 
     #[test]
-    fn only_watched_keys_are_woken_and_nothing_outlives_its_watchers() {
+    fn only_watched_keys_wake_and_dropped_watchers_are_unregistered() {
         let key = |sort_key: &[u8]| Tables::new(8).key(b"shard", sort_key).as_bytes().to_vec();
         let (objects, feed) = (Space::Table(TableId::Object), Space::Table(TableId::Feed));
         let watchers = Arc::new(Watchers::default());

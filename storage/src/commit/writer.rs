@@ -125,7 +125,8 @@ impl Writer {
         Ok(outcome)
     }
 
-    /// An old gateway is refused, because it would acknowledge a write that has no event. It could not decode marks either.
+    /// Reads the feed's watermarks. An old gateway cannot decode them, and is refused while the feed is open, because it would acknowledge a write
+    /// without an event.
     fn feed_marks(&self, overlay: &Overlay<'_>, job: &Job) -> Result<Marks, TablesError> {
         let Some(feed) = &job.feed else { return Ok(Marks::default()) };
         let marks = self.tables.feed_marks(overlay, &feed.partition_key)?;
@@ -135,7 +136,8 @@ impl Writer {
         Ok(if feed.is_sender_old { Marks::default() } else { marks })
     }
 
-    /// Returns the referenced blocks that have no index entry. Queues them to be fetched, and also fragments of blocks that are now standard.
+    /// Returns the referenced blocks that have no index entry, and queues them to be fetched. Also queues blocks that are stored as a fragment but
+    /// now have the standard storage class.
     fn missing(&self, overlay: &mut Overlay<'_>, referred: Vec<Hash>) -> Result<Vec<Hash>, TablesError> {
         let mut missing = Vec::new();
         for block in referred {

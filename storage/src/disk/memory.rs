@@ -1,6 +1,6 @@
 //! A data disk in memory, for tests and the simulator.
 //!
-//! Fault model. Injected, and to be survived:
+//! Fault model. The block store must survive these injected faults:
 //! - a **crash** ([`MemoryDisk::crash`], or after a chosen number of operations): what was synced stays;
 //!   of what was not, each 4 KiB page of each write survives or not on its own, the last surviving page
 //!   may be torn anywhere, the length may be kept while bytes in it are lost (they read as zeros), and
@@ -9,7 +9,7 @@
 //! - a **kill** of the process ([`MemoryDisk::kill`]): all stays visible, but no more durable than before;
 //! - **failed syncs**: an error, after which the pending writes can no longer be made durable, though
 //!   they still read back until the crash (as Linux does);
-//! - **bit rot**, truncation and loss of files at rest, by call;
+//! - **bit rot**, truncation and loss of files at rest, on request;
 //! - a **full** disk (writes stop part-way), a **read-only** one, **failing reads**;
 //! - a **lost** disk: unplugged ([`MemoryDisk::unplug`]: every operation fails), or its directory removed under
 //!   a running node ([`MemoryDisk::wipe`]: open files live on until they are closed, as on Unix).
@@ -52,7 +52,7 @@ impl MemoryDisk {
         Self { name: name.into(), state: Arc::new(Mutex::new(State::new(UNBOUNDED))) }
     }
 
-    /// Another disk with what is durable on this one, like the snapshot of a VM.
+    /// Copies this disk's durable state to a new disk, like a VM snapshot.
     #[must_use]
     pub fn copy(&self) -> Self {
         let copy = Self { name: self.name.clone(), state: Arc::new(Mutex::new(self.state.lock().clone())) };
@@ -113,7 +113,7 @@ impl MemoryDisk {
         self.state.lock().unplugged = true;
     }
 
-    /// The device is back as it was; what was not synced is lost, and files that were open cannot be used any more.
+    /// Reconnects the device. Unsynced changes are lost, and open handles become invalid.
     pub fn plug_in(&self) {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.unplugged) {
@@ -137,7 +137,7 @@ impl MemoryDisk {
         self.state.lock().file_system += 1;
     }
 
-    /// Bytes in all files that have a name.
+    /// The total size of all files that have a directory entry.
     pub fn used(&self) -> u64 {
         self.state.lock().used()
     }
@@ -163,7 +163,7 @@ impl MemoryDisk {
         self.state.lock().syncs
     }
 
-    /// How many files were written whole and were to stay in the page cache.
+    /// The number of files that [`Disk::create_filled`] wrote with `cached` set.
     pub fn cached_files(&self) -> u64 {
         self.state.lock().cached_files
     }
@@ -208,7 +208,7 @@ impl MemoryDisk {
         true
     }
 
-    /// Flips a bit of a file that `seed` chooses; says which file, `None` if all are empty.
+    /// Flips one bit in a file chosen by `seed`. Returns its path, or `None` if all files are empty.
     pub fn rot(&self, seed: u64) -> Option<String> {
         self.corrupt_among(seed, &|_| true)
     }
@@ -486,7 +486,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removed_directory_is_empty_and_open_files_live_on() {
+    fn wipe_empties_the_disk_but_open_handles_stay_usable() {
         let disk = MemoryDisk::new("d");
         let file = disk.create("f").unwrap();
         file.write_at(b"abc", 0).unwrap();
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unplugged_disk_does_nothing_any_more() {
+    fn unplugged_disk_fails_all_operations() {
         let disk = MemoryDisk::new("d");
         let file = disk.create("f").unwrap();
         disk.unplug();

@@ -1,4 +1,4 @@
-//! The data disk seam: one data directory, seen as a small file system.
+//! The data disk abstraction: one data directory, seen as a small file system.
 //!
 //! Synchronous and object-safe: the block store calls it from blocking threads. [`RealDisk`] is a
 //! directory of the operating system, `MemoryDisk` a simulated one that crashes, tears writes, rots,
@@ -7,10 +7,9 @@
 //! Paths are relative to the data directory, `/`-separated, without `.` or `..`; `""` is the directory
 //! itself.
 //!
-//! What callers may rely on, no more: bytes written before a successful [`DiskFile::sync`] survive a
-//! crash; a file or directory created, renamed or removed before a successful [`Disk::sync_dir`] of its
-//! directory stays so; a rename replaces its target atomically. All the rest may or may not survive, in
-//! any order, in pieces.
+//! The only guarantees: bytes written before a successful [`DiskFile::sync`] survive a crash; a creation, rename or removal is durable after a
+//! successful [`Disk::sync_dir`] of its directory; a rename replaces its target atomically. Any other change may be lost, reordered or partly
+//! applied.
 
 #[cfg(feature = "testing")]
 mod memory;
@@ -85,8 +84,8 @@ pub trait Disk: Send + Sync + 'static {
     fn wants_preallocation(&self) -> bool {
         false
     }
-    /// A number for the file system that the directory is on, or would be on if it were made anew. It tells a directory
-    /// that was deleted from one whose disk is not mounted. `None`: not known.
+    /// An ID of the file system that holds the directory, or would hold it if it were recreated. It distinguishes a deleted directory from an
+    /// unmounted disk. `None` if unknown.
     fn file_system(&self) -> io::Result<Option<u64>> {
         Ok(None)
     }

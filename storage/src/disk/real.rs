@@ -33,7 +33,7 @@ const SHORT_SYNC: usize = 1200 << 10;
 /// A data directory on a file system.
 pub struct RealDisk {
     root: PathBuf,
-    /// Whether the file system takes `O_DIRECT`, as far as is known.
+    /// Whether to use `O_DIRECT`. Cleared once the file system rejects it.
     direct: AtomicBool,
     buffers: Mutex<Vec<Vec<u8>>>,
     syncs: Arc<SyncTime>,
@@ -88,7 +88,7 @@ impl RealDisk {
         }
     }
 
-    /// The same directory with the operator's choice about preallocation.
+    /// Sets the configured preallocation mode.
     pub fn with_preallocation(self, preallocate: Preallocate) -> Self {
         Self { preallocate, ..self }
     }
@@ -255,7 +255,7 @@ impl Disk for RealDisk {
         match self.preallocate {
             Preallocate::Always => true,
             Preallocate::Never => false,
-            // Fast syncs reveal an SSD in a USB enclosure or a RAID controller's cache, which both claim to rotate.
+            // Fast syncs reveal an SSD in a USB enclosure or a RAID controller's cache, which both report themselves as rotational.
             Preallocate::Auto => self.syncs.are_slow() && *self.suits_preallocation.lock() == Some(true),
         }
     }
@@ -273,7 +273,7 @@ impl Disk for RealDisk {
     }
 }
 
-/// Creates the data directory and what is missing above it, each name made durable in its parent.
+/// Creates the data directory and any missing ancestors, and syncs the parent of each.
 fn create_root(root: &Path) -> io::Result<bool> {
     if root.is_dir() {
         return Ok(false);
@@ -379,7 +379,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_written_around_the_page_cache_read_back_at_every_length() {
+    fn direct_and_buffered_writes_round_trip_at_any_length() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::new(dir.path());
         for (i, len) in [0, 1, 4095, 4096, 4097, 1 << 20, (1 << 20) + 77].into_iter().enumerate() {
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_system_without_direct_writes_is_written_the_ordinary_way() {
+    fn buffered_writes_are_used_without_direct_io() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::new(dir.path());
         disk.direct.store(false, Ordering::Relaxed);

@@ -60,7 +60,7 @@ struct Session {
 #[derive(Default)]
 struct State {
     sessions: BTreeMap<u64, Session>,
-    /// Session and number of the watches of a partition key.
+    /// The (session, watch ID) pairs of each partition key.
     by_partition_key: BTreeMap<Vec<u8>, BTreeSet<(u64, u64)>>,
     bytes: usize,
 }
@@ -189,7 +189,7 @@ impl Hub {
         }
     }
 
-    /// What fired since the last poll.
+    /// Takes the IDs of the watches that have fired since the last poll.
     pub(crate) fn take(&self, session: u64, epoch: u64) -> Result<PollOutcome, HubError> {
         let mut state = self.0.lock();
         let session = state.session(session, epoch)?;
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_fires_once_for_what_it_has_not_seen() {
+    fn watch_fires_once_on_an_unseen_change() {
         let hub = Hub::default();
         hub.begin(7, 5, NOW).unwrap();
         hub.add(7, 5, b"p".to_vec(), item(1, "a", 3)).unwrap();
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_watched_is_bounded() {
+    fn watch_memory_and_session_count_are_bounded() {
         let hub = Hub::default();
         hub.begin(7, 5, NOW).unwrap();
         let long = "x".repeat(MAX_BYTES / 2);

@@ -52,7 +52,7 @@ pub struct K2v {
     env: Env,
     dots: Mutex<Dots>,
     log: Mutex<Option<Log>>,
-    /// All changes up to it are committed.
+    /// The log position up to which all changes are committed.
     committed: AtomicU64,
     pub hub: Hub,
 }
@@ -65,7 +65,7 @@ impl K2v {
 
     /// Issues a dot whose time exceeds both `above(writer)` and that of every earlier dot.
     pub(crate) fn next_dot(&self, above: &dyn Fn(WriterId) -> u64) -> Option<(WriterId, u64)> {
-        // A clock that is years wrong only makes large times.
+        // A clock that is years ahead is harmless: it only produces large times.
         let wall = self.env.wall_millis().min(MAX_TIME / 2);
         let mut dots = self.dots.lock();
         if above(dots.writer) > dots.last {
@@ -146,7 +146,7 @@ impl K2v {
         Ok(Numbered { changed, up_to })
     }
 
-    /// Tells that the batch with these changes is committed.
+    /// Advances the committed position and fires watches. Call it once the batch with these changes is committed.
     pub(crate) fn committed(&self, numbered: &Numbered) {
         if numbered.changed.is_empty() {
             return;
@@ -156,7 +156,7 @@ impl K2v {
     }
 }
 
-/// The changes of one batch, in the log.
+/// The changes of one batch, and the last log position assigned to them.
 #[derive(Debug, Default)]
 pub(crate) struct Numbered {
     changed: Vec<Changed>,
@@ -169,12 +169,12 @@ mod tests {
     use crate::meta::memory::MemoryDisk;
 
     #[test]
-    fn the_log_record_keeps_its_form() {
+    fn log_record_encoding_is_stable() {
         crate::forms::check::<Record>();
     }
 
     #[test]
-    fn dots_ascend_and_a_made_up_token_gets_another_writer() {
+    fn dots_increase_and_a_forged_token_rotates_the_writer_id() {
         let k2v = K2v::new(Env::real_with_clock_offset(-3_000_000_000_000));
         let nothing = |_: WriterId| 0;
         let (w, first) = k2v.next_dot(&nothing).unwrap();
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_ascend_over_restarts_and_a_lost_record_is_another_log() {
+    fn positions_increase_across_restarts_and_a_lost_record_starts_a_new_log() {
         let engine = MemoryDisk::new().open().unwrap();
         // With a clock before 1970, positions cannot rely on the time.
         let env = || Env::real_with_clock_offset(-3_000_000_000_000);

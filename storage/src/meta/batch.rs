@@ -40,7 +40,7 @@ impl Batch {
         batch
     }
 
-    /// Writes `value` at `key`, whatever the batch held there.
+    /// Writes `value` at `key`, replacing any earlier operation on that key.
     pub fn put(&mut self, space: Space, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.set(space, key.into(), Some(value.into()));
     }

@@ -13,10 +13,10 @@ pub(super) type Reopen = Box<dyn Fn() -> Box<dyn Engine>>;
 
 /// Runs the suite; `fresh` makes an empty directory each time.
 pub(super) fn run(fresh: impl Fn() -> Reopen) {
-    batches_span_keyspaces_and_outlive_reopening(&fresh());
-    snapshots_stand_still(&*fresh()());
+    batches_span_keyspaces_and_survive_reopening(&fresh());
+    snapshots_ignore_later_writes(&*fresh()());
     scans_stop_and_seek(&*fresh()());
-    long_values_come_back(&fresh());
+    large_values_survive_reopening(&fresh());
     random_batches_and_scans_equal_a_plain_map(&*fresh()());
     no_snapshot_shows_half_a_batch(&*fresh()());
 }
@@ -29,7 +29,7 @@ fn keys(view: &dyn View, range: &KeyRange) -> Vec<Vec<u8>> {
     out
 }
 
-fn batches_span_keyspaces_and_outlive_reopening(open: &Reopen) {
+fn batches_span_keyspaces_and_survive_reopening(open: &Reopen) {
     let engine = open();
     let mut batch = Batch::new();
     batch.put(OBJECT, "k", "1");
@@ -54,7 +54,7 @@ fn batches_span_keyspaces_and_outlive_reopening(open: &Reopen) {
     check(&*open());
 }
 
-fn snapshots_stand_still(engine: &dyn Engine) {
+fn snapshots_ignore_later_writes(engine: &dyn Engine) {
     engine.commit(Batch::of_put(OBJECT, "a", "old"), false).unwrap();
     let before = engine.snapshot();
     let mut batch = Batch::new();
@@ -134,7 +134,7 @@ fn scans_stop_and_seek(engine: &dyn Engine) {
     assert!(none.is_empty());
 }
 
-fn long_values_come_back(open: &Reopen) {
+fn large_values_survive_reopening(open: &Reopen) {
     let engine = open();
     for i in 0..20u8 {
         engine.commit(Batch::of_put(Space::Detail, vec![i % 10], vec![i; 300_000]), i == 19).unwrap();

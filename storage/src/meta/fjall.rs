@@ -47,7 +47,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Details below this stay in the tree, in bytes: a blob costs a second read.
+/// Details smaller than this many bytes stay in the tree, because a blob costs a second read.
 const BLOB_MIN: u32 = 2048;
 /// How many entries a scan steps over to reach a near key before it starts a new search.
 const STEPS_BEFORE_SEEK: usize = 4;
@@ -94,7 +94,7 @@ impl Config {
         self
     }
 
-    /// The busy keyspaces share seven eighths, the others the rest. A flush takes a dozen syncs however small the memtable is: 200 ms on a hard disk,
+    /// Busy keyspaces share 7/8 of the budget, the others 1/8. A flush takes a dozen syncs however small the memtable is: 200 ms on a hard disk,
     /// for half of which the keyspace is locked.
     fn memtable_of(&self, space: Space) -> u64 {
         let busy = Space::ALL.iter().filter(|s| s.is_busy()).count() as u64;
@@ -121,7 +121,7 @@ pub struct FjallEngine {
     damage: Option<String>,
     /// The configured journal limit. Above twice this size, `tidy` forces flushes to release journals.
     journal_bytes: u64,
-    /// Exists when a write failed: the next start must not trust what it reads.
+    /// A file that is created when a write fails, so that the next start marks the metadata as untrusted.
     failure_flag: PathBuf,
     poisoned: AtomicBool,
     /// Whether there are batches that were not synced.
@@ -223,7 +223,7 @@ impl FjallEngine {
         engine_error(doing, error)
     }
 
-    /// An unreadable file shows as 0, and in the logs.
+    /// The size of the journals on disk. An unreadable file is reported as 0 and logged.
     fn journal_bytes(&self) -> u64 {
         self.db.journal_disk_space().unwrap_or(0)
     }
@@ -292,7 +292,7 @@ impl Engine for FjallEngine {
     }
 
     fn snapshot(&self) -> Arc<dyn View> {
-        // The lock is held while a new one is opened: no batch may begin in between.
+        // Hold the lock while opening a snapshot, so that no batch can begin meanwhile.
         let before = self.before.read();
         let snapshot = before.as_ref().map_or_else(|| self.db.snapshot(), Snapshot::clone);
         Arc::new(FjallView { snapshot, spaces: self.spaces.clone() })
@@ -469,7 +469,7 @@ mod tests {
 
     /// Simulates a directory from a release that predates conditional writes.
     #[test]
-    fn a_directory_without_a_later_keyspace_opens_and_gets_it() {
+    fn missing_newer_keyspace_is_created_on_open() {
         let dir = tempfile::tempdir().unwrap();
         let engine = FjallEngine::open(&small(dir.path()), &OURS).unwrap();
         engine.commit(Batch::of_put(Space::Queue, "key", "value"), true).unwrap();
@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_may_lack_something_says_so_once() {
+    fn possibly_incomplete_directory_is_marked_untrusted_once() {
         let dir = tempfile::tempdir().unwrap();
         let config = small(&dir.path().join("db"));
         let open = || FjallEngine::open(&config, &OURS).unwrap();
@@ -526,7 +526,7 @@ mod tests {
 
     /// Replicas receive the same rows. While one flushes, the others must stay responsive.
     #[test]
-    fn replicas_do_not_write_their_buffers_out_at_the_same_time() {
+    fn replicas_do_not_flush_memtables_at_the_same_time() {
         let open = |node: NodeId| {
             let dir = tempfile::tempdir().unwrap();
             let config = Config { memtable_bytes: 4 << 20, ..small(dir.path()) }.for_node(&node);

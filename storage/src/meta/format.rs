@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_record_keeps_its_form() {
+    fn format_record_encoding_is_stable() {
         crate::forms::check::<Record>();
     }
 

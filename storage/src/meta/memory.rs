@@ -9,13 +9,13 @@
 //! - *Failed sync* ([`Fault::Sync`]): the batch counts as written but not synced, so a crash may keep it or
 //!   lose it; the engine is poisoned. The caller must treat it as unknown, which is the case to test.
 //! - *Failed read* ([`Fault::Read`]): one read fails.
-//! - *Torn snapshots* ([`MemoryDisk::tear_snapshots`]): every other one shows what was written since
-//!   then without its details.
+//! - *Torn snapshots* ([`MemoryDisk::tear_snapshots`]): every second snapshot shows the rows written since
+//!   that call, but not their details.
 //! - *Full disk* ([`MemoryDisk::set_full`]): as failed writes, until space is freed and the engine is opened again.
 //! - *Lost* ([`MemoryDisk::wipe`]): nothing is left.
 //! - Out of scope: torn batches and bit rot (fjall's journal and tables carry checksums).
 //!
-//! Time costs nothing here. Reads are consistent without holding up writers: a snapshot shares the maps and
+//! Latency is not modelled. Reads are consistent without holding up writers: a snapshot shares the maps and
 //! a writer copies only the pieces it changes (`map`).
 
 mod map;
@@ -38,7 +38,7 @@ pub enum Fault {
     Read,
 }
 
-/// The disk below the engine: what outlives a process.
+/// The simulated disk under the engine. Its state survives a process restart.
 #[derive(Clone, Default)]
 pub struct MemoryDisk(Arc<Mutex<State>>);
 
@@ -70,7 +70,7 @@ impl MemoryDisk {
         Self::default()
     }
 
-    /// Another disk with what is durable on this one, like the snapshot of a stopped VM.
+    /// Copies this disk's durable state to a new disk, like a snapshot of a stopped VM.
     #[must_use]
     pub fn copy(&self) -> Self {
         let stable = self.0.lock().stable.clone();
@@ -123,7 +123,7 @@ impl MemoryDisk {
         self.0.lock().full
     }
 
-    /// Loses everything, as a metadata directory that was removed while its node was down. Handles are dead.
+    /// Erases everything, as if the metadata directory were removed while its node was down. Open handles become invalid.
     pub fn wipe(&self) {
         let mut state = self.0.lock();
         (state.live, state.stable) = (Maps::default(), Maps::default());
@@ -177,7 +177,7 @@ fn apply(maps: &mut Maps, batch: Batch) {
     }
 }
 
-/// The engine on a [`MemoryDisk`]. Dropping it is a kill: all that was committed stays.
+/// The engine on a [`MemoryDisk`]. Dropping it simulates killing the process: all committed batches are kept.
 pub struct MemoryEngine {
     disk: MemoryDisk,
     generation: u64,
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_takes_nothing_until_there_is_room_and_it_is_opened_again() {
+    fn full_disk_rejects_writes_until_space_is_freed_and_the_engine_is_reopened() {
         let disk = MemoryDisk::new();
         let engine = disk.open().unwrap();
         engine.commit(put("a"), true).unwrap();

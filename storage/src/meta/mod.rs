@@ -1,6 +1,6 @@
-//! The metadata engine behind a seam: named, ordered keyspaces with atomic batches across them.
+//! The metadata engine interface: named, ordered keyspaces with atomic batches across them.
 //!
-//! Synchronous and object-safe (`Arc<dyn Engine>`). Two versions pass the same suite
+//! Synchronous and object-safe (`Arc<dyn Engine>`). Two implementations pass the same suite
 //! (`conformance.rs`): [`fjall`] on real disks, `memory` for tests and the simulator, which models
 //! crashes.
 //!
@@ -40,13 +40,13 @@ pub const JOURNAL_PADDING: u64 = 64 << 20;
 /// The callback for each entry of a scan. Its result says how to continue.
 pub type Visitor<'a> = dyn FnMut(&Bytes, &Bytes) -> Step + 'a;
 
-/// Something that can be read: the engine as it is now, or a frozen state of it.
+/// Read access to the engine's current state or to a snapshot.
 pub trait View: Send + Sync {
     /// The value at `key`.
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, MetaError>;
 
     /// Visits the entries of `range` in key order, or in reverse, until the visitor stops it or the
-    /// range ends. All entries are of one state, also across [`Step::Seek`].
+    /// range ends. All entries come from one consistent state, even across [`Step::Seek`].
     fn scan(
         &self,
         space: Space,
@@ -108,8 +108,7 @@ pub trait Engine: View + 'static {
     /// Syncs every batch committed so far.
     fn sync(&self) -> Result<(), MetaError>;
 
-    /// A frozen view of the present state. Keep it for one request, not longer: what it sees cannot be
-    /// reclaimed.
+    /// A snapshot of the current state. Hold it for at most one request, because the entries that it sees cannot be reclaimed.
     fn snapshot(&self) -> Arc<dyn View>;
 
     /// Reclaims the space of overwritten and deleted entries in a keyspace. Slow, but reads and writes continue meanwhile. A no-op for engines that
@@ -162,7 +161,7 @@ pub struct SpaceStats {
     pub bytes: u64,
     /// Deletion markers.
     pub removals: u64,
-    /// Of `bytes`: long values that are known to be overwritten or removed.
+    /// The part of `bytes` taken by large values that are known to be overwritten or deleted.
     pub dead_bytes: u64,
     /// The bytes that may have become dead since the last compaction. Only a compaction can confirm it.
     pub unexamined_bytes: u64,

@@ -22,10 +22,9 @@ pub enum Space {
     Queue,
     /// The promises made to proposers of conditional writes, for as long as they may be needed.
     Promise,
-    /// What this node keeps about K2V items besides their rows: in which order they changed, and which partition keys there
-    /// are (`tables::k2v`).
+    /// The K2V change log and the index of K2V partition keys (`tables::k2v`).
     K2v,
-    /// What concerns this node alone: format record, layout, settings.
+    /// Node-local state: format record, layout, settings.
     Node,
 }
 
@@ -101,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_space_has_its_own_place_and_name() {
+    fn every_keyspace_has_a_unique_index_and_name() {
         let mut names: Vec<_> = Space::ALL.iter().map(|s| s.name()).collect();
         assert!(Space::ALL.iter().enumerate().all(|(i, s)| s.index() == i));
         names.sort_unstable();

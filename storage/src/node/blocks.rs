@@ -23,7 +23,7 @@ pub struct Blocks {
     pub(crate) arrivals: Arrivals,
     /// Bytes that are being written to a witness's spool.
     pub(super) spooling: AtomicU64,
-    /// Blocks whose whole copy was given up as corrupt before it was trimmed. Other nodes may count on that copy, so it is restored whole.
+    /// Blocks whose whole copy was discarded as corrupt before it was trimmed. Other nodes may count on that copy, so it is restored whole.
     pub(crate) lost_whole: Mutex<BTreeSet<Hash>>,
 }
 
@@ -37,13 +37,13 @@ impl Default for BlockLocks {
 }
 
 impl BlockLocks {
-    /// The lock of a block's group.
+    /// The lock of a block's stripe.
     pub fn of(&self, block: &Hash) -> &RwLock<()> {
         let tail = u16::from_le_bytes([block.0[30], block.0[31]]);
         &self.0[usize::from(tail) % self.0.len()]
     }
 
-    /// All of them, one after the other.
+    /// The locks of all stripes, in order.
     pub fn all(&self) -> impl Iterator<Item = &RwLock<()>> {
         self.0.iter()
     }
@@ -75,7 +75,7 @@ impl Blocks {
         self.rows.read_inline(read).await
     }
 
-    /// What this node can read of a block with this index entry.
+    /// The locally readable share of a block with this index entry.
     pub fn held(&self, location: Option<Location>) -> Share {
         location
             .filter(|location| self.store.is_readable(location))

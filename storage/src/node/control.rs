@@ -1,4 +1,4 @@
-//! What a node knows of its cluster: the layout in force, the other members, and which partitions it serves.
+//! A node's cluster state: the active layout, the other members, and the partitions that it serves.
 //!
 //! Every data request is checked here before anything is read or written (`common/docs/design.md`, "Layout"): an epoch older
 //! than this node's is refused with the layout attached, so that a stale gateway corrects itself; a newer one is refused as

@@ -47,7 +47,7 @@ mod tests {
     use std::cell::Cell;
 
     #[test]
-    fn long_reads_fill_a_tenth_of_the_time() {
+    fn long_reads_are_limited_to_a_tenth_of_the_time() {
         let (reads, time) = (InlineReads::default(), Cell::new(Duration::ZERO));
         let run = |takes: Duration| reads.run(|| time.get(), || time.set(time.get() + takes)).is_ok();
         assert!((0..10_000).all(|_| run(SHORT_READ)));

@@ -47,7 +47,7 @@ const IN_USE: Duration = Duration::from_secs(2);
 /// How long after the start background work waits for staged rows to be decided.
 const RECOVERY_GRACE: Duration = Duration::from_secs(10);
 
-/// A moment, in milliseconds by the node's monotonic clock.
+/// The time of the last use, in milliseconds on the node's monotonic clock.
 #[derive(Default)]
 pub struct LastUse(AtomicU64);
 

@@ -125,7 +125,7 @@ impl Rows {
         }
     }
 
-    /// Which of these pieces of work, by their keys, are queued here.
+    /// Returns, for each key, whether it is in this node's work queue.
     pub(crate) async fn are_queued(self: &Arc<Self>, keys: Vec<ByteBuf>) -> Result<Vec<bool>, RpcError> {
         self.blocking(move |rows| {
             let view = rows.engine.snapshot();

@@ -1,4 +1,4 @@
-//! Compares what this node holds of a block with what the layout and the block's references ask of it, and bounds a witness's spool
+//! Compares this node's stored share of a block with the share that the layout and its references require, and bounds a witness's spool
 //! (`common/docs/shares.md`).
 
 use super::Node;
@@ -14,7 +14,7 @@ use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::block::Spool;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What a node has of a referenced block, and what it should have.
+/// A node's actual and target share of a referenced block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holding {
     /// The index entry, even if its disk cannot be read.
@@ -31,7 +31,7 @@ impl Holding {
         !self.held.covers(self.wanted)
     }
 
-    /// Whether the node has its target share and more.
+    /// Whether the node stores more than its target share.
     pub fn is_excess(&self) -> bool {
         self.held != self.target && self.held.covers(self.target)
     }
@@ -47,7 +47,7 @@ impl Drop for SpoolClaim<'_> {
 }
 
 impl Node {
-    /// The holding of a block that has a live reference in a partition of this node. Blocks its thread.
+    /// Computes the actual and target share of a block with a live reference in one of this node's partitions. Blocks its thread.
     pub fn holding(
         &self,
         layout: &ActiveLayout,
@@ -61,7 +61,7 @@ impl Node {
             let references = Tables::new(layout.current.bits).references(&Overlay::new(view), block);
             references.map(|references| references.class == StorageClass::Coded)
         };
-        // A damaged reference may be a standard one.
+        // Assume the standard storage class if a reference is corrupt.
         let target = if standard != coded && is_coded().unwrap_or(false) { coded } else { standard };
         let location = indexed_location(view, block)?;
         let had = match location {

@@ -16,7 +16,7 @@ pub(crate) struct StagedRow {
     pub(crate) entry: Bytes,
     pub(crate) partition: Partition,
     pub(crate) row: ObjectRow,
-    /// Only in records that release 0.3 wrote.
+    /// Whether the write includes feed events. True only for records written by release 0.3.
     pub(crate) has_events: bool,
 }
 
@@ -45,7 +45,7 @@ impl StagedRows {
         self.rows.write().entry(row.partition).or_default().insert(row.entry.clone(), Arc::new(row));
     }
 
-    /// The deletion of the row's entry must be durable.
+    /// Removes a decided row. The deletion of its entry must already be durable.
     pub(crate) fn remove(&self, row: &StagedRow) {
         let mut rows = self.rows.write();
         let Some(of_partition) = rows.get_mut(&row.partition) else { return };

@@ -71,7 +71,7 @@ impl Service {
                 what: "the block took too long to bring rows with it".into(),
             });
         }
-        // After the body, because key rotation relies on a commit within one deadline of this check.
+        // Check after receiving the body, because key rotation relies on the commit following within one call deadline.
         let feed = self.check_write(peer, &write.rows, &write.events)?;
         self.check_overwrite(write.mode, &write.rows).await?;
         let put = PutBlock { write: None, ..put };
@@ -85,9 +85,9 @@ impl Service {
         let (envelope, arrival) = self.receive_block(peer, &mut put, body).await?;
         let until = self.node.env.now() + left;
         let pool = self.node.control.cluster.pool();
-        let keeps_up = others.iter().all(|node| pool.upload_backlog(*node, 0) < MAX_RELAY_BACKLOG);
+        let is_backlog_short = others.iter().all(|node| pool.upload_backlog(*node, 0) < MAX_RELAY_BACKLOG);
         let permit =
-            self.relay_budget.clone().try_acquire_many_owned(envelope.len() as u32).ok().filter(|_| keeps_up);
+            self.relay_budget.clone().try_acquire_many_owned(envelope.len() as u32).ok().filter(|_| is_backlog_short);
         let passes = permit.is_some();
         if let Some(permit) = permit {
             // Only gateways may send a client's rows.
@@ -118,9 +118,9 @@ impl Service {
         {
             put.write = None;
         }
-        // Only a block may be slow. Rows keep their deadline, which key rotation counts from their last check.
-        let is_prompt = self.node.env.now().saturating_sub(began) <= CALL_DEADLINE;
-        put.write.take_if(|write| !is_prompt || self.check_write(peer, &write.rows, &write.events).is_err());
+        // Only the block may exceed the call deadline. Rows must meet it, because key rotation counts it from their last check.
+        let is_within_deadline = self.node.env.now().saturating_sub(began) <= CALL_DEADLINE;
+        put.write.take_if(|write| !is_within_deadline || self.check_write(peer, &write.rows, &write.events).is_err());
         Ok((envelope, arrival))
     }
 
@@ -146,7 +146,7 @@ impl Service {
         let mut guard = self.node.blocks.checkpoints.begin();
         let (_lock, before) = self.lock_for_put(block).await?;
         let replaces_fragment = before.is_some_and(|before| before.fragment.is_some());
-        // A replay keeps the index entry that it finds, so the replacement of a fragment is synced in the engine.
+        // Replay never overwrites an index entry, so replacing a fragment needs an engine sync instead of a redo record.
         let writes_redo = self.node.blocks.store.syncs()
             && !replaces_fragment
             && (object.is_some() || self.node.blocks.store.packs(envelope.len()));
@@ -183,7 +183,7 @@ impl Service {
             }
         };
         let mut done = self.node.rows.submit_at(epoch, job.with_feed(feed)).await?;
-        // The spool's usage includes the block only from its commit on.
+        // Release the claim only now, because the spool's usage does not include the block before its commit.
         drop(spooled);
         refuse_deleted(&done.refused)?;
         if done.is_written() {
@@ -202,7 +202,7 @@ impl Service {
         Ok(WriteRowsReply { outcomes: done.rows, feed: done.feed })
     }
 
-    /// The index entry of a new whole copy, and its trim if this node may keep less.
+    /// The index entry of a new whole copy, plus a queued trim if this node's share may be smaller.
     fn entries_of_copy(&self, block: Hash, location: &Location) -> Batch {
         let layout = self.node.control.cluster.layout();
         let partition = layout.partition_of(&place_of_block(&block));
@@ -316,7 +316,7 @@ impl Service {
         Ok(read?)
     }
 
-    /// What this node has of some blocks on a disk that can be read.
+    /// Reports this node's readable share of each block.
     pub(super) async fn have_blocks(&self, Request { message, .. }: Request<HaveBlocks>) -> Answer {
         check_at_most(message.blocks.len(), MAX_QUERY_BLOCKS, "blocks")?;
         let shares = self.node.blocking(move |node| {
@@ -333,7 +333,7 @@ impl Service {
             .blocking(|node| Ok(backlog::incomplete_partitions(node, &*node.rows.engine.snapshot())?));
         let mut incomplete = found.await?;
         incomplete.extend(self.node.control.not_serving());
-        // Until then, the queue may not name every block that is missing.
+        // Until the required verification has run, the queue may not list every missing block.
         if self.background.verification.is_required() {
             incomplete.extend(self.node.control.cluster.layout().current.partitions_of(self.node.id));
         }

@@ -6,7 +6,7 @@ use hayloft_proto::message::bridge::{AwaitCallers, OpenBridge};
 impl Service {
     pub(super) async fn await_callers(&self, request: Request<AwaitCallers>) -> Answer {
         let pool = self.node.control.cluster.pool();
-        // If the peer seems to be down, it can be called back from now on.
+        // This poll makes the peer reachable by callback, so reconnect at once if it is considered down.
         pool.probe(request.peer);
         reply(&pool.bridge().await_callers(request.peer).await)
     }

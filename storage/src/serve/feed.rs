@@ -18,8 +18,8 @@ impl Service {
         self.node.control.check_placement(&place_of(&shard.partition_key()))
     }
 
-    /// The job passes through the commit queue even if it raises nothing, so every event that was stored below the fence is durable and in
-    /// the snapshot. It then writes nothing to disk.
+    /// The read submits a commit job as a barrier, even if it advances no watermark (the job then writes nothing to disk). This ensures that every
+    /// event stored below the fence is durable and in the snapshot.
     pub(super) async fn read_events(&self, request: Request<ReadEvents>) -> Answer {
         let Request { epoch, message: read, .. } = request;
         self.check_shard(read.shard)?;
@@ -40,11 +40,11 @@ impl Service {
         reply(&page)
     }
 
-    pub(super) async fn count_events(&self, Request { message: ask, .. }: Request<CountEvents>) -> Answer {
-        self.check_shard(ask.shard)?;
-        self.check_events_decided(ask.shard)?;
+    pub(super) async fn count_events(&self, Request { message: query, .. }: Request<CountEvents>) -> Answer {
+        self.check_shard(query.shard)?;
+        self.check_events_decided(query.shard)?;
         let tables = self.node.rows.plane()?.tables;
-        let count = move |rows: &Rows| Ok(tables.count_events(&*rows.engine.snapshot(), &ask)?);
+        let count = move |rows: &Rows| Ok(tables.count_events(&*rows.engine.snapshot(), &query)?);
         reply(&self.node.rows.blocking(count).await?)
     }
 

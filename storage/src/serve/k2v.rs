@@ -48,8 +48,8 @@ fn hub_error(error: HubError) -> RpcError {
 }
 
 impl Service {
-    /// Writes items for gateways of release 0.1, which leave the making of dots to a node. Their rows are durable here before
-    /// they are sent on, and on write quorums before the answer.
+    /// Writes items for gateways of release 0.1, which rely on a node to assign dots. The rows are durable locally before they are replicated, and on
+    /// write quorums before the reply.
     pub(super) async fn insert_k2v(&self, request: Request<InsertK2v>) -> Answer {
         let inserted = tokio::time::timeout(CALL_DEADLINE, self.insert_and_replicate(request)).await;
         inserted.unwrap_or(Err(RpcError::Timeout))

@@ -69,7 +69,7 @@ struct Request<M> {
     peer: NodeId,
     message: M,
     body: Body,
-    /// Time left for the answer.
+    /// The time remaining until the call's deadline.
     left: Duration,
 }
 

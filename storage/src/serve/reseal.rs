@@ -1,4 +1,4 @@
-//! The handler of the scan for old rows and plain blocks (`tables::scan`).
+//! Handles the scan for rows of old key generations and for unencrypted blocks (`tables::scan`).
 //!
 //! A gateway retires keys when no node reports a row, so a reply must cover every write that this node has admitted, and must say which
 //! partitions it leaves out.

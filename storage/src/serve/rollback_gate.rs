@@ -2,7 +2,7 @@
 //! (`common/docs/data-safety.md`, "Rolled-back nodes").
 //!
 //! A single answer with a row whose tombstone was collected is enough to restore it everywhere, by read repair. A node cannot tell
-//! that it was rolled back, but every rollback breaks its connections, also that of a running VM.
+//! that it was rolled back, but every rollback breaks its connections, even the rollback of a running VM.
 
 use crate::node::Node;
 use crate::workers::gc::rollback;
@@ -28,7 +28,7 @@ const READS: [u16; 7] = [
 ];
 
 pub(super) struct RollbackGate {
-    /// The gateways for which a comparison is running.
+    /// The gateways whose reads are waiting for a rollback check.
     waiting: watch::Sender<Vec<NodeId>>,
     has_compared: AtomicBool,
 }

@@ -20,12 +20,12 @@ impl Service {
         if peer == self.node.id {
             return Ok(());
         }
-        // A peer without a role has proved the secret, which gives it every right.
+        // A peer without a role has authenticated with the cluster secret, which grants full access.
         let role = cluster.pool().trust().role_of(peer).map_err(RpcError::Refused)?;
         match (role, senders) {
             (None | Some(MemberRole::Gateway), _) | (_, Senders::Members) => Ok(()),
             (Some(MemberRole::Storage), Senders::Layout) if cluster.layout().has_role(peer) => Ok(()),
-            // Transient, because either side may only be behind with the layout.
+            // Transient, because either side may just have an outdated layout.
             (Some(MemberRole::Storage), Senders::Layout) => Err(RpcError::remote(
                 RemoteCode::NotReady,
                 format!("a node without a role in the layout may not send {what}"),

@@ -13,7 +13,7 @@ use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::block::{MAX_SHOW_SHARES, ShowShares, ShowSharesReply};
 
 /// Blocks of one request that are read at once.
-const PARALLEL: usize = 2;
+const CONCURRENT_READS: usize = 2;
 
 impl Service {
     /// References are read before bytes: a block that is seen under a live reference cannot be released in between.
@@ -34,7 +34,7 @@ impl Service {
         });
         let confirm =
             |(block, is_equal): (Hash, bool)| async move { is_equal && self.has_intact_share(block).await };
-        let confirmed = stream::iter(compared.await?).map(confirm).buffered(PARALLEL).collect().await;
+        let confirmed = stream::iter(compared.await?).map(confirm).buffered(CONCURRENT_READS).collect().await;
         // A snapshot may show a commit whose sync has not finished.
         plane.commit.barrier().await?;
         reply(&ShowSharesReply { confirmed })

@@ -28,7 +28,7 @@ fn shard_of(write: &WriteRows) -> Option<Vec<u8>> {
 }
 
 impl Service {
-    /// Registers a put that brings rows. Leaves them in `put` only if this node is to stage them.
+    /// Registers a put that includes rows. They stay in `put` only if this node will stage them.
     pub(super) fn begin_arrival(
         &self,
         peer: NodeId,
@@ -42,8 +42,8 @@ impl Service {
         Ok(Some(arrival))
     }
 
-    /// Recovery withholds a row until it has reached a write quorum of the block's nodes. That costs no availability only if a read of the
-    /// rows needs as many of the same nodes. While one of them is down, a full disk on another would block recovery.
+    /// Whether the rows may be staged. Recovery withholds a row until it has reached a write quorum of the block's nodes, which reduces availability
+    /// unless reading the rows needs as many of the same nodes. All must be up: with one down, a full disk on another would block recovery.
     fn may_stage(&self, peer: NodeId, block: &Hash, write: &WriteRows) -> bool {
         let cluster = &self.node.control.cluster;
         let layout = cluster.layout();
@@ -64,7 +64,7 @@ impl Service {
     }
 
     /// Whether the write's shard has an open change feed; a gateway's first write there carries no event. Such a write is not staged:
-    /// recovery could apply it after readers have passed its date, and a node has no keys with which to seal a new event.
+    /// recovery could apply it after readers have read past its timestamp, and a node has no keys with which to encrypt a new event.
     pub(super) async fn is_feed_open(&self, write: &WriteRows) -> Result<bool, RpcError> {
         let Some(shard) = shard_of(write) else { return Ok(false) };
         let tables = self.node.rows.plane()?.tables;

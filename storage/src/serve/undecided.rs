@@ -13,7 +13,7 @@ use hayloft_proto::message::table::{ListEntry, ListKeysReply, ReadRow, RowBytes,
 use serde_bytes::ByteBuf;
 use std::sync::Arc;
 
-/// It names no key, because the client may have no right to see it.
+/// The error for a request that depends on an undecided row. It omits the key, which the client may not be allowed to see.
 pub(super) fn refusal() -> RpcError {
     let text = "this node is completing an upload that a crash interrupted, and the answer depends on it";
     RpcError::remote(RemoteCode::NotReady, text)
@@ -36,7 +36,7 @@ impl Undecided {
         self.refuse_if(|row| is_below(row, end))
     }
 
-    /// A row does not change a common prefix whose witness precedes it.
+    /// Checks a listing page. A row cannot affect a common prefix whose first live row (`witness`) sorts before it.
     pub(super) fn check_list(&self, page: &ListKeysReply) -> Result<(), RpcError> {
         let hides = |entry: &ListEntry, row: &ObjectRow| {
             matches!(entry, ListEntry::Prefix { prefix, witness } if row.key.starts_with(prefix)
@@ -74,12 +74,12 @@ impl Service {
         filtered.await
     }
 
-    /// Checks that this node serves a row, and knows its state.
+    /// Checks that this node serves a row, and that no undecided row could change it.
     pub(super) async fn check_decided(&self, read: &ReadRow) -> Result<(), RpcError> {
         self.undecided(read.table, &read.partition_key, |row| row.sort_key() == read.sort_key).await?.check()
     }
 
-    /// Admits copies, and plain writes that have the same outcome with and without the undecided rows.
+    /// Admits merges of replicated rows, and plain writes whose outcome does not depend on the undecided rows.
     pub(super) async fn check_overwrite(&self, mode: WriteMode, rows: &[RowBytes]) -> Result<(), RpcError> {
         if mode == WriteMode::Merge {
             return Ok(());
@@ -110,7 +110,7 @@ impl Service {
         Ok(())
     }
 
-    /// A reader must not pass an event that is only staged.
+    /// Refuses to read a shard's feed while it has staged events, because the reader could skip them.
     pub(super) fn check_events_decided(&self, shard: Shard) -> Result<(), RpcError> {
         Undecided(self.node.control.staged.matching(|staged| staged.has_events))
             .refuse_if(|row| (row.bucket, row.shard) == (shard.bucket, shard.index))

@@ -30,7 +30,7 @@ pub struct Applied {
 pub(super) enum WriteKind {
     /// A plain write: refused if something newer is stored, collected or promised.
     Put,
-    /// A copy.
+    /// A row copied from another replica.
     Merge,
     /// The accept phase of a conditional write, which has already been checked.
     Accept,
@@ -54,7 +54,7 @@ pub(super) struct RowResult {
 }
 
 impl Tables {
-    /// Applies the rows of one request in order, all or none. `now_ms` (wall clock) only dates queue entries.
+    /// Applies the rows of one request in order, all or none. `now_ms` (wall clock) only timestamps queue entries.
     /// After an error, or if a row is outdated, the overlay is as it was before; else the writes wait in it for the
     /// caller's [`Overlay::keep`] (or [`Overlay::discard`]).
     pub fn apply(

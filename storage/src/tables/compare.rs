@@ -108,7 +108,7 @@ struct LocalRows {
 }
 
 impl LocalRows {
-    /// As many of these entries, which are in key order, as one request may name.
+    /// Takes as many of these key-ordered entries as fit in one request.
     fn of(entries: &[Entry]) -> Self {
         Self {
             have: entries.iter().take(MAX_HAVE).map(|entry| short_hash(entry.hash)).collect(),
@@ -153,7 +153,7 @@ pub struct Walk {
     /// The start of the next request's range, and the end of the last one's.
     from: Option<Vec<u8>>,
     to: Option<Vec<u8>>,
-    /// The groups of leaves that follow `leaves`, the next one last.
+    /// The groups of leaves that follow `leaves`, as a stack: the last one is next.
     later: Vec<Vec<u16>>,
     /// `None`: this node scans its rows.
     index: Option<LeafIndex>,
@@ -264,7 +264,7 @@ fn rows_by_leaf(leaves: &[(u16, RowSum)]) -> BTreeMap<u16, u64> {
     leaves.iter().map(|(leaf, sum)| (*leaf, sum.rows)).collect()
 }
 
-/// A reply, and what the source learned about its index while making it.
+/// A reply, and whether the source found its leaf index stale.
 #[derive(Clone, Debug)]
 pub struct SyncResponse {
     pub reply: SyncRowsReply,

@@ -1,4 +1,4 @@
-//! What a node counts per index shard of a bucket: objects, bytes, unfinished uploads and their parts; and of K2V items,
+//! Usage counters per index shard of a bucket: objects, bytes, unfinished uploads and their parts; and for K2V items,
 //! per partition key and per bucket in a partition.
 //!
 //! Counters are written in the same batch as their rows, under the same partition and partition key, so they are dropped with the partition. Several
@@ -119,7 +119,7 @@ pub(crate) fn read(view: &dyn View, base: &[u8]) -> Result<IndexCounters, Tables
 #[cfg(test)]
 mod tests {
     #[test]
-    fn counters_keep_their_form() {
+    fn counter_encoding_is_stable() {
         crate::forms::check::<super::Counts>();
     }
 }

@@ -24,7 +24,7 @@ fn date_of(key: &[u8]) -> u64 {
 }
 
 impl Tables {
-    /// The marks of the feed with this partition key. They are zero if it has never been opened.
+    /// The watermarks of the feed with this partition key. They are zero if it has never been opened.
     pub fn feed_marks(&self, overlay: &Overlay<'_>, partition_key: &[u8]) -> Result<Marks, TablesError> {
         self.marks_in(overlay, partition_key)
     }
@@ -35,7 +35,7 @@ impl Tables {
         Ok(row.and_then(|(row, _)| row.marks()).unwrap_or_default())
     }
 
-    /// Stores events that come from their writer. A late event is stored too: the writer learns from the marks that it was late.
+    /// Stores events that come from their writer. A late event is stored too: the writer learns from the watermarks that it was late.
     pub fn store_events(
         &self,
         overlay: &mut Overlay<'_>,
@@ -59,7 +59,7 @@ impl Tables {
         Ok(date <= self.marks_in(overlay, partition_key)?.dropped)
     }
 
-    /// The keys of the events that are dated after `after`, up to `until`.
+    /// The key range of the events with timestamps in `(after, until]`.
     fn dates(self, partition_key: &[u8], after: u64, until: u64) -> KeyRange {
         let [from, to] = [after, until.max(after)].map(|date| FeedRow::date_key(date.saturating_add(1)));
         self.rows_between(partition_key, &from, Some(&to))
@@ -110,13 +110,13 @@ impl Tables {
         failed.map_or(Ok(EventPage { events, end, newest, marks }), Err)
     }
 
-    pub fn count_events(&self, view: &dyn View, ask: &CountEvents) -> Result<EventCount, TablesError> {
-        let partition_key = ask.shard.partition_key();
+    pub fn count_events(&self, view: &dyn View, query: &CountEvents) -> Result<EventCount, TablesError> {
+        let partition_key = query.shard.partition_key();
         let marks = self.marks_in(view, &partition_key)?;
-        let range = self.dates(&partition_key, ask.after.max(marks.trimmed), ask.until);
+        let range = self.dates(&partition_key, query.after.max(marks.trimmed), query.until);
         let (mut count, mut next) = (0, None);
         view.scan(FEED, &range, Direction::Reverse, &mut |key, _| {
-            if count >= ask.limit.min(MAX_COUNT) {
+            if count >= query.limit.min(MAX_COUNT) {
                 next = Some(date_of(key));
                 return Step::Stop;
             }
@@ -151,7 +151,7 @@ impl Tables {
         Ok(Stored::parse(TableId::Object, &key, &value)?.decode_short::<ObjectRow>(&key)?.stamp)
     }
 
-    /// The keys of up to `limit` events that are dated up to `until`, starting at the stored key `from`.
+    /// The keys of up to `limit` events with timestamps up to `until`, starting at the stored key `from`.
     pub fn events_until(
         &self,
         view: &dyn View,
@@ -170,7 +170,7 @@ impl Tables {
         Ok(keys)
     }
 
-    /// Deletes those of the events at these stored keys that their feed's marks allow to be dropped.
+    /// Deletes the events at these stored keys, if their feed's `dropped` watermark covers them.
     pub fn drop_events(&self, overlay: &mut Overlay<'_>, keys: &[Bytes]) -> Result<(), TablesError> {
         for key in keys {
             let Some(((partition_key, sort_key), value)) = key::split(key).zip(overlay.get(FEED, key)?)

@@ -3,9 +3,9 @@
 //!
 //! A fingerprint is the wrapping sum of the 128-bit hashes of its rows, so that it is kept up to date by
 //! adding the new row's hash and subtracting the old one's, in the row's own batch, in any order. Two
-//! replicas with equal rows have equal fingerprints; with different rows they differ but for odds of 2^-128.
-//! (The sum does not resist someone who crafts rows to make replicas look equal; whoever can write rows gains
-//! nothing by hiding that a replica lacks them.)
+//! replicas with equal rows have equal fingerprints; with different rows they differ except with probability 2^-128.
+//! (The sum is not collision-resistant against crafted rows. That is acceptable, because an attacker who can write rows gains nothing by hiding that
+//! a replica lacks them.)
 //!
 //! Rows fall into 1,024 leaves per table and partition, by ten bits of their key's hash. This serves the purpose of a Merkle tree, but only the
 //! leaves are stored: inner nodes are summed on demand.
@@ -24,7 +24,7 @@ pub const LEAF_BITS: u32 = 10;
 pub const LEAVES: usize = 1 << LEAF_BITS;
 const VALUE: usize = 24;
 
-/// Sum and number of a set of rows, tombstones included.
+/// The hash sum and count of a set of rows, including tombstones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fingerprint {
     pub sum: u128,
@@ -189,7 +189,7 @@ pub(crate) fn leaves_of(table: TableId, partition: u16) -> KeyRange {
 pub struct Leaves(pub BTreeMap<u16, Fingerprint>);
 
 impl Leaves {
-    /// Reads them; at most [`LEAVES`] short entries.
+    /// Reads the stored leaves: at most [`LEAVES`] short entries.
     pub fn read(view: &dyn View, table: TableId, partition: u16) -> Result<Self, TablesError> {
         let mut leaves = BTreeMap::new();
         let range = leaves_of(table, partition);
@@ -227,7 +227,7 @@ impl Leaves {
         all
     }
 
-    /// Computes them anew from the rows; for checks and repair.
+    /// Recomputes the leaves from the rows, for verification and repair.
     pub fn recompute(view: &dyn View, table: TableId, partition: u16) -> Result<Self, TablesError> {
         let mut leaves: BTreeMap<u16, Fingerprint> = BTreeMap::new();
         let range = KeyRange::prefix(&partition.to_be_bytes());

@@ -14,7 +14,7 @@ pub fn partition(partition_key: &[u8], bits: u8) -> u16 {
     Hash::of(partition_key).top16().checked_shr(shift).unwrap_or(0)
 }
 
-/// A row's key, which knows its parts.
+/// An encoded row key, with accessors for its parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowKey {
     bytes: Vec<u8>,
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_split_again_and_partitions_are_the_top_bits() {
+    fn keys_round_trip_and_partitions_are_the_top_hash_bits() {
         let key = RowKey::new(0x0102, b"pk", b"sk");
         assert_eq!(split(key.as_bytes()), Some((&b"pk"[..], &b"sk"[..])));
         assert_eq!((key.base(), key.partition()), (&[1, 2, 0, 2, b'p', b'k'][..], 0x0102));

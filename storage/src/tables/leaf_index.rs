@@ -220,7 +220,7 @@ impl LeafIndex {
 pub struct Rebuild {
     pub table: TableId,
     pub partition: u16,
-    /// The ranges that remain, the next one last.
+    /// The remaining ranges, as a stack: the last one is next.
     rest: Vec<(Space, KeyRange)>,
 }
 

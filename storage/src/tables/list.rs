@@ -5,9 +5,9 @@
 //! tell. A common prefix carries its first live row as a witness, which the gateway confirms the same way. A prefix with only tombstones is omitted.
 //! For monotonic reads, the tombstones before a witness are returned too, so that the gateway can see where the nodes agree.
 //!
-//! On request, tombstones are left out and summarized instead (`omit`). They then count against that request's budget only.
+//! On request, tombstones are omitted and summarized instead (`omit`). They then count only against the `omit` budget.
 //!
-//! A page says how far it is complete. It may end early, after [`MAX_VISITED`] rows, so that no request holds
+//! A page is complete up to `next`. It may end early, after [`MAX_VISITED`] rows, so that no request holds
 //! a thread for long: then it may have few entries, even none, and `next` is still ahead of `from`.
 
 use super::omit::Omitter;
@@ -20,7 +20,7 @@ use hayloft_common::schema::{TableId, sort_key};
 use hayloft_proto::message::table::{ListEntry, ListKeys, ListKeysReply};
 use serde_bytes::ByteBuf;
 
-/// Rows looked at for one page, at most.
+/// The maximum number of rows examined for one page.
 pub const MAX_VISITED: usize = 10_000;
 
 impl Tables {
@@ -61,7 +61,7 @@ struct Lister<'a> {
     table: TableId,
     prefix: &'a [u8],
     delimiter: Option<&'a [u8]>,
-    /// What all stored keys of the partition key begin with.
+    /// The prefix shared by all stored keys of the partition key.
     base: &'a [u8],
     /// Whether tombstones under a common prefix are returned too.
     tombstones: bool,

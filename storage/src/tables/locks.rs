@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn no_write_ends_a_locked_version() {
+    fn no_write_removes_a_locked_version() {
         use RetentionMode::{Compliance, Governance};
         let id = VersionId::kept(at(7));
         let slot = id.slot().unwrap();
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn the_locked_version_null_may_move() {
+    fn locked_null_version_may_move_to_its_own_row() {
         let (null, other) = (VersionId([7; 16]), VersionId::kept(at(9)));
         let lock = retained(RetentionMode::Compliance, 10);
         let old = row(Slot::Null, null, Some(lock));

@@ -119,7 +119,7 @@ pub(crate) fn try_scan(
     failed.map_or(Ok(()), Err)
 }
 
-/// The tables' rules on one node: how keys are made. Cheap to copy; holds no data.
+/// Table operations and key encoding for one node. Cheap to copy; holds no data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tables {
     partition_bits: u8,
@@ -135,7 +135,7 @@ impl Tables {
         }
     }
 
-    /// Sets the number of rows from which a fingerprint leaf is indexed.
+    /// Sets the row count at which a fingerprint leaf is indexed.
     #[must_use]
     pub fn with_leaf_index_rows(self, leaf_index_rows: u64) -> Self {
         Self { leaf_index_rows, ..self }

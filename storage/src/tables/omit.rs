@@ -10,7 +10,7 @@ const SEEK_COST: usize = 8;
 
 /// The tombstones that one page leaves out.
 pub(super) struct Omitter {
-    /// Rows that may still be passed over.
+    /// The number of rows that may still be skipped.
     budget: usize,
     runs: Vec<OmittedRun>,
     /// The unfinished run: its last sort key, its length and its digest.
@@ -26,7 +26,7 @@ impl Omitter {
         (budget > 0).then(|| Self { budget, runs: Vec::new(), last: Bytes::new(), length: 0, digest: 0 })
     }
 
-    /// Whether the page has to end.
+    /// Whether the budget is exhausted, so that the page must end.
     pub(super) fn is_spent(&self) -> bool {
         self.budget == 0
     }

@@ -63,7 +63,7 @@ impl<'a> Overlay<'a> {
         Ok(found)
     }
 
-    /// The view below: what was there before all writes.
+    /// The underlying view, without any of the overlay's writes.
     pub fn view(&self) -> &dyn View {
         self.view
     }

@@ -39,7 +39,7 @@ pub enum Work {
         #[serde(with = "serde_bytes")]
         key: Vec<u8>,
     },
-    /// The events of a change feed may be deleted up to this date.
+    /// The events of a change feed may be deleted up to this timestamp.
     DropEvents {
         #[serde(with = "serde_bytes")]
         partition_key: Vec<u8>,
@@ -132,12 +132,12 @@ impl Format for Entry {
     const NAME: &'static str = "queue entry";
 }
 
-/// Queues `work` that arose in `partition`; queuing it again only renews its date.
+/// Queues `work` that arose in `partition`; queuing it again only updates its timestamp.
 pub(crate) fn add(overlay: &mut Overlay<'_>, partition: u16, work: Work, now_ms: u64) {
     overlay.put(Space::Queue, work.key(partition), codec::encode(&Entry { queued_ms: now_ms, work }));
 }
 
-/// The entries of a batch that queues work from outside of a row's change; for `commit::Job::entries`.
+/// Builds a batch that queues work not caused by a row change, for `commit::Job::entries`.
 pub fn entries(work: impl IntoIterator<Item = (u16, Work)>, now_ms: u64) -> Batch {
     let mut batch = Batch::new();
     for (partition, work) in work {
@@ -161,8 +161,8 @@ pub fn read(view: &dyn View, range: &KeyRange, limit: usize) -> Result<Vec<(Byte
     Ok(out)
 }
 
-/// The entries of a batch that takes the work at these keys off the queue; for `commit::Job::entries`. Work that was
-/// queued again since it was read is taken off too: use `commit::Job::done` where that matters.
+/// Builds a batch that removes these keys from the queue, for `commit::Job::entries`. It also removes work that was queued again since it was read;
+/// use `commit::Job::done` where that matters.
 pub fn done(keys: impl IntoIterator<Item = Bytes>) -> Batch {
     Batch::of_deletes(Space::Queue, keys)
 }
@@ -172,12 +172,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_keep_their_form() {
+    fn entry_encoding_is_stable() {
         crate::forms::check::<Entry>();
     }
 
     #[test]
-    fn keys_of_one_kind_and_partition_lie_together() {
+    fn keys_of_one_kind_and_partition_are_contiguous() {
         let block = Hash::of(b"block");
         let check = Work::CheckBlock { block };
         let reference = Work::CheckRef { block, version: VersionId([7; 16]) };

@@ -51,7 +51,7 @@ impl Counts {
 impl std::ops::Add for Counts {
     type Output = Self;
 
-    /// Wraps: sizes are checked row by row, see `counters`.
+    /// Wraps on overflow. Row sizes are validated individually; see `counters`.
     fn add(self, other: Self) -> Self {
         self.zip_with(other, i64::wrapping_add)
     }
@@ -60,20 +60,20 @@ impl std::ops::Add for Counts {
 impl std::ops::Sub for Counts {
     type Output = Self;
 
-    /// Wraps, as the sum does.
+    /// Wraps on overflow, like `add`.
     fn sub(self, other: Self) -> Self {
         self.zip_with(other, i64::wrapping_sub)
     }
 }
 
-/// A row that a node reacts to.
+/// The side effects of writing a row of this type.
 pub trait React: Row {
     /// What this row adds to the counters of its partition key.
     fn counts(&self) -> Counts {
         Counts::default()
     }
 
-    /// Work that follows when the row becomes `new`. `old`: what it was, if there was one.
+    /// The work to queue when the row changes from `old` (`None` if it did not exist) to `new`.
     fn work(_old: Option<&Self>, _new: &Self) -> Vec<Work> {
         Vec::new()
     }
@@ -88,7 +88,7 @@ pub trait React: Row {
         None
     }
 
-    /// Another row of the same table and partition key that follows from this one.
+    /// Another row of the same table and partition key that is derived from this one.
     fn companion(&self) -> Option<Self> {
         None
     }
@@ -175,7 +175,7 @@ impl React for PartRow {
         vec![Work::DropVersion { version: gone.id, owner, blocks, manifest_chunks: gone.manifest_chunks }]
     }
 
-    /// A part that comes after its upload was closed (or before this node hears of the upload).
+    /// Queues a cleanup for a part that arrives after its upload was closed, or before the upload's row reaches this node.
     fn parent(&self) -> Option<(TableId, Vec<u8>, Work)> {
         let (bucket, shard, key, upload) = (self.bucket, self.shard, self.key.clone(), self.upload);
         let sort_key = UploadRow::sort_key_of(&key, &upload);

@@ -1,4 +1,4 @@
-//! Reading rows: one with its detail, a range without, counters. On any view, tombstones included.
+//! Reads a single row with its detail, a range of rows without details, or counters. Reads work on any view and include tombstones.
 
 use super::omit::Omitter;
 use super::stored::{self, Stored};
@@ -128,7 +128,7 @@ struct Page {
     rows: Vec<ByteBuf>,
     next: Option<Vec<u8>>,
     omitter: Option<Omitter>,
-    /// The last object whose tombstone was omitted: what the sort keys of its versions begin with, and the tombstone.
+    /// The last object whose tombstone was omitted: the sort key prefix of its versions, and the tombstone.
     deleted: Option<(Bytes, Bytes)>,
 }
 
@@ -155,7 +155,7 @@ impl Page {
             omitter.omit(at, stored.hash);
             return;
         }
-        // Its stamp decides which of the object's versions have taken effect.
+        // Include the object's omitted tombstone, because its stamp decides which versions have taken effect.
         if let Some((_, tombstone)) =
             self.deleted.take().filter(|(object, _)| key[base_len..].starts_with(object))
         {

@@ -1,4 +1,4 @@
-//! Counting a partition's fingerprints and counters anew, while rows change.
+//! Recomputes a partition's fingerprints and counters, concurrently with writes.
 //!
 //! Fingerprints and counters are updated by deltas, so any error in them stays constant as rows change. It can therefore be measured on a snapshot
 //! and corrected later. The caller must ensure that the partition has not been dropped in between.

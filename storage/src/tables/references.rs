@@ -6,21 +6,21 @@ use crate::meta::Space;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{BlockRefRow, StorageClass, TableId};
 
-/// A block with more live references is never trimmed. Comparing them would hold up commits, and its size hardly counts.
+/// A block with more live references is never trimmed. Comparing them would hold up commits, and the saving would be negligible.
 const MAX_COMPARED: usize = 10_000;
 
 /// The live references to one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct References {
     pub is_live: bool,
-    /// Coded if all of them are.
+    /// `Coded` only if all live references are.
     pub class: StorageClass,
-    /// Equal on two nodes if they have the same ones. `None` if there are too many.
+    /// A digest for comparing the set of references between nodes. `None` if there are too many.
     pub digest: Option<Hash>,
 }
 
 impl Tables {
-    /// Whether `block` has no live reference but those whose loss an operator has acknowledged. A damaged reference may be any.
+    /// Whether an operator has acknowledged the loss of every live reference to `block`. A corrupt reference counts as live and unacknowledged.
     pub fn is_written_off(&self, overlay: &Overlay<'_>, block: &Hash) -> Result<bool, TablesError> {
         let base = self.key(block.as_bytes(), &[]).base().to_vec();
         let is_needed =

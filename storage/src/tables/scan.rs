@@ -1,4 +1,4 @@
-//! Scans the tables for what a conversion or a rotation has yet to change, a page at a time. It needs no key.
+//! Scans the tables, a page at a time, for rows that a conversion or key rotation must still rewrite. It needs no encryption key.
 
 use super::stored::{self, Stored};
 use super::{TablesError, key, with_row};
@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 const PAGE_ROWS: usize = 256;
 const PAGE_BYTES: usize = 512 << 10;
 /// It also ends after this many rows or bytes were examined.
-const VISITED_ROWS: usize = 20_000;
-const VISITED_BYTES: usize = 16 << 20;
+const MAX_VISITED_ROWS: usize = 20_000;
+const MAX_VISITED_BYTES: usize = 16 << 20;
 
 /// One page, and the first corrupt row in it.
 #[derive(Default)]
@@ -90,8 +90,8 @@ impl Scan<'_> {
     fn is_full(&self, pending: usize) -> bool {
         let reply = &self.page.reply;
         reply.rows.len() + reply.corrupt.len() + pending >= PAGE_ROWS
-            || self.visited_rows >= VISITED_ROWS
-            || self.visited_bytes >= VISITED_BYTES
+            || self.visited_rows >= MAX_VISITED_ROWS
+            || self.visited_bytes >= MAX_VISITED_BYTES
     }
 
     /// Whether a row is selected. If so, it is counted.

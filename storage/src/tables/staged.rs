@@ -32,7 +32,7 @@ pub(crate) fn read_of(row: &ObjectRow) -> ReadRow {
 }
 
 impl Tables {
-    /// Whether the stored row of an object is at least as new as `row`. A stored row that is corrupt proves nothing.
+    /// Whether the stored row of an object is at least as new as `row`. False if the stored row is corrupt.
     pub(crate) fn supersedes(self, view: &dyn View, row: &ObjectRow) -> bool {
         let stored = self.read_short(view, &read_of(row)).ok().flatten();
         let stored = stored.and_then(|bytes| codec::decode::<ObjectRow>(&bytes).ok());
@@ -49,7 +49,7 @@ impl Tables {
         if row.generation() < scanned {
             return Ok(None);
         }
-        // A trial: the overlay is not committed.
+        // A dry run: the overlay is not committed.
         let trial = self.apply(&mut Overlay::new(view), write.mode, &write.rows, 0);
         if self.supersedes(view, &row) || trial.is_ok_and(|applied| !applied.kept) {
             return Ok(None);

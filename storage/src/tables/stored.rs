@@ -16,7 +16,7 @@ const HEAD: usize = HASH + 1;
 const HAS_DETAIL: u8 = 1;
 const LIVE: u8 = 2;
 /// The row was written here, not copied from another replica. Recorded only for events, buckets, and rows that are written conditionally. Earlier
-/// releases did not set it, which costs a failing condition one more write.
+/// releases did not set it, so a failed precondition on their rows costs one extra write.
 const DIRECT: u8 = 4;
 
 /// The parts of a stored row, not decoded.
@@ -124,7 +124,7 @@ pub(crate) struct Old<R> {
     pub(crate) is_damaged: bool,
 }
 
-/// As [`load`], also when the detail does not belong to the row.
+/// As [`load`], but tolerates a missing or mismatched detail.
 pub(crate) fn load_old<R: Row>(
     source: &(impl Source + ?Sized),
     key: &[u8],
@@ -143,8 +143,8 @@ pub(crate) fn load_old<R: Row>(
     }
 }
 
-/// The row at `key` with its detail, and its stored parts. They are checked against the row's hash, so that nobody is ever
-/// given one version with the data of another.
+/// Loads the row at `key` with its detail, and its stored parts. The detail is checked against the row's hash, so that a version is never returned
+/// with another version's data.
 pub(crate) fn load<R: Row>(
     source: &(impl Source + ?Sized),
     key: &[u8],

@@ -21,7 +21,7 @@ use hayloft_proto::message::block::ShareStats;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-// The names of workers that those of other groups wake or watch.
+// The names of workers that are woken or monitored by workers of other groups.
 pub(super) const BLOCK_RESYNC: &str = "block resync";
 pub(super) const LAYOUT_SYNC: &str = "layout sync";
 pub(super) const PARTITION_DROP: &str = "partition drop";
@@ -38,7 +38,7 @@ pub struct Background {
     pub verification: Verification,
     /// Whether an operator has requested a compaction of the metadata.
     pub compaction_requested: AtomicBool,
-    /// `None` for a node without files.
+    /// `None` if the metadata is not file-backed.
     pub snapshots: Option<Arc<Snapshots>>,
 }
 

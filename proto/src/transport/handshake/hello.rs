@@ -23,7 +23,7 @@ use std::sync::Arc;
 const MAGIC: &[u8; 8] = b"HAYLOFT\n";
 /// Bytes before the fields: magic and length.
 const PREFIX: usize = 10;
-/// Bytes of the fields of the first release.
+/// The total size of the fields that the first release sent.
 const FIELDS: usize = 2 + 2 + 16 + 1 + 1 + 16 + 32;
 /// Bytes of a verdict.
 pub const VERDICT_LEN: usize = 4;
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_holds_for_one_session_one_side_and_one_pair_only() {
+    fn proof_is_bound_to_session_side_and_node_pair() {
         let (a, b) = sessions();
         let hello = Hello::make(&member(1), &a, Kind::Small, params());
         assert!(hello.evaluate(&member(1), &b, Kind::Small).is_ok());

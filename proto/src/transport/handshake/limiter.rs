@@ -92,14 +92,14 @@ mod tests {
         held.pop();
         assert!(handshakes.begin("192.0.2.1:9").is_some());
         held.extend((0..1000).map_while(|_| handshakes.begin("127.0.0.1:9")));
-        assert_eq!(held.len(), MAX_HANDSHAKES, "those of this machine have no limit of their own");
+        assert_eq!(held.len(), MAX_HANDSHAKES, "loopback has no per-address limit");
         assert!(handshakes.begin("192.0.2.2:9").is_none());
         drop(held);
         assert!(handshakes.0.lock().by_origin.is_empty());
     }
 
     #[test]
-    fn the_log_has_one_line_a_minute() {
+    fn failures_are_logged_at_most_once_a_minute() {
         let handshakes = HandshakeLimiter::default();
         let at = Duration::from_secs;
         assert_eq!([handshakes.failed(at(1)), handshakes.failed(at(2))], [Some(0), None]);

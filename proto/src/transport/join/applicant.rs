@@ -60,7 +60,7 @@ pub struct Application {
 /// The result of an admission.
 #[derive(Clone, Debug)]
 pub struct Joined {
-    /// For the roster files of the machine's daemons.
+    /// The contents to write to the roster file of each daemon on the machine.
     pub saved: SavedRoster,
     /// The storage nodes that the registrar knows.
     pub peers: Vec<PeerInfo>,

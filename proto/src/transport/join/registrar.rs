@@ -85,7 +85,7 @@ async fn decide(
     let confirm = |roster: &Roster| -> Result<Entry, JoinRefusal> {
         match check(roster)?.state {
             InvitationState::Used(_) if trust.has_bug(PlantedBug::InvitationTwice) => Ok(admission),
-            // Not merely the same keys: another encoding of the same statement would count as a second admission.
+            // Compare entries, not just keys: another encoding of the same statement would count as a second admission.
             InvitationState::Used(_) if !roster.contains(&admission) => Err(JoinRefusal::Used),
             _ if keys.iter().any(|key| roster.is_removed(key)) => Err(JoinRefusal::Removed),
             InvitationState::Open if keys.iter().any(|key| roster.member(key).is_some()) => {

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Small, because unauthenticated peers can send a request.
 pub(super) const MAX_REQUEST: u32 = 4 << 10;
-/// For a whole join connection, including the registrar's disk writes and its test connection.
+/// The timeout for a whole join connection, including the registrar's disk writes and its test connection.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub(super) struct Request {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Application {
-    /// It lacks only the registrar's signature.
+    /// The admission entry, complete except for the registrar's signature.
     pub(super) admission: Entry,
     pub(super) capacity: Option<u64>,
     pub(super) probe: Option<Probe>,

@@ -56,7 +56,7 @@ pub enum Event {
     Failed { stream: u32, reason: Bytes },
     /// The answer to [`Multiplexer::ping`].
     Pong(u64),
-    /// The peer wants no new calls here.
+    /// The peer accepts no new calls on this connection.
     GoAway { code: u8, reason: Bytes },
 }
 
@@ -118,8 +118,8 @@ pub struct Multiplexer {
     small_bytes: usize,
     /// Streams that can send data, oldest first.
     ready: VecDeque<u32>,
-    /// Whether the next data frame is the shortest body's, not the oldest one's.
-    is_turn_of_shortest: bool,
+    /// Whether the next data frame comes from the shortest body instead of the oldest.
+    shortest_goes_next: bool,
     needs_data: VecDeque<u32>,
     pongs: usize,
     finished: Vec<u32>,
@@ -141,7 +141,7 @@ impl Multiplexer {
             small_frames: VecDeque::new(),
             small_bytes: 0,
             ready: VecDeque::new(),
-            is_turn_of_shortest: false,
+            shortest_goes_next: false,
             needs_data: VecDeque::new(),
             pongs: 0,
             finished: Vec::new(),
@@ -429,19 +429,19 @@ impl Multiplexer {
                 body.ready = true;
                 self.ready.insert(position, stream);
             }
-            self.is_turn_of_shortest = !self.is_turn_of_shortest;
+            self.shortest_goes_next = !self.shortest_goes_next;
             return Some(Frame::Data { stream, end, bytes });
         }
         None
     }
 
-    /// Takes the stream whose turn it is out of `ready`, and returns it with the position that it had.
+    /// Removes the next scheduled stream from `ready`. Returns its former position and its ID.
     fn take_ready(&mut self) -> Option<(usize, u32)> {
         let queued = |stream: u32| -> usize {
             let body = self.streams.get(&stream).and_then(|s| s.outgoing.as_ref());
             body.map_or(0, |body| body.queue.iter().map(Bytes::len).sum())
         };
-        let candidates = if self.is_turn_of_shortest { MAX_OVERTAKEN } else { 1 };
+        let candidates = if self.shortest_goes_next { MAX_OVERTAKEN } else { 1 };
         let oldest = self.ready.iter().take(candidates).enumerate();
         let (position, _) = oldest.min_by_key(|(_, stream)| queued(**stream))?;
         Some((position, self.ready.remove(position)?))

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 /// Direct attempts run alone for this long, and bridges are asked again at this interval while those attempts hang.
 const DIRECT_HEAD_START: Duration = Duration::from_secs(1);
-/// For a bridge's answer, on a connection that is already open.
+/// The timeout for a bridge's reply on an already open connection.
 const OPEN_DEADLINE: Duration = Duration::from_secs(2);
 /// Bridges asked per attempt.
 const MAX_BRIDGES: usize = 4;
@@ -95,7 +95,7 @@ impl Inner {
         })
     }
 
-    /// A connection with fewer hops than one through `bridge`. A bridge on this machine is no hop.
+    /// Tries to connect with fewer hops than the route through `bridge`. A bridge on this machine does not count as a hop.
     pub(super) async fn connect_shorter(&self, peer: &Peer, kind: Kind, bridge: NodeId) -> Option<Connected> {
         if let Ok(connected) = self.connect_direct(peer, kind).await {
             return Some(connected);

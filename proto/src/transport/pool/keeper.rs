@@ -21,9 +21,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// Between attempts to replace a bridged connection by a shorter one.
+/// The back-off between attempts to replace a bridged connection by a shorter one.
 const REROUTE_BACKOFF: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_mins(2) };
-/// A bridged peer first has to find its bridge again, so the two waits add up. This one is kept short.
+/// The back-off cap for a bridged peer. It is short because the peer must first reconnect to its bridge, so the two delays add up.
 const LONGEST_WAIT_IF_BRIDGED: Duration = Duration::from_secs(2);
 
 pub(super) struct Keeper {

@@ -55,7 +55,7 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(30);
 /// How a call is to be made.
 #[derive(Debug, Clone, Copy)]
 pub struct CallOptions {
-    /// Which connection it takes.
+    /// Selects the small or the bulk connection.
     pub class: Class,
     /// The timeout for the reply's head, which the peer enforces too. For a bulk call it counts from the connection's last progress.
     pub deadline: Duration,
@@ -194,7 +194,7 @@ impl Pool {
         self.inner.limits.sparse
     }
 
-    /// Turns connections on demand on or off.
+    /// Enables or disables on-demand connections.
     pub fn set_on_demand(&self, on_demand: bool) {
         self.inner.on_demand.modify(|is_on| std::mem::replace(is_on, on_demand) != on_demand);
     }

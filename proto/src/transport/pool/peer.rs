@@ -66,7 +66,7 @@ pub(super) struct Peer {
     pub(super) meter: Arc<PeerMeter>,
     /// Interrupts the reconnect back-off, after an address change or on request.
     pub(super) retry: Notify,
-    /// No attempt to make the small connection has ended since it was last unused.
+    /// True if no attempt to open the small connection has completed since it was last `Unused`.
     pub(super) untried: AtomicBool,
     /// When the small connection was last dialled on demand.
     pub(super) dialled_at: Mutex<Option<Duration>>,

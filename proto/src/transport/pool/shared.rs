@@ -32,7 +32,7 @@ pub(super) struct Inner {
     pub(super) flow: Arc<Flow>,
     /// On a storage node: hands its server the connections that it opened for callers at bridges.
     pub(super) callbacks: OnceLock<mpsc::UnboundedSender<Accepted>>,
-    /// What is left of [`Limits::padding`].
+    /// The remaining warm-up budget, initially [`Limits::padding`].
     pub(super) padding: Arc<AtomicUsize>,
     /// Whether idle connections are closed.
     pub(super) on_demand: Arc<Watched<bool>>,

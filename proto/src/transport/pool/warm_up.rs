@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fast_link_gets_the_full_warm_up_and_a_slow_one_little() {
+    fn warm_up_runs_fully_on_a_fast_link_and_stops_early_on_a_slow_one() {
         assert_eq!(sent(125e6, Duration::from_millis(100)), (8 << 20) - FIRST_BURST_BYTES);
         assert!(sent(1.25e6, Duration::from_millis(40)) < 512 << 10);
     }

@@ -31,7 +31,7 @@ const EXPORTER_LABEL: &[u8] = b"EXPORTER-hayloft-rpc-v1";
 /// The byte with which each side marks the end of TLS.
 const END_OF_TLS: u8 = b'.';
 /// The size of the TLS send buffer. This much of a block goes out in one write, which wakes the reader once. The default is a quarter of it.
-const MAX_BYTES_AHEAD: usize = 256 << 10;
+const SEND_BUFFER_BYTES: usize = 256 << 10;
 
 /// [`Secure`] with rustls.
 pub struct TlsSecure {
@@ -170,7 +170,7 @@ fn finish_session<Side>(
     session: &mut ConnectionCommon<Side>,
     socket_kind: SocketKind,
 ) -> Result<(NodeId, [u8; 32]), SecureError> {
-    session.set_buffer_limit(Some(MAX_BYTES_AHEAD));
+    session.set_buffer_limit(Some(SEND_BUFFER_BYTES));
     let certificate = session.peer_certificates().and_then(<[_]>::first);
     let peer = key_of(certificate.ok_or(SecureError::NoCertificate)?)?;
     // If the two sides disagree on the kind of socket, their bindings differ and they refuse each other.

@@ -178,7 +178,7 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, socket_kind: Socket
     drop(permit);
 }
 
-/// The error is for the log.
+/// Serves a join connection. On failure, returns a message to log.
 async fn answer_applicant(shared: &Shared, stream: BoxStream, from: &str) -> Result<(), String> {
     let registrar = shared.handler.registrar().ok_or("this node admits no machines")?;
     let answer = async {

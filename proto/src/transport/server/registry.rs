@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::mpsc;
 
-/// Lets a call run; held until its answer is sent.
+/// The concurrency permits of a running call, held until its reply is sent.
 #[derive(Debug)]
 pub(crate) struct CallPermit {
     _all: Permit,

@@ -31,7 +31,7 @@ pub(super) struct Inode {
     pub(super) current: Vec<u8>,
     /// Changes since the last sync, oldest first.
     pub(super) pending: Vec<Change>,
-    /// Pending writes before this one were there when a sync failed: no sync makes them durable.
+    /// The number of leading `pending` changes that a failed sync has lost. No later sync makes them durable.
     pub(super) lost_by_failed_sync: usize,
     /// Shared with each handle: a removed file lives as long as it is open.
     pub(super) open: Arc<()>,

@@ -37,7 +37,7 @@ fn three_rows() -> tempfile::TempDir {
 }
 
 #[test]
-fn the_manifest_pins_the_versions_that_the_list_describes() {
+fn manifest_pins_the_documented_versions() {
     let (manifest, list) = (include_str!("../../../../Cargo.toml"), include_str!("../../../docs/fjall.md"));
     for name in ["fjall", "lsm-tree"] {
         let (_, rest) =
@@ -107,7 +107,7 @@ fn an_emptied_keyspace_keeps_its_journal() {
     flush_row(&filler);
     emptied.rotate_memtable_and_wait().unwrap();
     emptied.tree.major_compact(u64::MAX, u64::MAX).unwrap();
-    // Journals are released after a flush, so the second flush waits for that of the first.
+    // Journals are released after a flush, so flush twice: the second flush waits for the first one's release.
     let journals_after_flushing = |keyspace: &Keyspace| {
         flush_row(keyspace);
         flush_row(keyspace);

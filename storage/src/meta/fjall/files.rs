@@ -17,7 +17,7 @@ use std::time::Duration;
 /// any file that is being written to the disk.
 pub(super) const FILE_BYTES: u64 = 8 << 20;
 /// The number and length of waits for readers of an old tree version. If they remain, its files are kept until the next call.
-const READERS: (u32, Duration) = (5, Duration::from_millis(100));
+const READER_WAITS: (u32, Duration) = (5, Duration::from_millis(100));
 /// The pause after each truncation step, so that syncs can proceed.
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -55,7 +55,7 @@ impl HeldFiles {
         }
         let snapshots = &db.supervisor.snapshot_tracker;
         let now = snapshots.get();
-        for _ in 0..READERS.0 {
+        for _ in 0..READER_WAITS.0 {
             release_versions()?;
             if snapshots.get_seqno_safe_to_gc() >= now {
                 for path in replaced {
@@ -64,7 +64,7 @@ impl HeldFiles {
                 }
                 break;
             }
-            std::thread::sleep(READERS.1);
+            std::thread::sleep(READER_WAITS.1);
         }
         Ok(())
     }

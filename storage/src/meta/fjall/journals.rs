@@ -202,7 +202,7 @@ fn is_zero(from: &mut impl Read) -> io::Result<bool> {
     }
 }
 
-/// Without the zeros at the end: a new journal is preallocated.
+/// Strips the trailing zeros that preallocation leaves in a journal.
 fn written(mut bytes: &[u8]) -> &[u8] {
     while let Some(rest) = bytes.strip_suffix(&ZEROS) {
         bytes = rest;
@@ -236,8 +236,8 @@ fn is_unknown_record(bytes: &[u8]) -> bool {
         })
 }
 
-/// Whether a journal ends as a power cut leaves it: the last record ends in the middle, or lacks whole sectors. `at`: where
-/// `rest` begins.
+/// Whether the journal's tail is a torn write from a power cut: the last record is truncated or lacks whole sectors. `at` is the file offset of
+/// `rest`.
 fn is_torn(rest: &[u8], at: u64) -> bool {
     let to_sector = (SECTOR - at % SECTOR) % SECTOR;
     let sectors = rest.get(to_sector as usize..).unwrap_or_default().chunks_exact(SECTOR as usize);
@@ -267,7 +267,7 @@ mod tests {
     use crate::meta::fjall::{Config, FjallEngine};
     use crate::meta::{Batch, Engine, Space, View as _};
 
-    /// A database with the values 0 to 9, each in a record of its own, and how far its journal is written.
+    /// Creates a database with ten values, one per record. Returns its journal's path and written length.
     fn database(dir: &Path) -> (PathBuf, usize) {
         let engine = open(dir);
         for n in 0..10u8 {
@@ -291,14 +291,14 @@ mod tests {
         change(&mut bytes, written);
         std::fs::write(&journal, bytes).unwrap();
         let damage = repair(dir.path()).unwrap();
-        assert_eq!(repair(dir.path()).unwrap(), None, "repaired once and for all");
+        assert_eq!(repair(dir.path()).unwrap(), None, "a second repair must find no corruption");
         let engine = open(dir.path());
         let left = (0..10).filter(|n| engine.get(Space::Queue, &[*n]).unwrap().is_some()).collect();
         (left, damage.is_some())
     }
 
     #[test]
-    fn a_power_cut_costs_the_last_record_and_is_no_damage() {
+    fn power_cut_loses_the_last_record_without_reporting_corruption() {
         assert_eq!(after(|_, _| {}), ((0..10).collect(), false));
         let but_last: Vec<u8> = (0..9).collect();
         assert_eq!(after(|bytes, written| bytes.truncate(written - 700)), (but_last.clone(), false));
@@ -311,8 +311,8 @@ mod tests {
     }
 
     #[test]
-    fn damage_costs_one_record_and_is_told() {
-        // A byte of a value, a byte that marks what follows, a length.
+    fn corruption_loses_one_record_and_is_reported() {
+        // The offsets hit a value byte, tag bytes and a length field.
         let middle = |offset: usize| {
             move |bytes: &mut Vec<u8>, written: usize| {
                 let trailer =
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn journals_that_are_gone_are_missed_and_a_first_start_may_be_cut_short() {
+    fn missing_journals_are_reported_but_an_interrupted_first_start_is_not() {
         let dir = tempfile::tempdir().unwrap();
         let (journal, _) = database(dir.path());
         std::fs::remove_file(&journal).unwrap();

@@ -15,8 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_ROUNDS: u32 = 20;
 /// Dead values are tolerated up to 1/`TOLERATED_DEAD_DIVISOR` of the keyspace's size.
 const TOLERATED_DEAD_DIVISOR: u64 = 16;
-/// fjall holds up writes from 20 tables in the top level on, and can't merge them while it compacts everything.
-const FEW_TABLES: usize = 4;
+/// Compaction waits for fewer L0 tables than this: fjall stalls writes at 20, and cannot merge them during a full compaction.
+const L0_TABLE_THRESHOLD: usize = 4;
 /// The limit on output tables. Beyond it, the tables get larger instead.
 const MAX_TABLES: u64 = 1024;
 
@@ -99,7 +99,7 @@ pub(super) fn compact(
     flush_memtables(std::slice::from_ref(keyspace))?;
     wait(|| keyspace.sealed_memtable_count() == 0);
     for round in 0..MAX_ROUNDS {
-        wait(|| keyspace.l0_table_count() < FEW_TABLES);
+        wait(|| keyspace.l0_table_count() < L0_TABLE_THRESHOLD);
         let before = keyspace.fragmented_blob_bytes();
         files.hold_tables(keyspace);
         files.hold_blobs(keyspace);

@@ -110,7 +110,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_does_what_an_ordered_map_does_and_copies_stand_still(
+        fn matches_btreemap_and_clones_are_isolated(
             steps in prop::collection::vec((0..400_u16, any::<bool>(), any::<u16>()), 0..600),
             from in 0..400_u16, to in prop::option::of(0..400_u16),
         ) {

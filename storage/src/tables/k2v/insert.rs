@@ -1,4 +1,4 @@
-//! Writing items: the one place where dots are made, in the order of the commit queue.
+//! K2V inserts. The node assigns dots only here, in commit queue order.
 
 use super::super::{Overlay, Tables, TablesError, apply, stored};
 use hayloft_common::codec;

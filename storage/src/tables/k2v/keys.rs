@@ -1,8 +1,8 @@
 //! Keys of [`Space::K2v`], by their first byte:
 //! - 0: an item's row key → the position of its last change, in this node's log (`log`);
-//! - 1: partition key (as rows begin), position → sort key: the log of one partition key, each item once, at its last change;
+//! - 1: partition key (as a row key prefix), position → sort key: the log of one partition key, each item once, at its last change;
 //! - 2: bucket, partition key → nothing: the partition keys that hold an item with a value, in order;
-//! - 3: partition key (as rows begin) → the highest position of a tombstone that was collected.
+//! - 3: partition key (as a row key prefix) → the highest position of a tombstone that was collected.
 
 use crate::meta::KeyRange;
 use hayloft_common::id::BucketId;
@@ -23,7 +23,7 @@ pub(super) fn entry(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
     key
 }
 
-/// The key that says that a partition key (with its bucket) holds items with values.
+/// The key of the index entry that marks a partition key (including its bucket) as having items with values.
 pub(crate) fn index_key(partition_key: &[u8]) -> Vec<u8> {
     entry(INDEX, &[partition_key])
 }

@@ -1,4 +1,4 @@
-//! The order in which items changed on this node: each change has a position, ascending over all items of the node.
+//! The K2V change log. Each change gets a position, which increases across all items on this node.
 
 use super::super::stored::Stored;
 use super::super::{Overlay, TablesError, key};
@@ -10,7 +10,7 @@ use hayloft_common::schema::TableId;
 /// An item that a batch changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changed {
-    /// What the item's row key begins with: its partition key.
+    /// The prefix of the item's row key, which encodes its partition key.
     pub base: Vec<u8>,
     pub sort_key: Vec<u8>,
     /// The row as stored.
@@ -75,7 +75,7 @@ pub(crate) fn collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), Tab
     Ok(())
 }
 
-/// The sort keys of a partition key that changed after `since`, in the order in which they did, until `visit` says stop.
+/// Visits the sort keys of a partition key that changed after `since`, in log order, until `visit` stops the scan.
 pub(super) fn after(
     view: &dyn View,
     base: &[u8],

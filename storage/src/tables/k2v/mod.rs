@@ -1,4 +1,4 @@
-//! What a node keeps about K2V items besides their rows, in the rows' own batch; and writing and reading items.
+//! K2V reads and writes, and the auxiliary state that is written in the same batch as the items' rows.
 //!
 //! As for objects, counters are stored under the rows' key prefix (their *base*). Totals per bucket and partition are stored under a prefix that no
 //! row uses (`totals_base`).
@@ -41,7 +41,7 @@ pub(crate) fn index(overlay: &mut Overlay<'_>, base: &[u8]) -> Result<(), Tables
     Ok(())
 }
 
-/// Adds to a recount of item rows what the buckets' totals should be.
+/// Adds the expected bucket totals to a recount of item rows.
 pub(crate) fn add_totals(counted: &mut BTreeMap<Vec<u8>, Counts>) {
     let mut totals: BTreeMap<Vec<u8>, Counts> = BTreeMap::new();
     for (base, counts) in &*counted {

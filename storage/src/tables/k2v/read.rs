@@ -19,14 +19,14 @@ use hayloft_proto::quorum::k2v::row_hash;
 use serde_bytes::ByteBuf;
 use std::collections::BTreeSet;
 
-/// Rows looked at for one page, at most.
+/// The maximum number of rows examined for one page.
 const MAX_VISITED: usize = 10_000;
-/// Changes looked at to find those of a range; with more, the range itself is read.
+/// The maximum number of log entries examined to find a range's changes. Beyond it, the range itself is scanned.
 const MAX_CHANGES: usize = 10_000;
 
 const TABLE: TableId = TableId::K2vItem;
 
-/// Partition keys with their counts, and the first left out.
+/// Partition keys with their counts, and the first key of the next page.
 pub type IndexPage = (Vec<(String, K2vCounts)>, Option<ByteBuf>);
 
 /// The node's log, and the position up to which a view holds all changes.
@@ -45,7 +45,7 @@ impl Tables {
         self.key(&K2vItemRow::partition_key_of(bucket, partition_key), &[]).base().to_vec()
     }
 
-    /// Items by key; the answer ends early when it has many bytes.
+    /// Reads items by key. The reply ends early once it reaches `PAGE_BYTES`.
     pub fn read_k2v_items(
         &self,
         view: &dyn View,
@@ -193,7 +193,7 @@ fn is_covered(stored: &Stored, key: &[u8], seen: Option<&Context>) -> Result<boo
     Ok(!stored.decode_short::<K2vItemRow>(key)?.item.is_newer_than(seen))
 }
 
-/// The sort keys of a range that changed after `since`; `None`: too many changes to look at.
+/// The sort keys of a range that changed after `since`. `None` if the log has more than `MAX_CHANGES` to examine.
 fn changes(
     view: &dyn View,
     base: &[u8],
@@ -265,7 +265,7 @@ impl RangePage<'_> {
         })
     }
 
-    /// The rows of these sort keys.
+    /// Fills the page with the rows of these sort keys.
     fn of(&mut self, changed: BTreeSet<Vec<u8>>) -> Result<(), TablesError> {
         let mut changed: Vec<Vec<u8>> = changed.into_iter().collect();
         if self.request.range.reverse {

@@ -99,7 +99,7 @@ async fn replay_one(node: &Node, StoredRedo { block, location, redo }: StoredRed
         let key = node.rows.read_tables(move |tables, view| tables.staged_key(view, &staged));
         if let Some(key) = key.await? {
             entries.put(Space::Node, key, redo);
-            // A layout that was forced on the stopped node must not cost it acknowledged rows.
+            // Use the current epoch, so that a layout forced while the node was stopped does not lose acknowledged rows.
             let layout = node.control.cluster.layout();
             if layout.holds(node.id, layout.partition_of(&place_of_block(&block))) {
                 epoch = layout.epoch;

@@ -3,7 +3,7 @@
 //! The engine compacts level by level as rows arrive. However, it keeps deletion markers until a compaction reaches the last level, and
 //! reclaims only part of the overwritten data. This worker therefore fully compacts a keyspace that has much of either, once no more
 //! rows are waiting for removal. `hayloft repair compact` compacts all keyspaces. In an encrypted cluster it also replaces the
-//! journal, in which a quiet node would keep rows from before a conversion for ever.
+//! journal, in which an idle node would keep rows from before a conversion for ever.
 
 use crate::meta::{JOURNAL_PADDING, SpaceStats};
 use crate::workers::background::PARTITION_DROP;

@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_mins(1);
 pub struct ScheduledSnapshot {
     pub snapshots: Arc<Snapshots>,
     pub interval: Duration,
-    /// When this process took its last one, by its monotonic clock.
+    /// When this process took its last snapshot (monotonic clock).
     taken: Mutex<Option<Duration>>,
 }
 
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_was_ahead_costs_one_snapshot_at_most() {
+    fn future_timestamp_causes_at_most_one_extra_snapshot() {
         let timed = ScheduledSnapshot::new(
             Snapshots::new("snapshots".into(), "key".into(), "roster".into()),
             Duration::from_hours(1),

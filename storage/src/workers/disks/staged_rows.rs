@@ -32,21 +32,21 @@ use hayloft_proto::transport::body::Body;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Blocks that are put at once.
+/// The maximum number of concurrent block puts.
 const PARALLEL: usize = 4;
 const RETRY: BackOff = BackOff { first: Duration::from_millis(100), longest: Duration::from_secs(1) };
 /// Added to the pause for each undecided row, because every attempt reads and sends its block.
 const RETRY_PER_ROW: Duration = Duration::from_millis(5);
 /// The timeout for asking other replicas about a row. Short, because its key is withheld meanwhile, and safety does not need the answer.
 const PEER_DEADLINE: Duration = Duration::from_secs(2);
-/// Keys that one warning names.
+/// The maximum number of keys listed in one warning.
 const WARN_KEYS: usize = 20;
 /// Failed attempts between two warnings.
 const WARN_EVERY: u32 = 30;
-/// Failed attempts after which a copy that this node cannot read counts as lost. Its disk may only be returning.
+/// Failed attempts after which a copy that this node cannot read counts as lost. Until then, its disk may still come back online.
 const READ_ATTEMPTS: u32 = 30;
 
-/// What an attempt may assume.
+/// Which losses a recovery attempt may treat as permanent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Assume {
     Nothing,
@@ -145,7 +145,7 @@ fn staged_row(entry: Bytes, value: &[u8]) -> Option<StagedRow> {
     Some(StagedRow { entry, partition, row, has_events: !write.events.is_empty() })
 }
 
-/// The sync also makes the applied rows durable.
+/// Deletes staged entries. This commit's sync also makes the applied rows durable.
 async fn delete_entries(node: &Node, keys: Vec<Bytes>) -> Result<(), RpcError> {
     let batch = Batch::of_deletes(Space::Node, keys);
     node.rows.plane()?.commit.submit(Job::entries(batch)).await?;
@@ -179,7 +179,7 @@ async fn decide(node: &Node, staged: &Arc<StagedRow>, assume: Assume) -> Result<
         };
         apply(node, staged, write, assume).await?;
     }
-    // A write that has been replaced since may still have been acknowledged.
+    // Store the events even if the write has been superseded, because it may have been acknowledged.
     if staged.has_events { apply(node, staged, events, assume).await } else { Ok(()) }
 }
 

@@ -31,7 +31,7 @@ pub const NAME: &str = "trim";
 const SCANNED_KEY: &[u8] = b"trim:scanned";
 /// The bounds of the pause between passes over the queue. Within them it is `block_grace`.
 const PAUSE_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
-/// Added to the pause for each entry that stays, so that a long queue is not read all the time while a node is down.
+/// Added to the pause for each entry left in the queue, so that a long queue is not reread constantly while a node is down.
 const PAUSE_PER_ENTRY: Duration = Duration::from_micros(200);
 /// The bytes that the other nodes read for one confirmation.
 const BATCH_BYTES: u64 = 32 << 20;
@@ -116,7 +116,7 @@ fn is_queue_empty(engine: &dyn Engine) -> bool {
     queue::read(engine, &Kind::TrimBlock.range(), 1).is_ok_and(|entries| entries.is_empty())
 }
 
-/// Starts a block scan once this node is complete in a new layout with shares. It queues the copies that the layout has made too large.
+/// Starts a block scan once this node has synced a new layout with shares. The scan queues the copies that now exceed their share.
 async fn scan_after_change(
     background: &Arc<Background>,
     layout: &ActiveLayout,
@@ -138,7 +138,7 @@ async fn scan_after_change(
 }
 
 impl Pass {
-    /// Reads the next page, and keeps the candidates for which the other nodes' indexes show their shares. That question needs no disk
+    /// Reads the next page, and keeps the candidates for which the other nodes' indexes show their shares. That query needs no disk
     /// reads, so a node that is down or being refilled does not make the third one read its blocks in every pass.
     async fn read_next(
         &mut self,
@@ -254,7 +254,7 @@ impl Pass {
         agreed.map(|(candidate, _)| candidate).collect()
     }
 
-    /// Updates the node's status. Until the last page is read, the previous pass may know of more.
+    /// Updates the node's trim statistics. Before the last page is read, the counts are partial and replace only smaller ones.
     fn publish(&self, background: &Background, is_over: bool) {
         let mut stats = background.block_work.trims.lock();
         if self.next.is_none() || self.blocks > stats.trim_blocks {

@@ -12,7 +12,7 @@ use hayloft_common::layout::{ActiveLayout, Partition, Share};
 use hayloft_common::schema::place_of_block;
 use std::time::Duration;
 
-/// Entries read in one step; as many as one `HaveBlocks` may name.
+/// Entries read in one step, which is the block limit of one `HaveBlocks` request.
 const PAGE: usize = 4096;
 
 /// A copy that may be trimmed once the other nodes confirm their shares.
@@ -80,7 +80,7 @@ pub(super) fn read_page(
         };
         page.blocks += 1;
         page.bytes += u64::from(location.len);
-        // A date far in the future was set by a wrong clock.
+        // A timestamp far in the future was set by a wrong clock.
         let is_due = u128::from(now_ms.abs_diff(entry.queued_ms)) >= grace.as_millis();
         if is_due && node.control.is_member(partition) && !layout.is_changed(partition) {
             let target = holding.target;

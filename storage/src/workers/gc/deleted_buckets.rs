@@ -19,7 +19,8 @@ const PAGE_ROWS: u32 = 500;
 
 /// Empties the bucket whose tombstone is stored at `key`. All its replicas must have confirmed the tombstone at `epoch`.
 ///
-/// Returns false if objects remain, because this node has the tombstone only as a copy, which one faulty node could have spread.
+/// Returns false if objects remain. That happens if the tombstone came from a peer rather than a gateway, because one faulty node could have spread
+/// it.
 pub(super) async fn sweep(node: &Arc<Node>, epoch: u64, key: Vec<u8>) -> Result<bool, WorkerError> {
     let stored = pull::reading(node, move |node| {
         let Some(value) = node.rows.engine.get(Space::Table(TableId::Bucket), &key)? else { return Ok(None) };
@@ -71,7 +72,7 @@ async fn page(
     Ok((tombstones, page.next.map(serde_bytes::ByteBuf::into_vec)))
 }
 
-/// `None` for a tombstone, and for a version of a versioned bucket, which may be locked.
+/// Builds the tombstone for an object row. `None` if the row is already a tombstone, or is a version in a versioned bucket, which may be locked.
 fn tombstone_of(shard: Shard, bytes: &[u8]) -> Option<RowBytes> {
     let row = codec::decode::<ObjectRow>(bytes).ok();
     let row = row.filter(|row| row.is_live() && row.is_current() && !row.has_version_row())?;

@@ -39,7 +39,7 @@ pub(super) async fn liveness_of_all(
             None => states[index] = plain.next().unwrap_or(Liveness::Unknown),
         }
     }
-    // The versions of one object take turns, because concurrent writes of its row would only preempt each other.
+    // The versions of one object are checked sequentially, because concurrent writes of its row would only preempt each other.
     let objects = objects.into_iter().map(|((_, key), indexes)| async move {
         let mut decided = Vec::new();
         for index in indexes {

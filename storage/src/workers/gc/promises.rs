@@ -113,7 +113,7 @@ impl Promises {
     }
 
     /// Returns the entries unchanged since the previous pass, and whether this pass is over.
-    fn sort(&self, page: Vec<(Bytes, Bytes)>, next: Option<Bytes>) -> (Vec<(Bytes, Bytes)>, bool) {
+    fn find_unchanged(&self, page: Vec<(Bytes, Bytes)>, next: Option<Bytes>) -> (Vec<(Bytes, Bytes)>, bool) {
         let mut pass = self.pass.lock();
         let mut old = Vec::new();
         for (key, value) in page {
@@ -165,7 +165,7 @@ impl Worker<Background> for Promises {
         let page =
             node.rows.blocking(move |rows| Ok(promise::entries(&*rows.engine.snapshot(), &range, PAGE)?));
         let (entries, next) = page.await?;
-        let (mut old, is_over) = self.sort(entries, next);
+        let (mut old, is_over) = self.find_unchanged(entries, next);
         // Removing a promise can raise a floor, which would refuse an acknowledged row that is still staged or on a missing disk.
         old.retain(|(key, _)| {
             key.first_chunk()

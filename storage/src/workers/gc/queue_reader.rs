@@ -261,6 +261,6 @@ mod tests {
             }
         }
         assert_eq!(blocks, [check(1), check(5)]);
-        assert_eq!((waiting, ahead, damaged, from), (3, 1, 1, None), "what a later release queued stays");
+        assert_eq!((waiting, ahead, damaged, from), (3, 1, 1, None), "a newer release's entry is kept");
     }
 }

@@ -194,7 +194,7 @@ mod tests {
     use hayloft_common::schema::BlockOwner;
 
     #[test]
-    fn references_of_many_versions_travel_by_partition_and_each_block_once() {
+    fn references_are_batched_by_partition_and_deduplicated() {
         let owner = BlockOwner::Object { bucket: BucketId([1; 16]), shard: 0, key: "k".into() };
         let subject = |n: u16| Subject { version: subject_id(n), owner: owner.clone() };
         let block = |n: u8| Hash([n; 32]);

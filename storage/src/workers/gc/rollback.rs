@@ -23,7 +23,7 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The limit while a connection is open or still being attempted. A bridge is tried only after the direct attempt has timed out.
 const CONNECTING_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Records what a peer knows. If that shows a rollback of this node, it stops serving, and the result is an error.
+/// Merges the collection rounds that a peer has recorded. If they show that this node was rolled back, it stops serving and returns an error.
 pub(crate) async fn merge(
     node: &Node,
     peer_rounds: &BTreeMap<NodeId, u64>,
@@ -103,7 +103,7 @@ pub(super) async fn advance(node: &Node, replicas: &BTreeSet<NodeId>) -> Result<
         return Ok(());
     }
     try_join_all(others().map(|peer| exchange(node, *peer, replicas, true))).await?;
-    // After the replies, so that a rolled-back collector cannot advance to the round that the others know.
+    // Advance only after the replies. Otherwise a rolled-back node could reach the round that its peers recorded, hiding the rollback.
     merge(node, &BTreeMap::new(), true).await?;
     try_join_all(others().map(|peer| exchange(node, *peer, replicas, false))).await.map(drop)
 }

@@ -110,7 +110,7 @@ impl Versioned for PartRow {
 struct RowSummary {
     /// The version of the merged row.
     version: Option<VersionId>,
-    /// The versions that any of them has.
+    /// The versions found in any of the copies.
     held: BTreeSet<VersionId>,
     /// Whether the copies differ.
     differ: bool,
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_row_decides_and_older_ones_are_remembered() {
+    fn summary_picks_the_newest_version_and_lists_all() {
         let summary = summarize(TableId::Object, &[row(1, Some(1)), row(2, Some(2)), None]).unwrap();
         assert_eq!((summary.version, summary.differ), (Some(VersionId([2; 16])), true));
         assert_eq!(summary.held, BTreeSet::from([VersionId([1; 16]), VersionId([2; 16])]));

@@ -29,7 +29,7 @@ pub const NAME: &str = "layout";
 const RANK_DELAY: Duration = Duration::from_secs(2);
 /// The poll interval during a change, because nodes can go down or return without a notification.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// With sparse gossip: the nodes that follow a change closely, and the time between checks on the others.
+/// With sparse gossip: how many nodes actively drive a change, and the poll interval of the standby nodes.
 const DRIVERS: usize = 3;
 const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
 /// The poll interval otherwise. Every change wakes the worker.
@@ -46,7 +46,7 @@ pub struct LayoutDriver {
     displaced: Mutex<Displaced>,
 }
 
-/// How often a newer incarnation has displaced this process, and until when it yields to the present one.
+/// How often a newer incarnation has displaced this process, and until when it yields to that incarnation.
 #[derive(Default)]
 struct Displaced {
     times: usize,

@@ -37,7 +37,7 @@ const RETRY: Duration = Duration::from_secs(2);
 const BLOCK_PARTITIONS: usize = 4;
 /// The delay before missing blocks are checked again: the lower bound applies to few blocks, the upper to many.
 const RECHECK_DELAY_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
-/// Resync has this long to try before all holders are asked whether a block is lost.
+/// How long resync may try to fetch a block before all replicas are queried to determine whether it is lost.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
 /// A partition to be completed.
@@ -332,24 +332,24 @@ mod tests {
     }
 
     #[test]
-    fn a_read_quorum_of_the_old_set_is_pulled_from_and_counts_a_member_of_it() {
+    fn plan_needs_a_read_quorum_of_the_old_set_including_this_node() {
         let old = first(&[1, 2, 3]);
         assert_eq!(tasks(&[&old, &on(&old, &[2, 3, 9])]), task(&[1, 2, 3], 2));
         let with_me = first(&[1, 2, 9]);
         assert_eq!(tasks(&[&with_me, &on(&with_me, &[2, 3, 9])]), task(&[1, 2], 1));
         assert_eq!(tasks(&[&with_me, &on(&with_me, &[1, 2, 9])]), [], "nothing moves");
-        assert_eq!(tasks(&[&with_me]), [], "the first layout is complete as it is");
-        assert_eq!(tasks(&[&old, &on(&old, &[1, 2, 4])]), [], "not this node's");
+        assert_eq!(tasks(&[&with_me]), [], "the first layout needs no sync");
+        assert_eq!(tasks(&[&old, &on(&old, &[1, 2, 4])]), [], "not assigned to this node");
     }
 
     #[test]
-    fn quorums_are_of_the_set_that_is_left() {
+    fn quorum_size_comes_from_the_old_replica_set() {
         let one = first(&[1]);
         assert_eq!(tasks(&[&one, &on(&one, &[1, 2, 9])]), task(&[1], 1));
         let five = first(&[1, 2, 3, 4, 5]);
         assert_eq!(tasks(&[&five, &on(&five, &[1, 2, 9])]), task(&[1, 2, 3, 4, 5], 3));
         let two = first(&[1, 9]);
-        assert_eq!(tasks(&[&two, &on(&two, &[1, 2, 9])]), task(&[1], 0), "it has all that was acknowledged");
+        assert_eq!(tasks(&[&two, &on(&two, &[1, 2, 9])]), task(&[1], 0), "it has every acknowledged write");
     }
 
     #[test]
@@ -365,11 +365,11 @@ mod tests {
     }
 
     #[test]
-    fn each_source_counts_once_and_failures_are_waited_out() {
+    fn each_source_counts_once_and_failed_sources_back_off() {
         let mut state = State::default();
         let one = &task(&[1, 2, 3], 2)[0];
         state.pulled.entry(one.partition).or_default().extend([node(1), node(7)]);
-        assert!(!state.is_pulled(one), "one of them is no source");
+        assert!(!state.is_pulled(one), "node 7 is not a source");
         state.pulled.entry(one.partition).or_default().insert(node(3));
         assert!(state.is_pulled(one));
         let now = Duration::from_secs(10);

@@ -100,7 +100,7 @@ impl Worker<Background> for PartitionDrop {
 }
 
 impl PartitionDrop {
-    /// Those of `leftovers` that were assigned to this node again, or else those whose blocks no present replica lacks.
+    /// The leftovers to drop now: those reassigned to this node or, if there are none, those whose current replicas have all their blocks.
     async fn not_needed(
         &self,
         background: &Background,
@@ -165,7 +165,7 @@ impl PartitionDrop {
         Ok(())
     }
 
-    /// The next of the `lost` partitions, which ascend. Empty at the end of a pass; the next call starts a new one.
+    /// The next batch of the sorted `lost` partitions. Empty at the end of a pass; the next call starts a new one.
     fn next_batch(&self, lost: Vec<Partition>) -> Vec<Partition> {
         let mut last = self.last_tried.lock();
         let untried = lost.into_iter().filter(|partition| last.is_none_or(|last| *partition > last));

@@ -1,7 +1,7 @@
 //! The blocks that this node lacks, for its report: how many are queued, and how many of those are stuck.
 //!
 //! A few missing blocks are normal, because writes do not wait for the slowest node. A block is *stuck* if that does not explain it: it
-//! was on a failed disk, or its fetches keep failing. With shares, one such block leaves an object without a spare.
+//! was on a failed disk, or its fetches keep failing. With shares, one such block leaves an object without redundancy.
 
 use crate::meta::{Direction, Space, Step, View};
 use crate::node::Node;
@@ -87,7 +87,8 @@ enum MissingReason {
     Unfetched,
 }
 
-/// The index alone cannot tell: it keeps the entries of a failed disk, and has none for blocks that a witness need not hold.
+/// Why a needed block is missing, if it is. The index alone is not enough: it keeps the entries of a failed disk, and has none for blocks that a
+/// witness need not store.
 fn missing_reason(
     node: &Node,
     layout: &ActiveLayout,

@@ -1,6 +1,6 @@
 //! Blocks that only a former replica still has (`common/docs/data-safety.md`, "Former replicas").
 //!
-//! A node keeps a partition that has moved away while a present replica lacks blocks of it. A replica that has lost a block asks the other
+//! A node keeps a partition that has moved away while a current replica lacks blocks of it. A replica that has lost a block asks the other
 //! nodes for it.
 
 use super::resync_order::holders;
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Those of `partitions` whose present replicas all answer that they lack no block.
+/// The subset of `partitions` whose current replicas all report no missing blocks.
 pub(crate) async fn complete_elsewhere(
     node: &Node,
     layout: &ActiveLayout,

@@ -21,7 +21,7 @@ const MAX_QUERY_BLOCKS: usize = 4096;
 /// Missing blocks among some references.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Missing {
-    /// Each once, in order.
+    /// Sorted and deduplicated.
     pub missing: Vec<Hash>,
     /// The stored key to continue from; `None` at the end of the partition.
     pub next: Option<Vec<u8>>,
@@ -65,7 +65,7 @@ pub async fn lost(
     partition: Partition,
     blocks: &[Hash],
 ) -> BTreeSet<Hash> {
-    // For each block that is not known to be whole, what the nodes have of it together.
+    // The combined share across the nodes, for each block that is not yet known to be recoverable.
     let mut lost = BTreeMap::new();
     for block in blocks {
         let own = if layout.has_shares(partition) { node.blocks.locate(*block).await } else { Ok(None) };
@@ -84,7 +84,7 @@ pub async fn lost(
                 if layout.newest().roles.contains_key(&peer) {
                     return BTreeSet::new();
                 }
-                let purged = written_off(node, layout, candidates.clone()).await;
+                let purged = acknowledged_losses(node, layout, candidates.clone()).await;
                 lost.retain(|block, _| purged.contains(block));
                 break;
             };
@@ -100,7 +100,7 @@ pub async fn lost(
     lost.into_keys().collect()
 }
 
-async fn written_off(node: &Arc<Node>, layout: &ActiveLayout, blocks: Vec<Hash>) -> BTreeSet<Hash> {
+async fn acknowledged_losses(node: &Arc<Node>, layout: &ActiveLayout, blocks: Vec<Hash>) -> BTreeSet<Hash> {
     let tables = Tables::new(layout.current.bits);
     let read = pull::reading(node, move |node| {
         let view = node.rows.engine.snapshot();

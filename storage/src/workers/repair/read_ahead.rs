@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_read_as_long_as_that_saves_time() {
+    fn read_ahead_continues_only_while_it_saves_time() {
         let at = DiskPosition { disk: 7, segment: 1, offset: 0 };
         let batches = |lacking| {
             let mut source = Source { node: NodeId::default(), next: None, credit: CREDIT };

@@ -65,7 +65,7 @@ const FETCH_UNIT_BYTES: u64 = UNIT_BYTES as u64;
 const ORDERED_FETCH_TIME: Duration = Duration::from_secs(10);
 /// Memory for blocks in flight or waiting for a common sync, in multiples of the minimum window.
 const STORE_BUDGET: usize = 8;
-/// An abandoned put has ended after this long.
+/// The time after which an abandoned put is assumed to have finished.
 const STRAY_AGE: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
@@ -227,7 +227,7 @@ impl Resync {
         Ok(())
     }
 
-    /// With `at_risk_only`, blocks that all others have stay queued.
+    /// Runs the tasks and dequeues the finished ones. With `at_risk_only`, blocks that all other replicas have stay queued.
     async fn run_tasks(
         &self,
         background: &Arc<Background>,
@@ -428,7 +428,7 @@ fn has_shares(node: &Node, block: &Hash) -> bool {
     layout.has_shares(layout.partition_of(&place_of_block(block)))
 }
 
-/// This node's fragment of a block, if it has one that can be read. It saves half of the transfer, and may be one of the last two.
+/// This node's fragment of a block, if readable. It halves the transfer, and may be one of only two surviving fragments.
 async fn own_fragment(node: &Node, block: Hash) -> Result<Option<Bytes>, WorkerError> {
     if node.blocks.store.fragments().0 == 0 && !has_shares(node, &block) {
         return Ok(None);
@@ -439,7 +439,7 @@ async fn own_fragment(node: &Node, block: Hash) -> Result<Option<Bytes>, WorkerE
     Ok(node.blocks.store.get(&block, &location).await.ok())
 }
 
-/// Compresses a block that may have been rebuilt from fragments, which gives plain bytes.
+/// Compresses a block that may have been rebuilt from fragments, because a rebuild yields uncompressed data.
 async fn compress_rebuilt(node: &Node, block: Hash, envelope: Bytes) -> Result<Bytes, WorkerError> {
     if envelope.first() != Some(&block::RAW) || !has_shares(node, &block) {
         return Ok(envelope);

@@ -24,7 +24,7 @@ pub(super) fn holders(node: &Node, block: &Hash) -> BTreeSet<NodeId> {
 #[derive(Default)]
 pub(super) struct Ranked {
     pub(super) tasks: Vec<Task>,
-    /// All other nodes have answered, and what they have cannot rebuild these blocks.
+    /// Blocks that cannot be rebuilt from the available shares, although all other replicas have replied.
     pub(super) lost: Vec<Task>,
 }
 

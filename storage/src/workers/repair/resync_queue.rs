@@ -15,14 +15,14 @@ use hayloft_common::schema::{TableId, place_of_block};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Blocks processed in one step; as many as one `HaveBlocks` may name.
+/// Blocks processed in one step, which is the limit of one `HaveBlocks` request.
 const BATCH: usize = 4096;
 /// Entries read in one step, due or not.
 const SCAN: usize = 32_768;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// With the index entry of a copy that cannot be read, or is less than this node should hold.
+    /// Fetch the block. Holds the index entry of the local copy, if that is unreadable or smaller than this node's share.
     Fetch(Option<Location>),
     /// Read the local copy to verify it.
     Check(Location),
@@ -38,7 +38,7 @@ pub(super) struct Task {
     pub(super) entry: Entry,
     pub(super) block: Hash,
     pub(super) action: Action,
-    /// The task is done if no node has the block.
+    /// An operator has acknowledged the block's loss, so the task is done if no node has it.
     pub(super) is_loss_acknowledged: bool,
 }
 
@@ -50,9 +50,9 @@ pub(super) struct Page {
     pub(super) next: Option<Vec<u8>>,
     pub(super) seen: u64,
     pub(super) soonest: Option<Duration>,
-    /// Without live reference, not due yet.
+    /// Unreferenced blocks that are still in their grace period, and when they were queued.
     pub(super) waiting: Vec<(Hash, u64)>,
-    /// Dated in the future: the clock was wrong.
+    /// Blocks queued with a future timestamp, because the clock was wrong.
     pub(super) misdated: Vec<Hash>,
     /// Entries that cannot be decoded.
     pub(super) damaged: Vec<Bytes>,
@@ -127,7 +127,7 @@ pub(super) fn read_page(
     Ok(page)
 }
 
-/// Forgets the failures of lost blocks that were purged, so that health does not report them until their backoff ends. Blocks its thread.
+/// Clears the resync errors of purged blocks, which health would otherwise report as lost until their backoff ends. Blocks its thread.
 pub(super) fn forget_purged(background: &Background, tables: Tables) -> Result<(), TablesError> {
     let view = background.node.rows.engine.snapshot();
     let overlay = Overlay::new(&*view);

@@ -58,7 +58,7 @@ mod tests {
     const BLOCK_UNITS: u32 = 64;
 
     #[tokio::test]
-    async fn the_window_opens_over_distance_and_returns_to_its_minimum() {
+    async fn window_grows_with_latency_and_shrinks_to_its_minimum() {
         let window = FetchWindow::new(BLOCK_UNITS as usize);
         for (allowance, blocks) in [(0, 1), (3 << 20, 4), (0, 1)] {
             for _ in 0..20 {

@@ -161,7 +161,7 @@ impl Worker<Background> for Scrub {
         }
         let interval = background.settings.scrub_interval.as_millis() as u64;
         if round.began_ms.is_none() {
-            // A date in the future was set by a clock that was wrong.
+            // A timestamp in the future was set by a clock that was wrong.
             let due = round.last.is_none_or(|(began, _)| began + interval <= now || began > now + DAY_MS);
             if !due && !round.is_due(now) {
                 return Ok(Next::After(IDLE_INTERVAL));
@@ -397,12 +397,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_keep_their_form() {
+    fn cursor_encoding_is_stable() {
         crate::forms::check::<Cursor>();
     }
 
     #[test]
-    fn a_round_takes_its_interval_and_no_longer() {
+    fn round_is_paced_to_finish_within_its_interval() {
         let pause = |done, all, now| {
             ahead(&Round { began_ms: Some(1_000), done, all, ..Round::default() }, now, 1_000)
         };

@@ -315,9 +315,9 @@ mod tests {
         assert_eq!(chosen(&mut peers, secs(602)), [node(1)]);
 
         peers.refresh_peers(secs(4), 1, &[(node(1), false)], false);
-        assert!(chosen(&mut peers, secs(700)).is_empty(), "nobody there");
+        assert!(chosen(&mut peers, secs(700)).is_empty(), "the peer is down");
         peers.refresh_peers(secs(5), 1, &up, false);
-        assert_eq!(chosen(&mut peers, secs(5)), [node(1)], "it is back");
+        assert_eq!(chosen(&mut peers, secs(5)), [node(1)], "the peer reconnected");
         assert!(peers.is_catching_up());
         peers.put_back(node(1), secs(6), Ok(round(0)), INTERVAL);
         assert!(!peers.is_catching_up());
@@ -325,16 +325,16 @@ mod tests {
         assert_eq!(chosen(&mut peers, secs(7)), [node(1)], "a new epoch");
         peers.put_back(node(1), secs(8), Ok(round(0)), INTERVAL);
         peers.refresh_peers(secs(9), 2, &up, true);
-        assert_eq!(chosen(&mut peers, secs(9)), [node(1)], "asked for");
+        assert_eq!(chosen(&mut peers, secs(9)), [node(1)], "requested");
         peers.put_back(node(1), secs(10), Ok(round(1)), INTERVAL);
         peers.refresh_peers(secs(11), 2, &up, true);
         assert_eq!(chosen(&mut peers, secs(11)), [node(1)]);
         peers.put_back(node(1), secs(12), Ok(round(0)), INTERVAL);
-        assert_eq!(chosen(&mut peers, secs(12)), [node(1)], "asked for during a round");
+        assert_eq!(chosen(&mut peers, secs(12)), [node(1)], "requested during a round");
     }
 
     #[test]
-    fn failures_are_tried_again_later_and_later_and_begun_rounds_go_first() {
+    fn failures_back_off_exponentially_and_running_rounds_go_first() {
         let mut peers = Peers::default();
         let up = [(node(1), true), (node(2), true), (node(3), true)];
         peers.refresh_peers(secs(1), 1, &up, false);

@@ -32,7 +32,7 @@ pub struct BlockWork {
     resync_errors: Mutex<HashMap<Hash, ResyncError>>,
     strays: Mutex<Vec<StrayBytes>>,
     pub fetched: Fetched,
-    /// What the last pass over the trim queue left. Only the fields about trimming are set.
+    /// The backlog after the last pass over the trim queue. Only the trim fields are set.
     pub trims: Mutex<ShareStats>,
 }
 

@@ -27,7 +27,7 @@ impl ClockMonitor {
         self.sample(env.now(), env.wall_millis())
     }
 
-    /// The age of a date by the wall clock, as far as it can be trusted.
+    /// The age of a wall-clock timestamp, as far as it can be trusted.
     pub fn age(&self, env: &Env, date_ms: u64) -> Duration {
         let steady = self.time_since_jump(env);
         Duration::from_millis(env.wall_millis().saturating_sub(date_ms)).min(steady)
@@ -51,15 +51,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_jump_either_way_starts_the_count_anew_and_slow_clocks_do_not() {
+    fn clock_jumps_reset_the_timer_but_drift_does_not() {
         let watch = ClockMonitor::default();
         let at = |seconds: u64, wall_ms: u64| watch.sample(Duration::from_secs(seconds), wall_ms).as_secs();
         assert_eq!(at(100, 5_000_000), 0);
-        assert_eq!(at(160, 5_060_300), 60, "a little fast");
+        assert_eq!(at(160, 5_060_300), 60, "small drift");
         assert_eq!(at(220, 5_120_000), 120);
-        assert_eq!(at(280, 9_999_999_999), 0, "put forward");
+        assert_eq!(at(280, 9_999_999_999), 0, "forward jump");
         assert_eq!(at(340, 10_000_059_999), 60);
-        assert_eq!(at(400, 5_000_000), 0, "put back");
+        assert_eq!(at(400, 5_000_000), 0, "backward jump");
         assert_eq!(at(4000, 5_000_000 + 3_600_000), 3600);
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The most findings that are listed in full.
 const SAMPLES: usize = 20;
-/// Objects to restore are listed apart from the other findings, in this many bytes: about 25,000 of them.
+/// The size limit of the list of objects to restore (about 25,000 objects), which is separate from the other findings.
 const MAX_LOST_BYTES: usize = 4 << 20;
 pub(crate) const LOST_BLOCK: &str = "block without a good copy on any node";
 /// No node keeps a block without a reference, so the object is lost too.
@@ -109,7 +109,7 @@ impl Verification {
         self.0.lock().acknowledged_losses
     }
 
-    /// Whether a recovery command has left this node's data in doubt, until a verification ends. No other node takes part in that one.
+    /// Whether a recovery command has required a verification that has not finished yet. This node runs all of its checks, without delegating any.
     pub fn is_required(&self) -> bool {
         self.0.lock().requirement != Requirement::None
     }
@@ -130,7 +130,7 @@ impl Verification {
         (state.problems, state.acknowledged_losses) = (problems, acknowledged_losses);
     }
 
-    /// `is_synced`: the node has copied what the others have.
+    /// Starts a new round. `is_synced` says whether the node has synced with its peers.
     pub(crate) fn begin(&self, partitions: Vec<Partition>, is_synced: bool) {
         let mut state = self.0.lock();
         if state.requirement != Requirement::None {
@@ -196,7 +196,7 @@ pub(crate) struct StepFindings {
     pub(crate) blocks: u64,
     pub(crate) block_bytes: u64,
     pub(crate) wrong: Vec<(&'static str, String)>,
-    /// Lost blocks that count as no problem, because an operator has acknowledged them.
+    /// Lost blocks that are not counted as problems, because an operator has acknowledged them.
     pub(crate) acknowledged: Vec<String>,
     pub(crate) pending: BTreeMap<&'static str, u64>,
     /// [`Cursor::silent`], and the peers that this step adds.
@@ -241,8 +241,8 @@ mod tests {
     }
 
     #[test]
-    fn each_lost_object_is_named_once_and_a_cut_list_says_so() {
-        for (objects, is_cut) in [(500, false), (100_000, true)] {
+    fn lost_objects_are_listed_once_and_truncation_is_reported() {
+        for (objects, is_truncated) in [(500, false), (100_000, true)] {
             let (verification, mut found) = (Verification::default(), StepFindings::default());
             verification.begin(Vec::new(), true);
             for kind in ["missing block", LOST_BLOCK] {
@@ -255,8 +255,8 @@ mod tests {
             let named =
                 findings.samples.iter().filter(|sample| sample.starts_with(LOST_BLOCK)).count() as u64;
             let unlisted = findings.wrong.get(UNLISTED).copied().unwrap_or(0);
-            assert_eq!((named + unlisted / 2, unlisted > 0), (objects, is_cut));
-            assert_eq!(findings.samples.last().unwrap() == ACKNOWLEDGED_UNLISTED, is_cut);
+            assert_eq!((named + unlisted / 2, unlisted > 0), (objects, is_truncated));
+            assert_eq!(findings.samples.last().unwrap() == ACKNOWLEDGED_UNLISTED, is_truncated);
             assert_eq!(verification.problems(), 4 * objects);
         }
     }

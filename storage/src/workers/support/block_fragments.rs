@@ -1,6 +1,6 @@
 //! Makes this node's fragment of a block, and checks it on the disk before anything relies on it (invariant P4).
 //!
-//! A record's checksum is computed after the coding, so it would cover a bit that flipped in memory. Only a rebuild finds that.
+//! A record's checksum is computed after erasure coding, so it cannot detect a bit that flipped in memory. Only a rebuild can.
 
 use crate::blocks::Location;
 use crate::node::Node;

@@ -91,7 +91,7 @@ pub async fn compare(
     Ok(compared)
 }
 
-/// The other nodes that hold a partition's acknowledged writes, and how many of them together hold all.
+/// The other nodes that store a partition's acknowledged writes, and how many of them must be read to see every write.
 pub(crate) fn others(node: &Node, layout: &ActiveLayout, partition: Partition) -> (Vec<NodeId>, usize) {
     let (mut others, quorum) = layout.sources(partition).unwrap_or_default();
     others.retain(|peer| *peer != node.id);

@@ -20,7 +20,7 @@ pub(crate) struct ScanBatch {
     pub(crate) bytes: u64,
     /// Whether anything could not be read.
     pub(crate) damaged: bool,
-    /// Where the next one begins; `None` at the end of the segment.
+    /// Where the next batch begins; `None` at the end of the segment.
     pub(crate) next: Option<u64>,
 }
 

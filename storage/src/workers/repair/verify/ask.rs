@@ -58,12 +58,12 @@ pub(super) async fn claims(
         found.wrong("damaged row", damaged);
     }
     found.references += page.claims.iter().filter_map(Claim::reference).count() as u64;
-    let judged = page.claims.into_iter().map(|claim| {
+    let results = page.claims.into_iter().map(|claim| {
         let node = node.clone();
         async move { evaluate(&node, claim, first, lost).await }
     });
-    let mut judged = stream::iter(judged).buffered(PARALLEL);
-    while let Some(result) = judged.next().await {
+    let mut results = stream::iter(results).buffered(PARALLEL);
+    while let Some(result) = results.next().await {
         for (kind, what, verdict) in result? {
             match verdict {
                 Verdict::Problem if has_checked_shares && kind == LOST_BLOCK => {}
@@ -86,7 +86,7 @@ pub(super) fn is_first(node: &Node, partition: Partition) -> bool {
     layout.current.nodes_of(partition).is_ok_and(|set| set.iter().min() == Some(&node.id))
 }
 
-/// Whether this node adds up the shares of a partition. Another node must do that while the first node is down.
+/// Whether this node checks a partition's shares across its replicas. Another node must do that while the first node is down.
 pub(super) fn is_first_connected(node: &Node, partition: Partition) -> bool {
     let cluster = &node.control.cluster;
     let is_down = |id: &NodeId| cluster.pool().dial_error(*id).is_some();
@@ -129,8 +129,8 @@ async fn read<R: Row>(
     sort_key: Vec<u8>,
 ) -> Result<Option<R>, WorkerError> {
     let place = Hash::of(&partition_key);
-    let ask = ReadRow { table: R::TABLE, partition_key, sort_key };
-    let replies = quorum::read(&node.control.cluster, place, ask).await.map_err(WorkerError::other)?;
+    let query = ReadRow { table: R::TABLE, partition_key, sort_key };
+    let replies = quorum::read(&node.control.cluster, place, query).await.map_err(WorkerError::other)?;
     let copies = replies.into_iter().filter_map(|(_, reply)| reply.row).map(|row| codec::decode(&row));
     Ok(merge_copies(copies.collect::<Result<_, _>>().map_err(WorkerError::other)?))
 }
@@ -170,14 +170,14 @@ async fn is_queued(node: &Arc<Node>, partition_key: &[u8], work: &[Work]) -> Res
     let layout = node.control.cluster.layout();
     let partition = layout.partition_of_key(partition_key);
     let keys = work.iter().map(|work| serde_bytes::ByteBuf::from(work.key(partition.0))).collect();
-    let ask = AreQueued { partition, keys };
+    let query = AreQueued { partition, keys };
     for peer in layout.current.nodes_of(partition).unwrap_or_default() {
         let answer = if peer == node.id {
-            node.rows.are_queued(ask.keys.clone()).await
+            node.rows.are_queued(query.keys.clone()).await
         } else {
             node.control
                 .cluster
-                .call(peer, &ask, Body::empty(), DEADLINE)
+                .call(peer, &query, Body::empty(), DEADLINE)
                 .await
                 .map(|(reply, _)| reply.queued)
         };
@@ -273,7 +273,7 @@ async fn reference_has_block(
 ) -> Result<Problem, WorkerError> {
     let block = reference.block;
     let held = node.blocks.held(node.blocks.locate(block).await?);
-    // An acknowledged loss is reported by the node that adds up the shares.
+    // An acknowledged loss is reported by the node that checks the shares across replicas.
     if held == Share::Whole || reference.is_loss_acknowledged() {
         return Ok(None);
     }
@@ -340,8 +340,8 @@ pub(super) async fn replicas(
             continue;
         }
         let mut last = Ok(Vec::new());
-        for look in 0..ATTEMPTS {
-            if look > 0 {
+        for attempt in 0..ATTEMPTS {
+            if attempt > 0 {
                 node.control.cluster.pool().probe(peer);
                 tokio::time::sleep(PAUSE).await;
             }
@@ -369,8 +369,8 @@ async fn differing_tables(
     peer: NodeId,
     partition: Partition,
 ) -> Result<Vec<TableId>, WorkerError> {
-    let ask = ReadTotals { partitions: vec![partition] };
-    let (theirs, _) = node.control.cluster.call(peer, &ask, Body::empty(), DEADLINE).await?;
+    let query = ReadTotals { partitions: vec![partition] };
+    let (theirs, _) = node.control.cluster.call(peer, &query, Body::empty(), DEADLINE).await?;
     let ours = node.blocking(move |node| {
         let view = node.rows.engine.snapshot();
         let mut sums = BTreeMap::new();

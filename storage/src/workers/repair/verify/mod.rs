@@ -25,7 +25,7 @@ use std::time::Duration;
 
 const SYNC_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Durably requests a verification, which begins once the node has copied what the others have.
+/// Durably requests a verification, which begins once the node has synced with its peers.
 pub(crate) async fn request(background: &Background) -> Result<(), WorkerError> {
     let ask = |round: &mut Round| {
         round.ask(0);
@@ -36,7 +36,7 @@ pub(crate) async fn request(background: &Background) -> Result<(), WorkerError> 
     Ok(())
 }
 
-/// Begins a verification of this node, in place of one that runs.
+/// Starts a verification of this node, replacing any that is running.
 pub fn start(background: &Arc<Background>) {
     let node = &background.node;
     let layout = node.control.cluster.layout();
@@ -64,7 +64,7 @@ impl Worker<Background> for Verify {
             background.verification.restore_result(round.faults, round.all.saturating_sub(round.faults));
             background.verification.set_required(round.wanted.is_some());
             if round.wanted.is_some() {
-                // What the node still has to copy would count as problems.
+                // Wait for the sync, because data that is not yet copied would be reported as problems.
                 if node.control.synced() == 0 {
                     return Ok(Next::After(SYNC_POLL_INTERVAL));
                 }

@@ -46,7 +46,7 @@ pub(super) struct Page {
     pub(super) partition: Partition,
     pub(super) claims: Vec<Claim>,
     pub(super) rows: u64,
-    /// Those that wait for garbage collection.
+    /// The number of tombstones awaiting garbage collection.
     pub(super) tombstones: u64,
     /// Rows that cannot be read.
     pub(super) damaged: Vec<String>,

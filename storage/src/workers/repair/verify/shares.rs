@@ -1,7 +1,7 @@
-//! The check of blocks across their replicas: whether the members together can rebuild each one, and still could after a loss.
+//! Checks blocks across their replicas: whether each can be rebuilt, and whether it has redundancy to survive another loss.
 //!
 //! With whole copies, only the blocks that this node lacks are checked, and each node reports its own missing copies. With shares,
-//! what one node lacks says little by itself.
+//! a single node's state does not show whether a block is recoverable.
 
 use super::ask::{ATTEMPTS, DEADLINE, PAUSE, describe, is_still_down, is_wanted};
 use super::rows::{Claim, Page};
@@ -19,18 +19,18 @@ use hayloft_proto::transport::body::Body;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-const NO_SPARE: &str = "block without a spare";
+const NO_REDUNDANCY: &str = "block without a spare";
 
 /// What is wrong with a block of which the members hold these shares.
 fn finding(shares: &[Share]) -> Option<&'static str> {
     if Share::can_rebuild(shares) {
-        (!Share::has_spare(shares)).then_some(NO_SPARE)
+        (!Share::has_spare(shares)).then_some(NO_REDUNDANCY)
     } else {
         Some(LOST_BLOCK)
     }
 }
 
-/// What the members that answered hold of some blocks.
+/// The shares of each block, as reported by the members that replied.
 struct Survey {
     shares: Vec<Vec<Share>>,
     has_all_members: bool,
@@ -56,7 +56,7 @@ pub(super) async fn check(
 ) -> Result<(), WorkerError> {
     let partition = page.partition;
     let has_shares = node.control.cluster.layout().has_shares(partition);
-    let counts = |kind: &str| has_shares || kind != NO_SPARE;
+    let counts = |kind: &str| has_shares || kind != NO_REDUNDANCY;
     let mut references: Vec<&BlockRefRow> = page.claims.iter().filter_map(Claim::reference).collect();
     if !has_shares {
         let located =
@@ -65,17 +65,17 @@ pub(super) async fn check(
             references.into_iter().zip(located).filter(|(_, at)| node.blocks.held(*at) != Share::Whole);
         references = lacking.map(|(reference, _)| reference).collect();
     }
-    let first_look: Vec<_> = survey(node, partition, &references, found).await?.findings().collect();
+    let first_survey: Vec<_> = survey(node, partition, &references, found).await?.findings().collect();
     // An upload in progress has a reference before it has its copies. A version that is committed has both, so a second survey after
     // that check is conclusive.
     let mut suspects = Vec::new();
-    for (reference, finding) in references.iter().zip(first_look) {
+    for (reference, finding) in references.iter().zip(first_survey) {
         if finding.is_some_and(counts) && is_wanted(node, &reference.owner, reference.version).await? {
             suspects.push(*reference);
         }
     }
-    let second_look = survey(node, partition, &suspects, found).await?;
-    for (reference, finding) in suspects.into_iter().zip(second_look.findings()) {
+    let second_survey = survey(node, partition, &suspects, found).await?;
+    for (reference, finding) in suspects.into_iter().zip(second_survey.findings()) {
         match finding {
             Some(LOST_BLOCK | NEEDS_ABSENT) if reference.is_loss_acknowledged() => {
                 found.acknowledged.push(describe(reference));
@@ -106,13 +106,13 @@ async fn survey(
     let members = layout.write_sets(partition).unwrap_or_default().into_iter().flatten();
     let peers: BTreeSet<NodeId> =
         members.filter(|id| *id != node.id && !layout.skipped.contains(id)).collect();
-    let ask = HaveBlocks { blocks };
+    let query = HaveBlocks { blocks };
     for peer in peers {
         if is_still_down(node, peer, found) {
             has_all_members = false;
             continue;
         }
-        let call = || cluster.call(peer, &ask, Body::empty(), DEADLINE);
+        let call = || cluster.call(peer, &query, Body::empty(), DEADLINE);
         let answer = call_with_reconnect(call, || cluster.pool().probe(peer)).await;
         let error = match answer.map(|(reply, _)| reply.shares()) {
             Ok(theirs) if theirs.len() == all.len() => {
@@ -163,14 +163,14 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_lost_if_it_cannot_be_rebuilt_and_has_no_spare_if_it_just_can() {
+    fn findings_distinguish_lost_blocks_from_blocks_without_redundancy() {
         for (shares, expected) in [
             ([Fragment(0), Fragment(1), Fragment(2)], None),
             ([Whole, Whole, Nothing], None),
             ([Whole, Fragment(0), Fragment(2)], None),
-            ([Fragment(0), Nothing, Fragment(2)], Some(NO_SPARE)),
-            ([Whole, Fragment(1), Nothing], Some(NO_SPARE)),
-            ([Whole, Nothing, Nothing], Some(NO_SPARE)),
+            ([Fragment(0), Nothing, Fragment(2)], Some(NO_REDUNDANCY)),
+            ([Whole, Fragment(1), Nothing], Some(NO_REDUNDANCY)),
+            ([Whole, Nothing, Nothing], Some(NO_REDUNDANCY)),
             ([Fragment(1), Fragment(1), Nothing], Some(LOST_BLOCK)),
             ([Nothing, Nothing, Nothing], Some(LOST_BLOCK)),
         ] {
