@@ -1,10 +1,10 @@
 //! The block envelope: how a plain block is wrapped for the wire and for the disk.
 //!
-//! One kind byte (raw or zstd), then the payload. The gateway encodes and opens; a storage node keeps what
-//! it was given and opens it only to check it. A block is named by the blake3 hash of its *plain* bytes,
+//! One kind byte (raw or zstd), then the payload. The gateway encodes and decodes envelopes; a storage node stores them
+//! unchanged and decodes them only to verify them. A block is identified by the blake3 hash of its *plain* bytes,
 //! so raw and compressed envelopes of one block may replace each other.
 //!
-//! Guarantees: [`open`] returns bytes only if they hash to the expected name, and never allocates more
+//! Guarantees: [`open`] returns bytes only if they match the expected hash, and never allocates more
 //! than the caller's bound, whatever the envelope claims. Opening a raw envelope copies nothing.
 
 use crate::hash::Hash;
@@ -17,7 +17,7 @@ use zstd::bulk::{Compressor, Decompressor};
 pub const RAW: u8 = 0;
 /// Kind byte of a payload that is one zstd frame with its content size recorded.
 pub const ZSTD: u8 = 1;
-/// Kind byte of a part of a block ([`crate::fragment`]).
+/// Kind byte of an erasure-coded fragment ([`crate::fragment`]).
 pub const FRAGMENT: u8 = 2;
 
 /// Lowest zstd level that may be configured (the fastest).
@@ -28,7 +28,7 @@ pub const MAX_LEVEL: i32 = 22;
 /// Bytes an envelope adds to a block that does not compress.
 pub const OVERHEAD: usize = 1;
 
-/// Below this size nothing is gained on disk or on the wire.
+/// Smaller blocks are not compressed, because that saves nothing on disk or on the wire.
 const MIN_COMPRESS: usize = 128;
 /// For blocks of at least this size, a sample is compressed first to see whether the data is compressible.
 const SAMPLE_FROM: usize = 64 << 10;
@@ -215,21 +215,21 @@ mod tests {
     }
 
     #[test]
-    fn a_bomb_is_refused_before_anything_is_allocated() {
+    fn decompression_bomb_is_rejected_before_allocation() {
         let zeros = vec![0; MAX + 1];
         let envelope = encode(&zeros, Some(3));
         assert_eq!(
             open(&envelope, &Hash::of(&zeros), MAX),
             Err(EnvelopeError::TooLarge { size: MAX as u64 + 1, max: MAX })
         );
-        // A frame that lies about its size: announce less than there is, by splicing another header.
+        // Append a second frame, so that the first header understates the decompressed size.
         let mut double = encode(&vec![1; 50_000], Some(3)).to_vec();
         double.extend_from_slice(&encode(&vec![1; 50_000], Some(3))[1..]);
         assert!(matches!(open(&double.into(), &Hash::default(), MAX), Err(EnvelopeError::Damaged(_))));
     }
 
     #[test]
-    fn unknown_kinds_and_empty_envelopes_are_named() {
+    fn unknown_kind_and_empty_envelope_have_distinct_errors() {
         let hash = Hash::of(b"");
         assert_eq!(open(&Bytes::new(), &hash, MAX), Err(EnvelopeError::Empty));
         assert_eq!(open(&Bytes::from_static(&[7, 1]), &hash, MAX), Err(EnvelopeError::UnknownKind(7)));
@@ -250,7 +250,7 @@ mod tests {
         }
 
         #[test]
-        fn no_change_to_an_envelope_yields_other_bytes(
+        fn bit_flip_never_decodes_to_wrong_bytes(
             piece in prop::collection::vec(any::<u8>(), 1..500), at in any::<prop::sample::Index>(), bit in 0_u8..8,
         ) {
             let plain = piece.repeat(40);
@@ -264,7 +264,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_can_be_tried(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_bytes_are_rejected_without_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             prop_assert!(open(&bytes.into(), &Hash([0; 32]), 1000).is_err());
         }
     }

@@ -36,8 +36,8 @@ impl<T: Clone + PartialEq + Serialize> Crdt for Lww<T> {
     }
 }
 
-/// Whether value `a` of rank `sa` replaces `b` of rank `sb`. A rank is the stamp, then the key generation: a value that was sealed again
-/// under a newer key replaces its old form.
+/// Whether value `a` of rank `sa` replaces `b` of rank `sb`. A rank is the stamp, then the key generation: a value that was re-encrypted
+/// under a newer key replaces the old ciphertext.
 pub fn wins<R: Ord + Copy, T: Serialize + PartialEq>(sa: R, a: &T, sb: R, b: &T) -> bool {
     match sa.cmp(&sb) {
         std::cmp::Ordering::Greater => true,

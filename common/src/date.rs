@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_read_as_they_were_written() {
+    fn timestamps_round_trip() {
         for (text, millis) in
             [("1970-01-01T00:00:00.000Z", 0), ("2030-01-01T12:00:00.007Z", 1_893_499_200_007)]
         {

@@ -96,7 +96,7 @@ pub fn index_of(stored: &[u8]) -> Option<u8> {
     }
 }
 
-/// A fragment of the block in `envelope`. `None` if the block should stay whole, because it is short or compresses to no more than that.
+/// A fragment of the block in `envelope`. `None` if the block should stay whole, because it is short or compresses to a fragment's size or less.
 pub fn cut(envelope: &Bytes, block: &Hash, index: u8) -> Result<Option<Bytes>, FragmentError> {
     let plain = block::open(envelope, block, MAX_BLOCK_SIZE)?;
     let level = (envelope.first() != Some(&RAW)).then_some(LEVEL);
@@ -119,7 +119,7 @@ pub fn check(stored: &Bytes, block: &Hash) -> Result<(), FragmentError> {
     if index == PARITY { Ok(()) } else { verified(&payload, block, len, index).map(drop) }
 }
 
-/// Checks any fragment with the help of the whole block, by computing from it what a rebuild would.
+/// Verifies any fragment, including parity, against the whole block by performing a trial rebuild.
 pub fn check_against(stored: &Bytes, envelope: &Bytes, block: &Hash) -> Result<(), FragmentError> {
     if index_of(stored) != Some(PARITY) {
         return check(stored, block);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mebibyte_takes_one_and_a_half() {
+    fn storage_overhead_is_one_and_a_half_times() {
         for len in [1 << 20, (1 << 20) + 4096, (1 << 20) + 256] {
             let plain = noise(len);
             let stored = fragments(&block::encode(&plain, None), &Hash::of(&plain)).concat().len();
@@ -190,11 +190,11 @@ mod tests {
     }
 
     #[test]
-    fn fragments_of_different_envelopes_fit_together() {
+    fn fragments_of_raw_and_compressed_envelopes_rebuild_the_block() {
         let plain = hex::encode(noise(30_000)).into_bytes();
         let (block, compressed) = (Hash::of(&plain), block::encode(&plain, Some(1)));
         let half = cut(&compressed, &block, 0).unwrap().unwrap();
-        assert!(half.len() * 3 < plain.len(), "it is compressed too");
+        assert!(half.len() * 3 < plain.len(), "the fragment is compressed too");
         let parity = cut(&block::encode(&plain, None), &block, PARITY).unwrap().unwrap();
         assert_eq!(rebuild(&parity, &half, &block).unwrap()[1..], plain);
     }
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(cut(&block::encode(&short, None), &Hash::of(&short), 0), Ok(None));
         let zeros = vec![0; 1 << 20];
         assert_eq!(cut(&block::encode(&zeros, Some(3)), &Hash::of(&zeros), 0), Ok(None));
-        assert!(cut(&block::encode(&zeros, None), &Hash::default(), 0).is_err(), "of another block");
+        assert!(cut(&block::encode(&zeros, None), &Hash::default(), 0).is_err(), "wrong block hash");
     }
 
     proptest! {
@@ -226,7 +226,7 @@ mod tests {
         }
 
         #[test]
-        fn a_flipped_bit_is_noticed_before_the_block_is_given_up(
+        fn check_against_the_whole_block_detects_a_bit_flip(
             len in MIN_BLOCK..70_000, index in 0..3_usize, at in any::<prop::sample::Index>(), bit in 0_u8..8,
         ) {
             let plain = noise(len);
@@ -244,7 +244,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_can_be_tried(index in 0_u8..4, rest in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn arbitrary_bytes_are_rejected_without_panic(index in 0_u8..4, rest in prop::collection::vec(any::<u8>(), 0..40)) {
             let stored = Bytes::from([&[FRAGMENT, index][..], &rest].concat());
             prop_assert!(check(&stored, &Hash::default()).is_err());
         }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// Why a text is not an identifier.
+/// An error from parsing an identifier.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("`{text}` is not {what}: expected {digits} hexadecimal digits")]
 pub struct IdError {
@@ -105,7 +105,7 @@ hex_id!(
     VersionId, 16, "a version id"
 );
 hex_id!(
-    /// A multipart upload; random. The object it completes to takes it as version id.
+    /// A multipart upload; random. It becomes the version ID of the completed object.
     UploadId, 16, "an upload id"
 );
 
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parse_is_the_inverse_of_display_and_bad_text_is_named() {
+    fn id_round_trips_and_parse_error_quotes_the_input() {
         let id = BucketId([7; 16]);
         assert_eq!(id.to_string().parse(), Ok(id));
         let error = "xyz".parse::<BucketId>().unwrap_err();

@@ -1,4 +1,4 @@
-//! What gateway, storage node and tools share: identifiers, hashes, clocks, CRDTs, the rows of every
+//! Code shared by the gateway, storage node and tools: identifiers, hashes, clocks, CRDTs, the rows of every
 //! table and how they merge, the layout algebra, configuration, telemetry and the seams to the outside
 //! world.
 //!

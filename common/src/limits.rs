@@ -6,18 +6,18 @@ pub const MAX_OBJECT_KEY: usize = 1024;
 pub const MAX_PUT_SIZE: u64 = 5 << 30;
 /// Largest completed object: 5 TiB (S3's limit).
 pub const MAX_OBJECT_SIZE: u64 = 5 << 40;
-/// Most parts of an upload, and the highest part number (S3's limit).
+/// Maximum number of parts of an upload, and the highest part number (S3's limit).
 pub const MAX_PARTS: u16 = 10_000;
-/// Smallest part but the last, in bytes (S3's limit).
+/// Minimum size of every part except the last, in bytes (S3's limit).
 pub const MIN_PART_SIZE: u64 = 5 << 20;
-/// Most entries of one listing page, and most keys of one DeleteObjects (S3's limit).
+/// Maximum entries in one listing page, and maximum keys in one DeleteObjects (S3's limit).
 pub const MAX_LIST_PAGE: usize = 1000;
 /// User metadata of one object, names and values together, in bytes (S3's limit).
 pub const MAX_USER_METADATA: usize = 2048;
 
 /// Size of a block before compression, by default.
 pub const DEFAULT_BLOCK_SIZE: usize = 1 << 20;
-/// Largest block size that may be configured; bounds what a node accepts and what expands from zstd.
+/// Largest block size that may be configured; bounds the blocks that a node accepts and their decompressed size.
 pub const MAX_BLOCK_SIZE: usize = 16 << 20;
 /// Objects up to this many bytes are stored inline in their row, by default.
 pub const DEFAULT_INLINE_MAX: usize = 16 << 10;
@@ -37,7 +37,7 @@ pub const MAX_K2V_KEY: usize = 1024;
 /// Largest K2V value, by default and at most.
 pub const DEFAULT_K2V_VALUE: usize = 1 << 20;
 pub const MAX_K2V_VALUE: usize = 2 << 20;
-/// All concurrent values of an item together, with the one that is being written: beyond it a client has to merge them.
+/// Maximum total size of an item's concurrent values, including the one being written. Beyond it, a client has to merge them.
 pub const MAX_K2V_ITEM: usize = 4 << 20;
 /// Largest encoded K2V row. Replicas that were cut off from one another may each have accepted [`MAX_K2V_ITEM`].
 pub const MAX_K2V_ROW: usize = 14 << 20;
@@ -48,26 +48,26 @@ pub const K2V_WRITERS: usize = 256;
 pub const MAX_K2V_WRITERS: usize = 1024;
 /// Longest text of a PollRange marker, in bytes.
 pub const MAX_MARKER_BYTES: usize = 48 << 10;
-/// Most logs and most single items that a PollRange marker names.
+/// Maximum number of logs and of individual items in a PollRange marker.
 pub const MAX_MARKER_LOGS: usize = 16;
 pub const MAX_MARKER_SEEN: usize = 256;
 
-/// Partitions of a small cluster, and the fewest that can be chosen, as a power of two.
+/// The default and minimum partition count, as a power of two.
 pub const DEFAULT_PARTITION_BITS: u8 = 8;
-/// Most partitions that can be chosen, as a power of two.
+/// The maximum configurable partition count, as a power of two.
 pub const MAX_CHOSEN_PARTITION_BITS: u8 = 14;
-/// Most partitions that the stored formats allow, as a power of two.
+/// The maximum partition count that the stored formats allow, as a power of two.
 pub const MAX_PARTITION_BITS: u8 = 16;
 /// Partitions that are planned for each node. With three copies a node then holds 12 or more, and nodes of equal size use over
 /// 90 % of their capacity.
 pub const PARTITIONS_PER_NODE: u16 = 4;
-/// Most nodes that the partitions can be planned for.
+/// The largest cluster, in nodes, that the partition count can be sized for.
 pub const MAX_PLANNED_NODES: u16 = (1 << MAX_CHOSEN_PARTITION_BITS) / PARTITIONS_PER_NODE;
 /// Replication factors that can be chosen.
 pub const REPLICATION_FACTORS: [usize; 4] = [1, 2, 3, 5];
 /// Index shards of a new bucket.
 pub const DEFAULT_INDEX_SHARDS: u16 = 1;
-/// Most index shards of a bucket (a power of two).
+/// Maximum number of index shards of a bucket (a power of two).
 pub const MAX_INDEX_SHARDS: u16 = 256;
 
 const _: () = assert!(DEFAULT_BLOCK_SIZE <= MAX_BLOCK_SIZE);

@@ -102,8 +102,8 @@ struct Job {
 }
 
 impl Md5Batcher {
-    /// Hashes the next bytes of a stream. Until `deadline` completes, it waits for other streams to fill the lanes, because two
-    /// take as long as eight.
+    /// Hashes the next bytes of a stream. Until `deadline` completes, it waits for other streams to fill the lanes, because hashing two
+    /// streams takes as long as hashing eight.
     pub async fn update(
         self: &Arc<Self>,
         env: &Env,
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn one_stream_in_any_pieces_has_its_digest() {
+    fn digest_does_not_depend_on_chunk_size() {
         for len in [0, 1, 55, 56, 63, 64, 65, 119, 120, 128, 1000, 100_000] {
             let data = data(len as u64, len);
             for piece in [1, 63, 64, 100, 50_000] {
@@ -217,25 +217,25 @@ mod tests {
     }
 
     /// The digest of a stream of `pieces` times the same data.
-    async fn digest(together: &Arc<Md5Batcher>, pieces: usize, data: &Bytes) -> [u8; 16] {
+    async fn digest(batcher: &Arc<Md5Batcher>, pieces: usize, data: &Bytes) -> [u8; 16] {
         let mut md5 = Md5::default();
         for _ in 0..pieces {
-            md5 = together.update(&Env::real(), md5, data, tokio::task::yield_now()).await.unwrap();
+            md5 = batcher.update(&Env::real(), md5, data, tokio::task::yield_now()).await.unwrap();
         }
         md5.finish()
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn many_streams_at_once_have_each_its_own_digest() {
-        let together = Arc::new(Md5Batcher::default());
+    async fn concurrent_streams_get_correct_digests() {
+        let batcher = Arc::new(Md5Batcher::default());
         let mut streams = JoinSet::new();
         for stream in 0..20 {
-            let together = together.clone();
+            let batcher = batcher.clone();
             streams.spawn(async move {
                 let data = data(stream, 100 + 30_001 * stream as usize);
                 let all = data.repeat(1 + stream as usize % 4);
                 assert_eq!(
-                    digest(&together, 1 + stream as usize % 4, &data).await,
+                    digest(&batcher, 1 + stream as usize % 4, &data).await,
                     expected(&all),
                     "{stream}"
                 );
@@ -243,10 +243,10 @@ mod tests {
         }
         streams.join_all().await;
         // The last hashing thread may not have exited yet.
-        while together.0.lock().free > 0 {
+        while batcher.0.lock().free > 0 {
             tokio::task::yield_now().await;
         }
-        assert!(together.0.lock().waiting.is_empty());
+        assert!(batcher.0.lock().waiting.is_empty());
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -254,12 +254,12 @@ mod tests {
     async fn speed_of_several_streams() {
         let data = data(1, 1 << 20);
         for streams in [1, 2, 4, 8, 16] {
-            let (env, together) = (Env::real(), Arc::new(Md5Batcher::default()));
+            let (env, batcher) = (Env::real(), Arc::new(Md5Batcher::default()));
             let began = env.now();
             let mut digests = JoinSet::new();
             for _ in 0..streams {
-                let (together, data) = (together.clone(), data.clone());
-                digests.spawn(async move { digest(&together, 200, &data).await });
+                let (batcher, data) = (batcher.clone(), data.clone());
+                digests.spawn(async move { digest(&batcher, 200, &data).await });
             }
             digests.join_all().await;
             let rate = f64::from(200 * streams) * 1.048_576 / env.now().saturating_sub(began).as_secs_f64();

@@ -59,7 +59,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn decoding_refuses_what_is_broken() {
+    fn decode_rejects_bad_escapes_and_invalid_utf8() {
         assert_eq!(decode("a%2Fb", false).unwrap(), "a/b");
         assert_eq!(decode("a+b", true).unwrap(), "a b");
         assert_eq!(decode("a+b", false).unwrap(), "a+b");
@@ -76,7 +76,7 @@ mod tests {
         }
 
         #[test]
-        fn decoding_takes_any_text(text in any::<String>()) {
+        fn decode_never_panics(text in any::<String>()) {
             let _ = decode(&text, true);
         }
     }

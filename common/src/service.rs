@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manager_hears_us_and_one_that_does_not_listen_holds_nothing_up() {
+    fn notification_is_delivered_and_a_full_socket_does_not_block() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let manager = UnixDatagram::bind(&path).unwrap();

@@ -89,7 +89,7 @@ pub fn narrow(slice: &[u8], len: usize, range: &Range<usize>, wanted: &Range<usi
     Some(out)
 }
 
-/// The children of the subtree over `len` bytes from `at`; it has more than a leaf.
+/// The children of the subtree over `len` bytes from `at`; it must be larger than a leaf.
 fn split(at: usize, len: usize) -> (Range<usize>, Range<usize>) {
     let middle = at + left_subtree_len(len as u64) as usize;
     (at..middle, middle..at + len)
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn four_kibibytes_of_a_mebibyte_take_little_more() {
+    fn slice_of_4_kib_from_a_1_mib_block_is_at_most_three_leaves() {
         let block = noise(1 << 20);
         let range = 500_000..504_096;
         let slice = cut(&block, &range).unwrap();
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn short_blocks_and_empty_ranges_have_none() {
+    fn short_blocks_and_invalid_ranges_have_no_slice() {
         let block = noise(LEAF + 1);
         assert_eq!(cut(&block[1..], &(0..1)), None);
         assert_eq!(cut(&block, &(5..5)), None);
@@ -197,7 +197,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn a_slice_gives_its_range_and_a_changed_one_nothing(
+        fn valid_slice_verifies_and_tampered_slice_is_rejected(
             len in LEAF + 1..70_000, a in any::<prop::sample::Index>(), b in any::<prop::sample::Index>(),
             at in any::<prop::sample::Index>(), bit in 0_u8..8,
         ) {
@@ -212,7 +212,7 @@ mod tests {
             prop_assert_eq!(narrow(&slice, len, &range, &(range.start..range.end + 1)), None);
             let hash = Hash::of(&block);
             prop_assert_eq!(&verify(&slice, &hash, len, &range).unwrap(), &block[range.clone()]);
-            // A length that is a little wrong may not be noticed, but never gives other bytes.
+            // A slightly wrong length may go undetected, but must never yield wrong bytes.
             if let Ok(found) = verify(&slice, &hash, len - 1, &range) {
                 prop_assert_eq!(&found, &block[range.clone()]);
             }

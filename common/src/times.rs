@@ -12,7 +12,7 @@ use std::time::Duration;
 pub const CALL_DEADLINE: Duration = Duration::from_secs(20);
 /// The timeout of a call that pulls rows from a peer. It allows for one page on a 1 Mbit/s link.
 pub const PULL_DEADLINE: Duration = Duration::from_secs(30);
-/// The longest time that the transfer of a block may take, however steadily its connection moves.
+/// The longest time that the transfer of a block may take, even if its connection keeps making progress.
 pub const TRANSFER_LIFETIME: Duration = Duration::from_mins(10);
 /// The longest time for which a message or reply can be in flight, unless it transfers a block.
 pub const MESSAGE_LIFETIME: Duration = Duration::from_mins(1);

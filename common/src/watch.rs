@@ -112,7 +112,7 @@ mod tests {
     use futures::stream::{FuturesUnordered, StreamExt as _};
 
     #[tokio::test]
-    async fn receivers_wake_in_the_order_in_which_they_waited_and_see_the_end() {
+    async fn receivers_wake_in_fifo_order_and_detect_a_dropped_sender() {
         let sender = Sender::new(0);
         let wait = |number| {
             let mut receiver = sender.subscribe();

@@ -318,8 +318,8 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    /// A client of a server that answers one request with `response_body`, and the task that gives the request.
-    async fn one_answer(status: &str, response_body: &str) -> (Client, impl Future<Output = String>) {
+    /// A client of a server that answers one request with `response_body`, and a future that returns the received request.
+    async fn serve_once(status: &str, response_body: &str) -> (Client, impl Future<Output = String>) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         let response_body =
@@ -336,7 +336,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_call_sends_token_and_query_and_reads_json() {
-        let (client, serve) = one_answer("200 OK", "[]").await;
+        let (client, serve) = serve_once("200 OK", "[]").await;
         let query = [("search", "a b&c"), ("showSecretKey", "true")];
         let (response_body, request) = tokio::join!(client.get(Endpoint::GetKeyInfo, &query), serve);
         assert_eq!(response_body.unwrap(), serde_json::json!([]));
@@ -350,19 +350,19 @@ mod tests {
     #[tokio::test]
     async fn refusals_carry_the_gateways_message() {
         let body = r#"{"code":"NoSuchBucket","message":"no bucket is named x","region":"r","path":"/"}"#;
-        let (client, serve) = one_answer("404 Not Found", body).await;
+        let (client, serve) = serve_once("404 Not Found", body).await;
         let (response_body, _) = tokio::join!(client.get(Endpoint::GetBucketInfo, &[]), serve);
         let error = response_body.unwrap_err();
         assert!(error.is_not_found());
         assert_eq!(error.to_string(), "no bucket is named x (NoSuchBucket)");
-        let (client, serve) = one_answer("403 Forbidden", body).await;
+        let (client, serve) = serve_once("403 Forbidden", body).await;
         let (response_body, _) = tokio::join!(client.get(Endpoint::GetBucketInfo, &[]), serve);
         assert!(matches!(response_body.unwrap_err(), ClientError::Forbidden { .. }));
-        let (client, serve) = one_answer("404 Not Found", "<html>").await;
+        let (client, serve) = serve_once("404 Not Found", "<html>").await;
         let (response_body, _) = tokio::join!(client.get(Endpoint::GetBucketInfo, &[]), serve);
         assert!(response_body.unwrap_err().to_string().contains("is it the right port?"));
         let body = body.replace("no bucket is named x", "there is no endpoint /v2/GetEncryption");
-        let (client, serve) = one_answer("400 Bad Request", &body).await;
+        let (client, serve) = serve_once("400 Bad Request", &body).await;
         let (response_body, _) = tokio::join!(client.get(Endpoint::GetEncryption, &[]), serve);
         assert!(matches!(response_body.unwrap_err(), ClientError::OldGateway { .. }));
     }

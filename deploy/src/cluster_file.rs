@@ -124,7 +124,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
-    fn a_private_file_is_replaced_whole_and_leaves_nothing_behind() {
+    fn write_private_replaces_the_file_and_leaves_no_temporary() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
         write_private(&path, b"one").unwrap();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// The environment variable that names the directory.
 pub const VARIABLE: &str = "HAYLOFT_DIR";
-/// Paths below that directory. The package has the first two below the root directory.
+/// Paths relative to that directory. A package installation has the first two relative to `/`.
 pub(crate) const STORAGE_CONFIG: &str = "etc/hayloft/storage.toml";
 pub(crate) const GATEWAY_CONFIG: &str = "etc/hayloft/gateway.toml";
 pub(crate) const RECOVERY_KEY: &str = "recovery.key";
@@ -35,7 +35,7 @@ pub(crate) fn await_start(dir: &Path) {
     eprintln!("Warning: the server is still starting: see its log.");
 }
 
-/// The directory in [`VARIABLE`], or else that of the container's server. The package's configuration comes before the latter.
+/// The directory in [`VARIABLE`], or else that of the container's server, unless a package configuration exists in `/etc/hayloft`.
 pub(crate) fn server_dir() -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os(VARIABLE).filter(|dir| !dir.is_empty()) {
         return Some(dir.into());
@@ -48,8 +48,8 @@ pub(crate) fn server_dir() -> Option<PathBuf> {
     <[PathBuf; 1]>::try_from(dirs).ok().map(|[dir]| dir)
 }
 
-/// The directory that a server holds open as its lock, if `process` is the main one of a container. A process of another user could
-/// direct this command anywhere.
+/// The directory that a server holds open as its lock, if `process` is a container's main process. Other users' processes are
+/// ignored, because they could redirect this command to any directory.
 fn dir_of(process: &Path) -> Option<PathBuf> {
     let command_line = fs::read(process.join("cmdline")).ok()?;
     let status = fs::read_to_string(process.join("status")).ok()?;

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_keeps_out_what_is_below() {
+    fn promise_rejects_lower_ballots() {
         let mut acceptor = Acceptor::default();
         assert_eq!(prepare(&mut acceptor, 5, NOTHING), Prepared::Promised { settled: true });
         assert_eq!(prepare(&mut acceptor, 5, NOTHING), Prepared::Promised { settled: true });
@@ -216,7 +216,7 @@ mod tests {
         assert_eq!(acceptor.accept(at(4), NOTHING, &none, NOTHING), AcceptReply::Refused { above: at(5) });
         assert_eq!(acceptor.accept(at(5), NOTHING, &none, NOTHING), AcceptReply::Accepted);
         let row = RowStamp::Row(at(5));
-        assert_eq!(acceptor.accept(at(5), NOTHING, &none, row), AcceptReply::Accepted, "a message twice");
+        assert_eq!(acceptor.accept(at(5), NOTHING, &none, row), AcceptReply::Accepted, "duplicate accept");
         assert_eq!(prepare(&mut acceptor, 5, row), Prepared::Refused { above: at(5) });
         assert_eq!(prepare(&mut acceptor, 6, row), Prepared::Promised { settled: true });
         assert_eq!(prepare(&mut acceptor, 7, row), Prepared::Promised { settled: true });
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_fails_the_condition_costs_no_promise() {
+    fn failed_condition_declines_without_promising() {
         let mut acceptor = Acceptor::default();
         let row = RowStamp::Row(at(3));
         assert_eq!(acceptor.prepare(at(1), row, true, true), Prepared::Declined { settled: true });
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_row_or_floor_refuses() {
+    fn newer_row_or_floor_rejects_the_ballot() {
         let mut acceptor = Acceptor::default();
         let (base, none) = (RowStamp::Row(at(3)), Lineage::default());
         for row_stamp in [RowStamp::Row(at(4)), RowStamp::Row(at(9)), RowStamp::Absent { floor: at(8) }] {
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_the_row_counts_only_if_nothing_higher_was_promised() {
+    fn higher_promise_rejects_accept_even_if_row_is_already_stored() {
         let mut acceptor = Acceptor::default();
         prepare(&mut acceptor, 9, NOTHING);
         let reply = acceptor.accept(at(5), NOTHING, &Lineage::default(), RowStamp::Row(at(5)));
@@ -264,14 +264,14 @@ mod tests {
         assert!(acceptor.release(&[at(20), at(18)]));
         assert_eq!(acceptor.promised(), at(19));
         acceptor.release(&(1..=20).map(at).collect::<Vec<_>>());
-        assert_eq!(acceptor.promised(), at(4), "too many were open");
+        assert_eq!(acceptor.promised(), at(4), "promises beyond the limit are pinned");
         acceptor.accept(at(30), NOTHING, &Lineage::default(), NOTHING);
         assert!(!acceptor.release(&[at(30)]));
         assert_eq!(acceptor.promised(), at(30));
     }
 
     #[test]
-    fn it_is_forgotten_when_what_is_stored_refuses_the_same() {
+    fn acceptor_can_be_deleted_once_row_or_floor_reaches_its_promise() {
         let mut acceptor = Acceptor::default();
         prepare(&mut acceptor, 5, NOTHING);
         assert_eq!(acceptor.forget(NOTHING), Forget::WithFloor(at(5)));
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn an_adopted_promise_is_kept_and_the_stored_form_does_not_change() {
+    fn adopted_promise_is_pinned_and_encoding_is_stable() {
         let (mut ours, mut theirs) = (Acceptor::default(), Acceptor::default());
         prepare(&mut ours, 2, NOTHING);
         theirs.accept(at(4), RowStamp::Row(at(1)), &Lineage::default(), NOTHING);

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_try_took_effect_if_something_was_built_on_it() {
+    fn attempt_took_effect_if_a_later_write_built_on_it() {
         let c = conditional;
         let chain = lineage(&[(c(9), c(7)), (c(7), c(5)), (c(5), plain(1))]);
         let now = RowStamp::Row(c(9));
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_writes_hide_whether_what_was_accepted_before_led_anywhere() {
+    fn plain_write_hides_the_outcome_of_earlier_attempts() {
         let c = conditional;
         let chain = lineage(&[(c(7), c(5)), (c(5), plain(1))]);
         assert_eq!(chain.outcome_of(c(5), RowStamp::Row(plain(8))), AttemptOutcome::Unknown);
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_followed_is_unknown() {
+    fn incomplete_lineage_gives_unknown_outcome() {
         let c = conditional;
         assert_eq!(lineage(&[]).outcome_of(c(5), RowStamp::Row(c(9))), AttemptOutcome::Unknown);
         assert_eq!(lineage(&[(c(9), c(7))]).outcome_of(c(5), RowStamp::Row(c(9))), AttemptOutcome::Unknown);

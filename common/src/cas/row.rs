@@ -135,7 +135,7 @@ mod tests {
     use crate::id::BucketId;
 
     #[test]
-    fn a_row_is_restamped_and_nothing_else() {
+    fn restamping_changes_only_the_stamp() {
         let stamp = |micros| Stamp { micros, writer: 1 };
         let alias =
             |at, target| CasRow::Alias(AliasRow { name: "n".into(), target: Lww::new(stamp(at), target) });

@@ -49,7 +49,7 @@ mod tests {
         assert_eq!((with_token.micros, with_token.writer & 0xffff), (7, 0xdef1));
         assert!(
             !mine.is_on(Stamp { writer: with_token.writer & !1, ..with_token }),
-            "a plain write has none"
+            "a plain write carries no token"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Reads msgpack in the form that `rmp-serde` writes: structs as arrays of their fields, variants by their names.
+//! Reads msgpack in the format that `rmp-serde` writes: structs as arrays of their fields, variants by their names.
 //!
 //! `rmp-serde` parses every byte; this module only traverses arrays, maps and variants. On its own, `rmp-serde` cannot skip fields that a later
 //! release appended. It also instantiates a decoder for every msgpack type for each Rust type, which would make up half of a storage node's code.

@@ -98,7 +98,7 @@ pub(super) fn check(dirs: &[DataDir], metadata_dir: &Path, check: &mut Check<'_>
             "every directory is read-only, so new blocks cannot be stored: make at least one writable".into(),
         );
     }
-    // Among directories with a capacity, one without is more likely an oversight than a wish to fill the disk.
+    // If other directories have a capacity, a missing one is probably an oversight rather than a request to fill the disk.
     let has_capacities = dirs.iter().any(|dir| !dir.read_only && dir.capacity.is_some());
     for (i, dir) in dirs.iter().enumerate() {
         let path = dir.path.display();

@@ -80,16 +80,16 @@ impl Variables {
         self.0.is_empty()
     }
 
-    /// The file's table with all environment overrides applied. `form` selects one of the [`interpretations`] of each value.
+    /// The file's table with all environment overrides applied. `choice` selects one of the [`interpretations`] of each value.
     pub(super) fn apply_to<'a>(
         &'a self,
         file: &Spanned<DeTable<'a>>,
         origin: &Origin<'_>,
-        form: &dyn Fn(usize) -> usize,
+        choice: &dyn Fn(usize) -> usize,
     ) -> Spanned<DeTable<'a>> {
         let mut table = file.clone();
         for (i, variable) in self.0.iter().enumerate() {
-            if let Some(value) = interpretations(&variable.text).into_iter().nth(form(i)) {
+            if let Some(value) = interpretations(&variable.text).into_iter().nth(choice(i)) {
                 set(table.get_mut(), &variable.path, value, &origin.span(i));
             }
         }

@@ -29,9 +29,9 @@ use std::time::Duration;
 pub struct GatewayConfig {
     /// The gateway's zone, whose replicas it prefers. If unset, it prefers those with the lowest round-trip time.
     pub zone: Option<String>,
-    /// Storage nodes to dial at start; the rest is learned from them. At least one.
+    /// Storage nodes to connect to at startup; the other nodes are discovered through them. At least one is required.
     pub storage_peers: Vec<Peer>,
-    /// The cluster's secret as 64 hexadecimal digits; better in a file of its own.
+    /// The cluster's secret as 64 hexadecimal digits; prefer `rpc_secret_file`.
     rpc_secret: Option<Secret>,
     /// A file that holds the secret.
     rpc_secret_file: Option<PathBuf>,
@@ -41,7 +41,7 @@ pub struct GatewayConfig {
     pub bandwidth_file: Option<PathBuf>,
     /// Where the gateway keeps its key, so that its id stays the same. None: a new one at each start.
     pub identity_file: Option<PathBuf>,
-    /// Bytes of a block of new objects, before compression: 64 KiB to 16 MiB.
+    /// The block size for new objects, before compression: 64 KiB to 16 MiB.
     #[serde(default = "default_block_size", deserialize_with = "de_usize")]
     pub block_size: usize,
     /// Objects up to this many bytes are stored inline in their metadata row: 0 to 256 KiB, at most a block.
@@ -50,7 +50,7 @@ pub struct GatewayConfig {
     /// Compression of blocks of new objects.
     #[serde(default)]
     pub compression_level: Compression,
-    /// Bytes of blocks in memory for all requests together; uploads and downloads wait beyond it.
+    /// The memory limit for block buffers across all requests, in bytes. Uploads and downloads wait when it is reached.
     /// At least 8 blocks.
     #[serde(default = "default_block_ram", deserialize_with = "de_usize")]
     pub block_ram_buffer_max: usize,
@@ -112,7 +112,7 @@ pub enum BlockRelay {
     Always,
 }
 
-/// The website port. It has the S3 port's certificate.
+/// The website port. It uses the S3 port's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct S3WebConfig {
@@ -122,7 +122,7 @@ pub struct S3WebConfig {
     pub root_domain: Option<String>,
 }
 
-/// The K2V port. It has the S3 port's region and certificate.
+/// The K2V port. It uses the S3 port's region and certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct K2vApiConfig {
@@ -131,7 +131,7 @@ pub struct K2vApiConfig {
     /// Largest value, in bytes: 1 byte to 2 MiB.
     #[serde(deserialize_with = "de_usize")]
     pub max_value_size: usize,
-    /// Most items of an InsertBatch, searches of a ReadBatch, ranges of a DeleteBatch: 1 to 100,000.
+    /// The maximum number of items in an InsertBatch, searches in a ReadBatch, or ranges in a DeleteBatch: 1 to 100,000.
     pub max_batch_items: usize,
     /// Largest body of a batch, in bytes of JSON: 4 KiB to 64 MiB.
     #[serde(deserialize_with = "de_usize")]
@@ -206,7 +206,7 @@ impl GatewayAdmin {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsConfig {
-    /// Bytes of a request's line and headers: 8 KiB to 1 MiB.
+    /// The maximum size of the request line and headers: 8 KiB to 1 MiB.
     #[serde(deserialize_with = "de_usize")]
     pub max_header_size: usize,
     /// From the first byte of a request (or the connection) to the end of its headers.

@@ -1,7 +1,7 @@
 //! Detects unknown keys in a configuration file, and suggests corrections.
 //!
-//! The known keys are those of the serde structs themselves (see `known.rs`), so there is no second list to keep. Refusing a typo at start beats
-//! ignoring `data_fync = true` for a year.
+//! The known keys come from the serde structs (see `known.rs`), so there is no second list to maintain. Unknown keys fail at startup,
+//! because a typo such as `data_fync = true` could otherwise go unnoticed.
 
 use super::environment::Origin;
 use super::known::KnownKeys;
@@ -121,7 +121,7 @@ fn flatten(table: &toml::Table, path: &str, found: &mut Keys) {
     }
 }
 
-/// A swap of neighbours counts as one edit. Only the start of a very long `typed` name is compared.
+/// Transposing adjacent characters counts as one edit. Only the start of a very long `typed` name is compared.
 fn edit_distance(typed: &str, known: &str) -> usize {
     strsim::osa_distance(&typed[..typed.floor_char_boundary(100)], known)
 }

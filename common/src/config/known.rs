@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fields_of_a_struct_are_found_and_a_text_has_none() {
+    fn fields_lists_struct_fields_and_is_empty_for_a_string() {
         #[derive(serde::Deserialize)]
         struct Two {
             _one: u8,

@@ -2,8 +2,8 @@
 //!
 //! [`StorageConfig::load`] and [`GatewayConfig::load`] read and validate a file: unknown keys are refused by name with the nearest known key and
 //! their line, limits are checked, secrets are fetched from where the file or the environment says. All problems of a file are reported at once.
-//! Every key can also come from the environment, which takes precedence. What must be equal on the whole cluster (replication factor, partitions) is
-//! not here: it belongs to the layout.
+//! Every key can also come from the environment, which takes precedence. Cluster-wide settings (replication factor, partitions) are
+//! part of the layout instead.
 //!
 //! `deploy/config/*.example.toml` documents every key; a test keeps it equal to the defaults here.
 

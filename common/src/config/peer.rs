@@ -14,7 +14,7 @@ pub struct Peer {
     pub addr: String,
 }
 
-/// Why a text is not a peer.
+/// An error from parsing a peer address.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum PeerError {
     #[error(

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-/// One thing wrong in a configuration file.
+/// One error in a configuration file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Problem {
     /// The 1-based line number, if the problem has one.

@@ -84,7 +84,7 @@ mod tests {
     use crate::config::Secret;
 
     #[test]
-    fn what_needs_a_restart_is_named_and_what_may_change_is_not() {
+    fn changed_lists_only_keys_that_need_a_restart() {
         let keys = |pairs: &[(&str, &str)]| -> Keys {
             pairs.iter().map(|(key, value)| ((*key).to_owned(), Secret::new(*value))).collect()
         };

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn at_each_step_machines_of_the_step_before_are_understood() {
+    fn each_rotation_step_is_compatible_with_the_previous_one() {
         let first = RpcSecret::new([1; 32]);
         let mut at = first.clone();
         for number in 1..=3 {
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused_and_not_repeated() {
+    fn invalid_secrets_are_rejected_without_being_echoed() {
         let secret = "ab".repeat(32);
         for text in ["", "not-the-secret", &secret[1..], &format!("{secret}0")] {
             assert!(matches!(text.parse::<RpcSecret>(), Err(RpcSecretError::NotHex { .. })), "{text}");

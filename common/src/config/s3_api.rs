@@ -10,7 +10,7 @@ pub(super) const DEFAULT_ACME_STATE_DIR: &str = "/var/lib/hayloft-gateway/acme";
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct S3ApiConfig {
-    /// The address.
+    /// The listen address.
     pub api_bind_addr: String,
     /// The region reported in responses. Signatures may use any region.
     pub s3_region: String,

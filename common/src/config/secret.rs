@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_comes_before_the_file_and_a_text_before_a_path() {
+    fn environment_overrides_the_configuration_file() {
         let dir = tempfile::tempdir().unwrap();
         let from_file = file(dir.path(), "a", " in-file\n", 0o600);
         let from_env_file = file(dir.path(), "b", "in-env-file", 0o640);
@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(source.resolve(&env_file, false).unwrap().as_deref(), Some("in-env-file"));
         let (empty, source_of) =
             (Secret::new(" "), |inline| Source { key: "k", env: "E", inline, file: None });
-        assert_eq!(source_of(Some(&empty)).resolve(&none, false).unwrap(), None, "an empty secret is none");
+        assert_eq!(source_of(Some(&empty)).resolve(&none, false).unwrap(), None, "blank means unset");
         let env = |name: &str| (name == "E").then(|| "in-env".to_owned());
         assert_eq!(source.resolve(&env, false).unwrap().as_deref(), Some("in-env"));
         source.inline = Some(&inline);

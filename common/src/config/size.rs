@@ -2,13 +2,13 @@
 //!
 //! Sizes: `K M G T P` and `KB MB …` are powers of 1000, `KiB MiB …` (or `Ki Mi …`) powers of 1024; a bare
 //! number is bytes. Durations: `ms s m h d w` or their names, also combined ("1h30m"); a bare number is seconds. Both take a decimal fraction
-//! ("1.5G"). Whatever parses also prints, and parses back to the same value.
+//! ("1.5G"). Every parsed value round-trips through formatting.
 
 use serde::{Deserializer, de};
 use std::fmt;
 use std::time::Duration;
 
-/// Why a text is not a size or a duration.
+/// An error from parsing a size or a duration.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("`{text}` is not {what}")]
 pub struct UnitError {
@@ -267,7 +267,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn units_mean_what_people_expect() {
+    fn size_and_duration_units_are_parsed() {
         for (text, bytes) in [
             ("0", 0),
             ("512", 512),
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_bare_number_depends_on_the_option() {
+    fn default_unit_applies_only_to_bare_numbers() {
         for (unit, secs) in [(TimeUnit::Seconds, 1), (TimeUnit::Hours, 3600), (TimeUnit::Days, 86_400)] {
             for (text, wanted) in [("2", 2 * secs), ("+2", 2 * secs), ("4w", 2_419_200), ("1h 30min", 5400)] {
                 assert_eq!(parse_duration_in(text, unit), Ok(Duration::from_secs(wanted)), "{text}");
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_capital_m_is_minutes_only_where_it_always_was() {
+    fn capital_m_means_minutes_only_in_parse_duration() {
         for text in ["1M", "1 M", "1M2d", "1d 2M"] {
             assert!(parse_duration_in(text, TimeUnit::Days).unwrap_err().to_string().contains("ambiguous"));
         }
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_and_named() {
+    fn invalid_input_is_rejected_and_quoted_in_the_error() {
         for text in ["", "G", "-1", "1.", ".5k", "1.5", "10 X", "1e9", "99999P", "1.2.3k", "1.0000000001G"] {
             let error = parse_size(text).unwrap_err().to_string();
             assert!(error.starts_with(&format!("`{text}` is not a size")), "{error}");
@@ -337,7 +337,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_printed_parses_back(bytes: u64, ms in 0..u64::MAX / 1000) {
+        fn formatted_values_round_trip(bytes: u64, ms in 0..u64::MAX / 1000) {
             prop_assert_eq!(parse_size(&format_size(bytes)), Ok(bytes));
             let duration = Duration::from_millis(ms);
             prop_assert_eq!(parse_duration(&format_duration(duration)), Ok(duration));

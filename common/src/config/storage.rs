@@ -32,13 +32,13 @@ pub struct StorageConfig {
     /// The same for blocks.
     #[serde(default = "yes")]
     pub data_fsync: bool,
-    /// Whether segment files are filled with zeros ahead of the blocks.
+    /// Whether segment files are filled with zeros before blocks are written to them.
     #[serde(default)]
     pub data_preallocate: Preallocate,
     /// Memory for cached metadata, in bytes: 8 MiB to 1 TiB.
     #[serde(default = "default_meta_cache", deserialize_with = "de_size")]
     pub meta_cache_size: u64,
-    /// The cluster's secret as 64 hexadecimal digits; better in a file of its own.
+    /// The cluster's secret as 64 hexadecimal digits; prefer `rpc_secret_file`.
     rpc_secret: Option<Secret>,
     /// A file that holds the secret.
     rpc_secret_file: Option<PathBuf>,
@@ -54,10 +54,10 @@ pub struct StorageConfig {
     /// Lets local processes of the same user connect through an unencrypted Unix socket. If off, they use TCP like remote peers.
     #[serde(default = "yes")]
     pub rpc_local_socket: bool,
-    /// Whether this node carries connections between members that cannot reach each other.
+    /// Whether this node forwards connections between members that cannot reach each other.
     #[serde(default = "yes")]
     pub rpc_bridge: bool,
-    /// Nodes to dial at start; the rest is learned from them.
+    /// Nodes to connect to at startup; the other nodes are discovered through them.
     #[serde(default)]
     pub bootstrap_peers: Vec<Peer>,
     /// Accept secrets in files that other users of this machine can read.
@@ -76,7 +76,7 @@ pub struct StorageConfig {
     /// Export of traces.
     #[serde(default)]
     pub trace: TraceConfig,
-    /// The secret, wherever it came from.
+    /// The secret, resolved from the environment, a file or the inline value.
     #[serde(skip)]
     resolved_rpc_secret: Option<RpcSecret>,
 }
@@ -162,7 +162,7 @@ impl StorageConfig {
         self.metadata_snapshots_dir.clone().unwrap_or_else(|| self.metadata_dir.join("snapshots"))
     }
 
-    /// Where the roster is kept. A node that is converted while it runs has no `roster_file` in its configuration.
+    /// The roster's path. A node that switched to a roster at run time has no `roster_file` in its configuration.
     pub fn roster_path(&self) -> PathBuf {
         self.roster_file.clone().unwrap_or_else(|| self.metadata_dir.join("roster"))
     }

@@ -19,7 +19,7 @@ pub struct WorkerSettings {
     /// How long the second replica waits before it takes over the first replica's work. The third waits twice as long.
     #[serde(deserialize_with = "de_duration")]
     pub takeover_delay: Duration,
-    /// Without a live reference for this long, a block is released.
+    /// A block is released after it has had no live reference for this long.
     #[serde(deserialize_with = "de_duration")]
     pub block_grace: Duration,
     /// The minimum age of a tombstone before garbage collection, measured on the collecting node.

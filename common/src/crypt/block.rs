@@ -1,7 +1,7 @@
 //! Encrypts blocks, each under a random key of its own.
 //!
 //! A block is compressed, then encrypted in segments by the STREAM construction (Hoang, Reyhanitabar, Rogaway and Vizár, CRYPTO
-//! 2015): the nonce is the segment's number and a mark on the last one. The result is stored as a raw block that is named by the hash
+//! 2015): the nonce is the segment's number and a last-segment flag. The result is stored as a raw block that is named by the hash
 //! of the ciphertext, so storage nodes scrub, repair and slice it without a key. An encrypted segment is one leaf of a slice.
 
 use super::sealed::{MAC_LEN, NONCE_LEN};
@@ -49,12 +49,12 @@ impl BlockCipher {
     }
 }
 
-/// The bytes are not those that were encrypted with this key.
+/// Decryption failed: the ciphertext is corrupt or belongs to another key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the block is corrupt: it cannot be decrypted")]
 pub struct Undecryptable;
 
-/// What is needed to read an encrypted block. It is kept in the block lists of the versions that use the block.
+/// The key and parameters for decrypting a block. It is kept in the block lists of the versions that use the block.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockKey {
     #[serde(with = "serde_bytes")]
@@ -98,7 +98,7 @@ impl EncryptedBlock {
 }
 
 impl BlockKey {
-    /// The bytes of ciphertext.
+    /// The ciphertext length, in bytes.
     pub fn stored_len(&self) -> usize {
         self.stored_len as usize
     }

@@ -97,7 +97,7 @@ impl Keys {
         Some(Sealed(bytes.into()))
     }
 
-    /// The value in the bytes of a [`Sealed`].
+    /// Decrypts and authenticates the bytes of a [`Sealed`].
     pub fn open(&self, context: &[u8], sealed: &[u8]) -> Result<Vec<u8>, Rejection> {
         let keys = self.of(Sealed::generation_in(sealed))?;
         let rest = sealed.get(size_of::<Generation>()..).and_then(<[u8]>::split_first_chunk::<NONCE_LEN>);
@@ -122,7 +122,7 @@ impl Keys {
         verify_slices_are_equal(expected.as_bytes(), tag.as_bytes()).map_err(|_| Rejection::Altered)
     }
 
-    /// Fails once the cluster is fully encrypted, since a storage node could have made up a value that has no protection.
+    /// Fails once the cluster is fully encrypted, since a storage node could have forged an unauthenticated value.
     pub fn accept_plaintext(&self) -> Result<(), Rejection> {
         if self.state.oldest == PLAINTEXT || self.has_bug(PlantedBug::PlaintextAccepted) {
             Ok(())

@@ -1,4 +1,4 @@
-//! For the simulator: records every encryption of this thread, to show that no key and nonce encrypt two different texts.
+//! For the simulator: records every encryption of this thread, to show that no key and nonce encrypt two different plaintexts.
 //!
 //! The nonces of a block's segments are a counter, so a block is one entry, under its key alone.
 
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     pub encryptions: u64,
-    /// Encryptions whose key and nonce had encrypted another text.
+    /// Encryptions that reused a key and nonce for a different plaintext.
     pub reused: u64,
 }
 

@@ -17,7 +17,7 @@ pub const MAX_GENERATION: Generation = 4096;
 pub struct KeyState {
     /// Everything is written under this generation.
     pub newest: Generation,
-    /// Rows of earlier generations are rejected. It is below `newest` until all rows have been sealed again.
+    /// Rows of earlier generations are rejected. It is below `newest` until all rows have been re-encrypted.
     pub oldest: Generation,
 }
 
@@ -40,12 +40,12 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// The last generation that can ever exist.
+    /// Creates the ring of [`MAX_GENERATION`], from which all other generations derive.
     pub fn from_seed(seed: [u8; 32]) -> Self {
         Self { generation: MAX_GENERATION, secret: seed }
     }
 
-    /// A ring that was handed over as [`Ring::secret`]. The receiver compares [`Ring::check`].
+    /// Rebuilds a ring from a received [`Ring::secret`]. The receiver verifies it with [`Ring::check`].
     pub fn new(generation: Generation, secret: [u8; 32]) -> Self {
         Self { generation, secret }
     }

@@ -1,14 +1,14 @@
-//! The stored forms of encrypted and of authenticated values.
+//! The storage formats of encrypted and of authenticated values.
 //!
-//! Both begin with their key generation, so they sort by it. Merges rely on that: a value that is sealed again under a newer key
-//! replaces its old form without a new stamp.
+//! Both begin with their key generation, so they sort by it. Merges rely on that: a value that is re-encrypted under a newer key
+//! replaces the old ciphertext without a new stamp.
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 
 /// Numbers the cluster's keys from 1. Each rotation starts the next generation.
 pub type Generation = u16;
-/// The generation of what is neither encrypted nor authenticated.
+/// The generation of data that is neither encrypted nor authenticated.
 pub const PLAINTEXT: Generation = 0;
 
 pub(super) const NONCE_LEN: usize = 12;
@@ -29,7 +29,7 @@ impl Sealed {
         sealed.map_or(PLAINTEXT, |sealed| Self::generation_in(&sealed.0))
     }
 
-    /// The generation that the bytes of a sealed value name.
+    /// Reads the key generation from the header of a sealed value.
     pub fn generation_in(bytes: &[u8]) -> Generation {
         bytes.first_chunk().map_or(PLAINTEXT, |generation| Generation::from_be_bytes(*generation))
     }

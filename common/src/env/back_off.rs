@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_up_to_the_longest_and_spread_waits_never_reach_zero() {
+    fn delay_doubles_up_to_the_cap_and_jitter_stays_in_bounds() {
         let back_off = BackOff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
         assert_eq!([0, 1, 2, 3, 99].map(|n| back_off.wait(n).as_millis()), [100, 100, 200, 400, 10_000]);
         for failures in 1..100 {

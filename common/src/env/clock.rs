@@ -1,4 +1,4 @@
-//! The clock seam. Real time is read here and nowhere else.
+//! The clock abstraction. Real time is read here and nowhere else.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 pub trait Clock: Send + Sync + 'static {
     /// Microseconds since the Unix epoch, by this node's clock.
     fn wall_micros(&self) -> u64;
-    /// A time that has certainly been reached, for deleting by age. `None` while that is unknown.
+    /// A confirmed lower bound on the current time, for age-based deletion. `None` while it is unknown.
     fn confirmed_wall_micros(&self) -> Option<u64> {
         Some(self.wall_micros())
     }

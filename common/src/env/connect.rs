@@ -53,7 +53,7 @@ async fn race<T, F: Future<Output = io::Result<T>>>(
     }
 }
 
-/// Names each address. A refusal decides the kind, because it shows that the host is reachable.
+/// Combines the errors of all addresses. `ConnectionRefused` takes precedence as the kind, because it shows that the host is reachable.
 fn combine(mut errors: Vec<(SocketAddr, io::Error)>) -> io::Error {
     if errors.len() < 2 {
         let none = || io::Error::new(io::ErrorKind::NotFound, "the name has no address");
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_family_costs_one_stagger_and_a_refusal_nothing() {
+    async fn unresponsive_address_family_adds_one_stagger_delay_and_refusal_adds_none() {
         let (address, took) = dial(&["[::1]:1", "[::2]:1", "[::3]:1", "127.0.0.1:3"]).await;
         assert_eq!((address.unwrap().port(), took), (3, STAGGER));
         let (address, took) = dial(&["[::1]:2", "127.0.0.1:3"]).await;

@@ -1,4 +1,4 @@
-//! The randomness seam: identifiers, jitter, secrets.
+//! The source of randomness for identifiers, jitter, secrets.
 
 use rand::Rng as _;
 

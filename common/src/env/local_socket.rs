@@ -19,7 +19,7 @@ fn address(name: &str) -> io::Result<SockAddr> {
     SockAddr::unix(format!("\0{name}"))
 }
 
-/// `None`: nothing listens, or another user does.
+/// Returns `None` if there is no listener, or if it runs as another user.
 pub(super) fn dial(name: &str) -> Option<BoxStream> {
     let connect = || {
         let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;

@@ -1,6 +1,6 @@
-//! The seams to the outside world: clock, randomness, tasks and network (`common/docs/design.md`, "Seams").
+//! Replaceable interfaces (seams) to the outside world: clock, randomness, tasks and network (`common/docs/design.md`, "Seams").
 //!
-//! Every daemon receives one [`Env`] and touches the world only through it, so that the simulator can
+//! Every daemon receives one [`Env`] and uses these facilities only through it, so that the simulator can
 //! run the whole stack in one thread with a clock, a network and a random generator of its own.
 //! The lint `disallowed-methods` keeps direct calls out of the other crates.
 //!
@@ -29,7 +29,7 @@ pub use real_net::{RealNet, advise_on_tcp};
 pub use socket::Socket;
 pub use tasks::{BlockingJob, RealTasks, TaskFuture, TaskHandle, Tasks};
 
-/// All the seams of one node, cheap to clone.
+/// One node's clock, randomness, task spawner and network. Cheap to clone.
 #[derive(Clone)]
 pub struct Env {
     pub clock: Arc<dyn Clock>,

@@ -1,4 +1,4 @@
-//! The network seam: dial and listen, giving byte streams.
+//! The network abstraction: outgoing and incoming connections as byte streams.
 
 use super::socket::Socket;
 use async_trait::async_trait;

@@ -17,7 +17,7 @@ const KEEP_ALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_mins(2))
     .with_interval(Duration::from_mins(1))
     .with_retries(8);
-/// The unsent bytes that the kernel takes on a bulk connection. The rest waits in the process, where it can be overtaken or cancelled.
+/// The limit on unsent bytes in the kernel for a bulk connection. The rest queues in the process, where it can be reordered or cancelled.
 const MAX_UNSENT_BYTES: u32 = 256 << 10;
 /// Linux's option, since 5.14, for which buffers are exempt from automatic tuning.
 const SO_BUF_LOCK: libc::c_int = 72;
@@ -28,8 +28,8 @@ const SO_BUF_LOCK: libc::c_int = 72;
 pub struct Socket(Weak<Mutex<TcpStream>>);
 
 impl Socket {
-    /// For a connection that carries blocks. BBR keeps its estimate of the link over pauses, where other algorithms begin again with
-    /// ten segments. It would spread out small requests that follow a pause, so other connections do not get it.
+    /// Tunes a connection that carries blocks. BBR keeps its bandwidth estimate while idle, whereas other algorithms restart from
+    /// ten segments. Its pacing would delay small requests after an idle period, so other connections do not use it.
     pub fn tune_for_bulk(&self) {
         self.set("BBR congestion control", |socket| socket.set_tcp_congestion(b"bbr"));
         self.set("the limit of unsent bytes", |socket| socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES));

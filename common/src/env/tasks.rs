@@ -1,4 +1,4 @@
-//! The task seam: every task and every piece of blocking work of a node starts here, so that a
+//! The task spawner: every task and every piece of blocking work of a node starts here, so that a
 //! simulated crash can drop all of them.
 
 use std::pin::Pin;

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Context(pub(super) BTreeMap<WriterId, u64>);
 
-/// Why a text is not a causality token.
+/// An error from parsing a causality token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     #[error("the causality token is not base64url without padding: send it exactly as it was received")]

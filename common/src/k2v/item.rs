@@ -54,7 +54,7 @@ impl WriterState {
     }
 }
 
-/// What one key holds.
+/// The concurrent values and causal history of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
     writers: BTreeMap<WriterId, WriterState>,
@@ -107,7 +107,7 @@ impl Item {
         })
     }
 
-    /// The values that are not deletions, to change their stored form.
+    /// The values that are not deletions, for encrypting or decrypting in place.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Bytes> {
         self.writers.values_mut().flat_map(|state| &mut state.values).filter_map(|(_, value)| value.as_mut())
     }

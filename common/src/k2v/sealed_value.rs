@@ -1,4 +1,4 @@
-//! The stored form of an encrypted K2V value: a marker, then the sealed value. Values are opaque bytes in their rows, so there is no
+//! The storage format of an encrypted K2V value: a marker, then the sealed value. Values are opaque bytes in their rows, so there is no
 //! field that could say which are encrypted.
 
 use crate::crypt::{Generation, PLAINTEXT, Sealed};
@@ -23,7 +23,7 @@ pub fn generation(stored: &[u8]) -> Generation {
     unwrap(stored).map_or(PLAINTEXT, Sealed::generation_in)
 }
 
-/// The size that the client knows, to which limits, counters and quotas refer.
+/// The plaintext size, to which limits, counters and quotas refer.
 pub fn plain_len(stored: &[u8]) -> usize {
     unwrap(stored).map_or(stored.len(), |sealed| sealed.len() - Sealed::OVERHEAD)
 }

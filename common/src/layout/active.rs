@@ -163,12 +163,12 @@ impl ActiveLayout {
         self.old.iter().chain([&self.current])
     }
 
-    /// What `node` should keep of a block of this class. During a change it covers both the old and the new share.
+    /// The share that `node` should store of a block of this class. During a change it covers both the old and the new share.
     pub fn target_share(&self, node: NodeId, partition: Partition, class: StorageClass) -> Share {
         self.live().map(|layout| layout.share(node, partition, class)).fold(Share::Nothing, Share::join)
     }
 
-    /// The least that `node` keeps of any referenced block. It depends on the layout alone, so other nodes may rely on it.
+    /// The minimum share that `node` stores of any referenced block. It depends on the layout alone, so other nodes may rely on it.
     pub fn minimum_share(&self, node: NodeId, partition: Partition) -> Share {
         self.target_share(node, partition, StorageClass::Coded)
     }
@@ -235,7 +235,7 @@ impl ActiveLayout {
         if self.is_changing() { self.queue(next) } else { self.introduce(next) }
     }
 
-    /// The next epoch, in which the change under way does not wait for `nodes` either.
+    /// The next epoch, with `nodes` added to those that the current change does not wait for.
     pub fn skip(&self, nodes: &BTreeSet<NodeId>) -> Result<Self, InvalidLayout> {
         let skipped = self.skipped.union(nodes).copied().collect();
         Self { epoch: self.next_epoch(), skipped, ..self.clone() }.following(self)

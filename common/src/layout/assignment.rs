@@ -1,7 +1,7 @@
 //! One version of the layout: partition → nodes.
 //!
 //! A layout is validated when it is decoded: every partition has exactly `replication_factor` different nodes, all of which have a role, in as many
-//! zones as asked for, and its shares survive the loss of any one of them. The encoded form holds each node id once and one or two bytes a copy.
+//! zones as required, and its shares survive the loss of any one of them. The encoding holds each node id once and one or two bytes per copy.
 
 use super::error::{InvalidLayout, LookupError};
 use super::partition::{Partition, partition_of, partition_of_key};
@@ -30,7 +30,7 @@ pub struct Layout {
     pub nodes: Vec<NodeId>,
     /// For each partition the indexes into `nodes` of its copies, ascending.
     pub assignment: Vec<Vec<u16>>,
-    /// For each partition what its nodes keep of a coded block, in the order of `assignment`. Empty if there is neither coding nor a
+    /// For each partition its nodes' shares of a coded block, in the order of `assignment`. Empty if there is neither coding nor a
     /// witness.
     pub shares: Vec<Vec<Share>>,
     /// Bytes that every partition may take before some node is full.
@@ -94,7 +94,7 @@ impl Layout {
         copies.zip(index).is_some_and(|(copies, index)| copies.contains(&(index as u16)))
     }
 
-    /// What `node` keeps of a block of this class in `partition`.
+    /// The share that `node` stores of a block of this class in `partition`.
     pub fn share(&self, node: NodeId, partition: Partition, class: StorageClass) -> Share {
         let at = usize::from(partition.0);
         let index = self.nodes.binary_search(&node).ok();
@@ -220,7 +220,7 @@ impl Format for Layout {
     const NAME: &'static str = "layout";
 }
 
-/// The stored form: node ids once, copies as one byte each (two when there are more than 256 nodes).
+/// The storage format: node ids once, copies as one byte each (two when there are more than 256 nodes).
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Layout")]
 struct Wire {
@@ -237,7 +237,7 @@ struct Wire {
     shares: Vec<u8>,
 }
 
-/// Whether `nodes` nodes need two bytes for a number.
+/// Whether a node index needs two bytes when there are `nodes` nodes.
 fn is_wide(nodes: usize) -> bool {
     nodes > 256
 }

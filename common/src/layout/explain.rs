@@ -193,7 +193,7 @@ fn changed_shares(previous: &Layout, layout: &Layout) -> usize {
     (0..layout.partitions()).map(|partition| in_partition(Partition(partition as u16))).sum()
 }
 
-/// What erasure coding or a witness means for space, safety and upgrades.
+/// Output lines that explain how erasure coding or a witness affects space, safety and upgrades.
 fn share_lines(layout: &Layout, previous: Option<&Layout>, statistics: &Statistics) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some((coded, bound)) = statistics.coded_capacity.zip(statistics.coded_capacity_bound) {
@@ -339,7 +339,7 @@ fn lines(
     lines
 }
 
-/// What keeps partitions from being larger: the zones that are full, when others are not.
+/// An output line naming the full zones that limit the partition size. `None` if all zones are full.
 fn bound(statistics: &Statistics, problem: &Problem) -> Option<String> {
     let larger = statistics.partition_size.checked_add(1)?;
     let limit = problem.shortfall(larger)?.zone_limit;
@@ -413,7 +413,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_read_as_on_the_box_of_a_disk() {
+    fn sizes_use_decimal_units() {
         let texts = [0, 999, 1_000, 1_550, 4_000_000_000_000, u64::MAX].map(bytes);
         assert_eq!(texts, ["0 B", "999 B", "1.0 kB", "1.5 kB", "4.0 TB", "18446.7 PB"]);
         assert_eq!(share(1, 3), "33.3 %");

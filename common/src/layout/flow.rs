@@ -50,8 +50,8 @@ impl Network {
         self.arcs[arc + 1].residual
     }
 
-    /// Pushes as much as possible from `source` to `sink` at the least cost. Returns how much, and a price for each vertex:
-    /// further arcs can make the flow larger or cheaper only if one of them costs less than the price rises along it.
+    /// Computes a minimum-cost maximum flow from `source` to `sink`. Returns its value and each vertex's price (potential):
+    /// further arcs can make the flow larger or cheaper only if one of them has a negative reduced cost.
     pub(super) fn solve(&mut self, source: usize, sink: usize) -> (u64, Vec<i32>) {
         let outgoing = Outgoing::new(&self.from, self.vertices);
         let mut potential = vec![0i32; self.vertices];
@@ -70,7 +70,7 @@ impl Network {
     }
 
     /// Raises the potentials by the distances from `source`; false if `sink` cannot be reached. Then the potentials beyond
-    /// the minimum cut rise so far that any new arc across it is worth its cost.
+    /// the minimum cut rise so far that any new arc across it has a negative reduced cost.
     fn raise_potentials(
         &self,
         outgoing: &Outgoing,
@@ -114,7 +114,7 @@ impl Network {
         self.arcs[arc].residual > 0 && self.reduced(arc, potential) == 0
     }
 
-    /// Steps from `source` over tight arcs; none if `sink` cannot be reached over them.
+    /// Breadth-first distances from `source` over tight arcs; none if `sink` cannot be reached over them.
     fn levels(&self, outgoing: &Outgoing, potential: &[i32], source: usize, sink: usize) -> Option<Vec<u32>> {
         let mut level = vec![UNREACHED; self.vertices];
         let mut queue = VecDeque::from([source]);
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cheapest_of_the_largest_flows_is_found() {
+    fn finds_the_minimum_cost_maximum_flow() {
         // Taking the free arc 1→3 first would block the only way to push 2: it must be undone.
         let mut network = Network::new(4);
         let arcs = [(0, 1, 1, 0), (0, 2, 1, 1), (1, 2, 1, 0), (1, 3, 1, 1), (2, 3, 1, 0)]
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_sink_takes_nothing() {
+    fn unreachable_sink_gives_zero_flow() {
         let mut network = Network::new(3);
         network.add(0, 1, 5, 0);
         assert_eq!(network.solve(0, 2), (0, vec![0, 0, BEYOND_CUT]));

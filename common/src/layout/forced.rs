@@ -1,13 +1,13 @@
 //! How a forced layout is recognized (`common/docs/data-safety.md`, "Forced layouts").
 //!
-//! Agreed layouts count epochs one by one. `force-new-cluster` leaves a wide gap, which every later layout of that cluster inherits.
+//! Consensus increments the epoch by one. `force-new-cluster` leaves a wide gap, which every later layout of that cluster inherits.
 
-/// The gap that release 0.3 leaves, and the unit of ours.
+/// The epoch gap that release 0.3 leaves. This release leaves a multiple of it.
 const GAP: u64 = 1000;
-/// Our gap is a random multiple, so that two nodes that were both forced recognize each other's layouts.
+/// The multiplier is random, so that two nodes that were both forced recognize each other's layouts.
 const MAX_GAPS: u64 = 1 << 20;
 
-/// The epoch at which a node continues alone.
+/// The epoch of the layout that `force-new-cluster` creates.
 pub fn forced_epoch(epoch: u64, random: u64) -> u64 {
     epoch.saturating_add(GAP * (1 + random % MAX_GAPS))
 }

@@ -2,8 +2,8 @@
 //! derives from.
 //!
 //! ```text
-//! none ──given──► member ──taken──► leftover ──rows dropped──► none, or member if it was given again
-//!                   └──this node went back in time──► lost ──dropped and filled again──► member
+//! none ──assigned──► member ──unassigned──► leftover ──rows dropped──► none, or member if it was reassigned
+//!                      └──this node was rolled back──► lost ──dropped and resynced──► member
 //! ```
 //!
 //! - *Leftover*: rows from an earlier membership. They may lack deletions whose tombstones have since been garbage collected, so they are never
@@ -109,16 +109,16 @@ impl Holdings {
         }
     }
 
-    /// Updates the states when this node's stored layout changes from `before` to `after`. `remembers` means that the node certainly never stored
+    /// Updates the states when this node's stored layout changes from `before` to `after`. `has_full_history` means it certainly never stored
     /// another layout: its register shows that it took part in agreeing on the first.
-    pub fn learn(&mut self, me: NodeId, before: &ActiveLayout, after: &ActiveLayout, remembers: bool) {
+    pub fn learn(&mut self, me: NodeId, before: &ActiveLayout, after: &ActiveLayout, has_full_history: bool) {
         use PartitionState::{Leftover, Lost, Member, None};
         let first = before.is_empty();
         self.states.resize(after.current.partitions(), None.byte());
         for partition in partitions(after) {
             let held = after.holds(me, partition);
             let may_lack_writes =
-                self.forgetful || (first && !remembers && reads_rely_on(after, me, partition));
+                self.forgetful || (first && !has_full_history && reads_rely_on(after, me, partition));
             let state = match (self.state(partition), held) {
                 (None, false) => None,
                 (None, true) if may_lack_writes => Lost,
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_is_given_taken_and_its_rows_dropped() {
+    fn unassigned_partition_is_leftover_until_its_rows_are_dropped() {
         // Epochs: 1 on node 1; 2, 3, 4 to node 2; 5, 6, 7 back to node 1.
         let all = states(&[1, 2, 1]);
         for (kept, expected) in [
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_layout_is_synced_at_once_and_later_ones_when_said() {
+    fn first_layout_is_synced_immediately_and_later_ones_explicitly() {
         let all = states(&[1, 2, 1]);
         assert_eq!(after(&all, &[1]).0.synced(), 1);
         assert_eq!(after(&all, &[1, 2, 3, 4]).0.synced(), 1);
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_emptied_serves_nothing_that_others_count_on() {
+    fn wiped_node_marks_partitions_lost_if_reads_rely_on_it() {
         let all = states(&[1, 2, 1]);
         let forgot = |epoch: usize| {
             let mut holdings = Holdings::default();
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_went_back_in_time_fills_all_it_is_to_hold() {
+    fn rolled_back_node_resyncs_all_assigned_partitions() {
         let all = states(&[2, 1, 2, 1]);
         // Epochs: 1 on node 2; 4 on node 1; 7 on node 2; 8, 9, 10 back to node 1.
         let (mut holdings, _) = after(&all, &[1]);
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_release_without_moves_kept_is_complete() {
+    fn legacy_holdings_count_as_fully_synced() {
         let all = states(&[1, 2]);
         let holdings = Holdings::from_legacy(node(1), &all[1]);
         assert_eq!((holdings.state(P), holdings.synced()), (Member, 1));

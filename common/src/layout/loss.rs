@@ -19,7 +19,7 @@ pub enum SurvivingData {
     Everything,
 }
 
-/// Numbers of partitions.
+/// The number of partitions affected by each kind of data loss.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
     pub partitions: usize,
@@ -108,7 +108,7 @@ mod tests {
             assert_eq!(loss(coding, [Abandoned, Rows, Rows]), (0, 0, 4));
             assert_eq!(loss(coding, [Abandoned, Abandoned, Everything]), (0, 4, fragments));
             assert_eq!(loss(coding, [Abandoned, Abandoned, Nothing]), (4, 0, 0));
-            assert_eq!(loss(coding, [Nothing, Nothing, Everything]), (0, 0, 0), "nothing is given up");
+            assert_eq!(loss(coding, [Nothing, Nothing, Everything]), (0, 0, 0), "no node is abandoned");
         }
     }
 }

@@ -2,7 +2,7 @@
 //! follows another, and which nodes make a quorum (`common/docs/design.md`, "Layout").
 //!
 //! Pure: no I/O, no clock, no randomness. A node that stores a [`LayoutRegister`] makes it durable before
-//! answering; a caller of nodes asks [`ActiveLayout`] for the sets and a [`Tracker`] when to stop.
+//! replying. An RPC client gets the replica sets from [`ActiveLayout`] and counts replies with a [`Tracker`].
 
 mod active;
 mod assignment;

@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_has_four_partitions_for_each_node_within_the_limits() {
+    fn partition_count_is_four_per_node_within_the_limits() {
         let nodes = [0, 64, 65, 300, 600, 1024, 4096, usize::MAX];
         assert_eq!(nodes.map(partition_bits_for), [8, 8, 9, 11, 12, 12, 14, 14]);
     }

@@ -10,7 +10,7 @@ use super::solve::Problem;
 
 /// The network is complete up to this many pairs of a partition and a node, which take about 20 MB.
 const MAX_COMPLETE: usize = 1 << 18;
-/// Most nodes that one round adds to the offers of a partition.
+/// The maximum number of candidate nodes (offers) that one round adds for a partition.
 const OFFERS_PER_ROUND: usize = 12;
 /// After this many rounds, the first assignment that places every copy is taken, even if another might move fewer.
 const MAX_ROUNDS: usize = 16;
@@ -69,7 +69,7 @@ impl Placement<'_> {
         self.route(&vec![all; self.held.len()])
     }
 
-    /// Ends because every round but the last adds an offer.
+    /// Solves by column generation. Terminates because every round but the last adds an offer.
     fn solve_sparse(&self, per_round: usize) -> Solution {
         let mut offers: Vec<Vec<usize>> =
             self.held.iter().map(|nodes| nodes.iter().copied().map(usize::from).collect()).collect();
@@ -121,7 +121,7 @@ impl Placement<'_> {
         has_added
     }
 
-    /// For each node, whether a new copy of `partition` on it costs less than the prices of `solution` allow.
+    /// For each node, whether a new copy of `partition` on it has a negative reduced cost at the prices of `solution`.
     fn could_improve(&self, solution: &Solution, partition: usize) -> Vec<bool> {
         let (vertices, prices) = (&solution.vertices[partition], &solution.prices);
         // A zone without a vertex could be reached from either source at no cost.
@@ -197,7 +197,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn few_offers_move_as_few_copies_as_the_complete_network(
+        fn sparse_network_moves_as_few_copies_as_the_complete_network(
             nodes in prop::collection::vec((0u8..4, 100u64..2000), 12),
             before in prop::collection::vec(prop::collection::btree_set(0u16..12, 0..4), 16),
             redundancy in 1usize..4,

@@ -115,7 +115,7 @@ pub fn may_advance(active: &ActiveLayout, acks: &Acks, down: &BTreeSet<NodeId>) 
     }
 }
 
-/// Whether the nodes that lack something are few enough in every changed set of `layout`, or all skipped.
+/// Whether, in every changed set of `layout`, the nodes matching `lacks` are fewer than a read quorum or are all skipped.
 fn bound_holds(active: &ActiveLayout, layout: &Layout, lacks: impl Fn(NodeId) -> bool) -> bool {
     let lacking: BTreeSet<NodeId> = layout.nodes.iter().copied().filter(|node| lacks(*node)).collect();
     if lacking.is_subset(&active.skipped) {
@@ -204,34 +204,34 @@ mod tests {
     }
 
     /// `(node, epoch, synced)`.
-    fn acks(told: &[(u8, u64, u64)]) -> Acks {
+    fn acks(reports: &[(u8, u64, u64)]) -> Acks {
         let ack = |&(i, epoch, synced): &(u8, u64, u64)| {
             (node(i), Progress { epoch, synced, partitions_left: 7, blocks_left: 9, ..Progress::default() })
         };
-        told.iter().map(ack).collect()
+        reports.iter().map(ack).collect()
     }
 
     #[test]
-    fn a_phase_waits_for_every_node_that_lives() {
+    fn phase_waits_for_every_live_node() {
         let active = introduced();
-        let told = acks(&[(1, 2, 2), (2, 2, 1), (4, 2, 1), (5, 1, 0)]);
+        let reports = acks(&[(1, 2, 2), (2, 2, 1), (4, 2, 1), (5, 1, 0)]);
         let at = |i, at| Wait { node: node(i), reason: WaitReason::Epoch { at } };
         let copies = WaitReason::Copies { partitions_left: 7, blocks_left: 9 };
-        assert_eq!(waits_for(&active, &told), [at(3, 0), Wait { node: node(4), reason: copies }, at(5, 1)]);
-        assert!(!may_advance(&active, &told, &nodes(&[])));
+        assert_eq!(waits_for(&active, &reports), [at(3, 0), Wait { node: node(4), reason: copies }, at(5, 1)]);
+        assert!(!may_advance(&active, &reports, &nodes(&[])));
         let all = acks(&[(1, 2, 2), (2, 2, 1), (3, 2, 1), (4, 2, 2), (5, 3, 2)]);
         assert!(may_advance(&active, &all, &nodes(&[])));
         assert!(waits_for(&active.synced().unwrap(), &all).iter().all(|wait| wait.node != node(5)));
     }
 
     #[test]
-    fn down_nodes_are_not_waited_for_while_no_quorum_can_notice() {
+    fn down_nodes_are_not_awaited_if_fewer_than_a_read_quorum() {
         let active = introduced();
         let down = nodes(&[2, 3, 4, 5]);
         // One of the three new replicas may be down, as may any number of the old nodes.
         let one_missing = acks(&[(1, 2, 2), (4, 2, 2)]);
         assert!(may_advance(&active, &one_missing, &down));
-        assert!(!may_advance(&active, &one_missing, &nodes(&[5])), "nodes 2 and 3 live and do not know");
+        assert!(!may_advance(&active, &one_missing, &nodes(&[5])), "nodes 2 and 3 are up but lag behind");
         assert!(!may_advance(&active, &acks(&[(1, 2, 2)]), &down));
         let synced = active.synced().unwrap();
         // Nodes 2 and 3 could answer a read of the old set by themselves.
@@ -240,14 +240,14 @@ mod tests {
     }
 
     #[test]
-    fn skipped_nodes_are_never_waited_for_and_the_risk_is_told() {
+    fn skipped_nodes_are_never_awaited_and_the_risk_is_reported() {
         let active = introduced();
-        let told = acks(&[(1, 2, 2), (2, 2, 1), (3, 2, 1), (4, 2, 1)]);
-        assert_eq!(risk(&active, &told, &nodes(&[5])), 0);
-        assert_eq!(risk(&active, &told, &nodes(&[4, 5])), 2);
-        assert_eq!(risk(&active, &told, &nodes(&[2, 3])), 2);
+        let reports = acks(&[(1, 2, 2), (2, 2, 1), (3, 2, 1), (4, 2, 1)]);
+        assert_eq!(risk(&active, &reports, &nodes(&[5])), 0);
+        assert_eq!(risk(&active, &reports, &nodes(&[4, 5])), 2);
+        assert_eq!(risk(&active, &reports, &nodes(&[2, 3])), 2);
         let one = active.skip(&nodes(&[5])).unwrap();
-        assert_eq!(risk(&one, &told, &nodes(&[4])), 2, "with those skipped before");
+        assert_eq!(risk(&one, &reports, &nodes(&[4])), 2, "includes previously skipped nodes");
         let now = acks(&[(1, 3, 2), (2, 3, 1), (3, 3, 1), (4, 3, 1)]);
         assert!(!may_advance(&one, &now, &nodes(&[4])), "skipped and down nodes count together");
         let both = one.skip(&nodes(&[4])).unwrap();
@@ -256,17 +256,17 @@ mod tests {
     }
 
     #[test]
-    fn leftovers_stay_until_all_members_have_everything() {
+    fn leftover_rows_are_kept_until_all_replicas_are_synced() {
         let stable = introduced().synced().unwrap().finish().unwrap();
         let p = Partition(0);
         assert!(!may_drop(&introduced(), &acks(&[(1, 4, 2), (4, 4, 2), (5, 4, 2)]), node(9), p));
         assert!(!may_drop(&stable, &acks(&[(1, 4, 2), (4, 4, 2), (5, 4, 1)]), node(2), p));
         assert!(may_drop(&stable, &acks(&[(1, 4, 2), (4, 4, 2), (5, 4, 2)]), node(2), p));
-        assert!(may_drop(&introduced(), &Acks::new(), node(4), p), "given again");
+        assert!(may_drop(&introduced(), &Acks::new(), node(4), p), "the partition was reassigned to it");
     }
 
     #[test]
-    fn when_stable_only_the_queue_moves_on() {
+    fn stable_phase_advances_only_if_a_layout_is_queued() {
         let stable = introduced().synced().unwrap().finish().unwrap();
         assert!(
             !may_advance(&stable, &Acks::new(), &nodes(&[])) && waits_for(&stable, &Acks::new()).is_empty()

@@ -7,8 +7,8 @@
 //! If an acceptor has already accepted a value, the proposer adopts it instead of its own. The wanted layout
 //! then conflicts with it (as [`Step::Done`] reports) and must be recomputed.
 //!
-//! The acceptors of an epoch are the storage nodes of the epoch before, which committed layouts name in
-//! the same way to everyone; a majority decides. Before the first layout there are none: there all nodes
+//! The acceptors of an epoch are the storage nodes of the previous epoch. That layout is committed, so all proposers
+//! use the same acceptors; a majority decides. Before the first layout there are none: there all nodes
 //! of the proposed layout must agree, and a proposer that meets another proposal on one of its nodes goes through
 //! both phases with *that* proposal's nodes. So two first layouts that share a node are never both
 //! committed.

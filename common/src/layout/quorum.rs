@@ -5,7 +5,7 @@
 use crate::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// What an operator trades between consistency and availability (`consistency_mode`).
+/// The trade-off between consistency and availability (`consistency_mode`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ConsistencyMode {
@@ -148,7 +148,7 @@ impl Tracker {
         state
     }
 
-    /// The nodes without an answer whose answer would help, the best first: those that serve more of the
+    /// The pending nodes whose reply would count towards a quorum, best first: those that belong to more of the
     /// sets still short of their quorum, then in the order of the sets. Empty once the state is decided.
     pub fn missing(&self) -> Vec<NodeId> {
         if self.state() != QuorumState::Pending {
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn quorums_are_those_of_the_configuration_manual() {
+    fn quorum_sizes_match_the_documentation() {
         let quorums = |mode| [1, 2, 3, 5].map(|rf| (write_quorum(mode, rf), read_quorum(mode, rf)));
         assert_eq!(quorums(ConsistencyMode::Consistent), [(1, 1), (2, 1), (2, 2), (3, 3)]);
         assert_eq!(quorums(ConsistencyMode::Degraded), [(1, 1), (2, 1), (2, 1), (3, 1)]);
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_reached_without_a_set_or_with_too_small_a_set() {
+    fn quorum_is_impossible_with_no_set_or_too_small_a_set() {
         assert_eq!(Tracker::new(&[], |_| 1).state(), QuorumState::Impossible);
         assert_eq!(Tracker::new(&[vec![node(1), node(1)]], |_| 2).state(), QuorumState::Impossible);
     }
@@ -232,7 +232,7 @@ mod tests {
     proptest! {
         /// Compares the tracker with the definition, over random sets and answers.
         #[test]
-        fn the_state_is_the_definition(
+        fn tracker_state_matches_the_quorum_definition(
             sets in prop::collection::vec(prop::collection::btree_set(0u8..6, 1..5), 1..3),
             quorums in prop::collection::vec(1usize..4, 5),
             events in prop::collection::vec((0u8..6, any::<bool>()), 0..12),

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zone_redundancy_has_the_json_form_of_the_admin_interface() {
+    fn zone_redundancy_json_matches_the_admin_api() {
         for (value, json) in
             [(ZoneRedundancy::Maximum, r#""maximum""#), (ZoneRedundancy::AtLeast(2), r#"{"atLeast":2}"#)]
         {

@@ -66,7 +66,7 @@ pub(super) fn choose(layout: &Layout, previous: Option<&Layout>) -> Vec<Vec<Shar
     number_fragments(layout, &shapes, &inherited)
 }
 
-/// The largest partition, in bytes, for nodes that are given as their capacity and the half blocks that they store.
+/// The largest partition size that fits, in bytes. Each node is given as (capacity, half blocks stored).
 pub(super) fn largest_partition(nodes: impl Iterator<Item = (u64, u64)>) -> u64 {
     let sizes = nodes.filter_map(|(capacity, halves)| (2 * u128::from(capacity)).checked_div(halves.into()));
     sizes.min().map_or(0, |size| u64::try_from(size).unwrap_or(u64::MAX))

@@ -5,7 +5,7 @@ use crate::fragment::{FRAGMENTS, PARITY};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What a node keeps of a block, or should keep.
+/// The part of a block that a node stores, or should store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Share {
     Nothing,
@@ -46,14 +46,14 @@ impl Share {
         shares.iter().copied().fold(Self::Nothing, Self::join) == Self::Whole
     }
 
-    /// Whether they still can after the loss of any one of them.
+    /// Whether the block can still be rebuilt after the loss of any one share.
     pub fn has_spare(shares: &[Self]) -> bool {
         let without = |lost: usize| Self::can_rebuild(&[&shares[..lost], &shares[lost + 1..]].concat());
         !shares.is_empty() && (0..shares.len()).all(without)
     }
 }
 
-/// The bytes of a stored layout. Those in between are fragments.
+/// The byte encoding of shares in a stored layout. A fragment is encoded as its index.
 const NOTHING: u8 = 0xfe;
 const WHOLE: u8 = 0xff;
 
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn halves_and_pairs_have_a_spare_and_nothing_smaller_has() {
+    fn redundancy_needs_three_distinct_fragments_or_two_whole_copies() {
         assert!(Share::has_spare(&[Fragment(2), Fragment(0), Fragment(1)]));
         assert!(Share::has_spare(&[Whole, Nothing, Whole]));
         assert!(!Share::has_spare(&[Whole, Fragment(0), Nothing]));
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn stored_shares_keep_their_bytes() {
+    fn share_encoding_is_stable() {
         assert_eq!(ALL.map(u8::from), [0xfe, 0, 1, 2, 0xff]);
         assert_eq!(ALL.map(|share| Share::try_from(u8::from(share))), ALL.map(Ok));
         assert!(Share::try_from(3).is_err());

@@ -5,8 +5,8 @@
 //! partition to each of its nodes; a node takes `capacity / size` units in all. An assignment exists iff
 //! the flow can carry everything.
 //!
-//! All partitions are alike as far as existence goes, so the average of a flow over all permutations of
-//! the partitions is a flow too, and (capacities being integers) the whole exists iff the flow summed over
+//! Partitions are interchangeable for feasibility, so the average of a flow over all permutations of
+//! the partitions is a flow too, and (capacities being integers) the full flow exists iff the flow summed over
 //! the partitions does. That one has two sources, so its minimum cut is a sum over zones, either for the
 //! units that must spread or for all of them ([`Problem::shortfall`]; the cut for the free units alone is
 //! never the smallest). The largest size is found by bisection over that test, with no flow at all.
@@ -36,9 +36,9 @@ pub(super) struct Problem {
     zone_key: Vec<u64>,
 }
 
-/// Why a size is too large: the copies that some group of units needs exceed what the zones take.
+/// Why a partition size is infeasible: a group of copies (those that must be in distinct zones, or all) exceeds the zones' slots.
 pub(super) struct Shortfall {
-    /// What any one zone could take of the group at most. Zones below it are full: they bound the size.
+    /// The maximum number of the group's copies in one zone. Zones with fewer slots are full, and limit the partition size.
     pub(super) zone_limit: u64,
 }
 

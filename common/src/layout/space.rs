@@ -31,7 +31,7 @@ impl Layout {
     }
 
     /// Half blocks that each node stores for one block of `class` in each partition. If `next` is given, those that it stores
-    /// during the change to that layout, when it keeps what covers both of its shares.
+    /// during the change to that layout, when it must cover both its old and its new share.
     pub fn halves_by_node(&self, class: StorageClass, next: Option<&Self>) -> BTreeMap<NodeId, u64> {
         let mut halves: BTreeMap<NodeId, u64> = BTreeMap::new();
         for partition in (0..self.partitions()).map(|partition| Partition(partition as u16)) {

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn clearing_withdraws_what_was_seen_and_spares_what_was_staged_meanwhile() {
+    fn clear_withdraws_seen_changes_and_keeps_concurrent_ones() {
         let mut here = StagedChanges::default();
         here.stage_role(NodeId([1; 32]), Some(role("a")), stamp(5));
         let mut there = here.clone();

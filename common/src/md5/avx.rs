@@ -29,7 +29,7 @@ fn with_avx2(states: &mut States, blocks: &Blocks<'_>) {
     compress!(states, blocks);
 }
 
-/// Here the compiler makes one instruction of each rotation and of each mix, which shortens every step. Sixteen lanes would seldom be
+/// With AVX-512, each rotation and each round function compiles to one instruction, which shortens every step. Sixteen lanes would seldom be
 /// filled, and slow some processors down.
 #[target_feature(enable = "avx2,avx512f,avx512vl")]
 fn with_avx512(states: &mut States, blocks: &Blocks<'_>) {

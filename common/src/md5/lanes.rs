@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_way_that_this_processor_has_gives_the_same() {
+    fn every_simd_backend_matches_the_scalar_result() {
         let (plain, expected) = benchmark(sequential);
         for backend in backends() {
             let (took, states) = benchmark(backend);

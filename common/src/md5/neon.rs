@@ -62,7 +62,7 @@ fn rotate<const LEFT: i32, const RIGHT: i32>(x: Register) -> Register {
     x.map(|x| vsriq_n_u32::<RIGHT>(vshlq_n_u32::<LEFT>(x), x))
 }
 
-/// The words of each stream's block `n`, the same word of all in one register: four by four, transposed.
+/// Loads each stream's block `n` and transposes it in 4×4 tiles, so that each register holds the same word of all streams.
 #[inline]
 #[target_feature(enable = "neon")]
 fn words(blocks: &Blocks<'_>, n: usize) -> [Register; 16] {

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Bits a second.
+/// The valid uplink speeds, in bits per second.
 pub(super) const UPLINKS: RangeInclusive<u64> = 1000..=10_000_000_000_000;
-/// Bytes a second.
+/// The valid disk and resync speeds, in bytes per second.
 const SPEEDS: RangeInclusive<u64> = 1000..=1_000_000_000_000;
 const MAX_SECS: u64 = 3650 * DAY_SECS;
 /// Smaller fractions would make times overflow.

@@ -1,4 +1,4 @@
-//! The failures of the model, which the closed form and the Monte Carlo run share. Rates are per year, times in years.
+//! The failure model of both the closed-form estimate and the Monte Carlo run. Rates are per year, times in years.
 
 use super::assumptions::PlanAssumptions;
 use super::placement::Placement;
@@ -28,7 +28,7 @@ impl Failure {
 }
 
 pub(super) struct Failures {
-    /// For each node, those of each disk.
+    /// The failure model of each disk, by node.
     pub disks: Vec<Vec<Failure>>,
     pub sites: Vec<Failure>,
     /// For each disk. A bad sector damages one block until the next scrub.

@@ -48,7 +48,7 @@ struct Damage<'a> {
     until: f64,
 }
 
-/// SplitMix64 (Steele, Lea and Flood, 2014). Unlike a library's generator, it never changes what a seed gives.
+/// SplitMix64 (Steele, Lea and Flood, 2014). Unlike a library's generator, its output for a seed never changes.
 struct Random(u64);
 
 impl Random {
@@ -61,7 +61,7 @@ impl Random {
     }
 }
 
-/// Items to draw from, each with the sum of the weights up to it.
+/// Items for weighted sampling, each with its cumulative weight.
 struct Weighted<T>(Vec<(T, f64)>);
 
 impl<T: Copy> Weighted<T> {
@@ -135,7 +135,7 @@ pub(super) fn run(placement: &Placement, failures: &Failures, seed: u64, cases: 
     Simulated { years: run.now, loss: counted(run.losses), block_loss: counted(run.block_losses) }
 }
 
-/// Everything that can happen, by its rate.
+/// All possible events, weighted by their rates.
 fn events(failures: &Failures) -> Weighted<Event> {
     let event =
         |unit: Unit, failure: &Failure| (Event::Failure { unit, duration: failure.duration }, failure.rate);

@@ -50,7 +50,7 @@ pub(super) struct Group {
     pub members: Vec<Member>,
     /// Their fraction of all data.
     pub fraction: f64,
-    /// For each set of members, whether blocks are lost without it.
+    /// For each subset of members, whether its failure loses blocks.
     fatal: Vec<bool>,
 }
 

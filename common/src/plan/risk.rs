@@ -42,7 +42,7 @@ impl State {
         Self { frequency: self.frequency + other.frequency, probability }
     }
 
-    /// Both hold from when one begins during the other.
+    /// The conjunction of two conditions, which begins when either one begins while the other holds.
     fn and(self, other: Self) -> Self {
         Self {
             frequency: self.frequency * other.probability + other.frequency * self.probability,
@@ -51,7 +51,7 @@ impl State {
     }
 }
 
-/// The minimal cuts of a group for a condition on its failed members, each with the members that it takes. The
+/// The minimal cuts of a group for a condition on its failed members, each with the members that it disables. The
 /// condition must keep holding when more members fail.
 fn cuts(group: &Group, condition: impl Fn(Members) -> bool) -> Vec<(Cut, Members)> {
     let parts = group.members.iter().flat_map(|member| [Part::Node(member.node), Part::Site(member.site)]);

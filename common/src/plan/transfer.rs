@@ -108,7 +108,7 @@ fn sources(placement: &Placement, group: &Group, lost: Members, site: usize) -> 
     sites.into_iter().map(|site| (site, placement.uplinks[site] / total)).collect()
 }
 
-/// Adds a transfer to the bytes that each site sends. Between two closed sites, the open ones forward it in equal parts.
+/// Adds a transfer to the bytes that each site sends. If neither end has an open port, the bridges forward it in equal parts.
 fn send(placement: &Placement, sent: &mut [f64], (from, to): (usize, usize), bytes: f64) {
     let bridges = &placement.bridges.sites;
     sent[from] += bytes;
@@ -139,7 +139,7 @@ pub(super) fn download_rate(placement: &Placement) -> Option<f64> {
     (secs > 0.0).then(|| 1.0 / secs)
 }
 
-/// What a site lacks of a block comes from the other holders in turn.
+/// Assumes that the site fetches the missing part of each block evenly from the other holders.
 fn secs_per_downloaded_byte(placement: &Placement, site: usize) -> f64 {
     let mut sent = vec![0.0; placement.uplinks.len()];
     for group in &placement.groups {

@@ -1,4 +1,4 @@
-//! The year, in which the model counts its rates and times.
+//! Time conversions. The model measures rates and durations in years.
 
 pub(super) const DAY_SECS: u64 = 86_400;
 pub(super) const YEAR_HOURS: f64 = 365.25 * 24.0;

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_concerns_what_the_actions_it_names_concern() {
+    fn pattern_has_the_resource_levels_of_the_actions_it_matches() {
         let of = |text| levels(&Pattern::plain(text));
         assert_eq!(of("s3:ListBucket"), [Level::Bucket]);
         assert_eq!(of("s3:getobject*"), [Level::Object]);

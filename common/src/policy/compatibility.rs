@@ -1,4 +1,4 @@
-//! What a gateway of release 0.2 cannot read in a bucket policy. It refuses every request to a bucket with such a policy.
+//! Detects policy elements that a 0.2 gateway cannot parse. It refuses every request to a bucket with such a policy.
 
 use super::actions;
 use super::condition::Condition;
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    /// What is new in a plain statement with these fields replaced; `null` removes one.
+    /// The post-0.2 feature that a basic statement requires once these fields are replaced; `null` removes a field.
     fn feature(fields: &Value) -> Option<String> {
         let mut statement =
             json!({"Effect": "Deny", "Principal": "*", "Action": "s3:*", "Resource": "arn:aws:s3:::b"});
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn what_release_0_2_reads_needs_nothing() {
+    fn policies_readable_by_release_0_2_need_no_capability() {
         for fields in [
             json!({}),
             json!({"Action": ["*", "s3:List*", "s3:*Tag*"]}),
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn new_elements_are_named_wherever_they_stand() {
+    fn new_elements_are_reported_in_any_position() {
         for (fields, named) in [
             (json!({"Action": ["s3:ListBucket", "k2v:*"]}), "`k2v:*`"),
             (json!({"Action": "s3:tagresource"}), "`s3:tagresource`"),

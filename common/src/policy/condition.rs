@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_request_lacks() {
+    fn operators_handle_a_missing_condition_key() {
         for (operator, expected, holds_without) in [
             ("StringEquals", "a", false),
             ("StringNotEquals", "a", true),
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_refused_with_its_place() {
+    fn invalid_conditions_are_rejected_with_their_path() {
         let error = |operator, key, value: &str| {
             Condition::parse("C", operator, key, vec![value.to_owned()]).unwrap_err().to_string()
         };

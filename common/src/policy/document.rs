@@ -221,8 +221,8 @@ fn contains(text: &[u8], what: &[u8]) -> bool {
 }
 
 impl Principals {
-    /// As in AWS, a denial of the account applies to all its keys, while a permission for it leaves each key with
-    /// the rights that it has.
+    /// As in AWS, a `Deny` for the account applies to all its keys, while an `Allow` for the account grants its keys
+    /// no additional permissions.
     fn include(&self, key: Option<&str>, effect: Effect) -> bool {
         let has = |keys: &[String]| key.is_some_and(|key| keys.iter().any(|other| other == key));
         match self {
@@ -289,7 +289,7 @@ impl PatternList {
         self.patterns.iter().any(is_match) != self.negated
     }
 
-    /// Takes `name` or `Not` and `name`; exactly one of them must be there.
+    /// Removes and parses the field `name` or its negation `Not{name}`. Exactly one of them must be present.
     fn take(
         fields: &mut Fields,
         name: &str,

@@ -7,11 +7,11 @@ use super::PolicyContext;
 use super::fact::ConditionKey;
 use std::cell::Cell;
 
-/// Steps that one authorization may take: a few milliseconds. A policy of the maximum size needs about half of
+/// The step budget of one authorization: a few milliseconds. A policy of the maximum size needs about half of
 /// them for an object key of the maximum length.
 pub const MAX_STEPS: usize = 1 << 20;
 
-/// The condition values of a request, with the steps that are left to evaluate policies against them.
+/// The condition values of a request, and its remaining evaluation budget.
 pub struct Evaluation<'a> {
     context: &'a dyn PolicyContext,
     /// `None` once the limit is exceeded.
@@ -20,7 +20,7 @@ pub struct Evaluation<'a> {
     assumption: Option<Assumption>,
 }
 
-/// How conditions on unknown values turn out for the caller.
+/// The result to assume for conditions on unknown values, from the caller's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Assumption {
     /// Conditions hold in `Allow` statements and fail in `Deny` statements.
@@ -39,7 +39,7 @@ impl<'a> Evaluation<'a> {
         Self { assumption: Some(assumption), ..Self::new(context, MAX_STEPS) }
     }
 
-    /// The assumed result of a test on these keys, in a denial or a permission. `None`: the test must be made.
+    /// The assumed result of a test on these keys, in a `Deny` or `Allow` statement. `None` if the test must be evaluated.
     pub(super) fn assumed<'f>(
         &self,
         is_denial: bool,
@@ -58,7 +58,7 @@ impl<'a> Evaluation<'a> {
         self.steps_left.get().is_none()
     }
 
-    /// Counts steps. Returns `false` if the work must stop.
+    /// Deducts `steps` from the budget. Returns `false` once it is exhausted.
     pub(super) fn spend(&self, steps: usize) -> bool {
         self.steps_left.set(self.steps_left.get().and_then(|left| left.checked_sub(steps)));
         !self.is_exhausted()

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_found_in_any_case_and_written_as_s3_does() {
+    fn key_lookup_ignores_case_and_display_is_canonical() {
         for (asked, name) in [
             ("aws:sourceip", "aws:SourceIp"),
             ("S3:Prefix", "s3:prefix"),

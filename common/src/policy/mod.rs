@@ -53,7 +53,7 @@ pub trait PolicyContext {
     }
 
     /// Whether conditions on a key were checked for an earlier request, which this one continues. They then hold in
-    /// permissions and fail in denials.
+    /// `Allow` statements and fail in `Deny` statements.
     fn was_checked(&self, _: &ConditionKey) -> bool {
         false
     }

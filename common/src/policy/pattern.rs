@@ -6,7 +6,7 @@ use super::fact::ConditionKey;
 /// Longest pattern after its variables are replaced, in characters. A longer one exhausts the evaluation.
 const MAX_RESOLVED: usize = super::MAX_POLICY;
 
-/// Replaces wildcards in sample keys. It is a noncharacter, so no sensible policy spells it out.
+/// Replaces wildcards in sample keys. It is a noncharacter, so no sensible policy contains it.
 pub(super) const WILDCARD_SAMPLE: char = '\u{fdd0}';
 
 #[derive(Clone, Debug, PartialEq)]
@@ -261,12 +261,12 @@ mod tests {
         assert!(!home.matches("home/bert/a", &Evaluation::new(&Named("anna"), MAX_STEPS)));
         assert!(
             !home.matches("home/bert/a", &Evaluation::new(&Named("*"), MAX_STEPS)),
-            "a name has no wildcards"
+            "a `*` in a substituted value is literal"
         );
         assert!(parse("${*}${?}${$}").unwrap().matches("*?$", &Evaluation::new(&Named(""), MAX_STEPS)));
         assert!(
             !parse("a${aws:userid}").unwrap().matches("a", &Evaluation::new(&Named(""), MAX_STEPS)),
-            "what is missing is not empty"
+            "a missing variable is not an empty string"
         );
         assert!(
             parse("a${aws:userid, 'b c'}").unwrap().matches("ab c", &Evaluation::new(&Named(""), MAX_STEPS))

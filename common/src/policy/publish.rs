@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn others_statements_stay() {
+    fn publish_preserves_unrelated_statements() {
         let policy = |old, name, wanted| publish(PUBLISHED, old, name, wanted);
         let one = policy(None, "photos", Some(("2026/*", true))).unwrap().unwrap();
         assert!(read(&one).policy.contains("arn:aws:s3:::photos/2026/${*}*"));
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_may_write_new_names_and_prepare_them() {
+    fn create_only_allows_new_objects_and_parts_but_not_overwrites() {
         let evaluate = |policy: &BucketPolicy, key, action, entries: &'static [(ConditionKey, &str)]| {
             let facts = FixedContext(entries);
             policy.read().unwrap().decide(&PolicyQuery { key: Some(key), action, object: Some("a") }, &facts)

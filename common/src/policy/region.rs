@@ -1,4 +1,4 @@
-//! The sets of object keys that a policy tells apart, each with a sample key to evaluate it on.
+//! Regions: the sets of object keys that a policy treats differently, each with a sample key for evaluation.
 
 use super::condition::Condition;
 use super::document::{Effect, Policy};
@@ -13,7 +13,7 @@ pub struct Region {
     pub pattern: String,
     /// Matches the pattern, and as few others as possible. `None`: no object, or a listing without a prefix.
     pub sample: Option<String>,
-    /// Whether the policy names it in order to withhold access.
+    /// Whether the policy mentions this pattern in order to exclude it from access.
     pub is_excluded: bool,
 }
 
@@ -31,7 +31,7 @@ impl Region {
         a.starts_with(b) || b.starts_with(a)
     }
 
-    /// Whether the other region's sample is in this one. False once the steps of `request` are spent.
+    /// Whether the other region's sample is in this one. Returns false once the evaluation budget is exhausted.
     pub fn contains(&self, other: &Self, request: &Evaluation<'_>) -> bool {
         let matches = |sample: &String| Pattern::plain(&self.pattern).matches(sample, request);
         self.pattern == "*" || other.sample.as_ref().is_some_and(matches)
@@ -48,7 +48,7 @@ pub fn is_listing(action: &str) -> bool {
 }
 
 impl Policy {
-    /// The regions that the statements about this caller and action name, without [`Region::everything`]. Ends after `limit`.
+    /// Up to `limit` regions from the statements that apply to this caller and action, excluding [`Region::everything`].
     pub fn regions(&self, query: &PolicyQuery<'_>, request: &Evaluation<'_>, limit: usize) -> Vec<Region> {
         if query.action.starts_with(actions::K2V) {
             return Vec::new();

@@ -22,7 +22,7 @@ pub struct BlockRefRow {
     /// Identifies the row that decides whether the version is still live.
     pub owner: BlockOwner,
     pub deleted: bool,
-    /// It only ever rises. A block is coded if all its live references are.
+    /// Changes only from standard to coded. A block is coded if all its live references are.
     #[serde(default, skip_serializing_if = "StorageClass::is_standard")]
     pub class: StorageClass,
 }
@@ -47,7 +47,7 @@ pub enum BlockOwner {
 }
 
 impl BlockOwner {
-    /// The owner that the references of `version` name, if `row` holds that version.
+    /// The owner to record in the block references of `version`, which `row` holds.
     pub fn of_version(row: &ObjectRow, version: &ObjectVersion) -> Self {
         let (bucket, shard, key) = (row.bucket, row.shard, row.key.clone());
         match version.extension.blocks_id {
@@ -71,7 +71,7 @@ impl BlockOwner {
         index_partition_key(bucket, *shard)
     }
 
-    /// The table of the row that decides over the references that carry `blocks_id`, and that row's sort key.
+    /// The table and sort key of the row that determines whether the references with `blocks_id` are live.
     pub fn row(&self, blocks_id: VersionId) -> (TableId, Vec<u8>) {
         match self {
             Self::Object { key, .. } | Self::Converted { key, .. } => {

@@ -11,7 +11,7 @@ use crate::limits;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// The most that a bucket may hold, objects and K2V items together; `None` is no limit.
+/// A bucket's quotas, which count objects and K2V items together; `None` is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quotas {
     pub max_bytes: Option<u64>,
@@ -26,7 +26,7 @@ pub struct BucketRow {
     pub index_shards: u16,
     /// Deletion is permanent: a bucket created under the same name has a new id.
     pub deleted: bool,
-    /// Global names, true while the name is the bucket's.
+    /// Global aliases. The value is true while the alias points to this bucket.
     pub aliases: LwwMap<String, bool>,
     /// Whether a read never returns older data than an earlier one (`common/docs/design.md`, "Monotonic reads").
     /// Off in rows that predate the field.
@@ -45,7 +45,7 @@ impl Format for BucketRow {
 }
 
 impl BucketRow {
-    /// The names that are in force, in order.
+    /// The bucket's current aliases, sorted.
     pub fn names(&self) -> Vec<String> {
         self.aliases.iter().filter(|(_, on)| on.value).map(|(name, _)| name.clone()).collect()
     }
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_written_before_there_were_settings_are_read() {
+    fn older_bucket_row_encodings_still_decode() {
         let read = |text| codec::decode::<BucketRow>(&bytes(text)).unwrap();
         let monotonic = Lww::new(Stamp { micros: 8, writer: 9 }, true);
         assert_eq!(read(OLDEST), row(Lww::default(), Lww::default()));

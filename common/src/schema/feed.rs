@@ -1,4 +1,4 @@
-//! The change feed of one index shard: its events, its marks and the cursors of its subscribers (`common/docs/change-feed.md`). Format 1.
+//! The change feed of one index shard: its events, its watermarks and the cursors of its subscribers (`common/docs/change-feed.md`). Format 1.
 //!
 //! All of these rows have the shard's partition key, so they live on the nodes that hold its objects.
 
@@ -103,7 +103,7 @@ impl FromStr for Cursor {
     }
 }
 
-/// The state of a feed. Every field only rises, and all but the first are dates.
+/// The watermarks of a feed. Every field only increases, and all but `generation` are feed positions ([`Event::date`]).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marks {
     /// Rises by one when the feed is opened or closed, so it is odd while the feed is open.
@@ -181,7 +181,7 @@ pub struct FeedRow {
 }
 
 impl FeedRow {
-    /// The sort key of the marks.
+    /// The sort key of the watermarks row.
     pub const MARKS_KEY: &[u8] = &[0];
     const CURSOR_PREFIX: u8 = 1;
     const EVENT_PREFIX: u8 = 2;
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_withdrawal_and_a_newer_key_win_in_any_order() {
+    fn merge_prefers_withdrawal_then_newer_key_generation() {
         let change =
             Change { kind: ChangeKind::Put, key: "k".into(), version: None, size: 1, etag: "e".into() };
         let sealed = |bytes: [u8; 3]| EventState::Tentative(EventBody::Sealed(Sealed(bytes.to_vec().into())));
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_and_cursors_only_rise() {
+    fn watermarks_and_cursors_only_advance() {
         let a = Marks { generation: 1, fence: 9, resolved: 2, trimmed: 4, dropped: 0 };
         let b = Marks { generation: 2, fence: 5, resolved: 3, trimmed: 1, dropped: 1 };
         let both = Marks { generation: 2, fence: 9, resolved: 3, trimmed: 4, dropped: 1 };
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_reads_back_and_other_text_is_refused() {
+    fn cursor_round_trips_and_invalid_text_is_rejected() {
         let cursor = Cursor { generation: 3, date: 1_800_000_000_000_000 };
         assert_eq!(cursor.to_string().parse(), Ok(cursor));
         for text in ["", "3", "3-", "-3", "a-b", "1-2-3", "1-18446744073709551615"] {

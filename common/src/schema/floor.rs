@@ -63,7 +63,7 @@ mod tests {
     use crate::codec;
 
     #[test]
-    fn a_floor_only_rises_and_reads_back() {
+    fn floor_only_increases_and_encoding_is_stable() {
         let floor = |micros, writer| FloorRow {
             of: TableId::Object,
             partition_key: vec![7; 18],

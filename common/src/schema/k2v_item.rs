@@ -20,12 +20,12 @@ pub struct K2vItemRow {
 }
 
 impl K2vItemRow {
-    /// The partition key of the rows of a partition key of a bucket.
+    /// The table-level partition key: the bucket ID followed by the K2V partition key.
     pub fn partition_key_of(bucket: &BucketId, partition_key: &str) -> Vec<u8> {
         [bucket.as_bytes(), partition_key.as_bytes()].concat()
     }
 
-    /// The bucket, and the partition key in it, of what [`K2vItemRow::partition_key_of`] made.
+    /// The inverse of [`K2vItemRow::partition_key_of`].
     pub fn split_partition_key(key: &[u8]) -> Option<(BucketId, &str)> {
         let (bucket, partition_key) = key.split_at_checked(BucketId::LEN)?;
         Some((BucketId::try_from(bucket).ok()?, std::str::from_utf8(partition_key).ok()?))
@@ -79,7 +79,7 @@ mod tests {
     use crate::k2v::{Context, WriterId};
 
     #[test]
-    fn the_stored_form_never_changes_and_keys_are_bounded() {
+    fn encoding_is_stable_and_key_length_is_limited() {
         let mut item = Item::new();
         assert!(item.insert(WriterId(1), 2, &Context::new(), Some(bytes::Bytes::from_static(b"v"))));
         let seen = [(WriterId(9), 4)].into_iter().collect();

@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn retention_only_grows() {
         let to = |mode, until_ms| Some(Retention { mode, until_ms });
-        for (current, next, bypass, may) in [
+        for (current, next, bypass, is_allowed) in [
             (Lock::default(), to(Governance, 1), false, true),
             (lock(Governance, 10), to(Governance, 11), false, true),
             (lock(Governance, 10), to(Governance, 9), false, false),
@@ -87,7 +87,7 @@ mod tests {
             (lock(Compliance, 10), None, true, false),
             (lock(Compliance, 4), None, false, true),
         ] {
-            assert_eq!(current.allows_retention(next, 5, bypass), may, "{current:?} {next:?} {bypass}");
+            assert_eq!(current.allows_retention(next, 5, bypass), is_allowed, "{current:?} {next:?} {bypass}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The rows of the replicated tables, one kind per file: fields, keys, merge and stored form.
+//! The rows of the replicated tables, one kind per file: fields, keys, merge and encoding.
 //!
 //! A row is placed by the hash of its partition key, and ordered by its sort key within that partition. Every merge is a CRDT merge.
 //! Side effects of a change, such as counters and queues, belong to the storage node.

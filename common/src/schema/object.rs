@@ -102,7 +102,7 @@ impl ObjectVersion {
         self.extension.class
     }
 
-    /// The key generation of the stored form.
+    /// The key generation under which the stored row is encrypted.
     pub fn generation(&self) -> Generation {
         Sealed::generation_of(self.extension.sealed.as_ref())
     }
@@ -115,7 +115,7 @@ pub struct ObjectDetail {
     /// The parts of a completed multipart upload, in order; empty for a single PUT.
     pub parts: Vec<PartEntry>,
     pub data: ObjectData,
-    /// In a stored row of an encrypted cluster: the whole detail. The other fields then hold only the lock and the blocks' names.
+    /// In a stored row of an encrypted cluster: the whole detail. The other fields then hold only the lock and the block hashes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed: Option<Sealed>,
 }
@@ -317,8 +317,8 @@ pub struct ManifestRow {
 }
 
 impl ManifestRow {
-    /// Binds a row's blocks to their object, if they have keys. The version id alone cannot: that of a kept version is made from stamps,
-    /// which a storage node can influence, so its host could give an object of its own the id of somebody else's.
+    /// Binds encrypted blocks to their object. The version id is not enough: a retained version's id is derived from stamps, which a
+    /// storage node can influence, so a malicious node operator could give their own object the id of another user's version.
     pub fn digest(blocks: &[BlockEntry]) -> Option<Hash> {
         blocks.iter().any(|block| block.key.is_some()).then(|| Hash::of(&codec::msgpack(&[], &blocks)))
     }

@@ -5,7 +5,7 @@
 
 const END: [u8; 2] = [0x00, 0x01];
 
-/// The escaped form of `text` without its end: the common beginning of all keys with that prefix.
+/// Escapes `text` without the terminator, which gives the common prefix of the sort keys of all keys that start with it.
 pub fn prefix(text: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len() + 24);
     for &byte in text {

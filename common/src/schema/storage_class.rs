@@ -17,7 +17,7 @@ pub enum StorageClass {
 }
 
 impl StorageClass {
-    /// Whether this is the class that stored rows leave out.
+    /// Whether this is the default class, which is omitted from encoded rows.
     pub fn is_standard(&self) -> bool {
         *self == Self::Standard
     }

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_tell_time_and_place() {
+    fn version_ids_encode_creation_time_and_sort_order() {
         let at = |micros, writer| Stamp { micros, writer };
         let (old, new) = (VersionId::kept(at(7, u64::MAX)), VersionId::kept(at(1_800_000_000_000_000, 3)));
         assert_eq!((old.created_micros(), new.created_micros()), (Some(7), Some(1_800_000_000_000_000)));

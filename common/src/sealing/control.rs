@@ -1,4 +1,4 @@
-//! The protection of the access control rows: keys, buckets, aliases, admin tokens and settings.
+//! Encryption and authentication of the access control rows: keys, buckets, aliases, admin tokens and settings.
 //!
 //! Storage nodes merge these rows field by field, into states that no gateway wrote as a whole. Each register therefore has a tag of its
 //! own, over the row's id, the field's name, its stamp and its value. The fields that never change are authenticated together with the

@@ -1,4 +1,4 @@
-//! The protection of the rows that hold or locate data: objects, uploads, parts, manifests and K2V items.
+//! Encryption and authentication of the rows that hold or locate data: objects, uploads, parts, manifests and K2V items.
 //!
 //! A sealed value is bound to everything in its row that stays readable, except the stamp and the slot: storage nodes restamp rows, and
 //! copy the current version into its own row. Tombstones are not authenticated.
@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::mem::{replace, take};
 
-/// Stands for an `ETag`. It is not empty, because an empty one marks a delete marker.
+/// The placeholder for an encrypted `ETag`. It is not empty, because an empty one marks a delete marker.
 const HIDDEN_ETAG: &str = "-";
 
 pub(super) fn seal(keys: &Keys, context: &[u8], value: &impl Serialize) -> Option<Sealed> {
@@ -35,7 +35,7 @@ fn without_keys(blocks: &[BlockEntry]) -> Vec<BlockEntry> {
     blocks.iter().map(|block| BlockEntry { key: None, ..*block }).collect()
 }
 
-/// What storage nodes need of a detail: the lock, which they enforce, and the blocks, which they release.
+/// The part of a detail that stays in plaintext for storage nodes: the lock, which they enforce, and the blocks, which they release.
 fn readable_detail(detail: &ObjectDetail) -> ObjectDetail {
     let mut metadata = ObjectMetadata::default();
     metadata.set_lock(detail.metadata.lock());
@@ -51,7 +51,7 @@ fn readable_detail(detail: &ObjectDetail) -> ObjectDetail {
     ObjectDetail { metadata, checksum: None, parts: Vec::new(), data, sealed: None }
 }
 
-/// The context of a version's `ETag`, from the readable part of the version. That of its detail extends it.
+/// The associated data for encrypting a version's `ETag`: its plaintext fields. The detail's associated data extends it.
 fn version_context(location: &impl Serialize, version: &ObjectVersion) -> Vec<u8> {
     let ObjectVersion { id, modified_ms, size, etag, checksum, detail: _, extension } = version;
     let readable = (id, modified_ms, size, etag, checksum, extension.blocks_id, extension.has_plain_blocks);
@@ -190,7 +190,7 @@ impl Sealable for ManifestRow {
     }
 }
 
-/// Without the value's dot, so that equal values of one item stay equal and storage nodes can count conflicts.
+/// The associated data omits the value's dot, so that equal values of one item stay equal and storage nodes can count conflicts.
 fn value_context(row: &K2vItemRow) -> Vec<u8> {
     context::<K2vItemRow>("value", &(row.bucket, &row.partition_key, &row.sort_key))
 }

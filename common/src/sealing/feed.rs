@@ -1,4 +1,4 @@
-//! The protection of the change feed. An event's body is sealed and bound to its place in the feed. Marks, cursors and withdrawals are not
+//! Encryption of the change feed. An event's body is encrypted and bound to its position. Watermarks, cursors and withdrawals are not
 //! authenticated: like tombstones, they can hide events but cannot reveal or invent any.
 
 use super::data::{open, seal};

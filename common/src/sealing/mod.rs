@@ -1,6 +1,6 @@
-//! Seals rows before they leave a gateway, and opens those that come back (`common/docs/encryption.md`).
+//! Row encryption: a gateway seals (encrypts and authenticates) outgoing rows and opens incoming ones (`common/docs/encryption.md`).
 //!
-//! A sealed row is still a row of its table. It keeps readable what storage nodes need to place, merge, count and garbage collect it,
+//! A sealed row is still a row of its table. It leaves in plaintext the fields that storage nodes need to place, merge, count and garbage collect it,
 //! and carries the rest encrypted. Opening verifies it and restores the row that was sealed, so the gateway's other code never sees
 //! the difference.
 
@@ -21,12 +21,12 @@ use crate::schema::{
 };
 use serde::Serialize;
 
-/// A row type and its protection.
+/// A row type that can be encrypted and authenticated.
 pub trait Sealable: Row {
     /// The oldest key generation in the row. `None` if it holds nothing that is ever sealed, as the tombstone of an object.
     fn generation(&self) -> Option<Generation>;
 
-    /// Turns an open row into its stored form.
+    /// Encrypts and authenticates a plaintext row in place, for storage.
     fn seal(&mut self, keys: &Keys);
 
     /// Verifies a stored row and reverses [`Sealable::seal`]. After an error the row must not be used.
@@ -55,7 +55,7 @@ macro_rules! with_row {
     };
 }
 
-/// What a sealed value or a tag is bound to. `field` tells apart the values of one row.
+/// The associated data that a sealed value or a tag is bound to. `field` distinguishes the values of one row.
 fn context<R: Row>(field: &str, identity: &impl Serialize) -> Vec<u8> {
     codec::msgpack(&[R::TABLE.into()], &(field, identity))
 }
@@ -103,7 +103,7 @@ impl<'a> Requested<'a> {
     }
 }
 
-/// A row that a gateway does not use.
+/// A row from a storage node that failed verification at the gateway.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the {} row {name:?}{} was rejected because {reason}",
@@ -140,7 +140,7 @@ impl RejectedRow {
     }
 }
 
-/// The stored form of an encoded open row.
+/// Seals an encoded plaintext row for storage.
 pub fn seal_row(keys: &Keys, table: TableId, row: &[u8]) -> Result<Vec<u8>, CodecError> {
     with_row!(table, R => {
         let mut row: R = codec::decode(row)?;
@@ -149,7 +149,7 @@ pub fn seal_row(keys: &Keys, table: TableId, row: &[u8]) -> Result<Vec<u8>, Code
     })
 }
 
-/// Verifies an encoded row from a storage node, and replaces it by the open row.
+/// Verifies an encoded row from a storage node, and replaces it with the plaintext row.
 pub fn open_row(keys: &Keys, requested: &Requested<'_>, bytes: &mut Vec<u8>) -> Result<(), RejectedRow> {
     let reject = |reason| {
         RejectedRow::new(requested.table, requested.partition_key.unwrap_or_default(), requested.from, reason)
@@ -174,10 +174,10 @@ pub fn place_of_row(table: TableId, row: &[u8]) -> Result<Hash, CodecError> {
     with_row!(table, R => Ok(place_of(&codec::decode::<R>(row)?.partition_key())))
 }
 
-/// Opens the rows of one reply.
+/// Verifies and decrypts the rows of one reply.
 pub struct Opener<'a> {
     keys: &'a Keys,
-    /// The rows that were taken out of a reply that is usable without them.
+    /// Rejected rows that were dropped from the reply, the rest of which is still usable.
     pub skipped: Vec<RejectedRow>,
 }
 

@@ -2,7 +2,7 @@
 
 use prometheus::IntGauge;
 
-/// What a storage node reports of itself.
+/// Per-node metrics, exported by a storage node.
 #[derive(Clone, Debug)]
 pub struct NodeShareMetrics {
     pub fragments: IntGauge,
@@ -21,7 +21,7 @@ impl NodeShareMetrics {
     }
 }
 
-/// What a gateway reports of the cluster.
+/// Cluster-wide metrics, exported by a gateway.
 #[derive(Clone, Debug)]
 pub struct ClusterShareMetrics {
     pub fragment_bytes: IntGauge,

@@ -18,7 +18,7 @@ pub struct RequestTotals {
     pub server_errors: u64,
     pub received_bytes: u64,
     pub sent_bytes: u64,
-    /// For each bound of the duration histograms, the requests that took at most that long; then all that were timed.
+    /// The cumulative request count of each duration histogram bucket, followed by the total (`+Inf`).
     pub latency: Vec<u64>,
 }
 

@@ -43,7 +43,7 @@ impl Report {
         change(&mut self.0.lock())
     }
 
-    /// A step counts as busy, unless it says here that it only waits.
+    /// The worker counts as busy during a step. A step that is only waiting calls this with `false`.
     pub fn set_busy(&self, is_busy: bool) {
         self.0.lock().busy = is_busy;
     }

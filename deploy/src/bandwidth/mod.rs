@@ -52,7 +52,7 @@ impl Options {
         self.upload.or(self.download).is_some()
     }
 
-    /// `current` is not needed to replace everything, so that an invalid file can be replaced.
+    /// Returns the updated schedule. A full `--clear` does not call `current`, so it can replace an invalid file.
     fn apply(&self, current: impl FnOnce() -> anyhow::Result<Schedule>) -> anyhow::Result<Schedule> {
         let Self { upload, download, .. } = *self;
         let Some(between) = self.between else {
@@ -125,7 +125,7 @@ fn change(file: &Path, options: &Options) -> anyhow::Result<Schedule> {
     Ok(schedule)
 }
 
-/// What a daemon reports once it has applied the schedule, or at the deadline.
+/// Polls a daemon's usage until it has applied the schedule or the deadline passes.
 async fn usage_after_change(
     env: &Env,
     daemon: &Daemon,
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_keeps_what_it_does_not_name() {
+    fn change_preserves_unspecified_limits() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("bandwidth.toml");
         run(&file, "--upload 4Mbit").unwrap();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn only_clear_replaces_an_invalid_file_and_a_link_stays() {
+    fn only_clear_replaces_an_invalid_file_and_symlinks_are_preserved() {
         let dir = tempfile::tempdir().unwrap();
         let (file, link) = (dir.path().join("shared.toml"), dir.path().join("bandwidth.toml"));
         std::fs::write(&file, "upload = fast").unwrap();

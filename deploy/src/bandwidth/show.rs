@@ -1,4 +1,4 @@
-//! The output of `hayloft bandwidth`: the schedule, and what each daemon does now.
+//! The output of `hayloft bandwidth`: the schedule, and each daemon's current rates.
 
 use super::daemon::{Machine, Usage};
 use crate::ctl::Report;

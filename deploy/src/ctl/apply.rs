@@ -16,7 +16,7 @@ pub(super) fn parse_capacity(text: &str) -> Result<u64, String> {
     }
 }
 
-/// The capacity of a node that is given none: the free space on its data disks, rounded down to three digits.
+/// A node's default capacity: the free space on its data disks, rounded down to three digits.
 pub(super) fn capacity_of_disks(node: &Node) -> Option<u64> {
     three_digits(node.data_partition?.available)
 }

@@ -4,7 +4,7 @@ use super::table::quoted;
 use crate::client::Client;
 use hayloft_proto::admin::KeyInfo;
 
-/// Lines for a shell, which the AWS CLI, restic and most SDKs understand.
+/// Shell `export` lines, which the AWS CLI, restic and most SDKs understand.
 pub(super) fn settings(client: &Client, bucket: &str, key: &KeyInfo) -> String {
     let endpoint = client.s3_url.as_deref().unwrap_or("http://GATEWAY:3900");
     format!(

@@ -1,6 +1,6 @@
 //! `hayloft encrypt`, `rotate` and `encryption`.
 //!
-//! A command only signs the start of a key generation. The gateways re-encrypt the data, so it can be interrupted at any time.
+//! A command only signs the start of a key generation. The gateways re-encrypt the data, so the command can be interrupted at any time.
 
 use super::find::confirm;
 use super::layout_text::show_warnings;
@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a blocked conversion is given to notice that the operator has acted.
+/// How long to keep polling a blocked conversion, so that it can detect the operator's fix.
 const RECHECK_TIME: Duration = Duration::from_secs(10);
 const CONTINUES: &str =
     "the gateways continue in the background. To wait again, run `hayloft encryption --wait`";
@@ -318,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_change_never_drops_a_generation_that_is_in_use() {
-        // The state, then for each of no option and --readmit: whether `encrypt` signs, and what `rotate` accepts.
+        // Each case: the key state, then `must_convert` and `oldest_for_rotation`, each without and with --readmit.
         for ((newest, oldest), converts, accepts) in [
             ((1, 0), [false, false], [0, 0]),
             ((3, 2), [false, true], [2, 1]),

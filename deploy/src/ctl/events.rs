@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_are_shown_with_who_and_when() {
+    fn events_show_actor_and_time() {
         let found = serde_json::json!({"events": [
             {"at": "2030-01-01T10:00:00.000Z", "kind": "over", "what": "Storage node a is down."},
             {"at": "2030-01-01T10:00:05.000Z", "kind": "change", "who": "anna", "what": "deleted the bucket b"},

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn without_yes_nothing_is_destroyed() {
+    fn confirmation_requires_yes() {
         assert!(confirm(true, "delete").is_ok());
         assert!(confirm(false, "delete key a").unwrap_err().to_string().contains("--yes"));
     }

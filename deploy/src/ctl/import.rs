@@ -1,4 +1,4 @@
-//! `hayloft import`: keys with their secrets, rights, names, quotas and websites of another store.
+//! `hayloft import`: imports another store's access keys and secrets, permissions, bucket aliases, quotas and website settings.
 //!
 //! The source is first read into a plan. Without `--yes`, the plan is only printed.
 //! No key gets more access than it had: what cannot be expressed here is left out and listed.

@@ -147,7 +147,7 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
 
 /// Parses how long a key, token or protection lasts. A bare number is days.
 pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
-    // Release 0.2 took any number of `d`s.
+    // Release 0.2 accepted any number of trailing `d` characters.
     let digits = text.trim_end_matches('d');
     let text = if digits.parse::<u32>().is_ok() { digits } else { text };
     let time = parse_duration_in(text, TimeUnit::Days).map_err(|error| error.to_string())?;
@@ -163,7 +163,7 @@ pub(super) fn expiry(date: Option<&str>, is_expired: bool) -> String {
     format!("{}{}", date.unwrap_or("never"), if is_expired { " (EXPIRED)" } else { "" })
 }
 
-/// Names need not be unique, but one that is not can no longer select a key.
+/// Duplicate names are allowed, but a duplicate name can no longer be used to select a key.
 async fn warn_duplicate_name(client: &Client, key: &KeyInfo) {
     // The token may lack ListKeys, and the command must still show the new secret.
     let (_, keys) = client.get_as::<Vec<KeyListItem>>(Endpoint::ListKeys, &[]).await.unwrap_or_default();

@@ -253,7 +253,7 @@ pub(super) async fn staged(client: &Client, update: &UpdateClusterLayout) -> any
     Ok(Report::new(json, text))
 }
 
-/// Stages the replication factor and applies. What can be checked is checked first, so that a refusal leaves nothing staged.
+/// Stages the replication factor and applies. Validates as much as possible first, so that a rejection leaves nothing staged.
 pub(super) async fn apply_copies(
     client: &Client,
     copies: usize,
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_given_is_taken_from_the_role_that_is_staged_or_applied() {
+    fn omitted_options_default_to_the_staged_or_applied_role() {
         let layout = layout();
         let known = json!({"layoutVersion": 3, "nodes": [{"id": id(0xcc), "isUp": true, "draining": false, "hostname": "nas"}]});
         let known: ClusterStatus = serde_json::from_value(known).unwrap();
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn a_preview_says_what_to_pass_or_why_not() {
+    fn preview_shows_the_apply_command_or_the_error() {
         let possible = LayoutPreview::Possible {
             message: vec!["moves nothing".into()],
             new_layout: Box::new(layout()),

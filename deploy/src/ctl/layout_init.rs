@@ -40,7 +40,7 @@ pub struct InitOptions {
     timeout: Duration,
 }
 
-/// Waits for the nodes, then applies the layout; a cluster that has one keeps it.
+/// Waits for the nodes, then applies the layout; an existing layout is left unchanged.
 pub(super) async fn run(client: &Client, options: &InitOptions) -> anyhow::Result<Report> {
     let is_ready = async || {
         let status = client.status().await?;
@@ -84,7 +84,7 @@ fn update<'a>(
             roles.push(RoleChange::Assign { id: node.id, role });
             continue;
         }
-        // A machine that has joined brings its zone and capacity.
+        // Joining has already staged a role with the machine's zone and capacity.
         let joined = node.staged_role.as_ref().filter(|_| node.machine.is_some());
         let capacity =
             options.capacity.or(joined.and_then(|role| role.capacity)).or_else(|| capacity_of_disks(node));
@@ -109,7 +109,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_machine_keeps_what_it_joined_with_and_a_bridge_gets_no_role() {
+    fn joined_machine_keeps_its_staged_role_and_bridge_gets_none() {
         let status = json!({"layoutVersion": 0, "nodes": [
             {"id": "aa".repeat(32), "isUp": true, "draining": false, "machine": "lyon",
              "stagedRole": {"zone": "south", "capacity": 7, "tags": []}},

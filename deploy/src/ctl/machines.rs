@@ -1,6 +1,6 @@
 //! `hayloft invite`, `remove` and `machines`.
 //!
-//! The gateway checks every request. What only the recovery key may sign is checked in a dry run and signed here.
+//! The gateway checks every request. A change that needs the recovery key is validated in a dry run, then signed locally.
 
 use super::find::{confirm, known_nodes};
 use super::layout::apply_copies;
@@ -118,14 +118,14 @@ struct NotJoined(String);
 /// Applies the staged roles of these machines, and says what happened. Fails until all that have no role are connected.
 pub(crate) async fn apply_joined(client: &Client, names: &[String]) -> anyhow::Result<String> {
     let (layout, status) = known_nodes(client).await?;
-    let mut is_due = false;
+    let mut needs_apply = false;
     for name in names {
         let node = status.nodes.iter().find(|node| !node.removed && node.machine.as_ref() == Some(name));
         let node =
             node.filter(|node| node.role.is_some() || node.is_up).ok_or_else(|| NotJoined(name.clone()))?;
-        is_due |= node.role.is_none() && node.staged_role.is_some();
+        needs_apply |= node.role.is_none() && node.staged_role.is_some();
     }
-    if !is_due {
+    if !needs_apply {
         return Ok("The machines have joined, and no role is staged for them.\n".to_owned());
     }
     let nodes = status.nodes.iter().filter(|node| node.role.is_some() || node.staged_role.is_some()).count();
@@ -133,7 +133,7 @@ pub(crate) async fn apply_joined(client: &Client, names: &[String]) -> anyhow::R
     Ok(apply_copies(client, copies, None).await?.text)
 }
 
-/// Invites a machine with a gateway, for the token that `seed` gives.
+/// Invites a machine with a gateway, using a token derived from `seed`.
 pub(crate) async fn invite_member(
     client: &Client,
     name: &str,
@@ -222,7 +222,7 @@ fn short_date(iso: &str) -> String {
     iso.get(..16).map_or(iso.to_owned(), |minute| minute.replace('T', " ") + " UTC")
 }
 
-/// A machine that is a member already is invited to add a gateway.
+/// Formats the join instructions. If the machine is already a member (`is_member`), the invitation only adds a gateway.
 fn show_invitation(created: &CreatedInvitation, is_member: bool) -> String {
     let (install, option) = if is_member { ("", " --no-storage") } else { ("install Hayloft and ", "") };
     let trust = match (created.gateway, created.bridge_only) {
@@ -296,7 +296,7 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
     } else {
         None
     };
-    // By key, so that an invitation that was used in the meantime does not take its machine with it unconfirmed.
+    // Remove by key: if the invitation was used in the meantime, removing by name would remove the new machine without confirmation.
     let key = plan.keys.first().filter(|_| plan.keys.len() == 1 || !plan.is_invitation);
     let name = key.map_or(request.name, NodeId::to_string);
     let request = RemoveMachine { name, force: options.force, dry_run: false, roster };
@@ -321,7 +321,7 @@ fn sign_removal(mut signer: Signer, keys: &[NodeId]) -> anyhow::Result<String> {
     Ok(signer.encode()?)
 }
 
-/// What a removed machine still has, and what to do about it.
+/// Describes the data and secrets that a removed machine still holds, and what the operator should do.
 fn exposure(removed: &RemovedMachine) -> String {
     if let Some(generation) = removed.new_generation {
         return format!(

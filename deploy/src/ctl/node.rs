@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_replaced_is_refused_with_the_reason() {
+    fn invalid_replacements_are_rejected_with_a_reason() {
         for (old, new, reason) in [
             ("99", "cc", "no node's id starts with `99`"),
             ("cc", "nas", "node cc has no role"),

@@ -12,9 +12,9 @@ use hayloft_common::plan::{self, OffSite, Plan, PlanAssumptions, PlanRequest, Pl
 use hayloft_proto::admin::Endpoint;
 use serde_json::json;
 
-/// The cases after which a Monte Carlo run ends: a standard error of 1.6 %.
+/// The number of simulated losses after which a Monte Carlo run ends: a standard error of 1.6 %.
 const CHECK_CASES: u64 = 4000;
-/// A smaller disk is a size without a unit, or half of a number with a decimal comma.
+/// A smaller size indicates a missing unit, or a number that was split at a decimal comma.
 const MIN_DISK_BYTES: u64 = 10_000_000;
 
 /// Options of `hayloft plan`.
@@ -76,7 +76,7 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
         let cluster = cluster_plan(connection)
             .await
             .context("cannot read the cluster's sites (to plan without a cluster, use --home NAME=SIZE)")?;
-        // Another witness makes it another cluster.
+        // With `--witness`, the plan no longer describes the running cluster, so no scheme is marked as current.
         let current = if options.witness.is_none() { cluster.current } else { Vec::new() };
         (cluster.sites, cluster.off_site, current)
     } else {
@@ -202,7 +202,7 @@ fn site_named<'a>(sites: &'a mut Vec<PlanSite>, name: &str) -> &'a mut PlanSite 
     &mut sites[index]
 }
 
-/// The unit is required, because `40M` means bits to a provider and bytes everywhere else in Hayloft.
+/// The unit is required, because `40M` means bits to an ISP and bytes everywhere else in Hayloft.
 fn bits_per_sec(text: &str) -> anyhow::Result<u64> {
     let rate = text.trim();
     let lower = rate.to_ascii_lowercase();
@@ -225,7 +225,7 @@ fn seconds(text: &str) -> Result<u64, UnitError> {
     Ok(parse_duration_in(text, TimeUnit::Days)?.as_secs())
 }
 
-/// The sign is required, because `1` could be 1 % or 100 %.
+/// The `%` sign is required, because `1` could be 1 % or 100 %.
 fn fraction(text: &str) -> Result<f64, &'static str> {
     let number = if text == "0" { Some(text) } else { text.trim().strip_suffix('%') };
     let percent = number.and_then(|number| number.trim().parse::<f64>().ok());

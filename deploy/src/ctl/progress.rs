@@ -69,7 +69,7 @@ fn blocks_left(history: &ClusterLayoutHistory) -> u64 {
     history.nodes.iter().filter(|node| !node.synced).filter_map(|node| node.blocks_left).sum()
 }
 
-/// Partitions that a node has left.
+/// The number of partitions that a node still has to sync.
 fn left(node: &LayoutNodeProgress) -> u64 {
     let all = node.partitions_to_sync as u64;
     if node.synced { 0 } else { node.partitions_left.unwrap_or(all).min(all) }
@@ -225,7 +225,7 @@ struct ProgressDisplay {
     line: ProgressLine,
     /// Epoch, time and partitions done when the present phase was first seen.
     start: Option<(u64, Instant, u64)>,
-    /// The most blocks that were left in the present phase, and when.
+    /// The peak number of remaining blocks in the current phase, and when it was observed.
     peak_blocks: (u64, Instant),
 }
 
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn one_line_is_there_only_while_something_changes() {
+    fn summary_line_appears_only_during_a_change() {
         let line = one_line(&history()).unwrap();
         assert_eq!(
             line,
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn bars_and_estimates_follow_what_is_done() {
+    fn progress_bar_and_time_estimate_are_computed() {
         assert_eq!(bar(0, 0), "[####################] 100%");
         assert_eq!(bar(1, 4), "[#####...............] 25%");
         let elapsed = Duration::from_secs(10);

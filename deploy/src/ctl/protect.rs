@@ -191,7 +191,7 @@ mod tests {
     use hayloft_common::schema::setting::Kind;
 
     #[test]
-    fn the_settings_of_a_protected_bucket_are_taken() {
+    fn protection_settings_pass_validation() {
         for (name, value) in protection("backups", 30).unwrap() {
             let kind = Kind::named(name).expect(name);
             assert!(kind.encode_json(value.to_string().as_bytes()).is_ok(), "{name}");

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 /// The interval between progress lines when standard error is not a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Follows output in which a gateway of release 0.2 or older left out the effective access.
+/// A note appended to the output when a gateway of release 0.2 or older omitted the effective access.
 pub(super) const UNKNOWN_ACCESS: &str = "\nProperties (such as public or protected) and effective access are unknown: the gateway is too old to report them. \
     Upgrade it to see them.\n";
 
@@ -49,7 +49,7 @@ impl ProgressLine {
         Self { is_terminal: std::io::stderr().is_terminal(), shown_at: None }
     }
 
-    /// A log gets the first line of a new phase at once.
+    /// When standard error is not a terminal, lines are rate-limited, except the first of a new phase.
     pub(super) fn show(&mut self, line: &str, is_new_phase: bool) {
         let mut out = std::io::stderr().lock();
         // Progress that can't be shown is no reason to fail.

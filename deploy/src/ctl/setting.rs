@@ -104,7 +104,7 @@ fn is_protected(bucket: &BucketInfo) -> bool {
     contains("versioning", "Enabled") && contains("policy", "HayloftProtect")
 }
 
-/// The fewest days for which a lifecycle document, in any accepted form, keeps noncurrent versions. `None` is forever.
+/// The minimum days for which a lifecycle document, in any accepted format, keeps noncurrent versions. `None` is forever.
 /// XML is only scanned, and errs on the short side: disabled rules count, and an unreadable number is 0.
 fn retention_days(document: &Value) -> Option<u64> {
     let days = |text: &str| text.trim().parse().unwrap_or(0);
@@ -194,7 +194,7 @@ pub(super) async fn set(
     if setting == "lifecycle" {
         confirm_retention(&bucket, &value, yes)?;
     }
-    // The word is the same in every form of the document.
+    // `Suspended` appears verbatim in every accepted format of the document.
     if setting == "versioning" && (value.is_null() || value.to_string().contains("Suspended")) {
         confirm_suspension(&bucket, name, yes)?;
     }
@@ -244,7 +244,7 @@ pub(super) async fn website(client: &Client, options: &WebsiteOptions) -> anyhow
     Ok(Report::new(json, bucket_text::website_report(&after)))
 }
 
-/// For commands that were meant to open a bucket.
+/// Warns if the bucket is still private after a command that was meant to make it public.
 pub(super) fn warn_unless_public(bucket: &BucketInfo) {
     if bucket.access.as_ref().is_some_and(|access| !access.properties.public) {
         warn("the bucket is still private: its public access block or a Deny in its policy overrides this");

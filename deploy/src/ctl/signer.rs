@@ -41,7 +41,7 @@ impl Signer {
         Ok(())
     }
 
-    /// Starts the next key generation. Rows from generation `oldest` on stay valid until they have been sealed again.
+    /// Starts the next key generation. Rows from generation `oldest` on stay valid until they have been re-encrypted.
     pub(super) fn start_generation(&mut self, oldest: Generation) -> Result<(), RosterError> {
         self.roster = self.roster.with_new_key(&self.key, oldest, &*Env::real().entropy)?;
         Ok(())

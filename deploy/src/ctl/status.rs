@@ -258,7 +258,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn routes_name_the_bridge_or_say_that_there_is_none() {
+    fn routes_show_the_bridge_or_a_reversed_connection() {
         let [paris, lyon, nice] = ["aa", "bb", "cc"].map(|byte| byte.repeat(32));
         let node = |id: &str, name: &str| json!({"id": id, "isUp": true, "draining": false, "hostname": "pi", "machine": name});
         let status = json!({
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn fragments_the_spool_and_a_missing_spare_have_a_line_each() {
+    fn coding_witness_and_lost_redundancy_each_have_a_line() {
         let health = json!({"status": "degraded", "knownNodes": 3, "connectedNodes": 2, "storageNodes": 3,
             "storageNodesUp": 2, "storageNodesOk": 2, "partitions": 256, "partitionsQuorum": 256, "partitionsAllOk": 0,
             "shares": {"coding": true, "fragmentBytes": 7_000_000, "trimBlocks": 2, "trimBytes": 2_000_000,
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn unreadable_data_is_more_than_a_missing_spare() {
+    fn unreadable_data_is_reported_instead_of_lost_redundancy() {
         let health = json!({"status": "unavailable", "knownNodes": 3, "connectedNodes": 1, "storageNodes": 3,
             "storageNodesUp": 1, "storageNodesOk": 1, "partitions": 256, "partitionsQuorum": 0, "partitionsAllOk": 0,
             "shares": {"coding": true, "fragmentBytes": 0, "trimBlocks": 0, "trimBytes": 0,

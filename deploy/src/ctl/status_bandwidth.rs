@@ -6,7 +6,7 @@ use hayloft_common::config::bandwidth::human_rate;
 use hayloft_proto::admin::{CatchUp, MachineBandwidth, TransferRate, ZoneBandwidth};
 use std::fmt::Write as _;
 
-/// Nothing for a cluster of one zone, which has no such traffic, unless a machine has limits.
+/// The bandwidth table. It is omitted for a single-zone cluster, which has no cross-zone traffic, unless a machine has limits.
 pub(super) fn section(zones: &[ZoneBandwidth]) -> String {
     let machines = || zones.iter().flat_map(|zone| &zone.machines);
     let has_limits = |machine: &MachineBandwidth| {

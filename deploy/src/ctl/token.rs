@@ -92,7 +92,7 @@ pub(super) async fn run(client: &Client, command: &TokenCommand) -> anyhow::Resu
     }
 }
 
-/// A leaked token can be given whole: its id comes before the dot, and its secret must stay out of queries and messages.
+/// Strips the secret from a full `ID.SECRET` token, such as a leaked one, to keep it out of queries and messages.
 fn without_secret(text: &str) -> &str {
     let id = text.split_once('.').map(|(id, _)| id).filter(|id| id.len() == 24 && hex::decode(id).is_ok());
     id.unwrap_or(text)

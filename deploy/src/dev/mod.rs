@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_cluster_is_kept_out_of_the_directory() {
+    fn directory_lock_excludes_a_second_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let held = lock(dir.path()).unwrap();
         assert!(lock(dir.path()).unwrap_err().to_string().contains("another `hayloft dev`"));

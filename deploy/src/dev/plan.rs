@@ -21,7 +21,7 @@ const FORMAT_ENCRYPTED: u32 = 2;
 const REGION: &str = "hayloft";
 /// The bucket that is created at the first start.
 const BUCKET: &str = "dev";
-/// What each storage node offers, in bytes.
+/// The capacity of each storage node, in bytes.
 pub(super) const CAPACITY: u64 = 10 << 30;
 /// The range from which ports are picked. It is below the ephemeral port range.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
@@ -145,7 +145,7 @@ impl State {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self::new(options, env)?,
             Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
         };
-        // First, so that the start after an interruption writes the remaining files for the same plan.
+        // Save the state first, so that a restart after an interruption writes the remaining files for the same plan.
         state.save(dir)?;
         for name in (!state.is_encrypted()).then_some("rpc_secret").into_iter().chain(["admin_token"]) {
             write_if_missing(&dir.join(name), hex::encode(env.random_bytes::<32>()).as_bytes())?;
@@ -359,7 +359,7 @@ impl State {
         Ok(text)
     }
 
-    /// One directory as a path, several with their share of the node's capacity.
+    /// The TOML value of `data_dir`: a single path, or a list of directories that split the node's capacity equally.
     fn data_dirs(&self, home: &Path) -> anyhow::Result<String> {
         if self.disks == 1 {
             return quote(&home.join("data"));
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_on_which_nothing_listens_yet_is_not_drawn_again() {
+    fn reserved_port_is_not_allocated_twice() {
         let draw = || Ports { held: Vec::new(), next: 0 }.any().unwrap();
         assert_ne!(draw(), draw());
     }
@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_in_use_is_named() {
+    fn port_conflict_error_names_the_port() {
         let dir = tempfile::tempdir().unwrap();
         let state = open(dir.path(), &Options::default()).unwrap();
         let port = state.nodes[1].admin_port;
@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_numbers_are_refused_and_small_clusters_get_fitting_defaults() {
+    fn invalid_counts_are_rejected_and_defaults_scale_down() {
         let make = |options: &Options| State::new(options, &Env::real());
         let small = make(&Options { storage: Some(1), ..Options::default() }).unwrap();
         assert_eq!((small.zones, small.replication), (1, 1));

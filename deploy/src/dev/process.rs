@@ -9,7 +9,7 @@ use tokio::process::Command;
 /// The command that runs a daemon with `config` alone.
 pub(super) fn daemon(role: Role, config: &Path) -> anyhow::Result<Command> {
     let mut command = supervisor::command(&format!("hayloft-{}", role.as_str()), config)?;
-    // They would override the cluster's own configuration.
+    // `HAYLOFT_*` variables would override the cluster's own configuration.
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"HAYLOFT_"))
     {
         command.env_remove(name);

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_daemon_is_named() {
+    fn start_fails_with_the_name_of_a_removed_daemon() {
         let dev = Dev::new();
         dev.start().unwrap();
         dev.change(|roster, key| {

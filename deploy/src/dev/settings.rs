@@ -95,6 +95,6 @@ mod tests {
         ] {
             assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
         }
-        assert!(!text.contains("adm1n"), "the admin token is not for the screen");
+        assert!(!text.contains("adm1n"), "the admin token must not be printed");
     }
 }

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_says_what_failed_and_how_long_it_took() {
+    fn report_shows_failures_and_latencies() {
         let sample = |ms, failure: Option<&str>| Sample {
             is_write: true,
             took: Duration::from_millis(ms),

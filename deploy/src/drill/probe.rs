@@ -25,7 +25,7 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    /// With `uses_blocks`, the object is too large for its row, so that writes need a witness's spool as clients' uploads do. Its
+    /// With `uses_blocks`, the object is too large to inline, so that writes need a witness's spool as clients' uploads do. Its
     /// content then stays the same, so that the drill spools only one block.
     pub(super) fn start(env: &Env, object: &S3Object, uses_blocks: bool) -> Self {
         let random = std::iter::repeat_with(|| env.random_u64().to_le_bytes()).flatten();

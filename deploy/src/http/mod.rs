@@ -1,4 +1,4 @@
-//! How commands use [`hayloft_proto::http`]: their timeouts, and error messages that name their options.
+//! The CLI's HTTP client: wraps [`hayloft_proto::http`] with timeouts and with error messages that name command-line options.
 //!
 //! Each request gets its own connection and is never retried. A failure before the connection is established therefore
 //! proves that the server did not see the request ([`HttpError::may_have_been_sent`]), which `hayloft lock` relies on.

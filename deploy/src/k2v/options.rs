@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_come_before_the_environment_and_what_is_missing_is_named() {
+    fn options_override_the_environment_and_missing_settings_are_reported() {
         let env = |name: &str| match name {
             "K2V_ENDPOINT" => Some("http://a:1".to_owned()),
             "K2V_BUCKET" => Some("mail".to_owned()),

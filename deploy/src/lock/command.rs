@@ -1,6 +1,6 @@
 //! `hayloft lock run`: a command that runs only while a lock is held.
 //!
-//! The command gets the fencing number as `HAYLOFT_FENCE`. It is killed (SIGKILL, with all it started unless it shares our
+//! The command gets the fencing number as `HAYLOFT_FENCE`. It is killed (SIGKILL, with its process group unless it shares our
 //! terminal) when the lock is lost or could not be renewed in time. SIGTERM and SIGINT are passed on to it; the lock is
 //! released when it exits.
 

@@ -78,7 +78,7 @@ pub struct Held {
 }
 
 impl Held {
-    /// Until when its holder may act on it.
+    /// The time until which the holder may safely assume that it holds the lock.
     pub fn until(&self) -> Duration {
         holds_until(self.sent, self.lease())
     }
@@ -120,7 +120,7 @@ impl Read {
     }
 }
 
-/// A lock's object and what is needed to work on it.
+/// A client for the lock stored in one object.
 pub struct Lock<O> {
     pub env: Env,
     pub object: O,

@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_and_leases_are_read_as_people_write_them() {
+    fn lock_locations_and_leases_are_parsed() {
         let target = Ok(("b".to_owned(), "k/l".to_owned()));
         assert_eq!((parse_location("b/k/l"), parse_location("s3://b/k/l")), (target.clone(), target));
         for bad in ["b", "b/", "/k", "s3://", ""] {

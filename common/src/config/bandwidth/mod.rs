@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 const FILE_NAME: &str = "bandwidth.toml";
 
-/// The file of a daemon: its `bandwidth_file`, or else `bandwidth.toml` beside its configuration file.
+/// The path of a daemon's bandwidth file: `bandwidth_file`, or by default `bandwidth.toml` next to its configuration file.
 pub fn path(configured: Option<&Path>, config_file: &Path) -> PathBuf {
     configured.map_or_else(|| config_file.with_file_name(FILE_NAME), Path::to_owned)
 }
@@ -28,12 +28,12 @@ pub struct Schedule {
     /// Applies whenever no period sets an upload limit.
     pub upload: Limit,
     pub download: Limit,
-    /// No two set the same direction at the same time.
+    /// Overlapping periods never limit the same direction.
     #[serde(rename = "schedule")]
     periods: Vec<Period>,
 }
 
-/// Limits for a part of every day. A direction that it leaves out is not affected.
+/// Limits for a daily time range. An omitted direction is not affected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Period {

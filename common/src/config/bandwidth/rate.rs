@@ -9,7 +9,7 @@ pub const MIN_RATE: u64 = 32_000;
 /// The highest limit: 10 Tbit/s.
 const MAX_RATE: u64 = 1_250_000_000_000;
 
-/// Prefixes of units in lower case. A longer one comes before those that it begins with.
+/// Lower-case unit prefixes. The first match wins, so `kilo` must precede `ki` and `k`.
 const PREFIXES: [(&str, f64); 11] = [
     ("kilo", 1e3),
     ("mega", 1e6),
@@ -24,11 +24,11 @@ const PREFIXES: [(&str, f64); 11] = [
     ("", 1.0),
 ];
 
-/// A limit in one direction. The default is none.
+/// A limit in one direction. The default is unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limit(Option<u64>);
 
-/// Why a text is not a limit.
+/// An error from parsing a rate limit.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RateError {
     #[error("`{0}` is not a rate: use a number and a unit, such as 4Mbit, 2.5Mbit/s or 500KB/s, or `off`")]

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 const MINUTES_PER_DAY: u16 = 24 * 60;
 
-/// What a wall clock shows, in minutes since midnight.
+/// A wall-clock time, in minutes since midnight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TimeOfDay(u16);
 
@@ -40,14 +40,14 @@ impl fmt::Display for TimeOfDay {
     }
 }
 
-/// A part of every day. It includes its start and excludes its end, and the two differ.
+/// A daily time range. The start is inclusive, the end is exclusive, and they differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TimeRange {
     start: TimeOfDay,
     end: TimeOfDay,
 }
 
-/// Why a text is not a range of times.
+/// An error from parsing a time range.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimeRangeError {
     #[error("`{0}` is not a range of times: use the 24-hour clock, such as 08:00-23:00 or 22:30-06:00")]

@@ -9,7 +9,7 @@ pub enum Encryption {
     Aes256,
     /// SSE-KMS.
     Kms(KmsLabel),
-    /// SSE-C, with the value that recognizes the key.
+    /// SSE-C, with the check value that verifies the customer's key.
     Customer(KeyCheck),
 }
 

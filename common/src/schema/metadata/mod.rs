@@ -1,7 +1,7 @@
 //! An object's metadata: its HTTP headers, tags, ACL and lock, and what Hayloft records about how it was written.
 //!
-//! The stored form is a list of name-value pairs, in which everything but the HTTP headers has a reserved name. Only this module
-//! knows those names and the syntax of their values. The list is also the form in memory, and each accessor parses its own entry
+//! The storage format is a list of name-value pairs, in which everything but the HTTP headers has a reserved name. Only this module
+//! knows those names and the syntax of their values. The list is also the in-memory format, and each accessor parses its own entry
 //! on demand, for two reasons:
 //!
 //! - Replicas compare rows by hash, so a row must encode to the bytes that it was decoded from, whatever the order of its entries

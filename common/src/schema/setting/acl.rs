@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// Most grants in a list, as in S3.
+/// The maximum number of grants in an ACL, as in S3.
 pub const MAX_GRANTS: usize = 100;
 /// The prefix of the text form of an ACL that is not canned.
 const GRANTS: &str = "grants:";
@@ -14,7 +14,7 @@ const GRANTS: &str = "grants:";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 pub struct Acl {
-    /// S3's name for the list, or its grants.
+    /// A canned ACL name, or an explicit list of grants.
     pub canned: AccessList,
 }
 
@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_with_a_name_are_their_grants() {
+    fn canned_acls_round_trip_through_grants_and_text() {
         for acl in CannedAcl::ALL.map(AccessList::Canned) {
             assert_eq!(AccessList::of_grants("me", acl.grants("me")), acl);
             assert_eq!(acl.to_string().parse(), Ok(acl));
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn grants_to_single_keys_are_stored_as_they_are() {
+    fn explicit_grants_round_trip_and_are_enforced() {
         let to = |id: &str, allows| Grant { to: Grantee::Key(id.into()), allows };
         let list = AccessList::of_grants(
             "me",

@@ -19,7 +19,7 @@ pub trait Setting: Serialize + DeserializeOwned + Send + Sync + 'static {
         Ok(())
     }
 
-    /// What in this value a gateway of an earlier release would mishandle.
+    /// The capability that this value requires, if a gateway of an earlier release would mishandle it.
     fn requirement(&self) -> Option<Requirement> {
         None
     }

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rule_that_fits_counts() {
+    fn first_matching_rule_wins() {
         let cors = Cors {
             rules: vec![
                 rule(&["https://app.example.org"], &["PUT", "GET"], &["content-*", "X-Amz-Date"]),

@@ -31,7 +31,7 @@ pub struct EncryptionRule {
 pub struct DefaultEncryption {
     #[serde(rename = "SSEAlgorithm")]
     pub algorithm: SseAlgorithm,
-    /// Terraform sends an empty one for none.
+    /// Empty means unset, which is how Terraform sends it.
     #[serde(rename = "KMSMasterKeyID", default, skip_serializing_if = "String::is_empty")]
     pub key_id: String,
 }
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stored_form_is_stable() {
+    fn encoding_is_stable() {
         let stored = concat!(
             r#"{"Rule":[{"ApplyServerSideEncryptionByDefault":{"SSEAlgorithm":"aws:kms","KMSMasterKeyID":"k"},"#,
             r#""BucketKeyEnabled":true,"BlockedEncryptionTypes":{"EncryptionType":["SSE-C"]}}]}"#

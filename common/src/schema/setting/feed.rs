@@ -1,4 +1,4 @@
-//! The record of a bucket that has a change feed. Gateways find the feeds to trim by it.
+//! Records that a bucket has a change feed. Gateways use these records to find the feeds to trim.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -32,9 +32,9 @@ impl Default for Retention {
 
 impl FeedRecord {
     pub fn retention(&self) -> Retention {
-        let usual = Retention::default();
-        let keep_unread = self.keep_seconds.map_or(usual.keep_unread, Duration::from_secs);
-        let max_events = self.max_events.unwrap_or(usual.max_events);
-        Retention { keep_read: usual.keep_read.min(keep_unread), keep_unread, max_events }
+        let defaults = Retention::default();
+        let keep_unread = self.keep_seconds.map_or(defaults.keep_unread, Duration::from_secs);
+        let max_events = self.max_events.unwrap_or(defaults.max_events);
+        Retention { keep_read: defaults.keep_read.min(keep_unread), keep_unread, max_events }
     }
 }

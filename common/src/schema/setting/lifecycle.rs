@@ -173,7 +173,7 @@ impl LifecycleRule {
         }
         let (by_tag, by_size) = (self.filter_has(Filter::has_tags), self.filter_has(Filter::has_sizes));
         if let Some(Expiration { date, days, expired_object_delete_marker: marker }) = &self.expiration {
-            // Tools that fill in every field send `false` beside an age, which asks for nothing.
+            // Tools that fill in every field send `false` together with `Days` or `Date`. Treat that as unset.
             let marker = marker.filter(|&is_on| is_on || (date.is_none() && days.is_none()));
             match (date, days, marker) {
                 (Some(date), None, None) if midnight(date).is_none() => {
@@ -441,12 +441,12 @@ impl Filter {
     }
 }
 
-/// The first midnight UTC after so many days.
+/// Adds `days` to `since_ms`, and rounds up to midnight UTC.
 fn after_days(since_ms: u64, days: u32) -> u64 {
     (since_ms + u64::from(days) * DAY_MS).div_ceil(DAY_MS) * DAY_MS
 }
 
-/// Zero days are over at once, not at the next midnight, so that a new rule takes effect in its first round.
+/// A zero-day transition is due immediately, not at the next midnight, so that a new rule takes effect in its first round.
 fn is_old_enough_to_transition(item: &LifecycleItem<'_>, days: u32, now_ms: u64) -> bool {
     days == 0 || after_days(item.since_ms, days) <= now_ms
 }

@@ -101,7 +101,7 @@ pub fn encode<S: Setting>(setting: &S) -> Result<Vec<u8>, Refusal> {
     if json.len() > MAX_SETTING { Err(Refusal::TooLarge { len: json.len() }) } else { Ok(json) }
 }
 
-/// [`Setting::requirement`] of a stored document. `None` also for a number that is no setting's.
+/// [`Setting::requirement`] of a stored document. `None` also for an unknown setting number.
 pub fn requirement(number: u16, document: &[u8]) -> Option<Requirement> {
     let unlisted = [Kind::of::<Origin>(), Kind::of::<DefaultClass>()];
     let kind = SETTINGS.iter().chain(&unlisted).find(|kind| kind.number == number)?;
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_keeps_its_form() {
+    fn setting_encodings_are_stable() {
         for (name, json) in [
             ("tagging", r#"{"TagSet":{"Tag":[{"Key":"team","Value":"web"}]}}"#),
             ("requestPayment", r#"{"Payer":"BucketOwner"}"#),
@@ -219,10 +219,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_refused_by_name() {
+    fn unknown_fields_are_rejected_by_name() {
         for kind in SETTINGS {
             let Err(Refusal::Malformed(text)) = kind.encode_json(br#"{"Colour":"red"}"#) else {
-                panic!("{} takes a colour", kind.name);
+                panic!("{} accepts an unknown field", kind.name);
             };
             assert!(text.contains("Colour"), "{text}");
         }

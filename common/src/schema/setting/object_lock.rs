@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_some_days_or_some_years() {
+    fn default_retention_needs_either_days_or_years() {
         let lock = |days, years| {
             let default_retention = DefaultRetention { mode: RetentionMode::Governance, days, years };
             ObjectLock { object_lock_enabled: Enabled::Enabled, rule: Some(LockRule { default_retention }) }

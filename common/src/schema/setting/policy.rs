@@ -1,4 +1,4 @@
-//! The stored form of a bucket policy. [`crate::policy`] parses and evaluates it.
+//! The storage format of a bucket policy. [`crate::policy`] parses and evaluates it.
 
 use super::{Refusal, Setting};
 use crate::capability::Requirement;

@@ -91,14 +91,14 @@ struct Metrics {
     event_threshold: Option<Unsupported>,
 }
 
-/// An element that is parsed only so that the refusal can name it. The fields are those of its children that have children.
+/// An element that is parsed only so that the error can name it. Only child elements with nested elements need a field.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 struct Unsupported {
     #[serde(rename = "Time")]
     _time: Option<Box<Self>>,
 }
 
-/// What the enabled rules ask for one key.
+/// The operations that the enabled rules replicate for an object key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replicated {
     Writes,
@@ -293,7 +293,7 @@ impl Destination {
 
     fn check(&self) -> Result<(), Refusal> {
         let name = self.name();
-        // The name becomes part of a path or host name, and must not lead anywhere else.
+        // The name becomes part of a path or host name, and must not be able to redirect the request.
         let is_valid = name.len() <= MAX_BUCKET_NAME
             && name.starts_with(|c: char| c.is_ascii_alphanumeric())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_honoured_is_refused_by_name() {
+    fn unsupported_elements_are_rejected_by_name() {
         let (on, off) = (json!({"Status": "Enabled"}), json!({"Status": "Disabled"}));
         let to = |name: &str, value: Value| json!({"Destination": {"Bucket": "copy", name: value}});
         for (name, rule) in [

@@ -25,7 +25,7 @@ pub struct Snapshots {
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 pub struct Snapshot {
     pub name: String,
-    /// The moment, in ISO 8601.
+    /// The snapshot time, in ISO 8601.
     pub at: String,
 }
 
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_belong_to_the_moments_between_their_birth_and_their_end() {
+    fn snapshot_contains_the_versions_current_at_its_time() {
         let kept = snapshots(&[2000, 5000]);
         assert_eq!(kept.check(), Ok(()));
         for (written, replaced, at) in [
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn names_can_stand_in_paths() {
+    fn snapshot_names_must_be_path_safe() {
         for (name, is_valid_name) in
             [("2026-12-18", true), ("", false), ("a b", false), ("a/b", false), ("ü", false)]
         {

@@ -5,7 +5,7 @@ use crate::percent::{self, PercentError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Most tags of a bucket, and of an object.
+/// The maximum number of tags of a bucket, and of an object.
 const MAX_TAGS: usize = 50;
 const MAX_OBJECT_TAGS: usize = 10;
 /// Longest key and longest value, in characters.

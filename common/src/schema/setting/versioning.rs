@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_is_asked_for_a_second_factor() {
+    fn enabling_mfa_delete_is_rejected() {
         let with = |mfa_delete| Versioning { status: VersioningStatus::Enabled, mfa_delete }.check();
         assert_eq!((with(None), with(Some(MfaDelete::Disabled))), (Ok(()), Ok(())));
         assert!(with(Some(MfaDelete::Enabled)).is_err());

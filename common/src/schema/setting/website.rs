@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_s3_refuses_is_refused() {
+    fn invalid_website_configurations_are_rejected() {
         for wrong in [
             "{}",
             r#"{"IndexDocument": {"Suffix": "a/b"}}"#,

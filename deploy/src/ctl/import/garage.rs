@@ -1,4 +1,4 @@
-//! Garage, through version 2 of its admin API, which ours is compatible with.
+//! Import from Garage, through version 2 of its admin API, with which Hayloft's is compatible.
 
 use super::plan::{Bucket, Key, Plan, Reader};
 use super::steps::ImportOptions;
@@ -94,7 +94,7 @@ impl GarageBucket {
             .flat_map(|key| key.bucket_local_aliases.iter().map(|name| (&key.access_key_id, name)))
     }
 
-    /// The bucket's global name here. Local names are unique only per key, so one that another bucket also has gets
+    /// The bucket's global name in Hayloft. Local names are unique only per key, so one that another bucket also has gets
     /// a suffix.
     fn global_name(&self, all: &[Self]) -> Option<String> {
         if let Some(name) = self.global_aliases.first() {

@@ -24,7 +24,7 @@ pub(super) struct Key {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Reader {
     pub(super) key: Key,
-    /// The name by which this key reaches the bucket there.
+    /// The name by which this key reaches the bucket in the old store.
     pub(super) bucket: String,
     /// Higher for a key that may do more, and so is more likely to see versions, tags and locks.
     pub(super) rank: usize,

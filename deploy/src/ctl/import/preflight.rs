@@ -19,7 +19,7 @@ pub(super) const NO_READER: &str = "no imported key may list it and read all of 
 pub(super) enum Target {
     /// No bucket, or an empty one.
     Empty,
-    /// A bucket that has an origin.
+    /// A bucket that is already being migrated from an origin.
     Filling,
     /// A bucket with objects, from an earlier import.
     InUse,
@@ -39,7 +39,7 @@ pub(super) fn policy_statements(info: &BucketInfo) -> serde_json::Result<Vec<Val
     })
 }
 
-/// Leaves out the keys that cannot exist here, and those whose id belongs to another key.
+/// Removes from the plan the keys that are invalid in Hayloft, and those whose id is taken by a different key.
 pub(super) async fn check_keys(client: &Client, plan: &mut Plan) -> Result<(), ClientError> {
     for key in std::mem::take(&mut plan.keys) {
         match skip_reason(client, &key).await? {

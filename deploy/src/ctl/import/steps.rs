@@ -33,7 +33,7 @@ pub struct ImportOptions {
     pub(super) yes: bool,
 }
 
-/// The buckets to fill, by name. In a dry run, each has the id of the key that could list it.
+/// The buckets whose objects will be migrated, by name. In a dry run, each has the id of the key that could list it.
 type Fills = BTreeMap<String, Option<String>>;
 
 fn describe(plan: &Plan, fills: &Fills) -> String {
@@ -84,7 +84,7 @@ fn not_filled(bucket: &str, why: &str) -> String {
     format!("bucket {bucket} is not filled: {why}; see `hayloft bucket origin set`")
 }
 
-/// Leaves out the buckets whose names are taken, and decides which of the others are filled.
+/// Leaves out the buckets whose names are taken, and decides which of the others have their objects migrated.
 async fn check_buckets(
     client: &Client,
     plan: &mut Plan,
@@ -102,7 +102,7 @@ async fn check_buckets(
             plan.skipped.push(why);
             continue;
         }
-        // A fill stops when its key expires.
+        // Prefer keys without an expiry, because a migration stops when its key expires.
         bucket.readers.sort_by_key(|reader| (reader.key.expiration.is_some(), Reverse(reader.rank)));
         match &options.fill_from {
             None => {}
@@ -160,7 +160,7 @@ pub(super) async fn execute_plan(
     Ok(Report { refusal, ..Report::new(json, text) })
 }
 
-/// Returns whether the key is new. It has its expiry before it gets any right.
+/// Returns whether the key is new. Its expiry is set before it is granted any permission.
 async fn import_key(client: &Client, key: &Key) -> Result<bool, ClientError> {
     let body = ImportKey {
         access_key_id: key.id.clone(),

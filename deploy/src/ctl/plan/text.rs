@@ -44,15 +44,15 @@ fn sites(plan: &Plan) -> Table {
         }
     };
     let mut table = Table::new(&["Site", ">Uplink", "Disks", "Gateway", "Open port"]);
-    let unless = |is_missing: bool| if is_missing { "no" } else { "yes" }.to_owned();
+    let presence = |is_missing: bool| if is_missing { "no" } else { "yes" }.to_owned();
     for site in &plan.sites {
         let uplink = site.uplink_bits_per_sec.unwrap_or(plan.assumptions.uplink_bits_per_sec);
         table.row([
             site.name.clone(),
             format!("{} Mbit/s", uplink as f64 / 1e6),
             disks(site),
-            unless(site.no_gateway),
-            unless(site.no_open_port),
+            presence(site.no_gateway),
+            presence(site.no_open_port),
         ]);
     }
     table
@@ -96,7 +96,7 @@ fn service(plan: &Plan) -> Table {
     table
 }
 
-/// The closed form beside the Monte Carlo run of each scheme.
+/// A table that compares each scheme's closed-form estimate with its Monte Carlo result.
 pub(super) fn check(plan: &Plan, runs: &[Simulated], seed: u64) -> String {
     let mut table = Table::new(&["Scheme", "Loss of", "Closed form", "Monte Carlo", ">Cases", "Result"]);
     for (estimate, run) in plan.schemes.iter().zip(runs) {
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_check_has_a_verdict() {
+    fn verdict_reports_agreement_or_deviation() {
         let texts = [0.9999, 1.131, 0.8].map(|closed_form| verdict(closed_form, 1.0));
         assert_eq!(texts, ["agrees (+0 %)", "overestimates by 13 %", "UNDERESTIMATES by 20 %"]);
     }

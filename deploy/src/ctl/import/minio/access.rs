@@ -12,7 +12,7 @@ use hayloft_proto::admin::BucketPermissions;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The bucket policy holds the limits of keys here, so a limited key must not be able to change it.
+/// In Hayloft the bucket policy enforces a key's restrictions, so a restricted key must not be able to change it.
 const POLICY_CHANGES: [&str; 2] = ["s3:PutBucketPolicy", "s3:DeleteBucketPolicy"];
 
 /// Where and when a rule applies to an action.
@@ -60,7 +60,7 @@ pub(super) struct Access {
 pub(super) struct Layers(pub(super) Vec<Vec<Rule>>);
 
 impl Layers {
-    /// Whether the key has full access to any bucket, whatever its name. The creator of a bucket owns it here.
+    /// Whether the key has full access to any bucket, whatever its name. In Hayloft, a bucket's creator owns it.
     pub(super) fn has_full_access(&self) -> bool {
         let is_global = |rule: &Rule| {
             rule.conditions.is_empty()
@@ -84,7 +84,7 @@ impl Layers {
         self.0.iter().all(|layer| layer.iter().any(allows))
     }
 
-    /// The access of a key. `notes` receives what could not be kept.
+    /// Translates a key's access to `bucket`. Anything that cannot be translated is reported in `notes`.
     pub(super) fn access(&self, bucket: &str, notes: &mut BTreeSet<String>) -> Access {
         let mut decisions = self.decisions(bucket, notes);
         let unrestricted =
@@ -101,7 +101,7 @@ impl Layers {
     /// The statements for anonymous callers, who have no rights.
     pub(super) fn public_statements(&self, bucket: &str, notes: &mut BTreeSet<String>) -> Vec<Value> {
         let mut statements = statements(bucket, &self.decisions(bucket, notes), notes);
-        // Here `*` includes signed requests. The Allow must be limited with the Deny, or a key would escape the latter.
+        // In Hayloft `*` includes signed requests. Limit both Allow and Deny to anonymous callers, or a key would get the Allow without the Deny.
         if statements.iter().any(|statement| statement["Effect"] == "Deny") {
             for statement in &mut statements {
                 statement["Condition"]["StringEquals"]["aws:PrincipalType"] = json!("Anonymous");

@@ -47,7 +47,7 @@ pub(super) fn covers(outer: &str, inner: &str) -> bool {
 pub(super) enum Overlap<'a> {
     Empty,
     Pattern(&'a str),
-    /// There may be some, but neither pattern describes them.
+    /// The patterns may overlap, but neither is known to contain the other.
     Unknown,
 }
 

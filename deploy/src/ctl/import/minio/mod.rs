@@ -1,4 +1,4 @@
-//! MinIO and its forks, from their exported settings.
+//! Import from MinIO and its forks, using their exported settings.
 //!
 //! MinIO attaches policies to users and groups; Hayloft attaches rights and policies to buckets. So each key's policies
 //! are translated once for each exported bucket.
@@ -342,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_only_minio_writes_is_left_out() {
+    fn minio_specific_elements_are_removed() {
         let date = "<a><ExpiryUpdatedAt>2026-01-01</ExpiryUpdatedAt><b/></a>";
         assert_eq!(remove_element(date, "ExpiryUpdatedAt"), "<a><b/></a>");
         assert_eq!(remove_element("<a/>", "ExpiryUpdatedAt"), "<a/>");

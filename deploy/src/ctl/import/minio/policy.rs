@@ -126,7 +126,7 @@ pub(super) enum Subject<'a> {
 }
 
 impl Subject<'_> {
-    /// Replaces the variables that name the user. They differ here: `aws:username` is a key's name, not its parent's.
+    /// Replaces the variables that name the user. They differ in Hayloft, where `aws:username` is a key's name, not its parent's.
     fn substitute(self, text: &str) -> String {
         match self {
             Self::User(name) => text.replace("${aws:username}", name).replace("${aws:userid}", name),
@@ -135,7 +135,7 @@ impl Subject<'_> {
     }
 }
 
-/// Reads a policy. `notes` receives what could not be kept.
+/// Reads a policy. Anything that cannot be translated is reported in `notes`.
 pub(super) fn rules(
     document: &Value,
     subject: Subject<'_>,
