@@ -217,7 +217,10 @@ mod tests {
         let reports = acks(&[(1, 2, 2), (2, 2, 1), (4, 2, 1), (5, 1, 0)]);
         let at = |i, at| Wait { node: node(i), reason: WaitReason::Epoch { at } };
         let copies = WaitReason::Copies { partitions_left: 7, blocks_left: 9 };
-        assert_eq!(waits_for(&active, &reports), [at(3, 0), Wait { node: node(4), reason: copies }, at(5, 1)]);
+        assert_eq!(
+            waits_for(&active, &reports),
+            [at(3, 0), Wait { node: node(4), reason: copies }, at(5, 1)]
+        );
         assert!(!may_advance(&active, &reports, &nodes(&[])));
         let all = acks(&[(1, 2, 2), (2, 2, 1), (3, 2, 1), (4, 2, 2), (5, 3, 2)]);
         assert!(may_advance(&active, &all, &nodes(&[])));

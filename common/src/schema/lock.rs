@@ -87,7 +87,11 @@ mod tests {
             (lock(Compliance, 10), None, true, false),
             (lock(Compliance, 4), None, false, true),
         ] {
-            assert_eq!(current.allows_retention(next, 5, bypass), is_allowed, "{current:?} {next:?} {bypass}");
+            assert_eq!(
+                current.allows_retention(next, 5, bypass),
+                is_allowed,
+                "{current:?} {next:?} {bypass}"
+            );
         }
     }
 }

@@ -110,7 +110,8 @@ impl Rules {
         let bucket_acl_entry = BUCKET_ACL_ACTIONS.iter().find(|(action, _)| *action == query.action);
         if self.without_acls {
             (Answer::No, None)
-        } else if bucket_acl_entry.is_some_and(|(_, permission)| self.acl_grants(&self.acl, *permission, query.key))
+        } else if bucket_acl_entry
+            .is_some_and(|(_, permission)| self.acl_grants(&self.acl, *permission, query.key))
         {
             allowed(Basis::BucketAcl)
         } else if OBJECT_ACL_ACTIONS.contains(&query.action)
@@ -280,7 +281,10 @@ mod tests {
         assert_eq!(closed.check_acl(&public), Err(AclRefusal::Public));
         assert_eq!(closed.check_acl(&AccessList::PRIVATE), Ok(()));
         let chosen: AccessList = "grants:READ=k".parse().unwrap();
-        assert!(closed.acl_grants(&chosen, Permission::Read, Some("k")), "a grant to a specific key is not public");
+        assert!(
+            closed.acl_grants(&chosen, Permission::Read, Some("k")),
+            "a grant to a specific key is not public"
+        );
         assert_eq!(closed.check_acl(&chosen), Ok(()));
         assert!(!closed.permits_policy(&policy("Allow", "s3:GetObject")));
         let enforced = Rules { without_acls: true, ..open() };

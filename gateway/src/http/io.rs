@@ -366,7 +366,11 @@ mod tests {
         assert!(activity.closing.is_cancelled());
         theirs.write_all(b"G").await.unwrap();
         io.read_exact(&mut byte).await.unwrap();
-        assert_eq!(io.read(&mut byte).await.unwrap_err().kind(), io::ErrorKind::TimedOut, "incomplete request headers");
+        assert_eq!(
+            io.read(&mut byte).await.unwrap_err().kind(),
+            io::ErrorKind::TimedOut,
+            "incomplete request headers"
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -77,8 +77,14 @@ mod tests {
             timer.moved(1);
             sleep(LIMIT).await;
         }
-        assert!(timeout(LIMIT / 2, poll_fn(|cx| timer.poll(cx))).await.is_err(), "gateway delays do not count");
+        assert!(
+            timeout(LIMIT / 2, poll_fn(|cx| timer.poll(cx))).await.is_err(),
+            "gateway delays do not count"
+        );
         timer.moved(MIN_PROGRESS_BYTES);
-        assert!(timeout(LIMIT / 3 * 2, poll_fn(|cx| timer.poll(cx))).await.is_err(), "progress resets the timer");
+        assert!(
+            timeout(LIMIT / 3 * 2, poll_fn(|cx| timer.poll(cx))).await.is_err(),
+            "progress resets the timer"
+        );
     }
 }

@@ -140,8 +140,11 @@ impl Migration {
         };
         let settings = gateway.control.read_settings(id).await?;
         let Some(setting) = settings.get::<setting::Origin>()? else { return Ok(Work::Done) };
-        let backoff =
-            self.backoffs.lock().remove(&id).filter(|backoff| backoff.settings == fetch_settings(&settings.row));
+        let backoff = self
+            .backoffs
+            .lock()
+            .remove(&id)
+            .filter(|backoff| backoff.settings == fetch_settings(&settings.row));
         let Some(origin) = gateway.overlay.origin_in(&settings)? else {
             return origin::clean_up(gateway, &bucket).await.map(|()| Work::Done);
         };
@@ -319,7 +322,9 @@ impl Round<'_> {
     async fn copy_page(&self, mut page: BTreeMap<String, History>, all_versions: bool) -> DomainResult<()> {
         let keys = page.keys().cloned().collect();
         let local = versions_of(&self.gateway.objects, &self.bucket, keys).await?;
-        page.retain(|key, history| local.get(key).is_none_or(|local| all_versions && !is_complete(history, local)));
+        page.retain(|key, history| {
+            local.get(key).is_none_or(|local| all_versions && !is_complete(history, local))
+        });
         // Assignment is checked as each key comes up, so that a joining gateway takes over at once.
         let work = page.into_iter().filter(|(key, _)| self.is_mine(key));
         let work = work.map(|(key, history)| self.copy_key(key, all_versions.then_some(history)));

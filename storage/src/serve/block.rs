@@ -86,8 +86,12 @@ impl Service {
         let until = self.node.env.now() + left;
         let pool = self.node.control.cluster.pool();
         let is_backlog_short = others.iter().all(|node| pool.upload_backlog(*node, 0) < MAX_RELAY_BACKLOG);
-        let permit =
-            self.relay_budget.clone().try_acquire_many_owned(envelope.len() as u32).ok().filter(|_| is_backlog_short);
+        let permit = self
+            .relay_budget
+            .clone()
+            .try_acquire_many_owned(envelope.len() as u32)
+            .ok()
+            .filter(|_| is_backlog_short);
         let passes = permit.is_some();
         if let Some(permit) = permit {
             // Only gateways may send a client's rows.
@@ -120,7 +124,9 @@ impl Service {
         }
         // Only the block may exceed the call deadline. Rows must meet it, because key rotation counts it from their last check.
         let is_within_deadline = self.node.env.now().saturating_sub(began) <= CALL_DEADLINE;
-        put.write.take_if(|write| !is_within_deadline || self.check_write(peer, &write.rows, &write.events).is_err());
+        put.write.take_if(|write| {
+            !is_within_deadline || self.check_write(peer, &write.rows, &write.events).is_err()
+        });
         Ok((envelope, arrival))
     }
 

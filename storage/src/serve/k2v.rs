@@ -115,6 +115,7 @@ impl Service {
     }
 
     pub(super) async fn read_k2v_index(&self, Request { message, .. }: Request<ReadK2vIndex>) -> Answer {
+        self.node.rows.plane()?;
         let (held, refused) = self.my_partitions();
         let holds = move |partition: Partition| held.contains(&partition);
         let page =
@@ -124,6 +125,7 @@ impl Service {
     }
 
     pub(super) async fn read_k2v_totals(&self, Request { message, .. }: Request<ReadK2vTotals>) -> Answer {
+        self.node.rows.plane()?;
         let (held, refused) = self.my_partitions();
         let read = self.node.rows.read_tables(move |tables, view| {
             let total =

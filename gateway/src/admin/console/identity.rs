@@ -63,7 +63,8 @@ impl IdentityRules {
         let is_verified = |email: &&str| {
             // `email_verified` describes only the address in the same set of claims.
             let matching_claims = sources.iter().filter(|claims| claims["email"] == **email);
-            let flags = matching_claims.map(|claims| &claims["email_verified"]).filter(|flag| !flag.is_null());
+            let flags =
+                matching_claims.map(|claims| &claims["email_verified"]).filter(|flag| !flag.is_null());
             // Amazon Cognito sends the flag as a string.
             let flags: Vec<bool> = flags.map(|flag| *flag == true || *flag == "true").collect();
             if flags.is_empty() { self.assume_email_verified } else { !flags.contains(&false) }

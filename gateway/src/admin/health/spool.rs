@@ -49,7 +49,8 @@ pub(super) fn witness_status(facts: &Facts) -> Option<WitnessStatus> {
     let unconfirmed = node_shares(facts, id).unwrap_or_default().trim_waits_for;
     let held_for =
         others().filter(|other| used > Some(0) && (is_unhealthy(*other) || unconfirmed.contains(other)));
-    let is_filling = matches!(spool_state, SpoolState::Ok | SpoolState::NearlyFull) && others().any(is_unhealthy);
+    let is_filling =
+        matches!(spool_state, SpoolState::Ok | SpoolState::NearlyFull) && others().any(is_unhealthy);
     Some(WitnessStatus {
         id,
         name: facts.name(id),

@@ -18,7 +18,11 @@ impl Control {
     /// Fails unless new objects get the protection that `algorithm` promises. Encrypted disks count as `AES256`.
     pub fn check_algorithm(&self, algorithm: SseAlgorithm) -> Result<(), NotEncrypted> {
         let is_covered_by_disks = self.disks_are_encrypted && algorithm == SseAlgorithm::Aes256;
-        if is_covered_by_disks || self.rows.store.is_encrypted() { Ok(()) } else { Err(NotEncrypted(algorithm)) }
+        if is_covered_by_disks || self.rows.store.is_encrypted() {
+            Ok(())
+        } else {
+            Err(NotEncrypted(algorithm))
+        }
     }
 
     /// False while this gateway waits for the cluster's keys, and can serve nothing.

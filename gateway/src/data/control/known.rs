@@ -71,7 +71,9 @@ impl Settings {
 
     /// Whether versioning is enabled and every object has its own version row, so no `null` version needs preserving.
     pub(crate) fn has_no_null(&self) -> bool {
-        self.row.document(NO_NULL).is_some_and(|recorded| self.versioning_period().as_deref() == Some(recorded))
+        self.row
+            .document(NO_NULL)
+            .is_some_and(|recorded| self.versioning_period().as_deref() == Some(recorded))
     }
 
     /// Rejects a change to `next` that would undermine Object Lock or snapshots.

@@ -44,7 +44,9 @@ pub(super) fn spreading_id(layout: &Layout, shards: u16, random: BucketId) -> Bu
         id.0[14..].copy_from_slice(&number.to_be_bytes());
         id
     });
-    candidates.min_by_key(|id| imbalance(&shards_by_node(layout, shards, *id), &partitions_held)).unwrap_or(random)
+    candidates
+        .min_by_key(|id| imbalance(&shards_by_node(layout, shards, *id), &partitions_held))
+        .unwrap_or(random)
 }
 
 /// How many of the bucket's shards each node of the layout holds.

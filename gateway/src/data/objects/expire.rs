@@ -77,8 +77,10 @@ impl Objects {
             let mark = |entry: VersionEntry| async move {
                 self.mark_deleted(bucket, &entry.key, None, versioning, Some(entry.version.id)).await
             };
-            let marked =
-                stream::iter(found.into_iter().map(mark)).buffered(concurrency).try_collect::<Vec<_>>().await?;
+            let marked = stream::iter(found.into_iter().map(mark))
+                .buffered(concurrency)
+                .try_collect::<Vec<_>>()
+                .await?;
             return Ok(marked.into_iter().filter(|deleted| deleted.marker.is_some()).count() as u64);
         }
         let mut shards: BTreeMap<u16, Vec<VersionEntry>> = BTreeMap::new();

@@ -58,8 +58,10 @@ async fn min_usable_bytes(cluster: &Cluster) -> Option<(u64, NodeId)> {
         let (status, _) = cluster.call(node, &ReadStatus {}, Body::empty(), CALL_DEADLINE).await.ok()?;
         Some((usable_bytes(&status.disks, stored, layout.partitions()), node))
     };
-    let holders =
-        layout.partition_counts().into_iter().filter(|(node, stored)| *stored > 0 && !layout.is_witness(*node));
+    let holders = layout
+        .partition_counts()
+        .into_iter()
+        .filter(|(node, stored)| *stored > 0 && !layout.is_witness(*node));
     let calls: Vec<_> = holders.map(poll).collect();
     join_all(calls).await.into_iter().flatten().min()
 }

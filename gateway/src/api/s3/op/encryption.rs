@@ -77,7 +77,8 @@ impl Context {
 
     /// A function that adds the encryption headers to a response. It outlives the context, which a body consumes.
     pub(super) fn encryption_reporter(&self) -> impl Fn(&mut S3Response, &EncryptionStatus) + Send + use<> {
-        let (requested, disks_encrypted) = (self.encryption.clone(), self.gateway.control.disks_are_encrypted());
+        let (requested, disks_encrypted) =
+            (self.encryption.clone(), self.gateway.control.disks_are_encrypted());
         move |response: &mut S3Response, status: &EncryptionStatus| {
             requested.report(response.headers_mut(), status, disks_encrypted);
         }

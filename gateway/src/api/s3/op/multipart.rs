@@ -228,7 +228,10 @@ async fn check_upload(
     }
     // An upload created without a checksum may still have parts with one, which SDKs add by default. Each listed checksum is then compared
     // with the part's stored one.
-    if found.zip(parts_algorithm).is_some_and(|((of_upload, _), parts_algorithm)| of_upload != parts_algorithm) {
+    if found
+        .zip(parts_algorithm)
+        .is_some_and(|((of_upload, _), parts_algorithm)| of_upload != parts_algorithm)
+    {
         return mismatch(Code::InvalidRequest, "algorithm");
     }
     Ok(())

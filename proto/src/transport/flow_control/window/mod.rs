@@ -178,7 +178,9 @@ impl Transfer {
 
     /// Whether a block of `bytes` may start while the transfer has `in_flight` others.
     pub fn admits(&self, in_flight: usize, bytes: usize) -> bool {
-        let Some(round_trip) = self.round_trip.filter(|_| in_flight > 0) else { return in_flight < self.min_blocks };
+        let Some(round_trip) = self.round_trip.filter(|_| in_flight > 0) else {
+            return in_flight < self.min_blocks;
+        };
         let size = (self.min_blocks * bytes + self.window.allowance(round_trip)).min(MAX_TRANSFER_BYTES);
         let fits = in_flight < MAX_TRANSFER_BLOCKS && (in_flight + 1) * bytes <= size;
         (in_flight < self.min_blocks || fits) && self.window.has_capacity(bytes)
